@@ -61,7 +61,7 @@ struct Entry {
     kind: i32,
     /// Slot and size of each disk.
     disks: Vec<(String, u64)>,
-    /// The fabric's keys as the coordinators store them, in base64: only the kit opens them.
+    /// The keys of the point as the coordinators store them, in base64: only the kit opens them.
     keys: String,
 }
 

@@ -420,12 +420,15 @@ impl Follow {
     /// VMs outside of clusters that run on several hosts, with these hosts.
     pub(crate) fn twice(&self) -> Vec<(VmKey, Vec<String>)> {
         let all = self.vms.keys().filter(|key| is_placed(key));
-        let hosts = all.map(|key| {
+        let twice = all.filter_map(|key| {
             let claims = self.claims(key).filter(|(_, report)| !report.clustered);
-            let heard = claims.filter(|(host, _)| self.heard.contains(*host));
-            (key.clone(), heard.map(|(host, _)| host.to_owned()).collect::<Vec<_>>())
+            let mut heard = claims.map(|(host, _)| host).filter(|host| self.heard.contains(*host));
+            // Nearly all VMs run once, and the leader asks at each of its steps.
+            let (first, second) = (heard.next()?, heard.next()?);
+            let hosts = [first, second].into_iter().chain(heard).map(str::to_owned);
+            Some((key.clone(), hosts.collect()))
         });
-        hosts.filter(|(_, hosts)| hosts.len() > 1).collect()
+        twice.collect()
     }
 
     fn claims(&self, key: &VmKey) -> impl Iterator<Item = (&str, &Report)> {

@@ -67,7 +67,6 @@ mod tests {
     use super::*;
     use crate::state::facts::BackupKind;
     use crate::state::groups::change::Pause;
-    use crate::state::groups::{NewGroup, Policy};
     use crate::state::jobs::NewJob;
     use crate::state::tests::World;
 
@@ -75,20 +74,8 @@ mod tests {
     fn changes_reach_the_vms_of_the_groups_and_nothing_else() {
         let mut world = World::new();
         let (own, other) = (world.vm(1, "hv1"), world.vm(2, "hv1"));
-        let mut group = |name: &str, vm: &VmKey| {
-            let id = GroupId::random();
-            let group = NewGroup {
-                id,
-                name: name.into(),
-                vms: BTreeSet::from([vm.clone()]),
-                patterns: Vec::new(),
-                policy: Policy::default(),
-                created_ms: 1,
-            };
-            world.apply(Change::CreateGroup(Box::new(group)));
-            id
-        };
-        let (mine, theirs) = (group("mine", &own), group("theirs", &other));
+        let mine = world.group_with("mine", &own);
+        let theirs = world.group_with("theirs", &other);
         let backup = |vm: &VmKey| {
             let why = String::new();
             let point = PointId::random();

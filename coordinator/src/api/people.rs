@@ -134,8 +134,8 @@ pub(crate) async fn add(
     one(leader, &name)
 }
 
-/// Changes a user's role or password, or removes the second factor. A new password ends all sessions except the one with the
-/// digest `keep`.
+/// Changes a user's role, password or groups, or removes the second factor. A new password ends all
+/// sessions except the one with the digest `keep`.
 pub(crate) async fn change(
     leader: &Leader,
     r: rpc::ChangeUserRequest,

@@ -68,12 +68,13 @@ impl From<StoreError> for NotAPoint {
 /// Opens root records of any dedup domain.
 pub(crate) struct RootKeys<'a> {
     ring: &'a KeyRing,
+    stored: Option<Keys>,
     writer: WriterId,
 }
 
 impl<'a> RootKeys<'a> {
-    pub(crate) fn new(ring: &'a KeyRing, writer: WriterId) -> Self {
-        Self { ring, writer }
+    pub(crate) fn new(ring: &'a KeyRing, stored: Option<Keys>, writer: WriterId) -> Self {
+        Self { ring, stored, writer }
     }
 
     /// How the catalogue names the domain. `None`: the shared one.
@@ -81,8 +82,8 @@ impl<'a> RootKeys<'a> {
         (domain != self.ring.shared().keys.domain).then_some(domain)
     }
 
-    fn sealer(&self, stored: Option<&Keys>, domain: DomainId) -> Result<Sealer, KeysError> {
-        let open = self.ring.domain(stored, Some(domain))?;
+    fn sealer(&self, domain: DomainId) -> Result<Sealer, KeysError> {
+        let open = self.ring.domain(self.stored.as_ref(), Some(domain))?;
         Ok(Sealer::new(open.keys, self.writer))
     }
 }
@@ -92,11 +93,10 @@ impl<'a> RootKeys<'a> {
 pub(crate) async fn from_root(
     store: &JobStore,
     keys: &RootKeys<'_>,
-    stored: Option<&Keys>,
     record: &Record,
 ) -> Result<Point, NotAPoint> {
     let domain = record.header().domain;
-    let sealer = keys.sealer(stored, domain)?;
+    let sealer = keys.sealer(domain)?;
     sealer.open(record)?;
     let root = Root::decode(record.clear())?;
     durable(store, &[root.manifest]).await?;

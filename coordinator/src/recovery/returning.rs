@@ -119,7 +119,7 @@ impl Returning {
         let settings = self.leader.settings();
         let writer = WriterId::of(settings.fabric, &format!("coordinator-{}", settings.id));
         let stored = replica.read(|state| state.keys.clone());
-        let keys = RootKeys::new(&keys, writer);
+        let keys = RootKeys::new(&keys, stored, writer);
         let (_layout, seen) = watch::channel(self.leader.layout());
         let client = StoreClient::over(Arc::clone(&self.transport), seen, Limits::default());
         let store = client.open_job(JobAccess {
@@ -137,7 +137,7 @@ impl Returning {
             if !may_be {
                 continue;
             }
-            match Box::pin(from_root(&store, &keys, stored.as_ref(), &record)).await {
+            match Box::pin(from_root(&store, &keys, &record)).await {
                 Ok(point) => {
                     tracing::warn!(point_id = %id, vm = %point.vm, "a recovery point that the catalogue lacked came back from storage");
                     let change = Change::Recovery(Box::new(RecoveryChange::TakeIn(vec![point])));

@@ -203,7 +203,11 @@ impl Found {
         if roots.is_empty() {
             return;
         }
-        let keys = RootKeys::new(&self.keys, WriterId::of(self.fabric, &peer.name));
+        let keys = RootKeys::new(
+            &self.keys,
+            self.state.keys.clone(),
+            WriterId::of(self.fabric, &peer.name),
+        );
         let (_layout, seen) = watch::channel(self.layout.clone());
         let client = StoreClient::over(transport, seen, Limits::default());
         let store = client.open_job(JobAccess {
@@ -216,7 +220,7 @@ impl Found {
             if known.is_ok_and(|root| !self.state.may_be_of(root.job, id, root.taken_unix_ms)) {
                 continue;
             }
-            match Box::pin(from_root(&store, &keys, self.state.keys.as_ref(), &record)).await {
+            match Box::pin(from_root(&store, &keys, &record)).await {
                 Ok(point) => {
                     self.newer.push((point.vm_name.clone(), point.taken_ms));
                     self.state.take_in(point);

@@ -133,11 +133,10 @@ pub(super) fn kept(key: &VmKey, why: &str) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use outrider_proto::ids::{ChunkId, GroupId, PointId};
+    use outrider_proto::ids::{ChunkId, PointId};
 
     use super::*;
     use crate::state::Change;
-    use crate::state::groups::{NewGroup, Policy};
     use crate::state::jobs::{Report, Restore};
     use crate::state::tests::World;
 
@@ -164,15 +163,7 @@ mod tests {
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level: levels::FORGETTING });
         let (lost, copy, back) = (w.vm(1, "hv1"), w.vm(2, "hv1"), w.vm(3, "hv1"));
-        let id = GroupId::random();
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: "nightly".into(),
-            vms: [lost.clone()].into(),
-            patterns: Vec::new(),
-            policy: Policy::default(),
-            created_ms: 1,
-        })));
+        let id = w.group_with("nightly", &lost);
         let (job, epoch) = w.leased(&lost, "hv1");
         let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
         w.finish(job, epoch, true, None);
@@ -195,15 +186,7 @@ mod tests {
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level: levels::PLACES });
         let (lost, back) = (w.vm(1, "hv1"), w.vm(3, "hv1"));
-        let id = GroupId::random();
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: "nightly".into(),
-            vms: [lost.clone()].into(),
-            patterns: Vec::new(),
-            policy: Policy::default(),
-            created_ms: 1,
-        })));
+        let id = w.group_with("nightly", &lost);
         let (job, epoch) = w.leased(&lost, "hv1");
         let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
         w.bind(job, epoch, point);
@@ -224,15 +207,7 @@ mod tests {
         let mut w = World::new();
         w.apply(Change::RaiseLevel { level: levels::PLACES });
         let (old, new) = (w.vm(1, "hv1"), w.vm(3, "hv1"));
-        let id = GroupId::random();
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: "nightly".into(),
-            vms: [old.clone()].into(),
-            patterns: Vec::new(),
-            policy: Policy::default(),
-            created_ms: 1,
-        })));
+        let id = w.group_with("nightly", &old);
         for succeeds in [false, true] {
             let (job, epoch) = w.leased(&old, "hv1");
             let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };

@@ -78,11 +78,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use outrider_proto::ids::{GroupId, PointId};
+    use outrider_proto::ids::PointId;
 
     use super::*;
     use crate::raft::levels;
-    use crate::state::groups::{NewGroup, Policy};
     use crate::state::tests::{World, sighting};
     use crate::state::{Change, Refusal};
 
@@ -107,15 +106,7 @@ mod tests {
         w.attach("far", "other");
         let old = w.vm(1, "hv1");
         let new = VmKey { realm: "other".into(), ..old.clone() };
-        let id = GroupId::random();
-        w.apply(Change::CreateGroup(Box::new(NewGroup {
-            id,
-            name: "nightly".into(),
-            vms: [old.clone()].into(),
-            patterns: Vec::new(),
-            policy: Policy::default(),
-            created_ms: 1,
-        })));
+        let id = w.group_with("nightly", &old);
         let before = [back_up(&mut w, &old, "hv1"), back_up(&mut w, &old, "hv1")];
         there(&mut w, &new, "vm1", "far");
         let inherit = Change::InheritVm { vm: new.clone(), from: old.clone() };

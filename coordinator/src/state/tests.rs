@@ -116,6 +116,20 @@ impl World {
         vm
     }
 
+    /// A group that lists this VM.
+    pub(crate) fn group_with(&mut self, name: &str, vm: &VmKey) -> GroupId {
+        let id = GroupId::random();
+        self.apply(Change::CreateGroup(Box::new(NewGroup {
+            id,
+            name: name.into(),
+            vms: [vm.clone()].into(),
+            patterns: Vec::new(),
+            policy: Policy::default(),
+            created_ms: 1,
+        })));
+        id
+    }
+
     pub(crate) fn place(&mut self, vm: &VmKey, host: &str) -> Outcome {
         self.apply(Change::VmPlaced { vm: vm.clone(), host: host.to_owned() })
     }

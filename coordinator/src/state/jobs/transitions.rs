@@ -47,13 +47,14 @@ impl State {
         }
         let id = new.id;
         let domain = match &new.work {
-            Work::Backup { .. } => self.domain_of(&new.vm),
+            Work::Backup { .. } => {
+                let domain = self.domain_of(&new.vm);
+                self.leave_domain(&new.vm, domain);
+                domain
+            }
             Work::Restore(restore) => self.points.get(&restore.point).and_then(|p| p.domain),
             Work::Cleanup { .. } => None,
         };
-        if matches!(new.work, Work::Backup { .. }) {
-            self.leave_domain(&new.vm, domain);
-        }
         // Members of older releases do not number jobs.
         let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
         self.jobs.insert(Job {

@@ -19,7 +19,7 @@ const QUIET: CheckpointRequest = CheckpointRequest { quiesce: true, truncate_log
 const PLAIN: CheckpointRequest = CheckpointRequest { quiesce: false, truncate_logs: false };
 
 /// The commands that a peer received, in order.
-type Told = Arc<Mutex<Vec<String>>>;
+type Commands = Arc<Mutex<Vec<String>>>;
 
 /// A QEMU that only answers commands.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ struct Peer {
     bitmap: Option<String>,
     /// A command that is refused, and the text of the refusal.
     refuses: Option<(&'static str, &'static str)>,
-    reported: Told,
+    received: Commands,
 }
 
 impl Peer {
@@ -48,7 +48,7 @@ impl Peer {
             inactive: false,
             bitmap: None,
             refuses: None,
-            reported: Told::default(),
+            received: Commands::default(),
         }
     }
 
@@ -76,7 +76,7 @@ impl Peer {
             let Ok(Some(line)) = lines.next_line().await else { return };
             let asked: Value = serde_json::from_str(&line).expect("JSON");
             let command = asked["execute"].as_str().expect("a command").to_owned();
-            self.reported.lock().expect("no panic").push(command.clone());
+            self.received.lock().expect("no panic").push(command.clone());
             if self.closes_at == Some(command.as_str()) {
                 return;
             }
@@ -115,7 +115,7 @@ impl Peer {
     }
 
     fn received(&self, command: &str) -> bool {
-        self.reported.lock().expect("no panic").iter().any(|c| c == command)
+        self.received.lock().expect("no panic").iter().any(|c| c == command)
     }
 }
 
@@ -125,7 +125,7 @@ struct Guest {
     frozen: Arc<Mutex<bool>>,
     /// The command that gets no answer while this is set.
     hangs_at: Arc<Mutex<Option<&'static str>>>,
-    reported: Told,
+    received: Commands,
 }
 
 impl Guest {
@@ -133,7 +133,7 @@ impl Guest {
         Self {
             frozen: Arc::new(Mutex::new(frozen)),
             hangs_at: Arc::default(),
-            reported: Told::default(),
+            received: Commands::default(),
         }
     }
 
@@ -158,7 +158,7 @@ impl Guest {
             let begin = line.iter().position(|b| *b == b'{').expect("JSON");
             let asked: Value = serde_json::from_slice(&line[begin..]).expect("JSON");
             let command = asked["execute"].as_str().expect("a command").to_owned();
-            self.reported.lock().expect("no panic").push(command.clone());
+            self.received.lock().expect("no panic").push(command.clone());
             if *self.hangs_at.lock().expect("no panic") == Some(command.as_str()) {
                 continue;
             }
@@ -190,7 +190,7 @@ impl Guest {
     }
 
     fn received(&self, command: &str) -> bool {
-        self.reported.lock().expect("no panic").iter().any(|c| c == command)
+        self.received.lock().expect("no panic").iter().any(|c| c == command)
     }
 }
 

@@ -23,7 +23,7 @@ struct Monitor {
     conts_refused: usize,
     /// What happens to the VM while its disks are changed.
     meanwhile: Option<&'static str>,
-    reported: Vec<String>,
+    received: Vec<String>,
 }
 
 /// A VM behind a scripted monitor.
@@ -41,7 +41,7 @@ impl Scene {
     async fn new(state: &'static str, conts_refused: usize, open: bool) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let (socket, tasks) = (dir.path().join("web.qmp"), TaskGroup::new("test"));
-        let monitor = Monitor { state, conts_refused, meanwhile: None, reported: Vec::new() };
+        let monitor = Monitor { state, conts_refused, meanwhile: None, received: Vec::new() };
         let monitor = Arc::new(Mutex::new(monitor));
         let gate = watch::Sender::new(open);
         serve(&socket, monitor.clone(), gate.subscribe());
@@ -60,7 +60,7 @@ impl Scene {
     }
 
     fn received(&self, command: &str) -> usize {
-        self.now(|m| m.reported.iter().filter(|c| *c == command).count())
+        self.now(|m| m.received.iter().filter(|c| *c == command).count())
     }
 
     fn recorded(&self) -> usize {
@@ -88,7 +88,7 @@ fn serve(socket: &Path, monitor: Arc<Mutex<Monitor>>, mut gate: watch::Receiver<
             let Ok(Some(line)) = lines.next_line().await else { return };
             let asked: Value = serde_json::from_str(&line).expect("JSON");
             let command = asked["execute"].as_str().expect("a command");
-            monitor.lock().expect("no panic").reported.push(command.to_owned());
+            monitor.lock().expect("no panic").received.push(command.to_owned());
             if command == "qom-set" && gate.wait_for(|open| *open).await.is_err() {
                 return;
             }
