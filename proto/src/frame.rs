@@ -15,12 +15,15 @@
 //! | list named | `ListNamed` | `NamedRecord`... then `End` |
 //! | list PG (storage nodes only) | `ListPg` | `PgIds`... then `End` |
 //! | list names (storage nodes only, from version 2) | `ListNames` | `Names` |
+//! | digests (storage nodes only, from version 4) | `AskDigests` | `Digests` |
+//! | list ids (storage nodes only, from version 4) | `ListIds` | `PgIds`... then `End` |
 //! | any | | `Refused` instead of the answer |
 
 mod coding;
 
 use bytes::Bytes;
 
+use crate::digest::{Digest, IdRange};
 use crate::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation, PgId, SessionId, Window};
 use crate::record::{HEADER_LEN, MAX_PAYLOAD};
 use crate::wire::DecodeError;
@@ -28,8 +31,8 @@ use crate::wire::DecodeError;
 /// ALPN protocol id.
 pub const ALPN: &[u8] = b"outrider-chunk/1";
 /// Protocol version of this release. Version 2 added [`Frame::ListNames`] and [`Frame::Names`];
-/// version 3 removes old copies of the coordinators' state.
-pub const PROTOCOL_VERSION: u16 = 3;
+/// version 3 removes old copies of the coordinators' state; version 4 added digests.
+pub const PROTOCOL_VERSION: u16 = 4;
 /// Oldest version that this release understands.
 pub const OLDEST_VERSION: u16 = 1;
 /// Largest frame: the largest record with its prefix, rounded up. Checked before anything is allocated.
@@ -38,6 +41,8 @@ pub const MAX_FRAME_LEN: usize = HEADER_LEN + MAX_PAYLOAD + 1024;
 pub const MAX_IDS: usize = 32_768;
 /// Maximum number of names in one `Names`: about 600 KiB with the longest keys.
 pub const MAX_NAMES: usize = 8192;
+/// Maximum number of ranges in one `AskDigests`.
+pub const MAX_RANGES: usize = 1024;
 /// Maximum length of a named record's key, bytes.
 pub const MAX_KEY_LEN: usize = 64;
 
@@ -283,6 +288,23 @@ pub enum Frame {
         /// Keys in order, each with the fence under which it was written. At most [`MAX_NAMES`].
         names: Vec<(Vec<u8>, u64)>,
     },
+    /// Storage nodes only, from version 4: asks for digests of the ids that the node has.
+    AskDigests {
+        /// At most [`MAX_RANGES`].
+        ranges: Vec<IdRange>,
+    },
+    /// The answer to `AskDigests`.
+    Digests {
+        /// One for each range, in the same order.
+        digests: Vec<Digest>,
+    },
+    /// Storage nodes only, from version 4: asks for the next ids of a range, in order.
+    ListIds {
+        /// The id before the first one.
+        after: ChunkId,
+        /// The highest id that is wanted.
+        last: ChunkId,
+    },
     /// The request was refused.
     Refused {
         /// Reason, for programs.
@@ -339,6 +361,9 @@ impl Frame {
             Self::HaveLocal { .. } => "HaveLocal",
             Self::ListNames { .. } => "ListNames",
             Self::Names { .. } => "Names",
+            Self::AskDigests { .. } => "AskDigests",
+            Self::Digests { .. } => "Digests",
+            Self::ListIds { .. } => "ListIds",
             Self::Refused { .. } => "Refused",
         }
     }

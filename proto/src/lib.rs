@@ -6,6 +6,7 @@
 //! `tests/golden/` pins them.
 
 pub mod backup_options;
+pub mod digest;
 pub mod error_code;
 pub mod frame;
 pub mod ids;

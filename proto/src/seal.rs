@@ -111,6 +111,8 @@ pub struct Sealer {
 }
 
 thread_local! {
+    /// Compressed bytes, before the length of their record is known.
+    static COMPRESSED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     static COMPRESSOR: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
     static DECOMPRESSOR: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
 }
@@ -180,16 +182,16 @@ impl Sealer {
             return Err(SealError::TooLong { len: plain.len() });
         }
         let start = HEADER_LEN + clear.len();
-        let mut out = vec![0u8; bound];
-        out[HEADER_LEN..start].copy_from_slice(clear);
-        let body = &mut out[start..bound - TAG_LEN];
-        let (codec, body_len) = match compress_into(plain, body) {
-            Some(len) => (Codec::Zstd, len),
-            None => {
-                body[..plain.len()].copy_from_slice(plain);
-                (Codec::Stored, plain.len())
+        // Budgets count the length of a record, so it must not occupy more memory than that.
+        let assemble = |body: &[u8]| [&[0; HEADER_LEN], clear, body, &[0; TAG_LEN]].concat();
+        let (codec, mut out) = COMPRESSED.with_borrow_mut(|buffer| {
+            buffer.resize(buffer.len().max(plain.len()), 0);
+            match compress_into(plain, buffer) {
+                Some(len) => (Codec::Zstd, assemble(&buffer[..len])),
+                None => (Codec::Stored, assemble(plain)),
             }
-        };
+        });
+        let body_len = out.len() - start - TAG_LEN;
         let mut header = Header {
             kind,
             cipher: CIPHER_AES_256_GCM,
@@ -213,8 +215,7 @@ impl Sealer {
                 &mut out[start..start + body_len],
             )
             .map_err(|_| SealError::TooLong { len: plain.len() })?;
-        out[start + body_len..start + body_len + TAG_LEN].copy_from_slice(tag.as_ref());
-        out.truncate(start + body_len + TAG_LEN);
+        out[start + body_len..].copy_from_slice(tag.as_ref());
         header.payload_hash = *blake3::hash(&out[HEADER_LEN..]).as_bytes();
         out[..HEADER_LEN].copy_from_slice(&header.encode());
         Record::decode_unverified(Bytes::from(out))

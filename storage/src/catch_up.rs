@@ -2,6 +2,7 @@
 //! periodically.
 
 mod compared;
+mod differences;
 pub mod followed;
 mod moving;
 
@@ -119,9 +120,7 @@ impl CatchUp {
         compared: &mut Compared,
     ) -> Result<(), CatchUpError> {
         let session = self.peers.session(peer).await?;
-        for &pg in shared {
-            self.pull(&*session, layout, pg, |_, _| {}).await?;
-        }
+        self.pull_differences(&*session, layout, shared).await?;
         // Read before the comparison: damage that is found during it may affect names that have
         // already been compared.
         let damaged = self.store.status().damaged;
@@ -142,11 +141,24 @@ impl CatchUp {
         session: &dyn ChunkSession,
         layout: &Layout,
         pg: PgId,
+        passed: impl FnMut(&ChunkId, u64),
+    ) -> Result<(), CatchUpError> {
+        self.pull_listed(session, layout, pg, |after| session.list_pg(pg, after), passed).await
+    }
+
+    /// Fetches the listed records that this node lacks. `list` returns the ids that follow an id.
+    async fn pull_listed<F: Future<Output = Result<Vec<ChunkId>, TransportError>>>(
+        &self,
+        session: &dyn ChunkSession,
+        layout: &Layout,
+        pg: PgId,
+        list: impl Fn(ChunkId) -> F,
         mut passed: impl FnMut(&ChunkId, u64),
     ) -> Result<(), CatchUpError> {
         let mut after = ChunkId::HOLE;
         loop {
-            let ids = session.list_pg(pg, after).await?;
+            let ids = list(after).await?;
+            self.metrics.compared_ids.inc_by(ids.len() as u64);
             let Some(&last) = ids.last() else { return Ok(()) };
             after = last;
             let mut missing = Vec::new();

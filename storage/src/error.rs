@@ -34,8 +34,8 @@ pub enum OpenError {
     Tables {
         /// Path of the folder.
         path: PathBuf,
-        /// The error from sled.
-        source: sled::Error,
+        /// The error from the tables.
+        source: crate::index::IndexError,
     },
     /// A small state file has unexpected content.
     #[error(

@@ -4,14 +4,22 @@
 //! the whole index can be rebuilt by reading the segments once. The same atomic step also stores
 //! how much of each segment is indexed.
 
-mod memory;
-mod sled_index;
+mod lsm;
+mod rows;
+mod table;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use outrider_format::segment::SegmentNumber;
+use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::ids::ChunkId;
 
-pub use memory::MemoryIndex;
-pub use sled_index::SledIndex;
+pub use self::lsm::LsmTable;
+use self::rows::{COUNT_KEY, chunk_key, list_key, read_key, read_number, read_place, through_key};
+pub use self::table::{Batch, MemoryTable, Row, SledTable, Table};
 
 /// The position of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +32,12 @@ pub struct Location {
     pub len: u32,
 }
 
-/// The indexed length of a sealed segment whose records are all indexed.
+/// The indexed length of a sealed segment whose chunks are all indexed.
 pub const WHOLE: u64 = u64::MAX;
+/// The indexed length of a sealed segment of named records, which have a table of their own.
+pub const NAMES: u64 = u64::MAX - 1;
+/// Number of entries that are read at once to compute digests.
+const PAGE: usize = 4096;
 
 /// An index operation failed. The store can only continue after a restart, which rebuilds the
 /// index.
@@ -34,78 +46,201 @@ pub const WHOLE: u64 = u64::MAX;
 pub struct IndexError(pub String);
 
 /// The chunk index. Any thread may call its operations, but only one thread writes.
-pub trait ChunkIndex: Send + Sync + 'static {
+pub struct ChunkIndex {
+    table: Box<dyn Table>,
+    count: AtomicU64,
+    /// Locked while the table is changed.
+    digests: Mutex<Digests>,
+}
+
+/// Digests by the first and second byte of their ids. Those of a first byte are computed when they
+/// are first needed, and kept up to date from then on.
+type Digests = BTreeMap<u8, Vec<Digest>>;
+
+impl ChunkIndex {
+    /// The index in a table.
+    pub fn open(table: impl Table) -> Result<Self, IndexError> {
+        let count = table.get(COUNT_KEY)?.map_or(Ok(0), |value| read_number(&value))?;
+        Ok(Self { table: Box::new(table), count: count.into(), digests: Mutex::default() })
+    }
+
     /// The position of a chunk; `None` if it is not indexed.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn get(&self, id: &ChunkId) -> Result<Option<Location>, IndexError>;
+    pub fn get(&self, id: &ChunkId) -> Result<Option<Location>, IndexError> {
+        self.table.get(&chunk_key(id))?.map(|value| read_place(&value)).transpose()
+    }
 
     /// Adds entries and updates the indexed lengths of segments, in one atomic step.
-    ///
-    /// # Errors
-    /// [`IndexError`]. Nothing was added.
-    fn insert(
+    pub fn insert(
         &self,
         entries: &[(ChunkId, Location)],
         through: &[(SegmentNumber, u64)],
-    ) -> Result<(), IndexError>;
+    ) -> Result<(), IndexError> {
+        let (mut batch, mut added) = (Batch::new(), Vec::new());
+        let mut lists = BTreeMap::new();
+        for (id, at) in entries {
+            let repeated = batch.insert(chunk_key(id).into(), Some(rows::place(at))).is_some();
+            if !repeated && self.get(id)?.is_none() {
+                added.push(*id);
+            }
+            let (lowest, highest, ids) = lists.entry(at.segment).or_insert((u64::MAX, 0, vec![]));
+            (*lowest, *highest) = (at.offset.min(*lowest), at.offset.max(*highest));
+            ids.extend_from_slice(&id.0);
+        }
+        for (segment, (lowest, highest, ids)) in lists {
+            batch.insert(list_key(segment, lowest, highest), Some(ids));
+        }
+        for (segment, through) in through {
+            batch.insert(through_key(*segment), Some(through.to_le_bytes().into()));
+        }
+        self.change(batch, &added, &[])
+    }
 
     /// Removes an id if it is indexed at this position. Returns whether it was.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn remove(&self, id: &ChunkId, at: &Location) -> Result<bool, IndexError>;
+    pub fn remove(&self, id: &ChunkId, at: &Location) -> Result<bool, IndexError> {
+        let here = self.get(id)? == Some(*at);
+        if here {
+            self.change(Batch::new(), &[], &[*id])?;
+        }
+        Ok(here)
+    }
 
     /// Removes all ids that are indexed in `from..to` of a segment.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn cut(&self, segment: SegmentNumber, from: u64, to: u64) -> Result<(), IndexError>;
+    pub fn cut(&self, segment: SegmentNumber, from: u64, to: u64) -> Result<(), IndexError> {
+        self.change(Batch::new(), &[], &self.within(segment, from, to)?)
+    }
 
-    /// The ids that are indexed in `from..to` of a segment.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn within(
+    /// The ids that are indexed in `from..to` of a segment, in the order of their positions.
+    pub fn within(
         &self,
         segment: SegmentNumber,
         from: u64,
         to: u64,
-    ) -> Result<Vec<ChunkId>, IndexError>;
+    ) -> Result<Vec<ChunkId>, IndexError> {
+        let mut found = Vec::new();
+        for (_, list) in self.lists(segment)? {
+            for id in list.as_chunks().0.iter().copied().map(ChunkId) {
+                let here = |at: &Location| at.segment == segment && (from..to).contains(&at.offset);
+                found.extend(self.get(&id)?.filter(here).map(|at| (at.offset, id)));
+            }
+        }
+        found.sort_unstable();
+        found.dedup();
+        Ok(found.into_iter().map(|(_, id)| id).collect())
+    }
 
     /// Removes a segment and all ids that are indexed in it.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn forget(&self, segment: SegmentNumber) -> Result<(), IndexError>;
+    pub fn forget(&self, segment: SegmentNumber) -> Result<(), IndexError> {
+        let lists = self.lists(segment)?.into_iter().map(|(key, _)| key);
+        let batch = lists.chain([through_key(segment)]).map(|key| (key, None)).collect();
+        self.change(batch, &[], &self.within(segment, 0, u64::MAX)?)
+    }
 
-    /// The indexed length of each segment; [`WHOLE`] for sealed ones.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn through(&self) -> Result<Vec<(SegmentNumber, u64)>, IndexError>;
+    /// The indexed length of each segment; [`WHOLE`] or [`NAMES`] for sealed ones.
+    pub fn through(&self) -> Result<Vec<(SegmentNumber, u64)>, IndexError> {
+        let [first, last] = [0, u64::MAX].map(SegmentNumber).map(through_key);
+        let mark = |(key, value): Row| {
+            Ok((SegmentNumber(u64::from_be_bytes(read_key(&key)?)), read_number(&value)?))
+        };
+        self.table.range(&first, &last, usize::MAX)?.into_iter().map(mark).collect()
+    }
 
     /// Up to `limit` entries that follow `after` and are not greater than `last`, in order of their
     /// ids.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn entries(
+    pub fn entries(
         &self,
         after: ChunkId,
         last: ChunkId,
         limit: usize,
-    ) -> Result<Vec<(ChunkId, Location)>, IndexError>;
+    ) -> Result<Vec<(ChunkId, Location)>, IndexError> {
+        if after >= last {
+            return Ok(Vec::new());
+        }
+        let first = [&chunk_key(&after)[..], &[0]].concat();
+        let entry = |(key, value): Row| Ok((ChunkId(read_key(&key)?), read_place(&value)?));
+        self.table.range(&first, &chunk_key(&last), limit)?.into_iter().map(entry).collect()
+    }
+
+    /// The digest of the ids in a range. Only the first call for a range reads the table.
+    pub fn digest(&self, range: IdRange) -> Result<Digest, IndexError> {
+        let ([first, from], [last, to]) = (range.first.to_be_bytes(), range.last.to_be_bytes());
+        let mut sum = Digest::default();
+        for byte in first..=last {
+            let mut digests = self.digests();
+            let known = match digests.entry(byte) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(place) => place.insert(self.compute_digests(byte)?),
+            };
+            let from = if byte == first { from.into() } else { 0 };
+            let to = if byte == last { to.into() } else { 255 };
+            sum = known.get(from..=to).unwrap_or_default().iter().fold(sum, Digest::union);
+        }
+        Ok(sum)
+    }
 
     /// Number of chunks.
-    fn count(&self) -> u64;
+    pub fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
 
-    /// Makes the index durable, so that it opens faster next time.
-    ///
-    /// # Errors
-    /// [`IndexError`].
-    fn flush(&self) -> Result<(), IndexError>;
+    /// Free disk space that the index needs to rewrite a part of its files, bytes.
+    pub fn working_space(&self) -> u64 {
+        self.count().saturating_mul(128).min(1 << 30)
+    }
+
+    /// Makes the index durable.
+    pub fn flush(&self) -> Result<(), IndexError> {
+        self.table.flush()
+    }
+
+    /// Applies a batch that contains the `added` ids, and removes the others.
+    fn change(
+        &self,
+        mut batch: Batch,
+        added: &[ChunkId],
+        removed: &[ChunkId],
+    ) -> Result<(), IndexError> {
+        let mut digests = self.digests();
+        let count = self.count() + added.len() as u64 - removed.len() as u64;
+        batch.extend(removed.iter().map(|id| (chunk_key(id).into(), None)));
+        batch.insert(COUNT_KEY.into(), Some(count.to_le_bytes().into()));
+        self.table.apply(batch)?;
+        self.count.store(count, Ordering::Relaxed);
+        let mut update = |ids: &[ChunkId], how: fn(&mut Digest, &ChunkId)| {
+            for id in ids {
+                if let Some(known) = digests.get_mut(&id.0[0]) {
+                    how(&mut known[usize::from(id.0[1])], id);
+                }
+            }
+        };
+        update(added, Digest::add);
+        update(removed, Digest::remove);
+        Ok(())
+    }
+
+    fn compute_digests(&self, byte: u8) -> Result<Vec<Digest>, IndexError> {
+        let first = u16::from(byte) << 8;
+        let (mut after, last) = IdRange { first, last: first + 255 }.bounds();
+        let mut digests = vec![Digest::default(); 256];
+        loop {
+            let entries = self.entries(after, last, PAGE)?;
+            for (id, _) in &entries {
+                digests[usize::from(id.0[1])].add(id);
+                after = *id;
+            }
+            if entries.len() < PAGE {
+                return Ok(digests);
+            }
+        }
+    }
+
+    fn lists(&self, segment: SegmentNumber) -> Result<Vec<Row>, IndexError> {
+        let [first, last] = [0, u64::MAX].map(|offset| list_key(segment, offset, offset));
+        self.table.range(&first, &last, usize::MAX)
+    }
+
+    fn digests(&self) -> MutexGuard<'_, Digests> {
+        self.digests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 #[cfg(test)]

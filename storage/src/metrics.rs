@@ -30,6 +30,8 @@ pub struct StorageMetrics {
     pub refused: Counter<u64, AtomicU64>,
     /// Records fetched from other replicas.
     pub caught_up: Counter<u64, AtomicU64>,
+    /// Ids of other replicas that were looked up here to find missing records.
+    pub compared_ids: Counter<u64, AtomicU64>,
     /// Ids known to be missing on this node.
     pub catching_up: Gauge<i64, AtomicI64>,
     /// Bytes of all segments.
@@ -77,6 +79,7 @@ impl StorageMetrics {
         r.register("barriers", "Barriers answered", m.barriers.clone());
         r.register("refused_requests", "Requests refused", m.refused.clone());
         r.register("caught_up_records", "Records fetched from replicas", m.caught_up.clone());
+        r.register("compared_ids", "Ids of replicas looked up here", m.compared_ids.clone());
         r.register("catching_up_ids", "Ids known to be missing here", m.catching_up.clone());
         r.register("stored_bytes", "Bytes of all segments", m.stored_bytes.clone());
         r.register("chunks", "Durable chunks", m.chunks.clone());

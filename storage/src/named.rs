@@ -31,6 +31,8 @@ pub struct NamedEntry {
 pub struct NamedTable {
     names: sled::Tree,
     fences: sled::Tree,
+    /// The sealed segments whose names are all in the table.
+    scanned: sled::Tree,
 }
 
 /// The key under which the table stores a name's fence.
@@ -45,7 +47,22 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn open(db: &sled::Db) -> Result<Self, IndexError> {
-        Ok(Self { names: db.open_tree("names")?, fences: db.open_tree("fences")? })
+        Ok(Self {
+            names: db.open_tree("names")?,
+            fences: db.open_tree("fences")?,
+            scanned: db.open_tree("scanned")?,
+        })
+    }
+
+    /// Whether all names of a sealed segment were added. The chunk index cannot say that, because
+    /// this table may be lost without it.
+    pub(crate) fn is_scanned(&self, segment: SegmentNumber) -> Result<bool, IndexError> {
+        Ok(self.scanned.contains_key(segment.0.to_be_bytes())?)
+    }
+
+    /// Records that all names of a sealed segment were added.
+    pub(crate) fn set_scanned(&self, segment: SegmentNumber) -> Result<(), IndexError> {
+        Ok(self.scanned.insert(segment.0.to_be_bytes(), &[]).map(drop)?)
     }
 
     /// Finds the record with a name.

@@ -298,6 +298,10 @@ async fn answer(
             }
             Frame::HaveLocal { ids } => read::have_local(context, access, &ids, &mut send).await,
             Frame::Get { ids } => read::get(context, access, ids, &mut send).await,
+            Frame::AskDigests { ranges } => read::digests(context, access, ranges, &mut send).await,
+            Frame::ListIds { after, last } => {
+                read::list_ids(context, access, after, last, &mut send).await
+            }
             Frame::ListPg { pg, after } => {
                 read::list_pg(context, access, pg, after, &mut send).await
             }

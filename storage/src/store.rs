@@ -7,6 +7,7 @@
 pub(crate) mod collecting;
 mod committer;
 mod examining;
+mod tables;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,13 +18,14 @@ use outrider_format::entry::{Name, Provenance};
 use outrider_format::segment;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::fs::{self, DirLock, FsError};
+use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, FabricId, NodeIncarnation};
 use outrider_proto::record::Record;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::error::{OpenError, StoreError};
-use crate::index::{ChunkIndex, IndexError, Location, MemoryIndex, SledIndex};
+use crate::index::{ChunkIndex, IndexError, Location};
 use crate::losses::Losses;
 use crate::named::{NamedEntry, NamedTable};
 use crate::segment::disk::{Disk, SystemDisk};
@@ -37,8 +39,8 @@ use self::committer::{Command, Committer, FoundBy};
 /// Type of the chunk index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexKind {
-    /// On disk, in sled.
-    Sled,
+    /// On disk.
+    Disk,
     /// In memory, rebuilt at every start.
     Memory,
 }
@@ -78,7 +80,7 @@ impl StoreConfig {
             queue_bytes: 32 << 20,
             min_free: 256 << 20,
             quota: u64::MAX,
-            index: IndexKind::Sled,
+            index: IndexKind::Disk,
             table_cache: 32 << 20,
         }
     }
@@ -116,7 +118,7 @@ pub struct StoreStatus {
 
 pub(crate) struct Shared {
     config: StoreConfig,
-    index: Arc<dyn ChunkIndex>,
+    index: ChunkIndex,
     named: NamedTable,
     failed: OnceLock<String>,
     stored_bytes: AtomicU64,
@@ -168,19 +170,7 @@ impl Store {
         let segments = dir.join("segments");
         fs::create_dir_durable(&segments)?;
         let incarnation = next_incarnation(&dir.join("incarnation"))?;
-        let db = open_tables(&dir.join("tables"), config.table_cache)?;
-        let tables = |error: IndexError| OpenError::Segment {
-            path: dir.join("tables"),
-            source: std::io::Error::other(error.to_string()),
-        };
-        let named = NamedTable::open(&db).map_err(tables)?;
-        let index: Arc<dyn ChunkIndex> = match config.index {
-            IndexKind::Memory => Arc::new(MemoryIndex::default()),
-            IndexKind::Sled => {
-                let tree = db.open_tree("chunks").map_err(|e| tables(e.into()))?;
-                Arc::new(SledIndex::open(tree).map_err(tables)?)
-            }
-        };
+        let (index, named, db) = tables::open(dir, &config)?;
         let place = SegmentPlace {
             dir: segments.clone(),
             fabric: config.fabric,
@@ -189,7 +179,7 @@ impl Store {
             segment_size: config.segment_size,
             disk,
         };
-        let recovered = recover(&place, &*index, &named)?;
+        let recovered = recover(&place, &index, &named)?;
         let report = &recovered.report;
         tracing::info!(
             %incarnation,
@@ -340,6 +330,24 @@ impl Store {
                 return Ok(ids);
             }
         }
+    }
+
+    /// The digest of the durable ids in each range. Chunks that the current collection is about to
+    /// remove count until they are gone.
+    ///
+    /// # Errors
+    /// [`StoreError::Tables`].
+    pub async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, StoreError> {
+        // Work that has begun must not keep the index open after the store is closed.
+        let shared = Arc::downgrade(&self.shared);
+        let of = move |range| {
+            let shared = shared.upgrade()?;
+            Some(shared.index.digest(range).map_err(|e| shared.tables(&e)))
+        };
+        let all = tokio::task::spawn_blocking(move || {
+            ranges.into_iter().map(of).collect::<Option<Result<_, _>>>()
+        });
+        all.await.ok().flatten().unwrap_or_else(|| Err(self.closed()))
     }
 
     /// The named records whose key starts with `prefix`, in key order, without their content.
@@ -530,23 +538,4 @@ fn next_incarnation(path: &Path) -> Result<NodeIncarnation, OpenError> {
     let next = last.saturating_add(1).max(SystemClock::new().unix_millis());
     fs::write_atomic(path, format!("{next}\n").as_bytes())?;
     Ok(NodeIncarnation(next))
-}
-
-/// Opens sled. Tables that cannot be opened are recreated, since the segments contain all of their
-/// data.
-fn open_tables(dir: &Path, cache: u64) -> Result<sled::Db, OpenError> {
-    let open = || sled::Config::new().path(dir).cache_capacity(cache).open();
-    match open() {
-        Ok(db) => Ok(db),
-        Err(error) => {
-            tracing::warn!(%error, path = %dir.display(), "the tables do not open; they are rebuilt from the segments");
-            match std::fs::remove_dir_all(dir) {
-                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(FsError::io("remove", dir)(e).into());
-                }
-                _ => {}
-            }
-            open().map_err(|source| OpenError::Tables { path: dir.to_owned(), source })
-        }
-    }
 }

@@ -421,3 +421,29 @@ async fn an_oversize_frame_is_refused() {
     assert!(matches!(answer, Frame::Refused { refusal: Refusal::Protocol, .. }), "{answer:?}");
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_returns_lists_only_the_ranges_in_which_it_lacks_something() {
+    let mut cluster = Cluster::start(2, 2, 1).await;
+    let agent = cluster.agent("hv1");
+    let client = cluster.client(&agent, ClientRole::Agent);
+    let store = cluster.job(&client, "hv1", BACKUP);
+    put_all(&store, 0..5000).await;
+    store.barrier().await.expect("durable");
+    until("two copies", || cluster.nodes.values().all(|n| n.store.status().chunks == 5000)).await;
+    cluster.stop_node("s2").await;
+    put_all(&store, 5000..5001).await;
+    while let Err(BarrierError::Lost { .. }) = store.barrier().await {
+        put_all(&store, 5000..5001).await;
+    }
+    cluster.start_node("s2").await;
+    cluster.publish(1);
+    let s2 = &cluster.nodes["s2"];
+    until("it has caught up", || s2.store.status().chunks == 5001 && !*s2.incomplete.borrow())
+        .await;
+    let metrics = cluster.metrics["s2"].render();
+    let line = metrics.lines().find(|l| l.starts_with("outrider_storage_compared_ids_total"));
+    let compared = line.and_then(|l| l.rsplit(' ').next()?.parse::<u32>().ok()).expect("counted");
+    assert!((1..100).contains(&compared), "{compared} of 5001 ids were listed");
+    cluster.shutdown().await;
+}

@@ -153,7 +153,7 @@ fn all_there(store: &Store, ids: &[ChunkId]) -> bool {
 
 #[tokio::test]
 async fn an_id_is_known_only_after_its_bytes_are_synced_and_a_crash_takes_only_the_rest() {
-    for index in [IndexKind::Sled, IndexKind::Memory] {
+    for index in [IndexKind::Disk, IndexKind::Memory] {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = CrashDisk::default();
         let open = || Store::open_on(dir.path(), config(index), Arc::new(disk.clone()));
@@ -218,7 +218,7 @@ fn a_folder_that_was_emptied_or_set_back_is_another_incarnation() {
 #[tokio::test]
 async fn a_lost_index_is_rebuilt_with_the_same_answers_and_incarnations_grow() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(dir.path(), config(IndexKind::Sled)).expect("opened");
+    let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
     let ids = put(&store, 0..60).await;
     let name = Name { space: Space::Journal as u8, key: vec![5; 20], fence: 3 };
     store.put_named(name.clone(), append(record(1)).provenance, journal()).await.expect("kept");
@@ -227,7 +227,7 @@ async fn a_lost_index_is_rebuilt_with_the_same_answers_and_incarnations_grow() {
     assert!(status.segments > 3, "several were sealed: {status:?}");
     store.close();
     std::fs::remove_dir_all(dir.path().join("tables")).expect("removed");
-    let store = Store::open(dir.path(), config(IndexKind::Sled)).expect("rebuilt");
+    let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("rebuilt");
     assert!(store.incarnation() > incarnation, "grows with each start");
     assert!(all_there(&store, &ids));
     assert_eq!(store.status().chunks, 60);
@@ -237,6 +237,29 @@ async fn a_lost_index_is_rebuilt_with_the_same_answers_and_incarnations_grow() {
     let stale = Name { fence: 2, ..name };
     let refused = store.put_named(stale, append(record(1)).provenance, journal()).await;
     assert_eq!(refused, Err(StoreError::Fenced { seen: 3, given: 2 }), "fences survive, too");
+}
+
+/// A collection would take the chunks of roots that are not in the table for garbage.
+#[tokio::test]
+async fn names_and_chunks_come_back_whichever_of_their_tables_is_lost_or_damaged() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = StoreConfig { segment_size: 1, ..config(IndexKind::Disk) };
+    let open = || Store::open(dir.path(), config.clone()).expect("opened");
+    let store = open();
+    let ids = put(&store, 0..3).await;
+    for n in 0..3 {
+        let name = Name { space: Space::Journal as u8, key: vec![n; 20], fence: 3 };
+        store.put_named(name, append(record(1)).provenance, journal()).await.expect("kept");
+    }
+    store.close();
+    open().close();
+    for harmed in ["tables", "index", "index/version", "index/damaged", "index/0.jnl"] {
+        let path = dir.path().join(harmed);
+        std::fs::remove_dir_all(&path).or_else(|_| std::fs::write(&path, "?")).expect("harmed");
+        let store = open();
+        assert!(all_there(&store, &ids) && store.status().chunks == 3, "{harmed}");
+        assert_eq!(store.list_named(Space::Journal, &[]).expect("listed").len(), 3, "{harmed}");
+    }
 }
 
 fn journal() -> Record {
@@ -264,14 +287,14 @@ fn newest(dir: &Path, extension: &str) -> PathBuf {
 #[tokio::test]
 async fn a_torn_tail_is_cut_and_damage_below_the_watermark_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(dir.path(), config(IndexKind::Sled)).expect("opened");
+    let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
     let ids = put(&store, 0..4).await;
     store.sync().await.expect("synced");
     store.close();
     let path = newest(dir.path(), "open");
     let whole = std::fs::read(&path).expect("read");
     std::fs::write(&path, [whole.as_slice(), b"OSR1 torn"].concat()).expect("written");
-    let store = Store::open(dir.path(), config(IndexKind::Sled)).expect("opened");
+    let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
     assert_eq!(store.status().damaged, 0);
     store.close();
     assert_eq!(std::fs::metadata(&path).expect("there").len(), whole.len() as u64);
@@ -279,7 +302,7 @@ async fn a_torn_tail_is_cut_and_damage_below_the_watermark_is_reported() {
     let mut bytes = whole.clone();
     bytes[400] ^= 1;
     std::fs::write(&path, &bytes).expect("written");
-    let store = Store::open(dir.path(), config(IndexKind::Sled)).expect("opened");
+    let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
     assert_eq!(store.status().damaged, 1);
     assert!(!store.contains(&ids[0]).expect("asked"), "damaged bytes are not answered with yes");
     assert!(all_there(&store, &ids[1..]));
@@ -408,7 +431,7 @@ async fn bytes_that_a_failed_sync_left_in_memory_are_on_the_disk_before_a_restar
 async fn without_watermarks_damage_costs_the_damaged_record_only() {
     for lose in [|p: &Path| std::fs::remove_file(p), |p: &Path| std::fs::write(p, [7; 8192])] {
         let dir = tempfile::tempdir().expect("a directory");
-        let open = || Store::open(dir.path(), config(IndexKind::Sled)).expect("opened");
+        let open = || Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
         let store = open();
         let ids = put(&store, 0..4).await;
         store.sync().await.expect("synced");
@@ -441,7 +464,7 @@ async fn without_watermarks_damage_costs_the_damaged_record_only() {
 
 #[tokio::test]
 async fn a_rotten_record_is_forgotten_counted_once_and_taken_in_again() {
-    for index in [IndexKind::Sled, IndexKind::Memory] {
+    for index in [IndexKind::Disk, IndexKind::Memory] {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || Store::open(dir.path(), config(index)).expect("opened");
         let store = open();
@@ -481,7 +504,7 @@ async fn a_rotten_record_is_forgotten_counted_once_and_taken_in_again() {
 #[tokio::test]
 async fn a_rotten_named_record_is_taken_in_again_and_its_fence_stays() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(dir.path(), config(IndexKind::Sled)).expect("opened");
+    let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
     let provenance = append(record(1)).provenance;
     let name = Name { space: Space::Journal as u8, key: vec![5; 20], fence: 3 };
     let entry = journal();

@@ -127,8 +127,9 @@ pub fn is_tmpfs(path: &Path) -> Result<bool, FsError> {
 }
 
 /// Removes a part of a file from the system's page cache, so that the next read accesses the disk.
-/// Data that has not been written back stays in the cache. This is a hint: reads are correct even
-/// if the system ignores it.
+/// Data that has not been written back stays in the cache, and the system starts to write it. A
+/// `len` of 0 means the rest of the file. This is a hint: reads are correct even if the system
+/// ignores it.
 pub fn forget_cached(file: &File, offset: u64, len: u64) {
     platform::forget_cached(file, offset, len);
 }

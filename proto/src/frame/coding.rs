@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{Frame, FrameError, MAX_IDS, MAX_KEY_LEN, MAX_NAMES, Presence, Refusal, Space};
+use super::{
+    Frame, FrameError, MAX_IDS, MAX_KEY_LEN, MAX_NAMES, MAX_RANGES, Presence, Refusal, Space,
+};
+use crate::digest::{Digest, IdRange};
 use crate::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation, PgId, SessionId, Window};
 use crate::wire::{DecodeError, Put as _, Reader};
 
@@ -99,6 +102,24 @@ impl Frame {
                     put_key(&mut out, key);
                     out.put_u64(*fence);
                 }
+            }
+            Self::AskDigests { ranges } => {
+                out.put_u32(ranges.len() as u32);
+                for range in ranges {
+                    out.put_u16(range.first);
+                    out.put_u16(range.last);
+                }
+            }
+            Self::Digests { digests } => {
+                out.put_u32(digests.len() as u32);
+                for digest in digests {
+                    out.put_u64(digest.count);
+                    out.extend_from_slice(&digest.xor.to_le_bytes());
+                }
+            }
+            Self::ListIds { after, last } => {
+                out.extend_from_slice(&after.0);
+                out.extend_from_slice(&last.0);
             }
             Self::Refused { refusal, message } => {
                 out.put_u16(*refusal as u16);
@@ -227,7 +248,10 @@ impl Frame {
                     .collect::<Result<_, DecodeError>>()?;
                 Self::Names { names }
             }
-            n => return Err(value("frame type", n, "1 to 23")),
+            24 => Self::AskDigests { ranges: read_ranges(&mut r)? },
+            25 => Self::Digests { digests: read_digests(&mut r)? },
+            26 => Self::ListIds { after: ChunkId(r.array()?), last: ChunkId(r.array()?) },
+            n => return Err(value("frame type", n, "1 to 26")),
         };
         r.finish()?;
         Ok(frame)
@@ -258,6 +282,9 @@ impl Frame {
             Self::Refused { .. } => 21,
             Self::ListNames { .. } => 22,
             Self::Names { .. } => 23,
+            Self::AskDigests { .. } => 24,
+            Self::Digests { .. } => 25,
+            Self::ListIds { .. } => 26,
         }
     }
 }
@@ -299,6 +326,20 @@ fn read_ids(r: &mut Reader<'_>) -> Result<Vec<ChunkId>, DecodeError> {
         return Err(value("id count", count, "at most 32768"));
     }
     (0..count).map(|_| Ok(ChunkId(r.array()?))).collect()
+}
+
+fn read_ranges(r: &mut Reader<'_>) -> Result<Vec<IdRange>, DecodeError> {
+    let count = r.count(4)?;
+    if count > MAX_RANGES {
+        return Err(value("range count", count, "at most 1024"));
+    }
+    (0..count).map(|_| Ok(IdRange { first: r.u16()?, last: r.u16()? })).collect()
+}
+
+fn read_digests(r: &mut Reader<'_>) -> Result<Vec<Digest>, DecodeError> {
+    (0..r.count(24)?)
+        .map(|_| Ok(Digest { count: r.u64()?, xor: u128::from_le_bytes(r.array()?) }))
+        .collect()
 }
 
 fn put_key(out: &mut Vec<u8>, key: &[u8]) {

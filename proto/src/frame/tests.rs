@@ -52,6 +52,19 @@ fn samples_of_version_2() -> Vec<Frame> {
     ]
 }
 
+/// Frames that version 4 added.
+fn samples_of_version_4() -> Vec<Frame> {
+    vec![
+        Frame::AskDigests { ranges: vec![IdRange { first: 1, last: 0x203 }] },
+        Frame::Digests { digests: vec![Digest { count: 4, xor: 5 }] },
+        Frame::ListIds { after: ChunkId([6; 32]), last: ChunkId([7; 32]) },
+    ]
+}
+
+fn all_samples() -> impl Iterator<Item = Frame> {
+    [samples(), samples_of_version_2(), samples_of_version_4()].into_iter().flatten()
+}
+
 fn wire(frame: &Frame) -> Vec<u8> {
     let (head, tail) = frame.encode();
     [head.as_ref(), tail.as_ref()].concat()
@@ -59,7 +72,7 @@ fn wire(frame: &Frame) -> Vec<u8> {
 
 #[test]
 fn every_frame_round_trips() {
-    for frame in samples().into_iter().chain(samples_of_version_2()) {
+    for frame in all_samples() {
         let bytes = wire(&frame);
         let len = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes"));
         assert_eq!(len as usize, bytes.len() - 4, "{}", frame.name());
@@ -88,10 +101,11 @@ fn golden_frames_never_change() {
 }
 
 #[test]
-fn golden_frames_of_version_2_never_change() {
-    let added: Vec<_> =
-        samples_of_version_2().iter().map(|f| (f.name().to_owned(), wire(f))).collect();
-    crate::golden::compare("frames-v2.txt", &added);
+fn golden_frames_of_later_versions_never_change() {
+    for (version, added) in [(2, samples_of_version_2()), (4, samples_of_version_4())] {
+        let added: Vec<_> = added.iter().map(|f| (f.name().to_owned(), wire(f))).collect();
+        crate::golden::compare(&format!("frames-v{version}.txt"), &added);
+    }
 }
 
 #[test]
@@ -121,8 +135,8 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_frame_is_refused(index in 0usize..23, cut in 1usize..40) {
-        let frame = samples().into_iter().chain(samples_of_version_2()).nth(index).expect("so many");
+    fn a_cut_frame_is_refused(index in 0usize..26, cut in 1usize..40) {
+        let frame = all_samples().nth(index).expect("so many");
         let bytes = wire(&frame);
         if bytes.len() > 5 + cut
             && let Ok(other) = Frame::decode(&Bytes::from(bytes[4..bytes.len() - cut].to_vec()))

@@ -7,7 +7,7 @@ use outrider_process::network::Network;
 use outrider_process::tasks::TaskGroup;
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch};
 use outrider_proto::layout::Layout;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::error::TransportError;
 use crate::job::{ClaimFolder, JobStore};
@@ -32,6 +32,7 @@ pub struct StoreClient {
     transport: Arc<dyn ChunkTransport>,
     layout: watch::Receiver<Layout>,
     limits: Limits,
+    in_flight: Arc<Semaphore>,
     tasks: TaskGroup,
 }
 
@@ -74,7 +75,8 @@ impl StoreClient {
         layout: watch::Receiver<Layout>,
         limits: Limits,
     ) -> Self {
-        Self { transport, layout, limits, tasks: TaskGroup::new("storage-client") }
+        let in_flight = Arc::new(Semaphore::new(limits.in_flight.max(1)));
+        Self { transport, layout, limits, in_flight, tasks: TaskGroup::new("storage-client") }
     }
 
     /// Opens the store of one job. Connections are made when they are needed.
@@ -95,6 +97,7 @@ impl StoreClient {
             Arc::clone(&self.transport),
             self.layout.clone(),
             self.limits.clone(),
+            Arc::clone(&self.in_flight),
             access,
             folder,
             self.tasks.child("job"),

@@ -19,6 +19,7 @@ use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::client::JobAccess;
 use crate::error::{StoreError, TransportError};
@@ -70,7 +71,9 @@ struct Inner {
     layout: watch::Receiver<Layout>,
     limits: Limits,
     folder: Option<Arc<dyn ClaimFolder>>,
+    /// Shared with the other jobs of the client.
     in_flight: Arc<Semaphore>,
+    closed: CancellationToken,
     sessions: Sessions,
     state: Mutex<State>,
     barrier: Semaphore,
@@ -92,12 +95,12 @@ impl JobStore {
         transport: Arc<dyn ChunkTransport>,
         layout: watch::Receiver<Layout>,
         limits: Limits,
+        in_flight: Arc<Semaphore>,
         access: JobAccess,
         folder: Option<Arc<dyn ClaimFolder>>,
         tasks: TaskGroup,
     ) -> Self {
         let state = State { fold_at: limits.fold_claims, ..State::default() };
-        let in_flight = Arc::new(Semaphore::new(limits.in_flight.max(1)));
         let sessions = Sessions::new(transport, access.clone(), limits.clone(), tasks);
         let inner = Inner {
             access,
@@ -105,6 +108,7 @@ impl JobStore {
             limits,
             folder,
             in_flight,
+            closed: CancellationToken::new(),
             sessions,
             state: Mutex::new(state),
             barrier: Semaphore::new(1),
@@ -240,7 +244,8 @@ impl JobStore {
         let wanted = bytes.clamp(1, self.inner.limits.in_flight.max(1));
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         let permits = Arc::clone(&self.inner.in_flight);
-        permits.acquire_many_owned(wanted).await.map_err(|_| StoreError::Closed)
+        let acquired = self.inner.closed.run_until_cancelled(permits.acquire_many_owned(wanted));
+        acquired.await.and_then(Result::ok).ok_or(StoreError::Closed)
     }
 
     /// The claims for a commit: every window closed so far, with its receipts or folded.
@@ -266,7 +271,7 @@ impl JobStore {
 
     /// Ends the sessions. Records since the last barrier are not confirmed.
     pub fn close(&self) {
-        self.inner.in_flight.close();
+        self.inner.closed.cancel();
         self.inner.sessions.close();
     }
 }

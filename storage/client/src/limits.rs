@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Limits of a client. They apply to every buffer and every wait in this crate.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Maximum size of records that `put` has accepted and no storage node has yet, per job, bytes.
+    /// Maximum size of records that `put` has accepted and no storage node has yet, over all jobs of
+    /// the client, bytes.
     pub in_flight: usize,
     /// Maximum size of the records in one put request, bytes.
     pub batch: usize,

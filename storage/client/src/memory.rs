@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use outrider_process::identity::SigningKey;
+use outrider_proto::digest::{Digest, IdRange, prefix_of};
 use outrider_proto::frame::{PROTOCOL_VERSION, Presence, Refusal, Space};
 use outrider_proto::ids::{ChunkId, FabricId, LayoutEpoch, NodeIncarnation, PgId};
 use outrider_proto::layout::{Layout, StorageNode, assign};
@@ -423,6 +424,28 @@ impl ChunkSession for MemorySession {
         let nodes = self.nodes()?;
         let ids = nodes[self.index].durable.keys().copied();
         Ok(ids.filter(|id| *id > after && self.tier.layout.pg_of(id) == Some(pg)).collect())
+    }
+
+    async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
+        let nodes = self.nodes()?;
+        let of = |range: &IdRange| {
+            let mut digest = Digest::default();
+            let ids = nodes[self.index].durable.keys();
+            ids.filter(|id| (range.first..=range.last).contains(&prefix_of(id)))
+                .for_each(|id| digest.add(id));
+            digest
+        };
+        Ok(ranges.iter().map(of).collect())
+    }
+
+    async fn list_ids(
+        &self,
+        after: ChunkId,
+        last: ChunkId,
+    ) -> Result<Vec<ChunkId>, TransportError> {
+        let nodes = self.nodes()?;
+        let ids = nodes[self.index].durable.keys().copied();
+        Ok(ids.filter(|id| after < *id && *id <= last).collect())
     }
 
     fn is_closed(&self) -> bool {

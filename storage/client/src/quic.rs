@@ -25,7 +25,7 @@ use crate::transport::{ChunkSession, ChunkTransport, ClientRole, Opened, Opening
 
 use self::session::QuicSession;
 
-pub use self::socket::endpoint;
+pub use self::socket::{endpoint, enlarge_buffers};
 
 /// Connects to storage nodes over QUIC. All connections share one UDP socket, unless the operator
 /// restricts the source networks: then there is one socket for each local address in use.

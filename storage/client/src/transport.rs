@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
+use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{
     ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation, PgId, SessionId, Window,
@@ -173,6 +174,15 @@ pub trait ChunkSession: Send + Sync + 'static {
     /// Ids of a PG on this node that follow `after`, in order; empty at the end (storage nodes
     /// only).
     async fn list_pg(&self, pg: PgId, after: ChunkId) -> Result<Vec<ChunkId>, TransportError>;
+
+    /// The digest of this node's ids in each range. Storage nodes only, and only if
+    /// [`Opened::version`] is at least 4.
+    async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError>;
+
+    /// The next ids on this node that follow `after`, up to `last`; empty at the end. Available
+    /// wherever [`ChunkSession::digests`] is.
+    async fn list_ids(&self, after: ChunkId, last: ChunkId)
+    -> Result<Vec<ChunkId>, TransportError>;
 
     /// Whether the connection is closed.
     fn is_closed(&self) -> bool;

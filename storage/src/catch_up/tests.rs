@@ -7,6 +7,7 @@ use futures::{FutureExt, StreamExt};
 use outrider_process::clock::SystemClock;
 use outrider_process::metrics::Metrics;
 use outrider_process::tasks::TaskGroup;
+use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{FabricId, LayoutEpoch, LeaseEpoch, NodeIncarnation};
 use outrider_proto::journal::{JournalClear, JournalEntry};
@@ -144,6 +145,12 @@ impl ChunkSession for Link {
     }
     async fn list_pg(&self, _: PgId, _: ChunkId) -> Result<Vec<ChunkId>, TransportError> {
         Ok(Vec::new())
+    }
+    async fn digests(&self, _: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
+        self.never()
+    }
+    async fn list_ids(&self, _: ChunkId, _: ChunkId) -> Result<Vec<ChunkId>, TransportError> {
+        self.never()
     }
     fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)

@@ -473,7 +473,7 @@ proptest! {
         acts in prop::collection::vec(act(), 1..120),
         in_memory in any::<bool>(),
     ) {
-        let index = if in_memory { IndexKind::Memory } else { IndexKind::Sled };
+        let index = if in_memory { IndexKind::Memory } else { IndexKind::Disk };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(play(index, acts));
     }
@@ -481,7 +481,7 @@ proptest! {
 
 #[tokio::test]
 async fn a_full_store_gets_back_to_work() {
-    let mut world = World::new(IndexKind::Sled, 4 << 20, 30_000);
+    let mut world = World::new(IndexKind::Disk, 4 << 20, 30_000);
     let mut number = 0;
     // Makes backups until the disk is full. The last one fails.
     let full = 'full: loop {

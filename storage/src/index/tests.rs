@@ -1,4 +1,6 @@
-//! One test suite for all implementations.
+//! One test suite for all tables.
+
+use proptest::prelude::*;
 
 use super::*;
 
@@ -10,7 +12,7 @@ fn at(segment: u64, offset: u64) -> Location {
     Location { segment: SegmentNumber(segment), offset, len: 100 }
 }
 
-fn list(index: &dyn ChunkIndex, after: ChunkId, last: ChunkId, limit: usize) -> Vec<ChunkId> {
+fn list(index: &ChunkIndex, after: ChunkId, last: ChunkId, limit: usize) -> Vec<ChunkId> {
     let entries = index.entries(after, last, limit).expect("read");
     for (id, place) in &entries {
         assert_eq!(index.get(id), Ok(Some(*place)));
@@ -18,7 +20,7 @@ fn list(index: &dyn ChunkIndex, after: ChunkId, last: ChunkId, limit: usize) -> 
     entries.into_iter().map(|(id, _)| id).collect()
 }
 
-fn suite(index: &dyn ChunkIndex) {
+fn suite(index: &ChunkIndex) {
     assert_eq!(index.get(&id(1)), Ok(None));
     let entries = [(id(3), at(1, 64)), (id(1), at(1, 200)), (id(2), at(2, 64))];
     let marks = [(SegmentNumber(1), 400), (SegmentNumber(2), 200)];
@@ -53,12 +55,52 @@ fn suite(index: &dyn ChunkIndex) {
 
 #[test]
 fn memory_keeps_the_promises_of_an_index() {
-    suite(&MemoryIndex::default());
+    suite(&ChunkIndex::open(MemoryTable::default()).expect("opened"));
 }
 
 #[test]
 fn sled_keeps_the_promises_of_an_index() {
     let dir = tempfile::tempdir().expect("a directory");
-    let db = sled::open(dir.path()).expect("opened");
-    suite(&SledIndex::open(db.open_tree("chunks").expect("a tree")).expect("opened"));
+    suite(&SledTable::open(dir.path(), 1 << 20).and_then(ChunkIndex::open).expect("opened"));
+}
+
+#[test]
+fn the_lsm_tree_keeps_the_promises_of_an_index_also_after_a_restart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || LsmTable::open(dir.path(), 1 << 20).and_then(ChunkIndex::open).expect("opened");
+    suite(&open());
+    open().insert(&[(id(7), at(3, 64))], &[]).expect("inserted");
+    let index = open();
+    assert_eq!((index.count(), list(&index, ChunkId::HOLE, id(255), 9)), (1, vec![id(7)]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+
+    #[test]
+    fn digests_and_count_follow_every_change(
+        steps in prop::collection::vec((0u8..6, 1u8..12, 1u64..4, 0u16..3200, 0u16..3200), 1..60),
+    ) {
+        let index = ChunkIndex::open(MemoryTable::default()).expect("opened");
+        let mut model = BTreeMap::new();
+        for (offset, (what, n, segment, first, last)) in (0..).zip(steps) {
+            let here = at(segment, offset);
+            match what {
+                0 => {
+                    index.forget(here.segment)?;
+                    model.retain(|_, at: &mut Location| at.segment != here.segment);
+                }
+                1 => drop(index.remove(&id(n), &model.remove(&id(n)).unwrap_or(here))?),
+                _ => {
+                    index.insert(&[(id(n), here), (id(n), here)], &[])?;
+                    model.insert(id(n), here);
+                }
+            }
+            let mut expected = Digest::default();
+            let inside = |id: &&ChunkId| (first..=last).contains(&outrider_proto::digest::prefix_of(id));
+            model.keys().filter(inside).for_each(|id| expected.add(id));
+            prop_assert_eq!(index.digest(IdRange { first, last })?, expected);
+            prop_assert_eq!(index.count(), model.len() as u64);
+        }
+    }
 }

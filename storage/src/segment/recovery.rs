@@ -19,10 +19,10 @@ use outrider_format::segment::{
 use outrider_format::watermark::{self, Watermarks};
 
 use crate::error::OpenError;
-use crate::index::{ChunkIndex, IndexError, Location, WHOLE};
+use crate::index::{ChunkIndex, IndexError, Location, NAMES, WHOLE};
 use crate::named::NamedTable;
 
-use super::writer::{OpenSegment, SegmentPlace, seal};
+use super::writer::{OpenSegment, SegmentPlace, holds_chunks, seal};
 use outrider_process::disk::DiskFile;
 
 /// The result of a recovery.
@@ -58,7 +58,7 @@ pub struct Recovered {
 /// [`OpenError`].
 pub fn recover(
     place: &SegmentPlace,
-    index: &dyn ChunkIndex,
+    index: &ChunkIndex,
     named: &NamedTable,
 ) -> Result<Recovered, OpenError> {
     let read_error = |path: &Path| {
@@ -102,7 +102,9 @@ pub fn recover(
             if let Some(mut older) = recovered.open.insert(kind, open) {
                 let number = older.number;
                 seal(place, &mut older).map_err(|e| read_error(&path)(e.into()))?;
-                index.insert(&[], &[(number, WHOLE)]).map_err(tables)?;
+                if holds_chunks(kind) {
+                    index.insert(&[], &[(number, WHOLE)]).map_err(tables)?;
+                }
                 recovered.report.sealed += 1;
             }
         }
@@ -111,6 +113,8 @@ pub fn recover(
         index.forget(gone).map_err(tables)?;
         named.cut(gone, 0, u64::MAX).map_err(tables)?;
     }
+    // The number of a segment that is gone may be used again.
+    index.flush().map_err(tables)?;
     Ok(recovered)
 }
 
@@ -146,7 +150,7 @@ fn write_again(file: &File, writable: &mut dyn DiskFile, from: u64, to: u64) -> 
 /// The recovery of one segment.
 struct One<'a> {
     place: &'a SegmentPlace,
-    index: &'a dyn ChunkIndex,
+    index: &'a ChunkIndex,
     named: &'a NamedTable,
     number: SegmentNumber,
     path: &'a Path,
@@ -159,14 +163,15 @@ impl One<'_> {
         let len = file.metadata().map_err(|e| self.failed(e))?.len();
         self.report.stored_bytes += len;
         self.report.sealed += 1;
-        if indexed == WHOLE {
+        let scanned = || self.named.is_scanned(self.number).map_err(|e| self.tables(&e));
+        if indexed == WHOLE || (indexed == NAMES && scanned()?) {
             return Ok(());
         }
         self.report.indexed += 1;
         let Some(header) = self.header(&file, len)? else {
             return Ok(());
         };
-        let chunks = matches!(header.kind, SegmentKind::Data | SegmentKind::Pages);
+        let chunks = holds_chunks(header.kind);
         match Footer::read(&file, len) {
             Ok(footer) if chunks => {
                 let entries: Vec<_> =
@@ -240,8 +245,8 @@ impl One<'_> {
         writable.sync().map_err(|e| self.failed(e))?;
         let entries: Vec<_> =
             lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
-        self.index.cut(self.number, 0, u64::MAX).map_err(|e| self.tables(&e))?;
-        let chunks = matches!(header.kind, SegmentKind::Data | SegmentKind::Pages);
+        self.index.forget(self.number).map_err(|e| self.tables(&e))?;
+        let chunks = holds_chunks(header.kind);
         self.insert(if chunks { &entries } else { &[] }, end)?;
         self.report.stored_bytes += end;
         self.report.indexed += 1;
@@ -303,13 +308,13 @@ impl One<'_> {
             let at = self.location(*offset, *len);
             self.named.insert(name, *id, at).map_err(|e| self.tables(&e))?;
         }
-        if through == WHOLE {
-            let entries: Vec<_> = if names.is_empty() {
-                lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect()
-            } else {
-                Vec::new()
-            };
+        if through == WHOLE && names.is_empty() {
+            let entries: Vec<_> =
+                lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
             self.insert(&entries, WHOLE)?;
+        } else if through == WHOLE {
+            self.named.set_scanned(self.number).map_err(|e| self.tables(&e))?;
+            self.insert(&[], NAMES)?;
         }
         Ok((lines, report.verified_len))
     }

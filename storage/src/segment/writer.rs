@@ -88,6 +88,8 @@ pub struct SegmentSet {
     marks: Watermarks,
     marks_file: Box<dyn DiskFile>,
     sealed: u64,
+    /// Segments of chunks that were sealed since [`SegmentSet::take_sealed`].
+    just_sealed: Vec<SegmentNumber>,
 }
 
 impl SegmentSet {
@@ -108,7 +110,8 @@ impl SegmentSet {
         marks_file.sync()?;
         place.disk.sync_dir(&place.dir)?;
         let marks = Watermarks { generation, lengths: BTreeMap::new() };
-        let mut set = Self { place, next, open, marks, marks_file, sealed };
+        let mut set =
+            Self { place, next, open, marks, marks_file, sealed, just_sealed: Vec::new() };
         // Data that the recovery verified and synced is durable from now on. Both slots are
         // written, so that their disk blocks are allocated even if the disk becomes full.
         set.write_marks()?;
@@ -198,8 +201,14 @@ impl SegmentSet {
     }
 
     /// Updates the number of segments after a sealed segment was removed.
-    pub fn segment_removed(&mut self) {
+    pub fn segment_removed(&mut self, number: SegmentNumber) {
+        self.just_sealed.retain(|sealed| *sealed != number);
         self.sealed = self.sealed.saturating_sub(1);
+    }
+
+    /// The segments of chunks that were sealed since the last call.
+    pub fn take_sealed(&mut self) -> Vec<SegmentNumber> {
+        std::mem::take(&mut self.just_sealed)
     }
 
     /// Durable length of each unsealed segment after [`SegmentSet::sync`].
@@ -249,11 +258,17 @@ impl SegmentSet {
             // If sealing fails, the segment stays in the set, because its records still have to be
             // synced.
             seal(&self.place, open)?;
+            self.just_sealed.extend(holds_chunks(kind).then_some(open.number));
             self.open.remove(&kind);
             self.sealed += 1;
         }
         Ok(())
     }
+}
+
+/// Whether the records of a kind are found by id, and not by name.
+pub(super) fn holds_chunks(kind: SegmentKind) -> bool {
+    matches!(kind, SegmentKind::Data | SegmentKind::Pages)
 }
 
 /// Writes the footer of a segment and renames it to its sealed name.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
+use outrider_proto::digest::IdRange;
 use outrider_proto::frame::{Frame, MAX_IDS, Presence, Refusal};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::{Kind, Record};
@@ -18,7 +19,7 @@ use super::access::{Access, keeps, layout_of};
 use super::write::others;
 use super::{Ending, RequestContext, refuse};
 
-/// Maximum number of records read at the same time to compare contents.
+/// Maximum number of records that one request reads at the same time.
 const READS: usize = 8;
 
 /// Answers whether ids are durable on `min_durable` replicas, using this node's index and the
@@ -136,8 +137,10 @@ pub(super) async fn get(
     send: &mut SendStream,
 ) -> Result<(), Ending> {
     access.permit(context, Operations::GET_PAGES)?;
-    for id in ids {
-        let mut found = context.store.get(id).await?;
+    let read = |id| async move { (id, context.store.get(id).await) };
+    let mut reads = futures::stream::iter(ids).map(read).buffered(READS);
+    while let Some((id, found)) = reads.next().await {
+        let mut found = found?;
         if found.is_none() && !access.is_storage() {
             found = from_others(context, id).await;
         }
@@ -198,61 +201,36 @@ pub(super) async fn list_pg(
 ) -> Result<(), Ending> {
     access.storage_only()?;
     let count = context.layout.borrow().pgs.len();
-    let Some((first, last)) = range_of(pg, count) else {
+    let Some((first, last)) = IdRange::of_pg(pg, count).map(IdRange::bounds) else {
         return refuse(Refusal::Protocol, format!("there is no placement group {pg}"));
     };
-    let ids = context.store.list(after.max(first), last, MAX_IDS)?;
+    list_ids(context, access, after.max(first), last, send).await
+}
+
+/// Sends the next ids of a range.
+pub(super) async fn list_ids(
+    context: &RequestContext,
+    access: &Access,
+    after: ChunkId,
+    last: ChunkId,
+    send: &mut SendStream,
+) -> Result<(), Ending> {
+    access.storage_only()?;
+    let ids = context.store.list(after, last, MAX_IDS)?;
     if !ids.is_empty() {
         write_frame(send, &Frame::PgIds { ids }).await?;
     }
     Ok(finish_with(send, &Frame::End).await?)
 }
 
-/// The range of ids that belong to a PG: greater than the first id, and not greater than the
-/// second.
-pub(crate) fn range_of(pg: PgId, pg_count: usize) -> Option<(ChunkId, ChunkId)> {
-    // `pg_of` divides the 65536 possible values of an id's first two bytes into slices. A PG has
-    // those for which value * count / 65536 == pg.
-    let (pg, count) = (usize::from(pg.0), pg_count.min(1 << 16));
-    if pg >= count {
-        return None;
-    }
-    let first = (pg << 16).div_ceil(count);
-    let end = ((pg + 1) << 16).div_ceil(count);
-    let head = |n: usize| u16::try_from(n).unwrap_or(u16::MAX).to_be_bytes();
-    let before = match first.checked_sub(1) {
-        None => ChunkId::HOLE,
-        Some(n) => {
-            let mut id = [255; 32];
-            id[..2].copy_from_slice(&head(n));
-            ChunkId(id)
-        }
-    };
-    let mut last = [255; 32];
-    last[..2].copy_from_slice(&head(end - 1));
-    Some((before, ChunkId(last)))
-}
-
-#[cfg(test)]
-mod tests {
-    use outrider_proto::layout::pg_of;
-
-    use super::*;
-
-    #[test]
-    fn ranges_are_exactly_what_belongs_to_the_group() {
-        for count in [1, 3, 7, 64, 4096] {
-            for pg in 0..count {
-                let pg = PgId(u16::try_from(pg).expect("small"));
-                let (before, last) = range_of(pg, count).expect("exists");
-                assert_eq!(pg_of(&last, count), Some(pg));
-                if before != ChunkId::HOLE {
-                    assert_eq!(pg_of(&before, count), Some(PgId(pg.0 - 1)));
-                }
-                let next = range_of(PgId(pg.0 + 1), count).map(|(b, _)| b);
-                assert!(next.is_none_or(|b| b == last), "no gap and no overlap");
-            }
-        }
-        assert_eq!(range_of(PgId(3), 3), None);
-    }
+/// Sends the digests of ranges of ids.
+pub(super) async fn digests(
+    context: &RequestContext,
+    access: &Access,
+    ranges: Vec<IdRange>,
+    send: &mut SendStream,
+) -> Result<(), Ending> {
+    access.storage_only()?;
+    let digests = context.store.digests(ranges).await?;
+    Ok(finish_with(send, &Frame::Digests { digests }).await?)
 }

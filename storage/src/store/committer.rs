@@ -15,7 +15,7 @@ use outrider_proto::removal::REMOVAL_FENCE;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::error::StoreError;
-use crate::index::Location;
+use crate::index::{Location, WHOLE};
 use crate::named::{NamedEntry, fence_key};
 use crate::segment::writer::{AppendError, SegmentSet};
 
@@ -231,6 +231,7 @@ impl Committer {
             Room::Usual => self.shared.config.min_free,
             Room::Reserve => self.shared.config.min_free / UNTOUCHED,
         };
+        let untouched = untouched.saturating_add(self.shared.index.working_space());
         // What frees space may exceed the quota for a moment.
         let stored = self.shared.stored_bytes.load(Ordering::Relaxed);
         let is_over =
@@ -278,7 +279,8 @@ impl Committer {
         if let Err(error) = self.set.sync() {
             return Err(self.fail(&format!("sync: {error}")));
         }
-        let through: Vec<_> = self.set.lengths().collect();
+        let sealed = self.set.take_sealed().into_iter().map(|number| (number, WHOLE));
+        let through: Vec<_> = self.set.lengths().chain(sealed).collect();
         let indexed = self.shared.index.insert(&self.pending, &through);
         let named = self
             .pending_names

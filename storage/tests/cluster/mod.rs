@@ -33,6 +33,7 @@ pub struct Cluster {
     pub dir: tempfile::TempDir,
     pub tickets: Identity,
     pub nodes: BTreeMap<String, StorageServer>,
+    pub metrics: BTreeMap<String, Metrics>,
     pub layout: watch::Sender<Layout>,
     pub replicas: u8,
     pub min_durable: u8,
@@ -82,6 +83,7 @@ impl Cluster {
             dir,
             tickets,
             nodes: BTreeMap::new(),
+            metrics: BTreeMap::new(),
             layout,
             replicas,
             min_durable,
@@ -131,6 +133,7 @@ impl Cluster {
         let server = StorageServer::start(&config, identity, &mut metrics, tasks).await;
         let server = server.expect("started");
         server.ticket_key.send_replace(Some(self.tickets.signing_key().public_key()));
+        self.metrics.insert(name.to_owned(), metrics);
         self.nodes.insert(name.to_owned(), server);
     }
 

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use outrider_process::telemetry::current_traceparent;
+use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::{Frame, Presence, Space, close};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::Record;
@@ -80,6 +81,21 @@ impl QuicSession {
 
     fn unexpected(&self, expected: &'static str, found: Frame) -> TransportError {
         unexpected(&self.opened.node, expected, found)
+    }
+
+    async fn ids(&self, question: Frame) -> Result<Vec<ChunkId>, TransportError> {
+        self.within(self.limits.request, async {
+            let mut recv = self.ask(&question).await?;
+            let mut ids = Vec::new();
+            loop {
+                match self.answer(&mut recv, "PgIds or End").await? {
+                    Frame::PgIds { ids: more } => ids.extend(more),
+                    Frame::End => return Ok(ids),
+                    other => return Err(self.unexpected("PgIds or End", other)),
+                }
+            }
+        })
+        .await
     }
 
     async fn answers(&self, question: Frame) -> Result<Vec<Presence>, TransportError> {
@@ -271,18 +287,27 @@ impl ChunkSession for QuicSession {
     }
 
     async fn list_pg(&self, pg: PgId, after: ChunkId) -> Result<Vec<ChunkId>, TransportError> {
+        self.ids(Frame::ListPg { pg, after }).await
+    }
+
+    async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError> {
         self.within(self.limits.request, async {
-            let mut recv = self.ask(&Frame::ListPg { pg, after }).await?;
-            let mut ids = Vec::new();
-            loop {
-                match self.answer(&mut recv, "PgIds or End").await? {
-                    Frame::PgIds { ids: more } => ids.extend(more),
-                    Frame::End => return Ok(ids),
-                    other => return Err(self.unexpected("PgIds or End", other)),
-                }
+            let count = ranges.len();
+            let mut recv = self.ask(&Frame::AskDigests { ranges }).await?;
+            match self.answer(&mut recv, "Digests").await? {
+                Frame::Digests { digests } if digests.len() == count => Ok(digests),
+                other => Err(self.unexpected("a digest for each range", other)),
             }
         })
         .await
+    }
+
+    async fn list_ids(
+        &self,
+        after: ChunkId,
+        last: ChunkId,
+    ) -> Result<Vec<ChunkId>, TransportError> {
+        self.ids(Frame::ListIds { after, last }).await
     }
 
     fn is_closed(&self) -> bool {

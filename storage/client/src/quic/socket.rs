@@ -26,6 +26,7 @@ pub fn endpoint(bound: Option<UdpSocket>, server: Option<ServerConfig>) -> io::R
         None => any_v6().or_else(|_| UdpSocket::bind("0.0.0.0:0"))?,
     };
     socket.set_nonblocking(true)?;
+    enlarge_buffers(&socket);
     let spare = socket.try_clone()?;
     let runtime = Arc::new(TokioRuntime);
     match Endpoint::new(tuning::endpoint(), server.clone(), socket, runtime.clone()) {
@@ -36,6 +37,15 @@ pub fn endpoint(bound: Option<UdpSocket>, server: Option<ServerConfig>) -> io::R
             let plain = Arc::new(plain);
             Endpoint::new_with_abstract_socket(tuning::endpoint(), server, plain, runtime)
         }
+    }
+}
+
+/// Gives a socket buffers that hold a burst. Linux grants no more than `net.core.rmem_max` and
+/// `net.core.wmem_max`.
+pub fn enlarge_buffers(socket: &UdpSocket) {
+    let (socket, size) = (socket2::SockRef::from(socket), tuning::SOCKET_BUFFER);
+    if let Err(error) = socket.set_recv_buffer_size(size).and(socket.set_send_buffer_size(size)) {
+        tracing::debug!(%error, "the UDP socket keeps its default buffers");
     }
 }
 

@@ -12,8 +12,12 @@ pub const IDLE: Duration = Duration::from_secs(10);
 /// Interval of keep-alive packets on idle connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Upper limit for the search for the maximum packet size. Loopback and jumbo frames support it; on
-/// other networks, the search ends earlier.
-const LARGEST_PACKET: u16 = 16_336;
+/// other networks, the search ends earlier. quinn passes ten packets to the system in one call, and
+/// they are dropped without an error if together they exceed the 65,507 bytes of a UDP datagram.
+const LARGEST_PACKET: u16 = 6_550;
+/// Size of a socket's buffers, bytes. They hold the packets that arrive while the process waits for
+/// a processor.
+pub(super) const SOCKET_BUFFER: usize = 8 << 20;
 /// Maximum number of concurrent requests on one connection.
 pub const REQUESTS: u32 = 256;
 

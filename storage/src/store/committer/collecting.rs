@@ -126,7 +126,7 @@ impl Committer {
             return Ok(false);
         }
         self.shared.index.forget(number).map_err(tables)?;
-        self.set.segment_removed();
+        self.set.segment_removed(number);
         let stored = &self.shared.stored_bytes;
         let _ = stored.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| {
             Some(bytes.saturating_sub(len))

@@ -1,0 +1,57 @@
+//! Finds the ids that another replica has and this node lacks by comparing digests of ever smaller
+//! ranges. Its cost follows the difference, not the size of the store.
+
+use outrider_proto::digest::IdRange;
+use outrider_proto::frame::MAX_RANGES;
+use outrider_proto::ids::PgId;
+use outrider_proto::layout::Layout;
+use outrider_storage_client::transport::ChunkSession;
+
+use super::{CatchUp, CatchUpError};
+
+/// The first protocol version with digests.
+const DIGESTS: u16 = 4;
+/// A range with no more ids than this is listed instead of being divided.
+const FEW: u64 = 256;
+/// Number of parts into which a range is divided.
+const PARTS: u16 = 32;
+
+impl CatchUp {
+    /// Fetches all records of these PGs that the other node has and this one lacks.
+    pub(super) async fn pull_differences(
+        &self,
+        session: &dyn ChunkSession,
+        layout: &Layout,
+        pgs: &[PgId],
+    ) -> Result<(), CatchUpError> {
+        if session.opened().version < DIGESTS {
+            for &pg in pgs {
+                self.pull(session, layout, pg, |_, _| {}).await?;
+            }
+            return Ok(());
+        }
+        let whole = |&pg| Some((pg, IdRange::of_pg(pg, layout.pgs.len())?));
+        let mut open: Vec<(PgId, IdRange)> = pgs.iter().filter_map(whole).collect();
+        while !open.is_empty() {
+            let asked = open.split_off(open.len().saturating_sub(MAX_RANGES));
+            let ranges: Vec<IdRange> = asked.iter().map(|(_, range)| *range).collect();
+            let remote = session.digests(ranges.clone()).await?;
+            let local = self.store.digests(ranges).await?;
+            for ((pg, range), (remote, local)) in asked.into_iter().zip(remote.iter().zip(&local)) {
+                if remote == local || remote.count == 0 {
+                    continue;
+                }
+                // Dividing saves nothing if a large share is missing: all parts would differ.
+                let far_behind = remote.count.saturating_sub(local.count) >= remote.count / FEW;
+                if remote.count <= FEW || far_behind || range.first == range.last {
+                    let (first, last) = range.bounds();
+                    let list = |after| session.list_ids(first.max(after), last);
+                    self.pull_listed(session, layout, pg, list, |_, _| {}).await?;
+                } else {
+                    open.extend(range.split(PARTS).map(|part| (pg, part)));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! The table of the chunk index on disk: an LSM tree (fjall).
+//!
+//! Its filters and block indexes stay in memory. So an unknown id costs almost no disk reads, and a
+//! known one costs one.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fjall::compaction::Leveled;
+use fjall::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy, RestartIntervalPolicy};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+
+use super::IndexError;
+use super::table::{Batch, Row, Table};
+
+/// Size of the changes in memory, and of each file, bytes. With small files, merging them needs
+/// little free space.
+const FILE_SIZE: u64 = 16 << 20;
+/// The lowest limit for the journal that fjall accepts, bytes.
+const JOURNAL: u64 = 64 << 20;
+/// Bytes that one lookup reads.
+const BLOCK: u32 = 2 << 10;
+/// Leaves room for segments and sockets within the usual limit of 1024 open files.
+const OPEN_FILES: usize = 512;
+/// A file of this name in the folder says that the table has failed.
+const DAMAGED: &str = "damaged";
+
+/// A table in a folder.
+pub struct LsmTable {
+    rows: Keyspace,
+    db: Database,
+    dir: PathBuf,
+}
+
+impl LsmTable {
+    /// Opens or creates the table, with a cache of this many bytes. Fails if the last process found
+    /// it damaged.
+    pub fn open(dir: &Path, cache: u64) -> Result<Self, IndexError> {
+        if let Ok(why) = std::fs::read_to_string(dir.join(DAMAGED)) {
+            return Err(IndexError(why));
+        }
+        let failed = |error: fjall::Error| IndexError(error.to_string());
+        let db = Database::builder(dir)
+            .cache_size(cache)
+            .max_journaling_size(JOURNAL)
+            .max_cached_files(Some(OPEN_FILES))
+            .worker_threads(1)
+            .open()
+            .map_err(failed)?;
+        let rows = db.keyspace("chunks", options).map_err(failed)?;
+        Ok(Self { rows, db, dir: dir.to_owned() })
+    }
+
+    /// Has the next start rebuild the table. It may open well, and then fail in the same place.
+    fn failed(&self, error: &fjall::Error) -> IndexError {
+        let why = error.to_string();
+        if let Err(error) = std::fs::write(self.dir.join(DAMAGED), &why) {
+            tracing::warn!(%error, path = %self.dir.display(), "the index cannot be marked as damaged; if it fails again, stop the node and remove this folder");
+        }
+        IndexError(why)
+    }
+}
+
+fn options() -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .max_memtable_size(FILE_SIZE)
+        .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(FILE_SIZE)))
+        .data_block_size_policy(BlockSizePolicy::all(BLOCK))
+        .data_block_restart_interval_policy(RestartIntervalPolicy::all(4))
+        .filter_block_partitioning_policy(PartitioningPolicy::all(false))
+        .index_block_partitioning_policy(PartitioningPolicy::all(false))
+        .filter_block_pinning_policy(PinningPolicy::all(true))
+        .index_block_pinning_policy(PinningPolicy::all(true))
+}
+
+impl Table for LsmTable {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
+        let value = self.rows.get(key).map_err(|e| self.failed(&e))?;
+        Ok(value.map(|value| value.to_vec()))
+    }
+
+    fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError> {
+        let rows = self.rows.range(first..=last).take(limit).map(|row| {
+            let (key, value) = row.into_inner().map_err(|e| self.failed(&e))?;
+            Ok((key.to_vec(), value.to_vec()))
+        });
+        rows.collect()
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), IndexError> {
+        let mut all = self.db.batch();
+        for (key, value) in batch {
+            match value {
+                Some(value) => all.insert(&self.rows, key, value),
+                None => all.remove(&self.rows, key),
+            }
+        }
+        all.commit().map_err(|e| self.failed(&e))
+    }
+
+    fn flush(&self) -> Result<(), IndexError> {
+        self.db.persist(PersistMode::SyncAll).map_err(|e| self.failed(&e))
+    }
+}

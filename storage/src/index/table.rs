@@ -1,0 +1,101 @@
+//! The ordered map that holds the chunk index, and its implementations in memory and in sled.
+
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock};
+
+use super::IndexError;
+
+/// A key with its value.
+pub type Row = (Vec<u8>, Vec<u8>);
+
+/// Keys with their new values; `None` removes a key.
+pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// An ordered map of bytes. After a crash, it has its batches up to some point, each one whole.
+pub trait Table: Send + Sync + 'static {
+    /// The value of a key.
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError>;
+
+    /// Up to `limit` rows with keys in `first..=last`, in order.
+    fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError>;
+
+    /// Applies all changes of a batch, or none.
+    fn apply(&self, batch: Batch) -> Result<(), IndexError>;
+
+    /// Writes all batches to the disk.
+    fn flush(&self) -> Result<(), IndexError>;
+}
+
+/// A table that exists only while the process runs.
+#[derive(Debug, Default)]
+pub struct MemoryTable(RwLock<BTreeMap<Vec<u8>, Vec<u8>>>);
+
+impl Table for MemoryTable {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
+        Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned())
+    }
+
+    fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError> {
+        let rows = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let found = rows.range(first.to_vec()..=last.to_vec()).take(limit);
+        Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), IndexError> {
+        let mut rows = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        for (key, value) in batch {
+            match value {
+                Some(value) => rows.insert(key, value),
+                None => rows.remove(&key),
+            };
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<(), IndexError> {
+        Ok(())
+    }
+}
+
+/// A table in sled, which `outrider bench index` compares with.
+#[derive(Debug)]
+pub struct SledTable(sled::Db);
+
+impl SledTable {
+    /// Opens or creates the table in a folder, with a cache of this many bytes.
+    pub fn open(dir: &std::path::Path, cache: u64) -> Result<Self, IndexError> {
+        Ok(Self(sled::Config::new().path(dir).cache_capacity(cache).open()?))
+    }
+}
+
+impl Table for SledTable {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
+        Ok(self.0.get(key)?.map(|value| value.to_vec()))
+    }
+
+    fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError> {
+        let rows = self.0.range(first..=last).take(limit);
+        rows.map(|row| Ok(row.map(|(key, value)| (key.to_vec(), value.to_vec()))?)).collect()
+    }
+
+    fn apply(&self, batch: Batch) -> Result<(), IndexError> {
+        let mut all = sled::Batch::default();
+        for (key, value) in batch {
+            match value {
+                Some(value) => all.insert(key, value),
+                None => all.remove(key),
+            }
+        }
+        Ok(self.0.apply_batch(all)?)
+    }
+
+    fn flush(&self) -> Result<(), IndexError> {
+        Ok(self.0.flush().map(drop)?)
+    }
+}
+
+impl From<sled::Error> for IndexError {
+    fn from(error: sled::Error) -> Self {
+        Self(error.to_string())
+    }
+}

@@ -1,0 +1,52 @@
+//! Opens the chunk index and the table of names. Both are caches of the segments, so one that does
+//! not open is replaced by an empty one, which the recovery then fills.
+
+use std::path::Path;
+
+use outrider_process::fs::FsError;
+
+use super::{IndexKind, StoreConfig};
+use crate::error::OpenError;
+use crate::index::{ChunkIndex, IndexError, LsmTable, MemoryTable};
+use crate::named::NamedTable;
+
+pub(super) fn open(
+    dir: &Path,
+    config: &StoreConfig,
+) -> Result<(ChunkIndex, NamedTable, sled::Db), OpenError> {
+    let cache = config.table_cache / 2;
+    let mut is_stale = false;
+    let (named, db) = open_or_replace(&dir.join("tables"), |dir| {
+        let db = sled::Config::new().path(dir).cache_capacity(cache).open()?;
+        // Release 0.1 keeps its chunk index here, and changes segments without updating any other.
+        is_stale = db.drop_tree("chunks")?;
+        Ok((NamedTable::open(&db)?, db))
+    })?;
+    let index = dir.join("index");
+    if is_stale {
+        remove(&index)?;
+    }
+    let index = open_or_replace(&index, |dir| match config.index {
+        IndexKind::Memory => ChunkIndex::open(MemoryTable::default()),
+        IndexKind::Disk => ChunkIndex::open(LsmTable::open(dir, cache)?),
+    })?;
+    Ok((index, named, db))
+}
+
+fn open_or_replace<T>(
+    dir: &Path,
+    mut open: impl FnMut(&Path) -> Result<T, IndexError>,
+) -> Result<T, OpenError> {
+    open(dir).or_else(|error| {
+        tracing::warn!(%error, path = %dir.display(), "the tables do not open; they are rebuilt from the segments");
+remove(dir)?;
+open(dir).map_err(|source| OpenError::Tables { path: dir.to_owned(), source })
+    })
+}
+
+fn remove(dir: &Path) -> Result<(), FsError> {
+    match std::fs::remove_dir_all(dir) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(FsError::io("remove", dir)(e)),
+        _ => Ok(()),
+    }
+}
