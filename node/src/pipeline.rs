@@ -4,6 +4,8 @@
 //! | file | idea |
 //! | --- | --- |
 //! | `pool` | worker threads and the budget of bytes in flight, shared by all jobs of the host |
+//! | `buffers` | read buffers that are used again |
+//! | `uploads`, `downloads` | a chunk that several jobs of the host need at once is transferred once |
 //! | `plan` | which leaf pages and chunks have to be read (pure) |
 //! | `leaf` | one leaf page (128 chunks): the unit of work |
 //! | `run` | several leaves in flight, barriers, the journal, and repeating lost work |
@@ -15,6 +17,8 @@
 //! | `stats` | counters |
 
 mod adopt;
+mod buffers;
+mod downloads;
 mod leaf;
 pub mod plan;
 mod pool;
@@ -24,6 +28,7 @@ pub mod sample;
 mod stats;
 mod tree;
 mod tree_reader;
+mod uploads;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -39,6 +44,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::wire::DecodeError;
 
+pub(crate) use downloads::Downloads;
 pub use plan::DiskPlan;
 pub use pool::{Pool, PoolError, Turns};
 pub use stats::{Stats, StatsSnapshot};
@@ -138,6 +144,8 @@ pub struct Pipeline {
     sealer: Sealer,
     pool: Pool,
     turns: Turns,
+    buffers: Arc<buffers::Buffers>,
+    uploads: Arc<uploads::Uploads>,
     lease: Lease,
     stats: Arc<Stats>,
     bounds: Bounds,
@@ -172,6 +180,12 @@ struct State {
     /// Ids that a barrier reported as lost, with the number of that report.
     lost: HashMap<ChunkId, u64>,
     losses: u64,
+    /// Uploads of this job that wait for their barrier.
+    uploads: Vec<uploads::Upload>,
+    /// Chunks that another job is sending, and that storage has not been asked for since.
+    skipped: Vec<(ChunkId, Arc<uploads::Progress>)>,
+    /// Skipped chunks that storage did not confirm.
+    not_uploaded: Vec<ChunkId>,
 }
 
 impl Pipeline {
@@ -206,6 +220,8 @@ impl Pipeline {
             store,
             sealer,
             turns: pool.turns(),
+            buffers: pool.buffers.get(),
+            uploads: pool.uploads.get(),
             pool,
             lease,
             stats,

@@ -147,15 +147,18 @@ impl RangeSet {
 
     /// Whether the byte at `offset` is in the set.
     pub fn contains(&self, offset: u64) -> bool {
-        let at = self.ranges.partition_point(|r| r.end() <= offset);
-        self.ranges.get(at).is_some_and(|r| r.start <= offset)
+        self.first_ending_after(offset).is_some_and(|r| r.start <= offset)
     }
 
     /// Whether any of the `len` bytes from `start` is in the set.
     pub fn overlaps(&self, start: u64, len: u64) -> bool {
-        let at = self.ranges.partition_point(|r| r.end() <= start);
         let end = start.saturating_add(len);
-        self.ranges.get(at).is_some_and(|r| r.start.max(start) < end)
+        self.first_ending_after(start).is_some_and(|r| r.start.max(start) < end)
+    }
+
+    /// The range that contains `offset`, or else the next one.
+    pub fn first_ending_after(&self, offset: u64) -> Option<ByteRange> {
+        self.ranges.get(self.ranges.partition_point(|r| r.end() <= offset)).copied()
     }
 
     /// The ranges in ascending order.

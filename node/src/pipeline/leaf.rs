@@ -2,17 +2,20 @@
 //! sends.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use outrider_disk::{DiskError, ReadDisk};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::Links;
 use outrider_proto::record::{Kind, Record};
-use outrider_proto::seal::{SealError, is_zero};
+use outrider_proto::seal::{SealError, Sealer, is_zero};
 
-use super::plan::runs;
+use super::buffers::Buffers;
+use super::plan::batches;
 use super::stats::Stats;
 use super::tree::readable;
 use super::{LeafDone, LeafKey, Pipeline, PipelineError};
@@ -20,9 +23,11 @@ use super::{LeafDone, LeafKey, Pipeline, PipelineError};
 /// Concurrent reads of one leaf; with the default sizes, they cover the whole leaf. The budget of
 /// bytes in flight bounds all reads.
 const READS: usize = 8;
+/// Bytes that one worker compresses and encrypts in one piece, so that many workers can share a read.
+const SEAL_PART: usize = 1 << 20;
 
-/// A chunk that was read: its place in the leaf and, unless it is all zeros, its id and bytes.
-type ReadChunk = (usize, Option<(ChunkId, Bytes)>);
+/// The id and the bytes of a chunk that was read; `None` if it is all zeros.
+type ReadChunk = Option<(ChunkId, Bytes)>;
 
 impl Pipeline {
     /// Captures one leaf: reads the chunks that have to be read, takes the others from the parent,
@@ -48,8 +53,8 @@ impl Pipeline {
         }
         let earlier = self.earlier_children(key).await;
         let longest = (self.bounds.read_size / self.chunk_size as usize).max(1);
-        let groups: Vec<Vec<(usize, ChunkId)>> = futures::stream::iter(runs(&wanted, longest))
-            .map(|(first, len)| self.do_read(key, first, len, earlier.as_ref()).boxed())
+        let groups: Vec<Vec<(usize, ChunkId)>> = futures::stream::iter(batches(&wanted, longest))
+            .map(|batch| self.do_read(key, batch, earlier.as_ref()).boxed())
             .buffer_unordered(READS)
             .try_collect()
             .await?;
@@ -79,24 +84,21 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Reads a run of chunks and ensures that storage has them.
+    /// Reads some chunks of a leaf and ensures that storage has them.
     async fn do_read(
         &self,
         (disk, leaf): LeafKey,
-        first: usize,
-        len: usize,
+        children: Vec<usize>,
         earlier: Option<&HashSet<ChunkId>>,
     ) -> Result<Vec<(usize, ChunkId)>, PipelineError> {
         let plan = &self.disks[disk].plan;
-        let (offset, _) = plan.chunk_range(leaf, first);
-        let lengths: Vec<usize> =
-            (first..first + len).map(|c| plan.chunk_range(leaf, c).1).collect();
-        let total: usize = lengths.iter().sum();
+        let ranges: Vec<_> = children.iter().map(|&child| plan.chunk_range(leaf, child)).collect();
+        let total: usize = ranges.iter().map(|(_, len)| len).sum();
         let source = self.disks[disk].source.clone();
-        let sealer = self.sealer.clone();
+        let (sealer, buffers) = (self.sealer.clone(), self.buffers.clone());
         let turn = self.turns.next().await;
         pace(source.as_ref(), total).await;
-        let read = move || read_and_hash(&*source, offset, first, &lengths, |b| sealer.chunk_id(b));
+        let read = move || read_and_hash(&*source, &ranges, &buffers, &sealer);
         // The budget is held until all data from this read is sent. This bounds the agent's memory.
         let (read, _budget) = self.pool.read(total, read).await?;
         drop(turn);
@@ -105,16 +107,9 @@ impl Pipeline {
         if earlier.is_some() {
             Stats::add(&self.stats.reread_bytes, total as u64);
         }
-        let zero: usize = read
-            .iter()
-            .filter(|(_, c)| c.is_none())
-            .map(|(i, _)| plan.chunk_range(leaf, *i).1)
-            .sum();
-        Stats::add(&self.stats.zero_bytes, zero as u64);
-        let ids = read
-            .iter()
-            .map(|(i, c)| (*i, c.as_ref().map_or(ChunkId::HOLE, |(id, _)| *id)))
-            .collect();
+        let data: usize = read.iter().flatten().map(|(_, bytes)| bytes.len()).sum();
+        Stats::add(&self.stats.zero_bytes, (total - data) as u64);
+        let ids = children.into_iter().zip(read.iter().map(id_of)).collect();
         self.send_unknown(read, earlier).await?;
         Ok(ids)
     }
@@ -127,7 +122,7 @@ impl Pipeline {
         let mut fresh: Vec<(ChunkId, Bytes)> = Vec::new();
         {
             let mut state = self.state();
-            for (id, bytes) in read.into_iter().filter_map(|(_, c)| c) {
+            for (id, bytes) in read.into_iter().flatten() {
                 // This or another leaf is already sending the chunk. The next barrier covers it,
                 // and a lost chunk is sent again.
                 let on_its_way = state.recent.iter().any(|r| r.contains(&id));
@@ -156,20 +151,11 @@ impl Pipeline {
                 missing.push((id, bytes));
             }
         }
+        let upload = self.begin_upload(&mut missing);
         if missing.is_empty() {
             return Ok(());
         }
-        let sealer = self.sealer.clone();
-        let sealed: Vec<Record> = self
-            .pool
-            .run(move || {
-                missing
-                    .iter()
-                    .map(|(id, bytes)| sealer.seal(Kind::Data, *id, &[], bytes))
-                    .collect::<Result<_, SealError>>()
-            })
-            .await??;
-        for record in sealed {
+        for record in self.seal_all(missing).await? {
             let (id, length) = (record.id(), record.bytes().len() as u64);
             self.put(record).await?;
             Stats::add(&self.stats.chunks_new, 1);
@@ -177,10 +163,21 @@ impl Pipeline {
                 Stats::add(&self.stats.resent_bytes, length);
             }
         }
+        self.state().uploads.push(upload);
         Ok(())
     }
 
-    fn count_known(&self, plain: usize) {
+    async fn seal_all(&self, chunks: Vec<(ChunkId, Bytes)>) -> Result<Vec<Record>, PipelineError> {
+        let mut parts = Vec::new();
+        for part in chunks.chunks((SEAL_PART / self.chunk_size as usize).max(1)) {
+            let (part, sealer) = (part.to_vec(), self.sealer.clone());
+            let seal = move |(id, bytes): (_, Bytes)| sealer.seal(Kind::Data, id, &[], &bytes);
+            parts.push(self.pool.run(move || part.into_iter().map(seal).collect::<Vec<_>>()));
+        }
+        Ok(try_join_all(parts).await?.into_iter().flatten().collect::<Result<_, SealError>>()?)
+    }
+
+    pub(super) fn count_known(&self, plain: usize) {
         Stats::add(&self.stats.known_bytes, plain as u64);
         Stats::add(&self.stats.chunks_known, 1);
     }
@@ -217,24 +214,26 @@ pub(super) async fn pace(source: &dyn ReadDisk, bytes: usize) {
     }
 }
 
-/// Does one read and examines each chunk. Blocks.
-fn read_and_hash(
+/// Reads and examines the chunks at these offsets and lengths, adjacent ones with one read. Blocks.
+pub(super) fn read_and_hash(
     source: &dyn ReadDisk,
-    offset: u64,
-    first: usize,
-    lengths: &[usize],
-    id_of: impl Fn(&[u8]) -> ChunkId,
+    ranges: &[(u64, usize)],
+    buffers: &Arc<Buffers>,
+    sealer: &Sealer,
 ) -> Result<Vec<ReadChunk>, DiskError> {
-    let mut buffer = vec![0; lengths.iter().sum()];
-    source.read_at(offset, &mut buffer)?;
-    let buffer = Bytes::from(buffer);
-    let mut at = 0;
-    let mut out = Vec::with_capacity(lengths.len());
-    for (i, &length) in lengths.iter().enumerate() {
-        let chunk = buffer.slice(at..at + length);
-        at += length;
-        let content = if is_zero(&chunk) { None } else { Some((id_of(&chunk), chunk)) };
-        out.push((first + i, content));
-    }
-    Ok(out)
+    let total = |ranges: &[(u64, usize)]| ranges.iter().map(|(_, len)| len).sum::<usize>();
+    let mut bytes = buffers.filled(total(ranges), |mut buffer| {
+        for run in ranges.chunk_by(|(offset, len), (next, _)| offset + *len as u64 == *next) {
+            let (part, rest) = buffer.split_at_mut(total(run));
+            source.read_at(run[0].0, part)?;
+            buffer = rest;
+        }
+        Ok::<_, DiskError>(())
+    })?;
+    let chunks = ranges.iter().map(|(_, len)| bytes.split_to(*len));
+    Ok(chunks.map(|chunk| (!is_zero(&chunk)).then(|| (sealer.chunk_id(&chunk), chunk))).collect())
+}
+
+pub(super) fn id_of(chunk: &ReadChunk) -> ChunkId {
+    chunk.as_ref().map_or(ChunkId::HOLE, |(id, _)| *id)
 }

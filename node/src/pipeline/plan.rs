@@ -70,8 +70,7 @@ impl DiskPlan {
     pub fn next_leaf(&self, from: u64) -> Option<u64> {
         let per_leaf = self.leaf_bytes();
         let start = from.checked_mul(per_leaf)?;
-        // Ranges are sorted: take the first one that ends after `start`.
-        let range = self.to_read.iter().find(|r| r.end() > start)?;
+        let range = self.to_read.first_ending_after(start)?;
         Some(range.start.max(start) / per_leaf)
     }
 
@@ -120,6 +119,17 @@ impl DiskPlan {
             .collect()
     }
 
+    /// Bytes to read of a leaf, in whole chunks.
+    pub(super) fn bytes_in_leaf(&self, leaf: u64) -> usize {
+        self.chunks_to_read(leaf).iter().filter(|wanted| **wanted).count()
+            * self.chunk_size as usize
+    }
+
+    /// The parts of `ranges` that are not read.
+    pub(super) fn unread(&self, ranges: &RangeSet) -> RangeSet {
+        ranges.subtract(&self.to_read)
+    }
+
     /// Byte range of a chunk of a leaf, as (offset, length). The last chunk of a disk may be
     /// shorter.
     #[must_use]
@@ -143,17 +153,11 @@ pub fn to_look_at(changed: &RangeSet, before: &RangeSet, now: &RangeSet) -> Rang
     changed.subtract(&both).union(&either)
 }
 
-/// Consecutive runs of `true`, split into pieces of at most `longest`, as (first, length).
+/// The positions of `true`, in batches of at most `longest`.
 #[must_use]
-pub fn runs(wanted: &[bool], longest: usize) -> Vec<(usize, usize)> {
-    let mut out: Vec<(usize, usize)> = Vec::new();
-    for (i, _) in wanted.iter().enumerate().filter(|(_, w)| **w) {
-        match out.last_mut() {
-            Some((first, len)) if *first + *len == i && *len < longest => *len += 1,
-            _ => out.push((i, 1)),
-        }
-    }
-    out
+pub fn batches(wanted: &[bool], longest: usize) -> Vec<Vec<usize>> {
+    let positions: Vec<usize> = (0..wanted.len()).filter(|&i| wanted[i]).collect();
+    positions.chunks(longest).map(<[usize]>::to_vec).collect()
 }
 
 #[cfg(test)]
@@ -190,8 +194,8 @@ mod tests {
 
     #[test]
     fn runs_are_cut_at_the_longest_read() {
-        assert_eq!(runs(&[true, true, true, false, true], 2), [(0, 2), (2, 1), (4, 1)]);
-        assert_eq!(runs(&[false], 2), []);
+        assert_eq!(batches(&[true, true, true, false, true], 2), [[0, 1], [2, 4]]);
+        assert!(batches(&[false], 2).is_empty());
     }
 
     /// A disk of 64 bytes with chunks of 4 bytes.

@@ -5,10 +5,14 @@
 //! unavailable volume does not block other jobs. The threads and memory that stalled reads really
 //! use are bounded by [`Turns`]: one job has at most as many concurrent reads as there are workers.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::buffers::Buffers;
+use super::downloads::Downloads;
+use super::uploads::Uploads;
 
 /// A worker thread panicked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +28,34 @@ pub struct Pool {
     capacity: u32,
     count: usize,
     stands: Duration,
+    pub(super) buffers: WhileUsed<Buffers>,
+    pub(super) uploads: WhileUsed<Uploads>,
+    pub(crate) downloads: WhileUsed<Downloads>,
+}
+
+/// A value that jobs share. It is freed with the last of them, so an idle agent holds no data.
+#[derive(Default)]
+pub(crate) struct WhileUsed<T>(Arc<Mutex<Weak<T>>>);
+
+impl<T: Default> WhileUsed<T> {
+    pub(crate) fn get(&self) -> Arc<T> {
+        let mut weak = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let value = weak.upgrade().unwrap_or_default();
+        *weak = Arc::downgrade(&value);
+        value
+    }
+}
+
+impl<T> Clone for WhileUsed<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> std::fmt::Debug for WhileUsed<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("WhileUsed")
+    }
 }
 
 /// Limits the concurrent reads of one job.
@@ -54,13 +86,21 @@ impl Pool {
             capacity,
             count: workers.max(1),
             stands: STANDS,
+            buffers: WhileUsed::default(),
+            uploads: WhileUsed::default(),
+            downloads: WhileUsed::default(),
         }
     }
 
-    /// A pool with the same threads and a separate budget of the same size.
+    /// A pool with the same threads and separate memory, with a budget of the same size.
     #[must_use]
     pub fn with_own_budget(&self) -> Self {
-        Self { budget: Arc::new(Semaphore::new(self.capacity as usize)), ..self.clone() }
+        Self { workers: self.workers.clone(), ..Self::new(self.count, self.bytes()) }
+    }
+
+    /// The budget of bytes in flight.
+    pub(crate) fn bytes(&self) -> usize {
+        self.capacity as usize * UNIT
     }
 
     /// The turns of one job.

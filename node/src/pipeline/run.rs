@@ -11,12 +11,16 @@ use tokio::time::Instant;
 
 use super::stats::Stats;
 use super::tree::TreeRoot;
+use super::uploads::Upload;
 use super::{LeafDone, LeafKey, Pipeline, PipelineError};
 use crate::store::BarrierError;
 
-/// Leaf pages in progress at the same time: one is read while the other is sent. More would not be
-/// faster, and after a move the next host reads unfinished leaves again.
+/// Minimum number of leaf pages in progress: one is read while the other is sent. More are begun
+/// only until they fill the budget of bytes in flight, because after a move the next host reads
+/// unfinished leaves again.
 const LEAVES: usize = 2;
+/// Maximum number of leaf pages in progress, when little of each has changed.
+const MOST_LEAVES: usize = 32;
 /// Maximum number of leaves finished since the last barrier. Bounds the data that is kept to locate
 /// lost ids.
 const UNCONFIRMED: usize = 2048;
@@ -76,7 +80,7 @@ impl Pipeline {
     /// [`PipelineError`].
     pub async fn flush(&self) -> Result<bool, PipelineError> {
         for _ in 0..ROUNDS {
-            let lost = match self.store.barrier().await {
+            let lost = match self.barrier().await {
                 Ok(()) => return Ok(self.forced_not_done().is_empty()),
                 Err(BarrierError::Lost { ids }) => ids,
                 Err(BarrierError::Store(e)) => return Err(e.into()),
@@ -105,14 +109,15 @@ impl Pipeline {
         loop {
             self.work_off(&mut drive).await?;
             // The last barrier of this call covers all leaves that are not confirmed yet.
-            let outcome =
-                if drive.unconfirmed.is_empty() { Ok(()) } else { self.store.barrier().await };
+            let outcome = if drive.unconfirmed.is_empty() { Ok(()) } else { self.barrier().await };
             let covered = drive.unconfirmed.len();
             self.after_barrier(&mut drive, covered, outcome).await?;
             if drive.again.is_empty() {
                 break;
             }
         }
+        let not_uploaded = self.settle_skipped().await?;
+        drive.unplaced.extend(self.note_lost(&not_uploaded).await?);
         if !drive.unplaced.is_empty() {
             Box::pin(self.recheck_ids(drive.unplaced)).await?;
         }
@@ -123,11 +128,15 @@ impl Pipeline {
         let mut working: FuturesUnordered<Working<'_>> = FuturesUnordered::new();
         let mut barrier: Option<BoxFuture<'_, (usize, Result<(), BarrierError>)>> = None;
         let mut journal: Option<BoxFuture<'_, Result<(), PipelineError>>> = None;
+        let to_read = |(disk, leaf): LeafKey| self.disks[disk].plan.bytes_in_leaf(leaf);
+        let mut ahead = 0;
         loop {
-            while working.len() < LEAVES
+            while (working.len() < LEAVES || ahead < self.pool.bytes())
+                && working.len() < MOST_LEAVES
                 && drive.unconfirmed.len() < UNCONFIRMED
                 && let Some(key) = self.next_key(drive)
             {
+                ahead += to_read(key);
                 let begun = self.state().losses;
                 working.push(async move { Ok((begun, self.do_leaf(key).await?)) }.boxed());
             }
@@ -138,7 +147,7 @@ impl Pipeline {
                 drive.last_barrier = Instant::now();
                 drive.sent_before = self.stats.snapshot().sent_bytes;
                 let covered = drive.unconfirmed.len();
-                barrier = Some(async move { (covered, self.store.barrier().await) }.boxed());
+                barrier = Some(async move { (covered, self.barrier().await) }.boxed());
             }
             if working.is_empty() && barrier.is_none() && journal.is_none() {
                 return Ok(());
@@ -146,6 +155,7 @@ impl Pipeline {
             tokio::select! {
                 Some(done) = working.next() => {
                     let (begun, done) = done?;
+                    ahead -= to_read(done.key);
                     self.leaf_done(drive, begun, done);
                 }
                 (covered, outcome) = maybe(&mut barrier) => {
@@ -186,6 +196,9 @@ impl Pipeline {
     }
 
     fn barrier_is_due(&self, drive: &Drive) -> bool {
+        if self.state().uploads.iter().any(Upload::is_awaited) {
+            return true;
+        }
         let total = self.stats.snapshot().sent_bytes;
         let sent = total.saturating_sub(drive.sent_before);
         // Chunks of unfinished leaves count, too: a later attempt need not send them again.

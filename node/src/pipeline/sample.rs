@@ -3,20 +3,26 @@
 
 use std::sync::Arc;
 
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use outrider_disk::{RangeSet, ReadDisk};
-use outrider_proto::ids::ChunkId;
 use outrider_proto::page::FANOUT;
-use outrider_proto::seal::{Sealer, is_zero};
-use rand::Rng;
+use outrider_proto::seal::Sealer;
 
-use super::leaf::pace;
+use super::leaf::{id_of, pace, read_and_hash};
 use super::tree::readable;
 use super::{DiskPlan, PipelineError, Pool, TreeReader};
 
 /// Fraction of the unchanged chunks that is sampled.
 pub const FRACTION: f64 = 0.005;
 /// Number of adjacent chunks per sample: one read, one parent page.
-const RUN: u64 = 16;
+const RUN: u64 = 4;
+/// Minimum number of runs.
+const FEWEST: usize = 4;
+/// Maximum number of runs. The chance of a hit depends on their number and not on the disk's size:
+/// if tracking has missed changes in 2% of a disk, this many find one 99 times in 100.
+const MOST: usize = 256;
+/// Number of runs in progress at the same time.
+const READS: usize = 8;
 
 /// Result of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,37 +48,37 @@ pub async fn compare(
     sealer: &Sealer,
     pool: &Pool,
 ) -> Result<Sampled, PipelineError> {
-    let mut found = Sampled::default();
-    for run in choose(plan, allocated) {
-        let leaf = run * RUN / FANOUT as u64;
-        let first = usize::try_from(run * RUN % FANOUT as u64).unwrap_or(0);
+    let (parent, turns, buffers) =
+        (&tokio::sync::Mutex::new(parent), &pool.turns(), &pool.buffers.get());
+    let compare_run = |run: u64| async move {
+        let (leaf, first) = (run * RUN / FANOUT as u64, (run * RUN % FANOUT as u64) as usize);
         let wanted = plan.chunks_to_read(leaf);
+        let expected = parent.lock().await.leaf(leaf, wanted.len()).await;
         // Skip pages that storage has lost: their ranges are read anyway.
-        let Some(expected) = readable(parent.leaf(leaf, wanted.len()).await)? else { continue };
-        for child in first..(first + RUN as usize).min(wanted.len()) {
-            if wanted[child] {
-                continue;
-            }
-            let (offset, length) = plan.chunk_range(leaf, child);
-            pace(source.as_ref(), length).await;
-            let (source, sealer) = (source.clone(), sealer.clone());
-            let read = move || {
-                let mut bytes = vec![0; length];
-                source.read_at(offset, &mut bytes)?;
-                Ok::<_, outrider_disk::DiskError>(if is_zero(&bytes) {
-                    ChunkId::HOLE
-                } else {
-                    sealer.chunk_id(&bytes)
-                })
-            };
-            let id = pool.read(length, read).await?.0?;
-            found.chunks += 1;
-            found.bytes += length as u64;
-            if id != expected[child] {
-                found.mismatch = Some(offset);
-                return Ok(found);
-            }
-        }
+        let Some(expected) = readable(expected)? else { return Ok(Sampled::default()) };
+        let children = (first..wanted.len()).take(RUN as usize).filter(|&child| !wanted[child]);
+        let (ranges, expected): (Vec<_>, Vec<_>) =
+            children.map(|child| (plan.chunk_range(leaf, child), expected[child])).unzip();
+        let (chunks, bytes) = (ranges.len() as u64, ranges.iter().map(|(_, len)| len).sum());
+        let _turn = turns.next().await;
+        pace(source.as_ref(), bytes).await;
+        let (source, sealer, buffers) = (source.clone(), sealer.clone(), buffers.clone());
+        let first_difference = move || {
+            read_and_hash(&*source, &ranges, &buffers, &sealer).map(|read| {
+                (0..read.len()).find(|&i| id_of(&read[i]) != expected[i]).map(|i| ranges[i].0)
+            })
+        };
+        let mismatch = pool.read(bytes, first_difference).await?.0?;
+        Ok::<_, PipelineError>(Sampled { chunks, bytes: bytes as u64, mismatch })
+    };
+    let runs = futures::stream::iter(choose(plan, allocated));
+    let mut runs = runs.map(|run| compare_run(run).boxed()).buffered(READS);
+    let mut found = Sampled::default();
+    while found.mismatch.is_none()
+        && let Some(run) = runs.try_next().await?
+    {
+        found =
+            Sampled { chunks: found.chunks + run.chunks, bytes: found.bytes + run.bytes, ..run };
     }
     Ok(found)
 }
@@ -80,26 +86,37 @@ pub async fn compare(
 /// The numbers of the runs to compare, ascending.
 fn choose(plan: &DiskPlan, allocated: &RangeSet) -> Vec<u64> {
     let run_bytes = u64::from(plan.chunk_size()) * RUN;
-    let runs = allocated.align_out(run_bytes, plan.size());
-    let mut random = rand::rng();
-    let mut chosen = Vec::new();
-    let mut unchanged = Vec::new();
-    for range in &runs {
-        for run in range.start / run_bytes..range.end().div_ceil(run_bytes) {
-            let leaf = run * RUN / FANOUT as u64;
-            let first = usize::try_from(run * RUN % FANOUT as u64).unwrap_or(0);
-            let wanted = plan.chunks_to_read(leaf);
-            if wanted.iter().skip(first).take(RUN as usize).all(|w| *w) {
-                continue;
-            }
-            // Keeps the list short: one candidate is enough for the smallest sample.
-            if unchanged.is_empty() || random.random_bool(0.01) {
-                unchanged = vec![run];
-            }
-            if random.random_bool(FRACTION) {
-                chosen.push(run);
-            }
+    let whole_runs = |ranges: &RangeSet| ranges.align_out(run_bytes, plan.size());
+    let unchanged = whole_runs(&plan.unread(&whole_runs(allocated)));
+    let count = unchanged.total_len().div_ceil(run_bytes) as usize;
+    let amount = ((count as f64 * FRACTION) as usize).clamp(FEWEST, MOST).min(count);
+    let mut picked = rand::seq::index::sample(&mut rand::rng(), count, amount).into_vec();
+    picked.sort_unstable();
+    let mut runs = unchanged.iter().flat_map(|r| r.start / run_bytes..r.end().div_ceil(run_bytes));
+    let mut passed = 0;
+    picked.into_iter().filter_map(|n| runs.nth(n - std::mem::replace(&mut passed, n + 1))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::ChunkId;
+
+    use super::*;
+
+    #[test]
+    fn the_sample_is_a_share_of_what_is_unchanged_between_a_floor_and_a_ceiling() {
+        for (mib, runs) in [(4, 2), (100, FEWEST), (20_000, 50), (10 << 20, MOST)] {
+            let size = mib << 20;
+            let plan = DiskPlan::incremental(
+                size,
+                256 << 10,
+                &RangeSet::single(0, size / 2),
+                ChunkId::HOLE,
+            );
+            let chosen = choose(&plan, &RangeSet::single(0, size));
+            assert_eq!(chosen.len(), runs, "{mib} MiB");
+            assert!(chosen.is_sorted_by(|a, b| a < b));
+            assert!(chosen.iter().all(|run| (mib / 2..mib).contains(run)));
         }
     }
-    if chosen.is_empty() { unchanged } else { chosen }
 }

@@ -1,3 +1,5 @@
+mod clones;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
 use outrider_disk::DiskError;
 use outrider_proto::ids::ChunkId;
@@ -17,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use super::at_hand::{AtHand, Wanted};
 use super::{Reader, RestoreError, remove_file};
 use crate::hypervisor::NewDisk;
-use crate::pipeline::{DiskPlan, PipelineError, PoolError, Stats, TreeReader};
+use crate::pipeline::{DiskPlan, Downloads, PipelineError, PoolError, Stats, TreeReader};
 use crate::store::StoreError;
 
 /// Leaf pages in flight.
@@ -26,6 +27,8 @@ const LEAVES: usize = 3;
 const CHUNKS: usize = 16;
 /// Decrypted chunks queued for the disk.
 const WAITING: usize = 32;
+/// Bytes after which the system is asked to write its cache of the file to the disk.
+const WRITE_BACK: u64 = 16 << 20;
 
 /// Fetches and decrypts one chunk.
 pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, RestoreError> {
@@ -39,7 +42,7 @@ pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, 
 
 /// A part of a disk to be written.
 enum Piece {
-    Bytes(u64, Vec<u8>),
+    Bytes(u64, Bytes),
     Zeros(u64, u64),
     /// The parts of all leaf pages below this number were sent.
     UpTo(u64),
@@ -51,6 +54,12 @@ pub(super) struct More {
     pub(super) marks: Option<Marks>,
     /// The disk that is replaced.
     pub(super) old: Option<AtHand>,
+}
+
+/// Sources of chunks that are cheaper than storage.
+struct Nearby {
+    old: Option<AtHand>,
+    downloads: Arc<Downloads>,
 }
 
 /// Reports how far a disk is durable, so that it can be continued after a crash.
@@ -94,10 +103,13 @@ pub(super) async fn write_rest(
     let (begun, from) = reader.pool.run(begin).await??;
     let guard = HalfWritten { path: path.to_owned(), whole: false };
     let (sender, receiver) = mpsc::channel::<Piece>(WAITING);
+    let file = path.to_owned();
     // Not on the pool: the writer waits for chunks that the pool decrypts, which could deadlock.
-    let writing = tokio::task::spawn_blocking(move || write_all(begun, receiver, more.marks));
+    let writing =
+        tokio::task::spawn_blocking(move || write_all(begun, &file, receiver, more.marks));
     let mut leaves = Leaves::new(reader, disk.size, chunk_size, layer.root, below);
-    let fetched = fetch_all(reader, &mut leaves, more.old.as_ref(), from, sender).await;
+    let nearby = Nearby { old: more.old, downloads: reader.pool.downloads.get() };
+    let fetched = fetch_all(reader, &mut leaves, &nearby, from, sender).await;
     let written = writing.await.map_err(|_| PoolError)?;
     // A failed write closes the channel, and the fetching side then ends without an error. So
     // report the write error first.
@@ -109,9 +121,15 @@ pub(super) async fn write_rest(
 
 fn write_all(
     mut writer: Box<dyn NewDisk>,
+    path: &Path,
     mut pieces: mpsc::Receiver<Piece>,
     marks: Option<Marks>,
 ) -> Result<u64, DiskError> {
+    // The disk then works while chunks are fetched, instead of afterwards, and a large restore does
+    // not fill the host's memory.
+    let file = std::fs::File::open(path).ok();
+    let write_back =
+        || file.iter().for_each(|file| outrider_process::fs::forget_cached(file, 0, 0));
     let mut written = 0;
     let mut last = Instant::now();
     while let Some(piece) = pieces.blocking_recv() {
@@ -119,6 +137,9 @@ fn write_all(
             Piece::Bytes(offset, bytes) => {
                 writer.write_at(offset, &bytes)?;
                 written += bytes.len() as u64;
+                if written % WRITE_BACK < bytes.len() as u64 {
+                    write_back();
+                }
             }
             Piece::Zeros(offset, len) => writer.write_zeroes(offset, len)?,
             Piece::UpTo(leaf) => {
@@ -216,7 +237,7 @@ impl Leaves {
 async fn fetch_all(
     reader: &Reader,
     leaves: &mut Leaves,
-    old: Option<&AtHand>,
+    nearby: &Nearby,
     from: u64,
     sender: mpsc::Sender<Piece>,
 ) -> Result<(), RestoreError> {
@@ -241,7 +262,7 @@ async fn fetch_all(
             .try_for_each_concurrent(LEAVES, |(leaf, pages)| {
                 let fetched = async move {
                     let present =
-                        fetch_leaf(reader, &leaves.plan, old, leaf, pages, sender).await?;
+                        fetch_leaf(reader, &leaves.plan, nearby, leaf, pages, sender).await?;
                     let holes = leaves.bytes_of(leaf).saturating_sub(present);
                     Stats::add(&reader.stats.read_bytes, holes);
                     let up_to = {
@@ -277,7 +298,7 @@ async fn children(
 async fn fetch_leaf(
     reader: &Reader,
     plan: &DiskPlan,
-    old: Option<&AtHand>,
+    nearby: &Nearby,
     leaf: u64,
     (page, below): (ChunkId, ChunkId),
     sender: &mpsc::Sender<Piece>,
@@ -303,21 +324,21 @@ async fn fetch_leaf(
         })
         .collect();
     futures::stream::iter(wanted.chunks(CHUNKS).map(Ok::<_, RestoreError>))
-        .try_for_each_concurrent(2, |part| fetch_part(reader, old, part, sender))
+        .try_for_each_concurrent(2, |part| fetch_part(reader, nearby, part, sender))
         .await?;
     Ok(wanted.iter().map(|chunk| chunk.len as u64).sum())
 }
 
 async fn fetch_part(
     reader: &Reader,
-    old: Option<&AtHand>,
+    nearby: &Nearby,
     part: &[Wanted],
     sender: &mpsc::Sender<Piece>,
 ) -> Result<(), RestoreError> {
     let total: usize = part.iter().map(|chunk| chunk.len).sum();
     let _budget = reader.pool.reserve(total).await;
     let mut missing = part.to_vec();
-    if let Some(old) = old {
+    if let Some(old) = &nearby.old {
         let (old, sealer, wanted) = (old.clone(), reader.sealer.clone(), part.to_vec());
         let found = reader.pool.run(move || old.find(&sealer, &wanted)).await?;
         missing.clear();
@@ -327,12 +348,14 @@ async fn fetch_part(
                 continue;
             };
             Stats::add(&reader.stats.known_bytes, bytes.len() as u64);
-            if sender.send(Piece::Bytes(chunk.offset, bytes)).await.is_err() {
+            if sender.send(Piece::Bytes(chunk.offset, bytes.into())).await.is_err() {
                 return Ok(());
             }
         }
     }
-    for (chunk, bytes) in missing.iter().zip(fetch(reader, &missing).await?) {
+    let wanted: Vec<_> = missing.iter().map(|chunk| (chunk.id, chunk.len)).collect();
+    let fetched = nearby.downloads.get(&wanted, |ids| fetch(reader, ids)).await?;
+    for (chunk, bytes) in missing.iter().zip(fetched) {
         let &Wanted { id, offset, len } = chunk;
         if bytes.len() != len {
             return Err(RestoreError::Length { id, found: bytes.len(), expected: len });
@@ -347,16 +370,15 @@ async fn fetch_part(
 }
 
 /// Fetches chunks from storage, and decrypts them.
-async fn fetch(reader: &Reader, chunks: &[Wanted]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    if chunks.is_empty() {
+async fn fetch(reader: &Reader, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, RestoreError> {
+    if ids.is_empty() {
         return Ok(Vec::new());
     }
-    let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
     let records = reader.store.get(&ids).await?;
     let sealer = reader.sealer.clone();
     let open = move || {
         let opened = ids.iter().zip(&records).map(|(id, record)| match record.id() == *id {
-            true => sealer.open(record),
+            true => sealer.open(record).map(Bytes::from),
             false => Err(SealError::WrongContent { id: *id }),
         });
         opened.collect::<Result<Vec<_>, _>>()
@@ -431,12 +453,8 @@ mod tests {
         let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
         let root = full(&store, &bytes).await;
         let pool = Pool::new(2, 4 << 20);
-        let reader = Reader {
-            store: std::sync::Arc::new(store),
-            sealer: sealer(),
-            pool,
-            stats: Default::default(),
-        };
+        let reader =
+            Reader { store: Arc::new(store), sealer: sealer(), pool, stats: Default::default() };
         let disk = DiskManifest {
             disk_id: DiskId::random(),
             slot: "0".into(),

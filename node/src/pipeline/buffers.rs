@@ -1,0 +1,60 @@
+//! Read buffers that are used again, so that the system need not map and clear memory for each read.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+/// Content of new buffers. With zeros, a source that skips its holes would look correct until a
+/// buffer is used for the second time.
+const UNREAD: u8 = 0xa5;
+/// Maximum number of buffers that wait for a read.
+const SPARE: usize = 8;
+
+/// The buffers that are not in use.
+#[derive(Default)]
+pub(super) struct Buffers(Mutex<Vec<Vec<u8>>>);
+
+impl Buffers {
+    /// Returns the `len` bytes that `fill` writes. It must overwrite all of them.
+    pub(super) fn filled<E>(
+        self: &Arc<Self>,
+        len: usize,
+        fill: impl FnOnce(&mut [u8]) -> Result<(), E>,
+    ) -> Result<Bytes, E> {
+        // The budget counts `len`, so a short read must not hold a long buffer.
+        let fits = |bytes: &Vec<u8>| (len..=len * 2).contains(&bytes.len());
+        let spare = {
+            let mut free = self.lock();
+            // One that does not fit is dropped, so that the new one takes its place.
+            let chosen = free.iter().rposition(fits).or((!free.is_empty()).then_some(0));
+            chosen.map(|at| free.remove(at)).filter(fits)
+        };
+        let mut bytes = spare.unwrap_or_else(|| vec![UNREAD; len]);
+        fill(&mut bytes[..len])?;
+        Ok(Bytes::from_owner(InUse { bytes, home: Arc::clone(self) }).slice(..len))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct InUse {
+    bytes: Vec<u8>,
+    home: Arc<Buffers>,
+}
+
+impl AsRef<[u8]> for InUse {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        let mut free = self.home.lock();
+        if free.len() < SPARE {
+            free.push(std::mem::take(&mut self.bytes));
+        }
+    }
+}

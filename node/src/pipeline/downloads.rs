@@ -1,0 +1,116 @@
+//! Fetches, decrypts and verifies a chunk once when several restores of a host need it at about the
+//! same time, as those of clones do.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use outrider_proto::ids::ChunkId;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// Size of the latest chunks that are kept, bytes: how far one restore may be ahead of another.
+const KEPT: usize = 64 << 20;
+/// How long a restore waits for chunks that another one is fetching.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+type Slot = watch::Receiver<Option<Bytes>>;
+
+/// The chunks that the restores of a host are fetching, or have just fetched.
+#[derive(Default)]
+pub(crate) struct Downloads(Mutex<Latest>);
+
+#[derive(Default)]
+struct Latest {
+    slots: HashMap<ChunkId, Slot>,
+    order: VecDeque<(ChunkId, usize)>,
+    bytes: usize,
+}
+
+impl Downloads {
+    /// The content of the chunks with these ids and lengths. Calls `fetch` for those that no other
+    /// restore delivers.
+    pub(crate) async fn get<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
+        self: &Arc<Self>,
+        wanted: &[(ChunkId, usize)],
+        fetch: impl Fn(Vec<ChunkId>) -> F,
+    ) -> Result<Vec<Bytes>, E> {
+        // A single restore is faster if it does not keep its chunks.
+        if Arc::strong_count(self) == 1 {
+            return fetch(wanted.iter().map(|(id, _)| *id).collect()).await;
+        }
+        let mut own = Vec::new();
+        let slots: Vec<Slot> = {
+            let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            wanted.iter().map(|&(id, len)| latest.slot(id, len, &mut own)).collect()
+        };
+        let (ids, senders): (Vec<_>, Vec<_>) = own.into_iter().unzip();
+        for (sender, bytes) in senders.into_iter().zip(fetch(ids).await?) {
+            sender.send_replace(Some(bytes));
+        }
+        let deadline = Instant::now() + PATIENCE;
+        let mut found = Vec::with_capacity(wanted.len());
+        for (mut slot, (id, _)) in slots.into_iter().zip(wanted) {
+            let delivered = async { slot.wait_for(Option::is_some).await.ok()?.clone() };
+            match timeout_at(deadline, delivered).await {
+                Ok(Some(bytes)) => found.push(bytes),
+                _ => found.extend(fetch(vec![*id]).await?),
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Latest {
+    /// The slot of a chunk. A new one is added to `own`, for the caller to fill.
+    fn slot(
+        &mut self,
+        id: ChunkId,
+        len: usize,
+        own: &mut Vec<(ChunkId, watch::Sender<Option<Bytes>>)>,
+    ) -> Slot {
+        if let Some(slot) = self.slots.get(&id) {
+            return slot.clone();
+        }
+        let (sender, slot) = watch::channel(None);
+        own.push((id, sender));
+        self.slots.insert(id, slot.clone());
+        self.order.push_back((id, len));
+        self.bytes += len;
+        while self.bytes > KEPT
+            && let Some((oldest, len)) = self.order.pop_front()
+        {
+            self.slots.remove(&oldest);
+            self.bytes -= len;
+        }
+        slot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn restores_share_chunks_within_a_bound_and_never_a_failure() {
+        let downloads = Arc::<Downloads>::default();
+        let (other, fetched) = (Arc::clone(&downloads), &Mutex::new(Vec::new()));
+        let fetch = |ids: Vec<ChunkId>| async move {
+            tokio::task::yield_now().await;
+            fetched.lock().expect("no panic").extend(ids.iter().map(|id| id.0[0]));
+            match ids.contains(&ChunkId([9; 32])) {
+                true => Err("lost"),
+                false => Ok(ids.iter().map(|id| Bytes::from(vec![id.0[0]])).collect()),
+            }
+        };
+        let get = async |numbers: [u8; 2]| {
+            let wanted = numbers.map(|n| (ChunkId([n; 32]), KEPT / 4));
+            other.get(&wanted, fetch).await.map(|chunks| chunks.concat())
+        };
+        assert_eq!(futures::join!(get([1, 2]), get([2, 3])), (Ok(vec![1, 2]), Ok(vec![2, 3])));
+        assert_eq!(futures::join!(get([4, 9]), get([4, 3])), (Err("lost"), Ok(vec![4, 3])));
+        assert_eq!(get([3, 1]).await, Ok(vec![3, 1]));
+        assert_eq!(*fetched.lock().expect("no panic"), [1, 2, 3, 4, 9, 4, 1]);
+    }
+}
