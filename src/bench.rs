@@ -1,8 +1,12 @@
 //! `outrider bench`: measures how fast this machine runs each stage of the pipeline.
 
+mod compare;
 mod coordinator;
 mod disk;
 mod distribution;
+mod files;
+mod index;
+mod link;
 mod measure;
 mod memory;
 mod network;
@@ -22,6 +26,8 @@ use crate::cli::Done;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Backups and restores of five disks, beside other backup programs and the limits of this machine
+    Compare(compare::Args),
     /// The backup pipeline: each stage alone, then the whole
     Pipeline(pipeline::Args),
     /// Restores: one, several at once, after many backups, and reading from a recovery point as a VM does
@@ -32,12 +38,16 @@ pub(crate) enum Command {
     Coordinator(coordinator::Args),
     /// Storage nodes: writing and reading, as shares of what the disk and QUIC do alone
     Storage(storage::Args),
+    /// The chunk index of a storage node: memory, disk space, lookups, and time to open
+    Index(index::Args),
     /// A year of backups, retention and collections of space, on a real store
     Year(year::Args),
 }
 
 pub(crate) async fn run(command: Command, json: bool) -> Done {
     match command {
+        Command::Compare(args) => Box::pin(compare::run(args, json)).await,
+        Command::Index(args) => index::run(&args, json),
         Command::Pipeline(args) => Box::pin(pipeline::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,
         Command::Disk(args) => disk::run(&args, json),

@@ -1,12 +1,13 @@
 //! The network stage: sends sealed records from a client to a server over QUIC with mutual TLS, on
 //! loopback.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_process::identity::Identity;
 use outrider_proto::record::Record;
+use outrider_storage_client::quic::{endpoint, tuning};
 
 use crate::report::Failure;
 
@@ -22,14 +23,10 @@ pub(super) async fn quic(
     client: &Identity,
     records: &[Record],
 ) -> Result<Duration, Failure> {
-    let transport = || {
-        let mut config = quinn::TransportConfig::default();
-        config.receive_window(WINDOW.into()).send_window(WINDOW.into());
-        config.stream_receive_window((WINDOW / 4).into());
-        Arc::new(config)
-    };
+    let transport = || Arc::new(tuning::server(WINDOW));
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let listening = quinn::Endpoint::server(server.quinn_server(ALPN, transport())?, any)?;
+    let listening =
+        endpoint(Some(UdpSocket::bind(any)?), Some(server.quinn_server(ALPN, transport())?))?;
     let address = listening.local_addr()?;
     let receiver = tokio::spawn(async move {
         let connection = match listening.accept().await {
@@ -57,7 +54,7 @@ pub(super) async fn quic(
         connection.closed().await;
         Ok(())
     });
-    let mut calling = quinn::Endpoint::client(any)?;
+    let mut calling = endpoint(Some(UdpSocket::bind(any)?), None)?;
     calling.set_default_client_config(client.quinn_client(ALPN, transport())?);
     let name = server.peer().role.server_name();
     let connection = calling.connect(address, &name)?.await?;

@@ -1,6 +1,6 @@
-//! Restores of the same disk by other backup programs, if they are installed.
+//! Backups and restores of the same disks by other backup programs, if they are installed.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -27,78 +27,86 @@ impl Peer {
             Self::Rustic => "rustic",
         }
     }
-
-    /// The commands that make a repository, back the current folder up, and restore it to `target`.
-    fn commands(self, target: &str) -> [Vec<&str>; 3] {
-        match self {
-            Self::Restic => [
-                vec!["init"],
-                vec!["backup", "."],
-                vec!["restore", "latest", "--sparse", "--target", target],
-            ],
-            Self::Borg => [
-                vec!["init", "-e", "repokey-blake2"],
-                vec!["create", "--sparse", "-C", "zstd,1", "::disk", "."],
-                vec!["extract", "--sparse", "::disk"],
-            ],
-            Self::Rustic => [vec!["init"], vec!["backup", "."], vec!["restore", "latest", target]],
-        }
-    }
 }
 
-/// Backs a file up with another program, and returns the time that its restore takes until everything
-/// is durable.
-pub(super) fn restore(peer: Peer, file: &Path, dir: &Path) -> Result<Duration, Failure> {
-    let [source, repository, target, cache] =
-        ["source", "repository", "target", "cache"].map(|name| dir.join(name));
-    for folder in [&source, &target, &cache] {
-        std::fs::create_dir_all(folder)?;
+/// A repository of another program, with its fastest settings for disk images that still compress
+/// and encrypt. It is removed when it is dropped.
+pub(super) struct Repository {
+    pub(super) peer: Peer,
+    dir: tempfile::TempDir,
+    backups: u32,
+}
+
+impl Repository {
+    pub(super) fn create(peer: Peer, inside: &Path) -> Result<Self, Failure> {
+        let dir = tempfile::tempdir_in(std::path::absolute(inside)?)?;
+        let repository = Self { peer, dir, backups: 0 };
+        let arguments = match peer {
+            Peer::Restic => "init",
+            Peer::Borg => "init -e repokey-blake2",
+            Peer::Rustic => {
+                "init --set-compression 1 --set-chunker fixed_size --set-chunk-size 1MiB"
+            }
+        };
+        repository.run(arguments, inside, &repository.path())?;
+        Ok(repository)
     }
-    let copy = source.join("disk.raw");
-    std::fs::hard_link(file, &copy)?;
-    let to = target.display().to_string();
-    let [init, backup, restore] = peer.commands(&to);
-    let run = |arguments: &[&str], folder: &Path| {
-        let mut command = Command::new(peer.name());
+
+    /// Backs a folder up. Returns the time until the backup is durable.
+    pub(super) fn back_up(&mut self, folder: &Path) -> Result<Duration, Failure> {
+        self.backups += 1;
+        let arguments = match self.peer {
+            Peer::Restic | Peer::Rustic => "backup .".to_owned(),
+            Peer::Borg => format!(
+                "create --sparse -C zstd,1 --chunker-params fixed,4194304 ::{} .",
+                self.backups
+            ),
+        };
+        self.run(&arguments, folder, &self.path())
+    }
+
+    /// Restores the latest backup. Returns the time until its files are durable.
+    pub(super) fn restore(&self) -> Result<Duration, Failure> {
+        let target = tempfile::tempdir_in(self.dir.path())?;
+        let arguments = match self.peer {
+            Peer::Restic => "restore latest --sparse --target .".to_owned(),
+            Peer::Borg => format!("extract --sparse ::{}", self.backups),
+            Peer::Rustic => "restore latest .".to_owned(),
+        };
+        self.run(&arguments, target.path(), target.path())
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        self.dir.path().join("repository")
+    }
+
+    /// Runs the program in `folder`, and makes what is in `written` durable.
+    fn run(&self, arguments: &str, folder: &Path, written: &Path) -> Result<Duration, Failure> {
+        let name = self.peer.name();
+        let mut command = Command::new(name);
         for variable in ["RESTIC_REPOSITORY", "BORG_REPO", "RUSTIC_REPOSITORY"] {
-            command.env(variable, &repository);
+            command.env(variable, self.path());
         }
         for variable in ["RESTIC_PASSWORD", "BORG_PASSPHRASE", "RUSTIC_PASSWORD"] {
             command.env(variable, "bench");
         }
         for variable in ["RESTIC_CACHE_DIR", "BORG_BASE_DIR", "RUSTIC_CACHE_DIR", "HOME"] {
-            command.env(variable, &cache);
+            command.env(variable, self.dir.path().join("cache"));
         }
-        command.args(arguments).current_dir(folder).stdin(Stdio::null());
+        command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null());
+        let began = Instant::now();
         let ended = command.output().map_err(|e| {
             Failure::from(e)
-                .during(format!("{} could not be started", peer.name()))
+                .during(format!("{name} could not be started"))
                 .hint("Install it, or leave out --beside.")
         })?;
-        match ended.status.success() {
-            true => Ok(()),
-            false => Err(Failure::new(format!("{} {} failed", peer.name(), arguments[0]))
-                .because(String::from_utf8_lossy(&ended.stderr).trim().to_owned())),
+        if !ended.status.success() {
+            return Err(Failure::new(format!("`{name} {arguments}` failed"))
+                .because(String::from_utf8_lossy(&ended.stderr).trim().to_owned()));
         }
-    };
-    run(&init, &source)?;
-    run(&backup, &source)?;
-    let began = Instant::now();
-    run(&restore, &target)?;
-    sync(&target)?;
-    let took = began.elapsed();
-    std::fs::remove_dir_all(dir)?;
-    Ok(took)
-}
-
-/// Makes all files below a folder durable.
-fn sync(folder: &Path) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        match path.is_dir() {
-            true => sync(&path)?,
-            false => std::fs::File::open(&path)?.sync_all()?,
+        for file in super::files::below(written) {
+            std::fs::File::open(file)?.sync_all()?;
         }
+        Ok(began.elapsed())
     }
-    Ok(())
 }

@@ -143,11 +143,14 @@ impl World {
         all.push(share(read, through, one, THROUGH));
 
         for peer in &args.beside {
-            let raw = self.dir.join("disk.raw");
-            if !raw.exists() {
-                outrider_disk::export::to_raw(&*open_disk(&path)?, &raw)?;
+            let source = self.dir.join("source");
+            if !source.exists() {
+                std::fs::create_dir(&source)?;
+                outrider_disk::export::to_raw(&*open_disk(&path)?, &source.join("disk.raw"))?;
             }
-            let took = peers::restore(*peer, &raw, &self.dir.join("peer"))?;
+            let mut repository = peers::Repository::create(*peer, &self.dir)?;
+            repository.back_up(&source)?;
+            let took = repository.restore()?;
             let rate = data as f64 / f64::from(args.at_once) / took.as_secs_f64();
             let peer = rated(peer.name(), rate, json!({ "seconds": took.as_secs_f64() }));
             let goal = format!("at most 1/{BESIDE_PEERS:.0} of one restore");
@@ -178,8 +181,8 @@ impl World {
             Some((root, changed)) => DiskPlan::incremental(size, chunk, changed, root.id),
             None => DiskPlan::full(size, chunk, &source.allocated()?),
         };
-        let (sealer, workers) = (self.sealer.clone(), self.workers);
-        let captured = whole::capture(&self.tier, &self.agent, sealer, workers, source, plan);
+        let (sealer, pool) = (self.sealer.clone(), Pool::new(self.workers, IN_FLIGHT));
+        let captured = whole::capture(&self.tier, &self.agent, sealer, pool, source, plan);
         Ok(captured.await?.root)
     }
 
@@ -219,7 +222,11 @@ impl World {
             let _ = std::fs::remove_file(file);
         }
         let began = Instant::now();
-        let restores = files.iter().map(|file| export_disk(&reader, disk, CHUNK as u32, file));
+        // Different disks have no chunks to share, so these restores must not share any.
+        let restores = files.iter().map(async |file| {
+            let reader = Reader { pool: reader.pool.with_own_budget(), ..reader.clone() };
+            export_disk(&reader, disk, CHUNK as u32, file).await
+        });
         let written = try_join_all(restores).await;
         let took = began.elapsed();
         drop(reader);
@@ -301,7 +308,7 @@ fn share(measure: Measure, rate: f64, one: f64, goal: f64) -> Measure {
     measure.goal(format!("{:.0}% of one restore", 100.0 * goal), rate >= one * goal)
 }
 
-fn described(info: &DiskInfo, root: TreeRoot) -> DiskManifest {
+pub(super) fn described(info: &DiskInfo, root: TreeRoot) -> DiskManifest {
     DiskManifest {
         disk_id: DiskId(info.disk_id),
         slot: "0".into(),

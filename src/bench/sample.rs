@@ -104,8 +104,8 @@ pub(super) fn fill(at: u64, buf: &mut [u8]) {
             word.copy_from_slice(&state.to_le_bytes());
         }
         let line = format!("line {number} of the chunk at {at}: the quick brown fox\n");
-        for (to, from) in text.iter_mut().zip(line.bytes().cycle()) {
-            *to = from;
+        for part in text.chunks_mut(line.len()) {
+            part.copy_from_slice(&line.as_bytes()[..part.len()]);
         }
     }
 }

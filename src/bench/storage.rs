@@ -17,9 +17,10 @@ use outrider_proto::ticket::Operations;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
 
+use super::link::{self, Link};
 use super::sample::{CHUNK, Sample};
 use super::tier::Tier;
-use super::{memory, network, stages};
+use super::{files, memory, network, stages};
 use crate::cli::Done;
 use crate::fabric::Fabric;
 use crate::output::{self, bytes};
@@ -32,6 +33,8 @@ const SEGMENT: usize = 256 << 20;
 /// Records of one read request, and requests at the same time.
 const IDS: usize = 64;
 const READS: usize = 4;
+/// Time in which a transfer over a long link gathers speed, and for which it is then measured.
+const STEADY: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -41,6 +44,9 @@ pub(crate) struct Args {
     /// Where storage nodes keep their data: on the disk to be measured
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Also write over a simulated link of 1 Gbit/s and 150 ms, without and with lost packets
+    #[arg(long)]
+    far: bool,
     /// Fail when a goal is missed
     #[arg(long)]
     check: bool,
@@ -77,15 +83,7 @@ impl Measure {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
-    let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    if fs::is_tmpfs(&dir)? {
-        return Err(Failure::refused(format!(
-            "{} is in memory: what a storage node waits for most is its disk",
-            dir.display()
-        ))
-        .hint("Name a folder on the disk that storage nodes will use: --dir DIR."));
-    }
-    let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
+    let scratch = files::scratch(args.dir.as_deref())?;
     let fabric = Fabric::create(&scratch.path().join("fabric"))?;
     let id: FabricId = fabric.id().parse()?;
     let identity = |role, name: &str| -> Result<Arc<Identity>, Failure> {
@@ -119,7 +117,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let memory = before.and_then(memory::peak_above);
 
     let (of, slower) = if disk < quic { ("the disk", disk) } else { ("QUIC", quic) };
-    let measures = [
+    let mut measures = vec![
         Measure::alone("disk alone: write, with the syncs of a storage node", disk),
         Measure::alone("disk alone: read", read),
         Measure::alone("QUIC alone", quic),
@@ -139,6 +137,23 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
             share: Some(Share { of: "the disk", whole: read, goal: 0.8 }),
         },
     ];
+    let links = [
+        ("write over 1 Gbit/s with 150 ms", 0.0, 0.8),
+        ("the same with 0.1% of the packets lost", 0.001, 0.5),
+    ];
+    for (name, loss, goal) in links.into_iter().filter(|_| args.far) {
+        let tier =
+            Tier::start(&scratch.path().join(format!("far-{loss}")), id, &nodes[..1]).await?;
+        let link = Link::to(tier.address(), loss).await?;
+        tier.reach_at(link.address);
+        let rate = run.steady_rate(&tier).await?;
+        tier.stop().await?;
+        measures.push(Measure {
+            name,
+            rate,
+            share: Some(Share { of: "the link", whole: link::RATE, goal }),
+        });
+    }
     Ok(show(&args, &measures, memory, json))
 }
 
@@ -205,7 +220,7 @@ fn noise(size: u64, sealer: &outrider_proto::seal::Sealer) -> Result<Vec<Record>
 }
 
 /// Writes the records into files and syncs as often as a storage node does.
-fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Failure> {
+pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Failure> {
     std::fs::create_dir(dir)?;
     let began = Instant::now();
     let (mut written, mut synced) = (0, 0);
@@ -243,14 +258,8 @@ fn read_alone(dir: &Path) -> Result<Duration, Failure> {
 
 /// Drops the files of a folder and its subfolders from the page cache.
 fn forget(dir: &Path) -> Result<(), Failure> {
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            forget(&entry.path())?;
-        } else {
-            let file = File::open(entry.path())?;
-            fs::forget_cached(&file, 0, file.metadata()?.len());
-        }
+    for path in files::below(dir) {
+        fs::forget_cached(&File::open(path)?, 0, 0);
     }
     Ok(())
 }
@@ -274,6 +283,24 @@ impl Run<'_> {
         let took = began.elapsed();
         opened.close().await;
         Ok(took)
+    }
+
+    /// Writes records for a limited time. Returns the bytes per second that the nodes took after
+    /// the transfer had gathered speed.
+    async fn steady_rate(&self, tier: &Tier) -> Result<f64, Failure> {
+        let opened = tier.open(self.agent, self.domain, Operations::BACKUP)?;
+        let put_for = async |time| {
+            let (began, mut sent) = (Instant::now(), 0);
+            for record in self.records.iter().cycle().take_while(|_| began.elapsed() < time) {
+                opened.store.put(record.clone()).await?;
+                sent += record.bytes().len();
+            }
+            Ok::<_, Failure>(sent as f64 / began.elapsed().as_secs_f64())
+        };
+        put_for(STEADY).await?;
+        let rate = put_for(STEADY).await;
+        opened.close().await;
+        rate
     }
 
     /// Reads all records in the order in which they were written.

@@ -1,5 +1,6 @@
 //! Storage nodes with their real server inside this process, and a client that uses them over QUIC.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,6 +83,16 @@ impl Tier {
             server.layout.send_replace(layout.clone());
         }
         Ok(Self { fabric, servers, layout: watch::channel(layout).0, signer, tasks })
+    }
+
+    /// The address of the first node.
+    pub(super) fn address(&self) -> SocketAddr {
+        self.servers[0].address
+    }
+
+    /// Makes clients reach the first node at another address.
+    pub(super) fn reach_at(&self, address: SocketAddr) {
+        self.layout.send_modify(|layout| layout.nodes[0].addresses = vec![address.to_string()]);
     }
 
     /// Opens the store of a new job.

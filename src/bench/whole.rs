@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use outrider_disk::{ReadDisk, open_disk};
 use outrider_node::lease::Lease;
-use outrider_node::pipeline::{Bounds, DiskJob, DiskPlan, Pipeline, Pool, Stats, TreeRoot};
+use outrider_node::pipeline::{
+    Bounds, DiskJob, DiskPlan, Pipeline, Pool, Stats, StatsSnapshot, TreeRoot,
+};
 use outrider_process::clock::SystemClock;
 use outrider_process::identity::Identity;
 use outrider_proto::ids::{FabricId, LeaseEpoch};
@@ -43,16 +45,16 @@ impl Whole<'_> {
         let tier = Tier::start(self.dir, self.fabric, std::slice::from_ref(&self.storage)).await?;
         let source: Arc<dyn ReadDisk> = Arc::from(open_disk(self.disk)?);
         let plan = DiskPlan::full(source.info().size, CHUNK as u32, &source.allocated()?);
-        let captured = capture(&tier, self.agent, self.sealer, self.workers, source, plan).await;
+        let pool = Pool::new(self.workers, IN_FLIGHT);
+        let captured = capture(&tier, self.agent, self.sealer, pool, source, plan).await;
         tier.stop().await?;
-        captured.map(|captured| (captured.read, captured.took))
+        captured.map(|captured| (captured.stats.read_bytes, captured.took))
     }
 }
 
 /// What a backup of a disk did.
 pub(super) struct Captured {
-    /// Guest bytes that were read.
-    pub(super) read: u64,
+    pub(super) stats: StatsSnapshot,
     pub(super) took: Duration,
     /// The disk in storage.
     pub(super) root: TreeRoot,
@@ -63,7 +65,7 @@ pub(super) async fn capture(
     tier: &Tier,
     agent: &Identity,
     sealer: Sealer,
-    workers: usize,
+    pool: Pool,
     source: Arc<dyn ReadDisk>,
     plan: DiskPlan,
 ) -> Result<Captured, Failure> {
@@ -79,7 +81,7 @@ pub(super) async fn capture(
     let pipeline = Pipeline::new(
         Arc::new(opened.store.clone()),
         sealer,
-        Pool::new(workers, IN_FLIGHT),
+        pool,
         lease,
         Arc::clone(&stats),
         bounds,
@@ -93,9 +95,7 @@ pub(super) async fn capture(
     drop(pipeline);
     opened.close().await;
     match roots.first() {
-        Some(root) if durable => {
-            Ok(Captured { read: stats.snapshot().read_bytes, took, root: *root })
-        }
+        Some(root) if durable => Ok(Captured { stats: stats.snapshot(), took, root: *root }),
         _ => Err(Failure::new("the storage node lost records on the way; its log says why")),
     }
 }

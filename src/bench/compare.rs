@@ -1,0 +1,238 @@
+//! `outrider bench compare`: four days of five disks and their restore, by Outrider and by other
+//! programs. The agent's code and real storage nodes run in this process and talk over QUIC.
+
+mod disks;
+mod limits;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use outrider_disk::{RangeSet, ReadDisk, compare, open_disk};
+use outrider_node::pipeline::{DiskPlan, Pool, TreeRoot};
+use outrider_node::restore::{Reader, export_disk};
+use outrider_process::identity::{Identity, Role};
+use outrider_proto::manifest::DiskManifest;
+use outrider_proto::seal::Sealer;
+use outrider_proto::ticket::Operations;
+use serde_json::json;
+
+use self::disks::Disks;
+use self::limits::Limits;
+use super::peers::{Peer, Repository};
+use super::sample::CHUNK;
+use super::tier::{IN_FLIGHT, Tier};
+use super::{files, restore, stages, whole};
+use crate::cli::Done;
+use crate::fabric::Fabric;
+use crate::output::{self, bytes};
+use crate::report::Failure;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Also measure this backup program, which has to be installed; may be given several times
+    #[arg(long, value_enum, value_name = "PROGRAM")]
+    beside: Vec<Peer>,
+    /// Size of each disk; the run needs about 20 times as much free space
+    #[arg(long, default_value = "1 GiB")]
+    size: bytesize::ByteSize,
+    /// Fill the disks with the files of this folder; it must hold twice the size
+    #[arg(long, value_name = "DIR", default_value = "/usr")]
+    from: PathBuf,
+    /// Where disks, storage nodes and repositories are written
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+/// The seconds that one piece of work took.
+#[derive(Default, serde::Serialize)]
+struct Row {
+    work: &'static str,
+    seconds: f64,
+    /// Hashing, compression and encryption alone.
+    processor_seconds: Option<f64>,
+    /// Writing the same number of bytes alone.
+    disk_seconds: f64,
+    peers: Vec<(&'static str, f64)>,
+}
+
+struct Report {
+    rows: Vec<Row>,
+    data_bytes: u64,
+    stored_bytes: Vec<(&'static str, u64)>,
+}
+
+/// A host with its VMs.
+struct Host {
+    disks: Disks,
+    agent: Identity,
+    sealer: Sealer,
+    pool: Pool,
+    limits: Limits,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> Done {
+    let scratch = files::scratch(args.dir.as_deref())?;
+    show(&Box::pin(measure(&args, scratch.path())).await?, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn measure(args: &Args, dir: &Path) -> Result<Report, Failure> {
+    let peers = args.beside.iter().map(|peer| Repository::create(*peer, dir));
+    let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
+    let fabric = Fabric::create(&dir.join("fabric"))?;
+    let identity = |role, name| -> Result<Identity, Failure> {
+        Ok(Identity::load(&fabric.issue(role, name, Duration::from_secs(86_400))?)?)
+    };
+    let nodes =
+        ["s1", "s2", "s3"].into_iter().map(|name| identity(Role::Storage, name).map(Arc::new));
+    let (nodes, id) = (nodes.collect::<Result<Vec<_>, _>>()?, fabric.id().parse()?);
+    let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
+    let (source, sealer) = (dir.join("disks"), stages::sealer(id, "bench"));
+    let disks = Disks::create(&source, args.size.as_u64(), &args.from)?;
+    let limits = Limits::measure(&disks, &sealer, workers, dir)?;
+    let (agent, pool) = (identity(Role::Node, "bench")?, Pool::new(workers, IN_FLIGHT));
+    let host = Host { disks, agent, sealer, pool, limits };
+    let back_up = |peer: &mut Repository| peer.back_up(&source);
+
+    let three = Tier::start(&dir.join("three"), id, &nodes).await?;
+    let (mut copies, _) = host.back_up(&three, None).await?;
+    three.stop().await?;
+    copies.disk_seconds *= nodes.len() as f64;
+    let one = Tier::start(&dir.join("one"), id, &nodes[..1]).await?;
+    let (full, mut roots) = host.back_up(&one, None).await?;
+    let first = times(&mut peers, back_up)?;
+    let mut rows = vec![
+        Row { work: "first backup", peers: first.clone(), ..full },
+        Row { work: "first backup, three copies", peers: first, ..copies },
+    ];
+    for (day, work) in (2..).zip(["day 2", "day 3", "day 4"]) {
+        let changed = host.disks.change(day)?;
+        let (row, next) = host.back_up(&one, Some((&roots, &changed))).await?;
+        rows.push(Row { work, peers: times(&mut peers, back_up)?, ..row });
+        roots = next;
+    }
+    let restored = host.restore(&one, &roots, dir).await?;
+    one.stop().await?;
+    rows.push(Row {
+        work: "restore",
+        peers: times(&mut peers, |peer| peer.restore())?,
+        ..restored
+    });
+    let mut stored_bytes = vec![("outrider", files::size_of(&dir.join("one/s1/segments")))];
+    stored_bytes.extend(peers.iter().map(|r| (r.peer.name(), files::size_of(&r.path()))));
+    Ok(Report { rows, data_bytes: host.disks.bytes(), stored_bytes })
+}
+
+fn times(
+    peers: &mut [Repository],
+    work: impl Fn(&mut Repository) -> Result<Duration, Failure>,
+) -> Result<Vec<(&'static str, f64)>, Failure> {
+    peers.iter_mut().map(|r| Ok((r.peer.name(), work(r)?.as_secs_f64()))).collect()
+}
+
+impl Host {
+    /// Backs all disks up at once: what has changed since these roots, or everything.
+    async fn back_up(
+        &self,
+        tier: &Tier,
+        since: Option<(&[TreeRoot], &RangeSet)>,
+    ) -> Result<(Row, Vec<TreeRoot>), Failure> {
+        let began = Instant::now();
+        let jobs = self.disks.paths.iter().enumerate().map(async |(n, path)| {
+            let source: Arc<dyn ReadDisk> = Arc::from(open_disk(path)?);
+            let (size, chunk) = (source.info().size, CHUNK as u32);
+            let plan = match since {
+                Some((roots, changed)) => DiskPlan::incremental(size, chunk, changed, roots[n].id),
+                None => DiskPlan::full(size, chunk, &source.allocated()?),
+            };
+            whole::capture(tier, &self.agent, self.sealer.clone(), self.pool.clone(), source, plan)
+                .await
+        });
+        let jobs = try_join_all(jobs).await?;
+        let mut row = Row { seconds: began.elapsed().as_secs_f64(), ..Row::default() };
+        for stats in jobs.iter().map(|job| &job.stats) {
+            let hashed = (stats.read_bytes - stats.zero_bytes) as f64;
+            *row.processor_seconds.get_or_insert_default() +=
+                hashed * self.limits.hash + (hashed - stats.known_bytes as f64) * self.limits.seal;
+            row.disk_seconds += stats.sent_bytes as f64 * self.limits.disk;
+        }
+        Ok((row, jobs.iter().map(|job| job.root).collect()))
+    }
+
+    /// Restores all disks at once, and then compares them with the originals.
+    async fn restore(&self, tier: &Tier, roots: &[TreeRoot], dir: &Path) -> Result<Row, Failure> {
+        let opened = tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
+        let (store, sealer) = (Arc::new(opened.store.clone()), self.sealer.clone());
+        let reader = Reader { store, sealer, pool: self.pool.clone(), stats: Arc::default() };
+        let target = |n: usize| dir.join(format!("restored-{n}.vhdx"));
+        let began = Instant::now();
+        let jobs = self.disks.paths.iter().enumerate().map(async |(n, path)| {
+            let disk = restore::described(open_disk(path)?.info(), roots[n]);
+            let disk = DiskManifest { block_size: 32 << 20, ..disk };
+            Ok::<_, Failure>(export_disk(&reader, &disk, CHUNK as u32, &target(n)).await?)
+        });
+        let written: u64 = try_join_all(jobs).await?.iter().sum();
+        let seconds = began.elapsed().as_secs_f64();
+        opened.close().await;
+        for (n, path) in self.disks.paths.iter().enumerate() {
+            if let Some(at) =
+                compare::first_difference(&*open_disk(path)?, &*open_disk(&target(n))?)?
+            {
+                return Err(Failure::new(format!(
+                    "the restored {} differs at byte {at}",
+                    path.display()
+                )));
+            }
+            std::fs::remove_file(target(n))?;
+        }
+        Ok(Row { seconds, disk_seconds: written as f64 * self.limits.disk, ..Row::default() })
+    }
+}
+
+fn show(Report { rows, data_bytes, stored_bytes }: &Report, json: bool) {
+    if json {
+        return output::json(
+            &json!({ "ok": true, "rows": rows, "data_bytes": data_bytes, "stored_bytes": stored_bytes }),
+        );
+    }
+    let time = |seconds: f64| format!("{seconds:.1} s");
+    let rows = rows.iter().map(|row| {
+        let best = row.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);
+        let peers: Vec<_> =
+            row.peers.iter().map(|(name, s)| format!("{name} {}", time(*s))).collect();
+        [
+            row.work.to_owned(),
+            time(row.seconds),
+            row.processor_seconds.map(time).unwrap_or_default(),
+            time(row.disk_seconds),
+            peers.join(", "),
+            best.map(|best| format!("{:.2}", best / row.seconds)).unwrap_or_default(),
+        ]
+    });
+    let head = ["work", "outrider", "cpu alone", "disk alone", "others", "times as fast"];
+    println!("{}", output::table(head, rows.collect()));
+    let stored: Vec<_> =
+        stored_bytes.iter().map(|(name, n)| format!("{name} {}", bytes(*n))).collect();
+    println!("\n{} of disks; stored after day 4: {}", bytes(*data_bytes), stored.join(", "));
+    eprintln!("all times are until the data is durable; the other programs write one copy");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_disks_come_back_after_four_days_and_a_small_folder_is_refused() {
+        let folder = || tempfile::tempdir().expect("a folder");
+        let (from, size) = (folder(), bytesize::ByteSize::mib(12));
+        let args = Args { beside: vec![], size, from: from.path().to_owned(), dir: None };
+        assert!(Box::pin(measure(&args, folder().path())).await.is_err());
+        std::fs::write(from.path().join("file"), "outrider ".repeat(3 << 20)).expect("written");
+        let report = Box::pin(measure(&args, folder().path())).await.expect("exact disks");
+        assert_eq!((report.rows.len(), report.data_bytes), (6, 60 << 20));
+        assert!((1..report.data_bytes / 2).contains(&report.stored_bytes[0].1));
+    }
+}

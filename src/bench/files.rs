@@ -1,0 +1,35 @@
+//! Folders that benchmarks work in.
+
+use std::path::{Path, PathBuf};
+
+use outrider_process::fs;
+
+use crate::report::Failure;
+
+/// A temporary folder on a real disk.
+pub(super) fn scratch(dir: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
+    let dir = dir.map_or_else(std::env::temp_dir, Path::to_owned);
+    if fs::is_tmpfs(&dir)? {
+        return Err(Failure::refused(format!(
+            "{} is in memory: what a storage node waits for most is its disk",
+            dir.display()
+        ))
+        .hint("Name a folder on the disk that storage nodes will use: --dir DIR."));
+    }
+    Ok(tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?)
+}
+
+/// The regular files in a folder and its subfolders, by name. Skips what cannot be listed.
+pub(super) fn below(folder: &Path) -> Box<dyn Iterator<Item = PathBuf>> {
+    let mut entries: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().collect();
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    Box::new(entries.into_iter().flat_map(|entry| match entry.file_type() {
+        Ok(kind) if kind.is_dir() => below(&entry.path()),
+        kind => Box::new(kind.is_ok_and(|kind| kind.is_file()).then(|| entry.path()).into_iter()),
+    }))
+}
+
+/// Total length of the files below a folder.
+pub(super) fn size_of(folder: &Path) -> u64 {
+    below(folder).filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
+}

@@ -1,0 +1,140 @@
+//! `outrider bench index`: the chunk index of a storage node with made-up chunks.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use outrider_format::segment::SegmentNumber;
+use outrider_proto::digest::IdRange;
+use outrider_proto::ids::{ChunkId, FabricId};
+use outrider_storage::index::{ChunkIndex, IndexError, Location, LsmTable, SledTable, WHOLE};
+use serde_json::json;
+
+use super::measure::{self, Measure};
+use super::{files, memory, stages};
+use crate::cli::Done;
+use crate::output::bytes;
+use crate::report::Failure;
+
+/// Chunks in a full segment, and the length of each.
+const SEGMENT: u64 = 2048;
+const RECORD: u32 = 128 << 10;
+/// The index's part of the default `table_cache`.
+const CACHE: u64 = 16 << 20;
+/// Lookups on each thread.
+const LOOKUPS: u64 = 200_000;
+/// Goals: bytes of memory for each chunk, lookups per second, and time to open.
+const MEMORY: u64 = 24;
+const RATE: f64 = 500_000.0;
+const OPEN: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of chunks; 4 million are 1 TiB before compression
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..1 << 40))]
+    chunks: u64,
+    /// Keep the index in sled, for comparison
+    #[arg(long)]
+    sled: bool,
+    /// Where the index is written: about 100 bytes for each chunk
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Fail when a goal is missed
+    #[arg(long)]
+    check: bool,
+}
+
+pub(super) fn run(args: &Args, json: bool) -> Done {
+    let scratch = files::scratch(args.dir.as_deref())?;
+    let note = "lookups use all processors; they read the disk if the index exceeds the page cache";
+    Ok(measure::show(measure(args, scratch.path())?, args.check, json, note))
+}
+
+fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, Failure> {
+    let open = || match args.sled {
+        true => ChunkIndex::open(SledTable::open(dir, CACHE)?),
+        false => ChunkIndex::open(LsmTable::open(dir, CACHE)?),
+    };
+    let (sealer, chunks) = (stages::sealer(FabricId::random(), "bench"), args.chunks);
+    let id = |n: u64| sealer.chunk_id(&n.to_le_bytes());
+    let before = memory::start_peak();
+    let (took, ()) = timed(|| fill(&open()?, chunks, id))?;
+    let mut all = vec![per_second("adding", chunks as f64 / took.as_secs_f64())];
+    let (took, index) = timed(open)?;
+    all.push(Measure::time("opening", took, Some(OPEN)));
+    for (name, first, known) in
+        [("looking up known ids", 0, true), ("looking up new ids", chunks, false)]
+    {
+        let rate =
+            look_up(&index, LOOKUPS.min(chunks), known, &|n| id(first + n * 7_919 % chunks))?;
+        all.push(per_second(name, rate).goal(format!("{RATE:.0}/s"), rate >= RATE));
+    }
+    for name in ["digests for a replica, after a start", "digests for a replica, from then on"] {
+        let (took, _) = timed(|| index.digest(IdRange { first: 0, last: u16::MAX }))?;
+        all.push(Measure::time(name, took, None));
+    }
+    let size = |name, total: u64| {
+        let value = format!("{}, {:.1} bytes a chunk", bytes(total), total as f64 / chunks as f64);
+        Measure::plain(name, value, json!({ "bytes": total }))
+    };
+    all.push(size("files", files::size_of(dir)));
+    if let Some(peak) = before.and_then(memory::peak_above) {
+        all.push(
+            size("peak memory", peak)
+                .goal(format!("{MEMORY} bytes a chunk"), peak <= MEMORY * chunks),
+        );
+    }
+    Ok(all)
+}
+
+fn fill(index: &ChunkIndex, chunks: u64, id: impl Fn(u64) -> ChunkId) -> Result<(), IndexError> {
+    for first in (0..chunks).step_by(SEGMENT as usize) {
+        let segment = SegmentNumber(first / SEGMENT);
+        let entry =
+            |n| (id(n), Location { segment, offset: (n - first) * u64::from(RECORD), len: RECORD });
+        let entries: Vec<_> = (first..chunks.min(first + SEGMENT)).map(entry).collect();
+        index.insert(&entries, &[(segment, WHOLE)])?;
+    }
+    index.flush()
+}
+
+/// Looks up `each` ids on every processor and checks the answers. Returns lookups per second.
+fn look_up(
+    index: &ChunkIndex,
+    each: u64,
+    known: bool,
+    id: &(dyn Fn(u64) -> ChunkId + Sync),
+) -> Result<f64, Failure> {
+    let threads = std::thread::available_parallelism().map_or(2, std::num::NonZero::get) as u64;
+    let is_right = &|n| index.get(&id(n)).is_ok_and(|at| at.is_some() == known);
+    let began = Instant::now();
+    let right = std::thread::scope(|scope| {
+        let start = |t| scope.spawn(move || (t * each..(t + 1) * each).all(is_right));
+        let running: Vec<_> = (0..threads).map(start).collect();
+        running.into_iter().all(|thread| thread.join().unwrap_or(false))
+    });
+    match right {
+        true => Ok((threads * each) as f64 / began.elapsed().as_secs_f64()),
+        false => Err(Failure::new("the index failed or gave a wrong answer")),
+    }
+}
+
+fn timed<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<(Duration, T), IndexError> {
+    let began = Instant::now();
+    work().map(|done| (began.elapsed(), done))
+}
+
+fn per_second(name: &'static str, rate: f64) -> Measure {
+    Measure::plain(name, format!("{rate:.0}/s"), json!({ "per_second": rate }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_lookup_is_right_after_the_index_is_opened_again() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let args = Args { chunks: 3000, sled: false, dir: None, check: false };
+        measure(&args, dir.path()).expect("no wrong answer");
+    }
+}
