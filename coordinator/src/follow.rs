@@ -286,6 +286,10 @@ impl Follow {
         {
             facts.traits.clone_from(&vm.traits);
         }
+        // A host that is cut off from its cluster cannot read the name.
+        if let Some(vm) = known.filter(|_| clustered && facts.traits.cluster_group.is_empty()) {
+            facts.traits.cluster_group.clone_from(&vm.traits.cluster_group);
+        }
         if speaks && !known.is_some_and(|vm| vm.shows(&facts)) {
             changes.push(Change::VmSeen(Box::new(facts)));
         }

@@ -165,6 +165,7 @@ pub fn vm(v: &rpc::Vm) -> Value {
         "bound_reference_point": v.bound_reference_point, "duties": duties, "duplicate": v.duplicate,
         "condition": v.condition, "condition_why": v.condition_why, "condition_next": v.condition_next,
         "proof": v.proof.as_ref().map(proof), "notes": v.notes, "folders": v.folders,
+        "cluster_group": v.cluster_group,
     })
 }
 
@@ -221,6 +222,7 @@ pub fn group(g: &rpc::Group) -> Value {
         "except_patterns": g.except_patterns, "remarks": g.remarks, "order": g.rank, "paused_by": g.paused_by,
         "paused_unix_ms": g.paused_unix_ms, "label_patterns": g.label_patterns,
         "folder_patterns": g.folder_patterns, "except_label_patterns": g.except_label_patterns,
+        "cluster_group_patterns": g.cluster_group_patterns,
         "lock_for_ms": g.lock_for_ms, "zone": g.zone, "own_policies": own, "own_keys": g.own_keys,
         "schedule": g.schedule.as_ref().map(|s| json!({
             "rules": s.rules, "zone": s.zone, "hours": s.hours, "blackouts": s.blackouts,

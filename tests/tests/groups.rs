@@ -45,6 +45,8 @@ async fn a_group_can_be_changed_in_every_way_and_each_vm_that_leaves_one_is_name
     let none = run(&fabric, &["group", "preview", "gold", "--except-label", "shop"]);
     assert!(none.stdout.contains("no VM matches now"), "{none:?}");
     run(&fabric, &["group", "delete", "gold", "--keep-points"]);
+    let roles = run(&fabric, &["group", "preview", "--cluster-group", "*web-?"]);
+    assert!(roles.stdout.starts_with("2 VMs"), "{roles:?}");
 
     run(&fabric, &["group", "create", "nightly", "--match", "*", "--every", "4h"]);
     assert_eq!(members(&fabric, "nightly"), 4);

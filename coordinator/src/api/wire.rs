@@ -124,7 +124,12 @@ pub(crate) fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
             config_version: facts.config_version,
             disks: facts.disks.into_iter().map(to_disk).collect(),
             clustered: facts.clustered,
-            traits: Traits { notes: facts.notes, folders: facts.folders, volumes: facts.volumes },
+            traits: Traits {
+                notes: facts.notes,
+                folders: facts.folders,
+                volumes: facts.volumes,
+                cluster_group: facts.cluster_group,
+            },
             held_back: facts.held_back,
             is_copy: facts.is_copy,
         },

@@ -54,6 +54,9 @@ pub(crate) struct Traits {
     pub(crate) folders: Vec<String>,
     /// Volumes that hold these folders.
     pub(crate) volumes: Vec<String>,
+    /// Name of its group (role) in the failover cluster. Empty: it has none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) cluster_group: String,
 }
 
 impl Traits {

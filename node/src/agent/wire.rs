@@ -29,6 +29,7 @@ impl Wire {
             state: vm.power.as_str().to_owned(),
             clustered: vm.clustered,
             cluster_owner: vm.cluster_owner.clone().unwrap_or_default(),
+            cluster_group: vm.cluster_group.clone().unwrap_or_default(),
             generation: vm.generation,
             config_version: vm.version.clone(),
             disks: vm

@@ -25,6 +25,7 @@ pub(crate) fn state(power: Power, guest_answers: bool) -> VmState {
             realized: true,
             clustered: true,
             cluster_owner: Some("h1".into()),
+            cluster_group: None,
             generation: 2,
             version: "10.0".into(),
             disks: vec![],

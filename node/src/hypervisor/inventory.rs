@@ -72,6 +72,8 @@ pub struct VmSeen {
     pub clustered: bool,
     /// The owner host according to the cluster database.
     pub cluster_owner: Option<String>,
+    /// The name of its group in the cluster database.
+    pub cluster_group: Option<String>,
     /// Generation, 1 or 2.
     pub generation: u32,
     /// Configuration version, e.g. "10.0".

@@ -24,6 +24,9 @@ pub(in crate::cli) struct Choice {
     /// Only VMs with a disk in such a folder or volume, like `C:\ClusterStorage\Volume1`; alone: all of them
     #[arg(long = "folder", alias = "csv", value_name = "PATTERN")]
     folders: Vec<String>,
+    /// Only VMs whose group (role) in the failover cluster has such a name; alone: all of them
+    #[arg(long = "cluster-group", value_name = "PATTERN")]
+    cluster_groups: Vec<String>,
     /// Not VMs with such a name, unless they are added with --vm
     #[arg(long = "except", value_name = "PATTERN")]
     except: Vec<String>,
@@ -44,7 +47,7 @@ pub(in crate::cli) struct Choice {
 impl Choice {
     /// Whether these options choose no VM.
     pub(super) fn is_empty(&self) -> bool {
-        [&self.names, &self.hosts, &self.realms, &self.labels, &self.folders]
+        [&self.names, &self.hosts, &self.realms, &self.labels, &self.folders, &self.cluster_groups]
             .iter()
             .all(|patterns| patterns.is_empty())
     }
@@ -56,6 +59,7 @@ impl Choice {
             realm_patterns: texts(self.realms),
             label_patterns: texts(self.labels),
             folder_patterns: texts(self.folders),
+            cluster_group_patterns: texts(self.cluster_groups),
             except_patterns: texts(self.except),
             except_label_patterns: texts(self.except_labels),
             take: self.take,

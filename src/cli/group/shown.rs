@@ -39,6 +39,7 @@ fn patterns(g: &rpc::Group) -> String {
         ("in ", &g.realm_patterns),
         ("with label ", &g.label_patterns),
         ("in folder ", &g.folder_patterns),
+        ("in cluster group ", &g.cluster_group_patterns),
         ("not ", &g.except_patterns),
         ("not with label ", &g.except_label_patterns),
     ];

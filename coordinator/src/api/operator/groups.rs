@@ -328,6 +328,7 @@ fn wishes(
         realms: texts(changes.realm_patterns, &group.only.realms)?,
         labels: texts(changes.label_patterns, &group.only.labels)?,
         folders: texts(changes.folder_patterns, &group.only.folders)?,
+        cluster_groups: texts(changes.cluster_group_patterns, &group.only.cluster_groups)?,
         except: texts(changes.except_patterns, &group.only.except)?,
         except_labels: texts(changes.except_label_patterns, &group.only.except_labels)?,
     };

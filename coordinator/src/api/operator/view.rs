@@ -97,6 +97,7 @@ pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<r
                 proof: state.proofs.get(&key).map(proof),
                 notes: vm.traits.notes.clone(),
                 folders: vm.traits.folders.clone(),
+                cluster_group: vm.traits.cluster_group.clone(),
             })
         })
         .collect()
@@ -150,6 +151,7 @@ pub(super) fn group(state: &State, id: GroupId) -> Option<rpc::Group> {
         paused_unix_ms: group.paused.as_ref().map_or(0, |paused| paused.since_ms),
         label_patterns: group.only.labels.clone(),
         folder_patterns: group.only.folders.clone(),
+        cluster_group_patterns: group.only.cluster_groups.clone(),
         except_label_patterns: group.only.except_labels.clone(),
         lock_for_ms: group.lock_for_ms,
         own_keys: group.domain.is_some(),

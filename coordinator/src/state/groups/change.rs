@@ -69,6 +69,9 @@ pub(crate) struct Only {
     /// Patterns for folders that hold a disk of the VM. Empty: any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) folders: Vec<String>,
+    /// Patterns for the VMs' groups (roles) in the failover cluster. Empty: any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cluster_groups: Vec<String>,
     /// Patterns for VM names to exclude.
     pub(crate) except: Vec<String>,
     /// Patterns for labels of VMs to exclude.

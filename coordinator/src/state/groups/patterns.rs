@@ -22,6 +22,7 @@ impl Group {
             realms: prepare(&self.only.realms),
             labels: prepare(&self.only.labels),
             folders: self.only.folders.iter().map(|text| folder_pattern(text)).collect(),
+            cluster_groups: prepare(&self.only.cluster_groups),
             except: prepare(&self.only.except),
             except_labels: prepare(&self.only.except_labels),
         }
@@ -36,13 +37,14 @@ pub(super) struct Rule {
     realms: Vec<Vec<char>>,
     labels: Vec<Vec<char>>,
     folders: Vec<Vec<char>>,
+    cluster_groups: Vec<Vec<char>>,
     except: Vec<Vec<char>>,
     except_labels: Vec<Vec<char>>,
 }
 
 impl Rule {
     pub(super) fn is_empty(&self) -> bool {
-        [&self.names, &self.hosts, &self.realms, &self.labels, &self.folders]
+        [&self.names, &self.hosts, &self.realms, &self.labels, &self.folders, &self.cluster_groups]
             .iter()
             .all(|patterns| patterns.is_empty())
     }
@@ -60,6 +62,8 @@ impl Rule {
             && given(&self.hosts, &vm.host)
             && (self.labels.is_empty() || labelled(&self.labels))
             && (self.folders.is_empty() || vm.folders().iter().any(|text| any(&self.folders, text)))
+            && (self.cluster_groups.is_empty()
+                || vm.cluster_group().is_some_and(|name| any(&self.cluster_groups, &name)))
             && !any(&self.except, &vm.name)
             && (self.except_labels.is_empty() || !labelled(&self.except_labels))
     }
@@ -97,6 +101,11 @@ impl<'v> Looks<'v> {
             let texts = words.chain([notes]).filter(|text| !text.is_empty());
             texts.map(letters).collect()
         })
+    }
+
+    fn cluster_group(&self) -> Option<Vec<char>> {
+        let name = &self.traits.cluster_group;
+        (!name.is_empty()).then(|| letters(name))
     }
 
     fn folders(&self) -> &[Vec<char>] {

@@ -73,12 +73,15 @@ fn labels_and_folders_choose_vms_and_exclude_them() {
     let traits = |notes: &str, folder: &str| Traits {
         notes: notes.into(),
         folders: vec![folder.into()],
-        volumes: Vec::new(),
+        ..Traits::default()
     };
     let vms: Vec<VmKey> = (1..=4).map(|n| w.vm(n, "hv1")).collect();
     let facts = [
         traits("Owner: web team\nbackup=gold, tier=1", r"C:\ClusterStorage\Volume1\a"),
-        traits("backup=golden", r"C:\ClusterStorage\Volume1\b"),
+        Traits {
+            cluster_group: "SQL Finance".into(),
+            ..traits("backup=golden", r"C:\ClusterStorage\Volume1\b")
+        },
         traits("backup=gold retired", r"C:\ClusterStorage\Volume1\c"),
         traits("backup=gold", r"C:\ClusterStorage\Volume2\d"),
     ];
@@ -102,6 +105,10 @@ fn labels_and_folders_choose_vms_and_exclude_them() {
     assert_eq!(members(phrase), [true, false, false, false], "the notes as a whole");
     let narrow = Only { folders: texts("Volume1"), except_labels: texts("retired"), ..gold };
     assert_eq!(members(narrow), [true, false, false, false]);
+    for (pattern, is_in) in [("sql *", true), ("*", true), ("sql", false)] {
+        let only = Only { cluster_groups: texts(pattern), ..Only::default() };
+        assert_eq!(members(only), [false, is_in, false, false], "{pattern}");
+    }
     let nothing = Only { except_labels: texts("retired"), ..Only::default() };
     assert_eq!(members(nothing), [false; 4], "an exclusion alone chooses none");
 }

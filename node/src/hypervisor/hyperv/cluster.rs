@@ -52,6 +52,8 @@ fn node_state(node: &Object) -> Option<(String, bool)> {
 pub(super) struct ClusterView {
     /// Owner by VM.
     pub(super) owners: HashMap<VmGuid, String>,
+    /// Name of the cluster group by VM.
+    pub(super) groups: HashMap<VmGuid, String>,
     /// Members, and whether each works; those that are neither up nor down are omitted.
     pub(super) hosts: HashMap<String, bool>,
     /// Name of this host in Windows.
@@ -124,10 +126,12 @@ impl HyperV {
         let own =
             nodes.iter().find(|n| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&this)));
         let owners: Vec<_> = resources.iter().filter_map(owner_of).collect();
+        let group = |r: &Object| Some((owner_of(r)?.0, r.str("OwnerGroup")?.to_owned()));
         Ok(ClusterView {
             members: nodes.iter().filter_map(|n| n.str("Name")).map(str::to_owned).collect(),
             nameless: resources.len().saturating_sub(owners.len()),
             owners: owners.into_iter().collect(),
+            groups: resources.iter().filter_map(group).collect(),
             hosts: nodes.iter().filter_map(node_state).collect(),
             speaks: speaks(own),
             this,

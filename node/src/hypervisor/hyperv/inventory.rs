@@ -151,6 +151,7 @@ pub(super) fn seen(system: &Object, vm: VmGuid, view: &ClusterView) -> VmSeen {
         realized: true,
         clustered,
         cluster_owner: owner.map(str::to_owned),
+        cluster_group: view.groups.get(&vm).cloned(),
         generation: 2,
         version: String::new(),
         disks: Vec::new(),

@@ -239,6 +239,7 @@ impl Fleet {
             realized: true,
             clustered: false,
             cluster_owner: None,
+            cluster_group: None,
             generation: 0,
             version: String::new(),
             disks: Vec::new(),

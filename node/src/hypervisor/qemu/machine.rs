@@ -226,6 +226,7 @@ impl Machine {
             realized: is_realized(&state) && holds_disks,
             clustered: false,
             cluster_owner: None,
+            cluster_group: None,
             generation: 0,
             version: String::new(),
             disks: disks.collect(),

@@ -111,6 +111,7 @@ impl Qemu {
                 realized: false,
                 clustered: false,
                 cluster_owner: None,
+                cluster_group: None,
                 generation: 0,
                 version: String::new(),
                 volumes: Vec::new(),

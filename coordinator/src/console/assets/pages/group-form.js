@@ -16,6 +16,7 @@ const PATTERNS = [
   { name: "cluster_patterns", placeholder: "cluster-a", more: true },
   { name: "label_patterns", placeholder: "backup=gold", more: true },
   { name: "folder_patterns", placeholder: "C:\\ClusterStorage\\Volume1", more: true },
+  { name: "cluster_group_patterns", placeholder: "SQL *", more: true },
   { name: "except_label_patterns", placeholder: "backup=none", more: true },
 ];
 const LEVELS = ["crash", "file system", "application", "saved state"];

@@ -22,6 +22,7 @@ function chosen(group) {
     [t("inClusters"), group.cluster_patterns],
     [t("withLabel"), group.label_patterns],
     [t("inFolder"), group.folder_patterns],
+    [t("inClusterGroup"), group.cluster_group_patterns],
     [t("exceptFor"), group.except_patterns],
     [t("exceptLabel"), group.except_label_patterns],
   ];

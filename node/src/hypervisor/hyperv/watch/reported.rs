@@ -54,7 +54,10 @@ impl Reported {
         self.view = now;
         for vm in self.vms.values_mut() {
             let (clustered, owner) = self.view.owner_of(vm.guid);
-            if (vm.clustered, vm.cluster_owner.as_deref()) != (clustered, owner) {
+            let group = self.view.groups.get(&vm.guid);
+            let reported = (vm.clustered, vm.cluster_owner.as_deref(), vm.cluster_group.as_ref());
+            if reported != (clustered, owner, group) {
+                vm.cluster_group = group.cloned();
                 vm.clustered = clustered;
                 vm.cluster_owner = owner.map(str::to_owned);
                 changes.push(Change::Seen(Box::new(vm.clone())));
@@ -166,6 +169,7 @@ mod tests {
             realized: true,
             clustered: true,
             cluster_owner: Some("hv1".into()),
+            cluster_group: None,
             generation: 2,
             version: "10.0".into(),
             disks: Vec::new(),
