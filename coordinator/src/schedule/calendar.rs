@@ -80,6 +80,8 @@ pub(crate) enum ScheduleError {
         "{0:?} never runs: each of its days is a day without runs; change the rule or the blackout days"
     )]
     RuleNever(String),
+    #[error("{0:?} is in the past; choose a later time, or back up now with `outrider backup run`")]
+    Past(String),
     #[error(
         "the schedule never runs: the hours in which runs may start and the days without runs leave no time; change one of them"
     )]
@@ -156,12 +158,23 @@ impl Calendar {
 
     /// Refuses a schedule with a part that never runs.
     pub(crate) fn check(&self, now_ms: u64) -> Result<(), ScheduleError> {
-        if let Some((text, _)) =
-            self.rules.iter().find(|(_, rule)| self.due(rule, now_ms).is_none())
-        {
-            return Err(ScheduleError::RuleNever(text.clone()));
+        // A single run that has taken place since the rules were set is not a fault.
+        let since = |repeats: bool| if repeats { now_ms } else { self.from_ms };
+        for (text, rule) in &self.rules {
+            let day = rule.only_day();
+            if self.due(rule, since(day.is_none())).is_none() {
+                return Err(match day.is_some_and(|day| !self.is_blackout(day)) {
+                    true => ScheduleError::Past(text.clone()),
+                    false => ScheduleError::RuleNever(text.clone()),
+                });
+            }
         }
-        if self.next(now_ms).is_none() { Err(ScheduleError::Never) } else { Ok(()) }
+        self.next(since(self.repeats())).map(drop).ok_or(ScheduleError::Never)
+    }
+
+    /// Whether any rule runs again and again.
+    pub(crate) fn repeats(&self) -> bool {
+        self.rules.iter().any(|(_, rule)| rule.only_day().is_none())
     }
 
     /// The first run after `after_ms`.
@@ -207,9 +220,14 @@ impl Calendar {
         if first && !self.first.is_empty() { &self.first } else { &self.hours }
     }
 
-    /// The longest time between two consecutive runs, milliseconds.
+    /// The longest time between two regular runs, milliseconds; 0 if there are none.
     pub(crate) fn longest_gap(&self, now_ms: u64) -> u64 {
-        let runs = self.runs(now_ms, now_ms.saturating_add(800 * DAY_MS), 1_000);
+        if !self.repeats() {
+            return 0;
+        }
+        let mut regular = self.clone();
+        regular.rules.retain(|(_, rule)| rule.only_day().is_none());
+        let runs = regular.runs(now_ms, now_ms.saturating_add(800 * DAY_MS), 1_000);
         let gaps = runs.windows(2).map(|pair| pair[1].at_ms - pair[0].at_ms);
         gaps.max().unwrap_or(366 * DAY_MS)
     }
@@ -233,8 +251,10 @@ impl Calendar {
             }
             When::Days { days, times } => {
                 let origin = self.zone.to_datetime(timestamp(self.from_ms)?).date();
-                let mut date = self.zone.to_datetime(timestamp(after_ms)?).date();
-                for _ in 0..HORIZON_DAYS {
+                let today = self.zone.to_datetime(timestamp(after_ms)?).date();
+                let (mut date, count) =
+                    rule.only_day().map_or((today, HORIZON_DAYS), |day| (day, 1));
+                for _ in 0..count {
                     if days.contain(date, origin) && !self.is_blackout(date) {
                         let at =
                             times.iter().filter_map(|time| self.instant(date.to_datetime(*time)));

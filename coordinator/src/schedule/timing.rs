@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::calendar::{Calendar, Run};
 use crate::state::facts::BackupKind;
-use crate::state::groups::Group;
+use crate::state::groups::{Group, NO_MORE_RUNS};
 
 const MINUTE_MS: u64 = 60_000;
 /// Longest time that a run may have waited for its hours, minutes.
@@ -40,6 +40,7 @@ pub(crate) fn due(group: &Group, now_ms: u64) -> Option<Due> {
     };
     let calendar = Calendar::new(schedule).ok().filter(|calendar| calendar.is_open(now_ms))?;
     let next = calendar.next(now_ms).map(|run| run.at_ms);
+    let next = next.or((!calendar.repeats()).then_some(NO_MORE_RUNS));
     let from = waited_since(&calendar, at);
     Some(Due {
         kind: calendar.kind(from, now_ms),

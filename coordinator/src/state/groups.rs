@@ -100,9 +100,13 @@ impl Group {
     pub(crate) fn is_beyond_reason(&self, next_run_ms: u64, now_ms: u64) -> bool {
         const HOUR_MS: u64 = 3_600_000;
         let farthest = self.policy.every_ms.saturating_mul(2).saturating_add(HOUR_MS);
-        next_run_ms > now_ms.saturating_add(farthest)
+        // A single run may be any time ahead.
+        self.policy.every_ms > 0 && next_run_ms > now_ms.saturating_add(farthest)
     }
 }
+
+/// Stands for the time of the next run after the last run of a schedule.
+pub(crate) const NO_MORE_RUNS: u64 = u64::MAX;
 
 /// How the VMs of a group are backed up.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -226,7 +230,7 @@ impl State {
                 return Outcome::Done;
             }
             Some(group) => {
-                group.next_run_ms = Some(next_run_ms);
+                group.next_run_ms = (next_run_ms != NO_MORE_RUNS).then_some(next_run_ms);
                 group.skipped_runs += skipped;
             }
         }

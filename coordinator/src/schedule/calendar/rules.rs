@@ -6,6 +6,7 @@
 //! [full|incremental|check] every 2 days at 22:00
 //! [full|incremental|check] monthly|quarterly on 1,15|last|last fri|second tue at 22:00
 //! [full|incremental|check] yearly on 12-31 at 22:00
+//! [full|incremental|check] once on 2027-01-31 at 22:00
 //! ```
 
 use jiff::civil::{Date, Time, Weekday};
@@ -40,6 +41,8 @@ pub(super) enum Days {
     Month { months: [bool; 12], on: Vec<OnDay> },
     /// Every given number of days.
     Cycle(i64),
+    /// One day only.
+    Once(Date),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,11 +53,22 @@ pub(super) enum OnDay {
     Nth(i8, Weekday),
 }
 
+impl Rule {
+    /// The day of a rule that does not repeat.
+    pub(super) fn only_day(&self) -> Option<Date> {
+        match self.when {
+            When::Days { days: Days::Once(day), .. } => Some(day),
+            _ => None,
+        }
+    }
+}
+
 impl Days {
     /// Whether `date` is one of the days. Cycles are counted from `origin`.
     pub(super) fn contain(&self, date: Date, origin: Date) -> bool {
         match self {
             Self::Week(days) => days[index(date.weekday())],
+            Self::Once(day) => date == *day,
             Self::Month { months, on } => {
                 usize::try_from(date.month() - 1).is_ok_and(|month| months[month])
                     && on.iter().any(|on| match on {
@@ -150,6 +164,10 @@ fn days_of(words: &[&str]) -> Result<Days, String> {
         ["quarterly", on @ ..] => Ok(Days::Month { months: QUARTERS, on: on_days(on)? }),
         ["yearly", "on", day] => yearly(day),
         ["yearly", ..] => Err("write `yearly on MM-DD`, for example `yearly on 12-31`".to_owned()),
+        ["once", "on", day] | ["once", day] => day.parse().map(Days::Once).map_err(|_| {
+            format!("{day:?} is not a date; write YYYY-MM-DD, for example 2027-01-31")
+        }),
+        ["once", ..] => Err("write for example `once on 2027-01-31 at 22:00`".to_owned()),
         [days] => Ok(Days::Week(week(days).map_err(|e| e.to_string())?)),
         [] => Err("it names no days; write for example `daily at 22:00`".to_owned()),
         more => Err(format!(

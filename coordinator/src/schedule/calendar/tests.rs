@@ -35,6 +35,41 @@ fn runs(calendar: &Calendar, after: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
+fn a_single_run_adds_to_the_regular_ones_and_is_refused_in_the_past() {
+    let rules = ["sun at 02:00", "full once on 2026-01-06 at 22:00"];
+    let both = calendar(&rules, "Europe/Berlin");
+    let expected = ["2026-01-04T01:00:00Z", "2026-01-06T21:00:00Z", "2026-01-11T01:00:00Z"];
+    assert_eq!(runs(&both, "2026-01-01T00:00:00Z", 3), expected);
+    let later = ms("2026-06-01T00:00:00Z");
+    assert_eq!(both.check(later), Ok(()), "the group can still be edited");
+    let past = calendar(&["once on 2025-12-31 at 22:00"], "UTC").check(later);
+    assert!(matches!(past, Err(ScheduleError::Past(_))), "{past:?}");
+}
+
+#[test]
+fn a_group_with_a_single_run_waits_for_it_and_never_runs_again() {
+    use crate::schedule::timing::due;
+    use crate::state::groups::{Group, Policy};
+    use crate::state::{Change, tests::World};
+
+    let (rule, at) = ("full once on 2040-01-06 at 22:00", ms("2040-01-06T22:00:00Z"));
+    let mut w = World::new();
+    let every_ms = calendar(&[rule], "UTC").longest_gap(w.now);
+    let group = Group {
+        schedule: Some(Schedule { rules: vec![rule.into()], ..Schedule::default() }),
+        next_run_ms: Some(at),
+        ..Group::new("once".into(), Policy { every_ms, ..Policy::default() }, w.now)
+    };
+    assert_eq!(due(&group, w.now), None);
+    let run = due(&group, at + DAY_MS).expect("a missed run is made up for");
+    assert_eq!(run.kind, BackupKind::Full);
+    let id = outrider_proto::ids::GroupId::random();
+    w.state.groups.insert(id, group);
+    w.apply(Change::RunGroup { group: id, jobs: vec![], skipped: 0, next_run_ms: run.next_run_ms });
+    assert_eq!(w.state.groups[&id].next_run_ms, None);
+}
+
+#[test]
 fn changes_of_clocks_neither_lose_a_run_nor_repeat_one() {
     let table: [(&str, &str, &str, &[&str]); 7] = [
         // At 01:00Z on 29 March 2026, 02:00 becomes 03:00.
