@@ -4,7 +4,7 @@
 //! Some points are kept regardless of the rule: those with holds or locks, those in use, and the
 //! latest ones.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::tz::TimeZone;
@@ -64,6 +64,7 @@ pub(crate) enum Why {
     LastRunFailed,
     Newest(u32),
     Of(Period, u32),
+    GoodOf(Period),
 }
 
 /// Calendar periods.
@@ -116,6 +117,9 @@ impl fmt::Display for Why {
                 "the VM's last backup failed; nothing expires before a newer one succeeds",
             ),
             Self::Newest(count) => write!(f, "it is among the newest {count}"),
+            Self::GoodOf(period) => {
+                write!(f, "it is the newest good point of its {}", period.name())
+            }
             Self::Of(period, count) => {
                 let period = period.name();
                 write!(
@@ -158,16 +162,19 @@ pub(crate) fn judge(
         (Period::Year, rule.yearly),
     ];
     for (period, count) in periods {
-        let mut seen = BTreeSet::new();
+        // For each period, whether a good point of it is kept.
+        let mut seen = BTreeMap::new();
         for at in newest_first() {
             let moment = i64::try_from(points[at].taken_ms).unwrap_or(i64::MAX);
             let moment = Timestamp::from_millisecond(moment).unwrap_or(Timestamp::MAX);
-            if seen.len() >= count as usize {
-                break;
-            }
-            if seen.insert(period.of(&moment.to_zoned(zone.clone()))) {
-                reasons[at].push(Why::Of(period, count));
-            }
+            let (key, good) = (period.of(&moment.to_zoned(zone.clone())), points[at].good);
+            reasons[at].push(match seen.get(&key) {
+                None if seen.len() >= count as usize => break,
+                None => Why::Of(period, count),
+                Some(false) if good => Why::GoodOf(period),
+                Some(_) => continue,
+            });
+            seen.insert(key, good);
         }
     }
     let verdict = |mut why: Vec<Why>| {
@@ -233,6 +240,15 @@ mod tests {
         let mut expected = vec![evening(31), evening(60)];
         expected.extend([evening(90), evening(91) - 1, evening(91)]);
         assert_eq!(kept(&points, rule, &berlin), expected);
+    }
+
+    #[test]
+    fn a_damaged_point_does_not_displace_the_whole_one_of_its_month() {
+        let mut points = twice_a_day(40, &TimeZone::UTC);
+        // Both points of 31 January.
+        (points[60].good, points[61].good) = (false, false);
+        let rule = Rule { monthly: 2, ..Rule::default() };
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [59, 61, 77, 78, 79]);
     }
 
     #[test]
