@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const LEAST: usize = 3;
 
 /// How many points to keep: the newest ones, and the newest one of each hour, day, week (from
-/// Monday), month and year that has a point, up to the given numbers.
+/// Monday), month, quarter and year that has a point, up to the given numbers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Rule {
@@ -26,6 +26,15 @@ pub(crate) struct Rule {
     pub(crate) weekly: u32,
     pub(crate) monthly: u32,
     pub(crate) yearly: u32,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) quarterly: u32,
+    /// Number of full backups that are kept together with all points after them.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) cycles: u32,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl Rule {
@@ -42,6 +51,8 @@ pub(crate) struct Candidate {
     pub(crate) taken_ms: u64,
     /// Whether the point is complete beyond doubt.
     pub(crate) good: bool,
+    /// Whether its backup read everything, and so began a cycle.
+    pub(crate) full: bool,
     /// What protects the point: a hold, a lock, or a job that reads it.
     pub(crate) protected: Option<String>,
 }
@@ -63,6 +74,7 @@ pub(crate) enum Why {
     Least,
     LastRunFailed,
     Newest(u32),
+    Cycle(u32),
     Of(Period, u32),
     GoodOf(Period),
 }
@@ -74,6 +86,7 @@ pub(crate) enum Period {
     Day,
     Week,
     Month,
+    Quarter,
     Year,
 }
 
@@ -89,6 +102,7 @@ impl Period {
                 (week.year(), week.week().into(), 0, 0)
             }
             Self::Month => (at.year(), at.month().into(), 0, 0),
+            Self::Quarter => (at.year(), ((at.month() - 1) / 3).into(), 0, 0),
             Self::Year => (at.year(), 0, 0, 0),
         }
     }
@@ -99,6 +113,7 @@ impl Period {
             Self::Day => "day",
             Self::Week => "week",
             Self::Month => "month",
+            Self::Quarter => "quarter",
             Self::Year => "year",
         }
     }
@@ -117,6 +132,9 @@ impl fmt::Display for Why {
                 "the VM's last backup failed; nothing expires before a newer one succeeds",
             ),
             Self::Newest(count) => write!(f, "it is among the newest {count}"),
+            Self::Cycle(count) => {
+                write!(f, "it belongs to the newest {count} cycles of full backups")
+            }
             Self::GoodOf(period) => {
                 write!(f, "it is the newest good point of its {}", period.name())
             }
@@ -154,11 +172,17 @@ pub(crate) fn judge(
     newest_first()
         .take(usize::try_from(rule.last).unwrap_or(usize::MAX))
         .for_each(|at| reasons[at].push(Why::Newest(rule.last)));
+    if let Some(newer) = rule.cycles.checked_sub(1) {
+        let mut fulls = newest_first().filter(|&at| points[at].full && points[at].good);
+        let first = fulls.nth(newer as usize).unwrap_or(0);
+        reasons[first..].iter_mut().for_each(|why| why.push(Why::Cycle(rule.cycles)));
+    }
     let periods = [
         (Period::Hour, rule.hourly),
         (Period::Day, rule.daily),
         (Period::Week, rule.weekly),
         (Period::Month, rule.monthly),
+        (Period::Quarter, rule.quarterly),
         (Period::Year, rule.yearly),
     ];
     for (period, count) in periods {
@@ -198,6 +222,7 @@ mod tests {
             id: PointId::random(),
             taken_ms: u64::try_from(at.timestamp().as_millisecond()).expect("after 1970"),
             good: true,
+            full: false,
             protected: None,
         }
     }
@@ -252,6 +277,21 @@ mod tests {
     }
 
     #[test]
+    fn quarters_and_cycles_of_full_backups() {
+        let mut points = twice_a_day(200, &TimeZone::UTC);
+        // 31 March is day 91, and 30 June is day 182.
+        let rule = Rule { quarterly: 3, ..Rule::default() };
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [181, 363, 397, 398, 399]);
+        let rule = Rule { cycles: 2, ..Rule::default() };
+        points[390].full = true;
+        assert_eq!(kept(&points, rule, &TimeZone::UTC).len(), 400, "there is one cycle only");
+        (points[370].full, points[380].full) = (true, true);
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), Vec::from_iter(380..400));
+        points[390].good = false;
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), Vec::from_iter(370..400));
+    }
+
+    #[test]
     fn an_hour_that_comes_twice_is_two_hours() {
         let Ok(berlin) = TimeZone::get("Europe/Berlin") else { return };
         // 27 October 2024: the clock shows 2:30 at 0:30 and at 1:30 UTC.
@@ -279,14 +319,16 @@ mod tests {
     }
 
     fn rule() -> impl Strategy<Value = Rule> {
-        [0u32..6, 0u32..6, 0u32..6, 0u32..6, 0u32..4, 0u32..3].prop_map(
-            |[last, hourly, daily, weekly, monthly, yearly]| Rule {
+        [0u32..6, 0u32..6, 0u32..6, 0u32..6, 0u32..4, 0u32..3, 0u32..3, 0u32..3].prop_map(
+            |[last, hourly, daily, weekly, monthly, yearly, quarterly, cycles]| Rule {
                 last,
                 hourly,
                 daily,
                 weekly,
                 monthly,
                 yearly,
+                quarterly,
+                cycles,
             },
         )
     }
@@ -301,7 +343,7 @@ mod tests {
             let points: Vec<Candidate> = steps.iter().map(|(hours, good, protected)| {
                 at += hours * 1_800_000;
                 let protected = (*protected == 0).then(|| "held".to_owned());
-                Candidate { id: PointId::random(), taken_ms: at, good: *good, protected }
+                Candidate { id: PointId::random(), taken_ms: at, good: *good, full: hours % 4 == 0, protected }
             }).collect();
             let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
             let stays = |at: usize| verdicts[at] != Verdict::Expire;

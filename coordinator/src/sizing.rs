@@ -110,7 +110,8 @@ pub fn expired(taken_ms: &[u64], keep: Keep) -> Vec<bool> {
     let Keep { hourly, daily, weekly, monthly } = keep;
     let rule = Rule { hourly, daily, weekly, monthly, ..Rule::default() };
     let id = PointId::from_bytes([0; 16]);
-    let candidate = |&taken_ms| Candidate { id, taken_ms, good: true, protected: None };
+    let candidate =
+        |&taken_ms| Candidate { id, taken_ms, good: true, full: false, protected: None };
     let points: Vec<Candidate> = taken_ms.iter().map(candidate).collect();
     let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
     verdicts.into_iter().map(|verdict| verdict == Verdict::Expire).collect()

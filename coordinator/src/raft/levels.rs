@@ -129,6 +129,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         Change::ForgetVm { .. } => FORGETTING,
         Change::Keep(change) => match &**change {
             KeepingChange::Ask { .. } | KeepingChange::Settle { .. } => APPROVALS,
+            KeepingChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => GROUPS,
             _ => KEEPING,
         },
         Change::Layout(_) => LAYOUT,

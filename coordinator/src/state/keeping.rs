@@ -243,6 +243,7 @@ impl State {
             id: point.id,
             taken_ms: if point.taken_ms > now { latest_ms } else { point.taken_ms },
             good: self.is_good(point),
+            full: point.kind == super::facts::BackupKind::Full,
             protected: self.protection(point, now).map(|protection| protection.to_string()),
         };
         history.into_iter().zip(times).map(candidate).collect()

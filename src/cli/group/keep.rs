@@ -23,11 +23,17 @@ pub(crate) struct KeepArgs {
     /// Keep the newest point of each of the last N months that have one
     #[arg(long, value_name = "N")]
     keep_monthly: Option<u32>,
+    /// Keep the newest point of each of the last N quarters that have one
+    #[arg(long, value_name = "N")]
+    keep_quarterly: Option<u32>,
     /// Keep the newest point of each of the last N years that have one
     #[arg(long, value_name = "N")]
     keep_yearly: Option<u32>,
+    /// Keep the newest N full backups and all points after them
+    #[arg(long, value_name = "N")]
+    keep_cycles: Option<u32>,
     /// Keep every recovery point until it is deleted by hand; the default of a new group
-    #[arg(long, conflicts_with_all = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"])]
+    #[arg(long, conflicts_with_all = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_quarterly", "keep_yearly", "keep_cycles"])]
     keep_all: bool,
 }
 
@@ -50,6 +56,8 @@ impl KeepArgs {
             self.keep_weekly,
             self.keep_monthly,
             self.keep_yearly,
+            self.keep_quarterly,
+            self.keep_cycles,
         ];
         if given.iter().all(Option::is_none) {
             return Ok(None);
@@ -62,6 +70,8 @@ impl KeepArgs {
             weekly: self.keep_weekly.unwrap_or(now.weekly),
             monthly: self.keep_monthly.unwrap_or(now.monthly),
             yearly: self.keep_yearly.unwrap_or(now.yearly),
+            quarterly: self.keep_quarterly.unwrap_or(now.quarterly),
+            cycles: self.keep_cycles.unwrap_or(now.cycles),
         };
         if rule == rpc::RetentionRule::default() {
             return Err(Failure::usage("this retention rule would keep nothing")
@@ -80,7 +90,9 @@ pub(crate) fn words(rule: Option<&rpc::RetentionRule>) -> String {
         (rule.daily, "daily"),
         (rule.weekly, "weekly"),
         (rule.monthly, "monthly"),
+        (rule.quarterly, "quarterly"),
         (rule.yearly, "yearly"),
+        (rule.cycles, "full cycles"),
     ];
     let parts: Vec<String> = parts
         .iter()

@@ -148,6 +148,7 @@ fn group_rule(group: &rpc::GroupRetention) -> Value {
         "keep": {
             "last": rule.last, "hourly": rule.hourly, "daily": rule.daily, "weekly": rule.weekly,
             "monthly": rule.monthly, "yearly": rule.yearly,
+            "quarterly": rule.quarterly, "cycles": rule.cycles,
         },
     })
 }

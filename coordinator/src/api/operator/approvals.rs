@@ -68,8 +68,18 @@ impl OperatorService {
 
 /// Whether points that the old rule keeps may expire under the new one.
 pub(super) fn keeps_less(old: Rule, new: Rule) -> bool {
-    let numbers =
-        |rule: Rule| [rule.last, rule.hourly, rule.daily, rule.weekly, rule.monthly, rule.yearly];
+    let numbers = |rule: Rule| {
+        [
+            rule.last,
+            rule.hourly,
+            rule.daily,
+            rule.weekly,
+            rule.monthly,
+            rule.quarterly,
+            rule.yearly,
+            rule.cycles,
+        ]
+    };
     let fewer = || numbers(old).iter().zip(numbers(new)).any(|(old, new)| new < *old);
     !new.keeps_all() && (old.keeps_all() || fewer())
 }

@@ -194,6 +194,8 @@ fn read_rule(rule: &rpc::RetentionRule) -> Rule {
         weekly: rule.weekly,
         monthly: rule.monthly,
         yearly: rule.yearly,
+        quarterly: rule.quarterly,
+        cycles: rule.cycles,
     }
 }
 
@@ -209,6 +211,8 @@ fn group_view(state: &State, id: GroupId) -> Option<rpc::GroupRetention> {
             weekly: rule.weekly,
             monthly: rule.monthly,
             yearly: rule.yearly,
+            quarterly: rule.quarterly,
+            cycles: rule.cycles,
         }),
     })
 }

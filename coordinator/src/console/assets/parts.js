@@ -178,7 +178,7 @@ export function confirm({ title, text, content = null, yes, no = t("close"), nam
 }
 
 /** The periods of which a group keeps recovery points, the shortest first. */
-export const PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+export const PERIODS = ["last", "hourly", "daily", "weekly", "monthly", "quarterly", "yearly", "cycles"];
 
 /** A labelled input or select. */
 export function field(label, input) {

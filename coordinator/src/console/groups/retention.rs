@@ -19,19 +19,21 @@ pub(super) struct Keep {
     weekly: u32,
     monthly: u32,
     yearly: u32,
+    quarterly: u32,
+    cycles: u32,
 }
 
 impl Keep {
     pub(super) fn rule(self) -> Rule {
-        let Self { last, hourly, daily, weekly, monthly, yearly } = self;
-        Rule { last, hourly, daily, weekly, monthly, yearly }
+        let Self { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles } = self;
+        Rule { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles }
     }
 }
 
 impl From<Keep> for rpc::RetentionRule {
     fn from(keep: Keep) -> Self {
-        let Keep { last, hourly, daily, weekly, monthly, yearly } = keep;
-        Self { last, hourly, daily, weekly, monthly, yearly }
+        let Keep { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles } = keep;
+        Self { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles }
     }
 }
 
@@ -39,6 +41,7 @@ pub(super) fn shown(rule: Rule) -> Value {
     json!({
         "last": rule.last, "hourly": rule.hourly, "daily": rule.daily, "weekly": rule.weekly,
         "monthly": rule.monthly, "yearly": rule.yearly,
+        "quarterly": rule.quarterly, "cycles": rule.cycles,
     })
 }
 

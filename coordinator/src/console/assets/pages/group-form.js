@@ -26,7 +26,7 @@ const EXAMPLES = ["daily at 22:00", "weekdays at 12:00,20:00", "every 4h", "mont
 const NEW = {
   name: "", remarks: "", order: 0, name_patterns: ["*"], except_patterns: [], host_patterns: [], cluster_patterns: [],
   schedule: { rules: ["daily at 22:00"], hours: [], blackouts: [] },
-  keep: { last: 0, hourly: 0, daily: 14, weekly: 0, monthly: 12, yearly: 0 },
+  keep: { last: 0, hourly: 0, daily: 14, weekly: 0, monthly: 12, quarterly: 0, yearly: 0, cycles: 0 },
   policy: { minimum: "crash" },
 };
 

@@ -285,6 +285,8 @@ export default {
   "keep.weekly": "wöchentliche",
   "keep.monthly": "monatliche",
   "keep.yearly": "jährliche",
+  "keep.quarterly": "vierteljährliche",
+  "keep.cycles": "volle Zyklen",
   membersNow: ({ n }) => count(n, "Mitglied zurzeit", "Mitglieder zurzeit"),
   noMembers: "Zurzeit passt keine virtuelle Maschine",
   andMore: "und {n} weitere",

@@ -285,6 +285,8 @@ export default {
   "keep.weekly": "weekly",
   "keep.monthly": "monthly",
   "keep.yearly": "yearly",
+  "keep.quarterly": "quarterly",
+  "keep.cycles": "full cycles",
   membersNow: ({ n }) => count(n, "member now", "members now"),
   noMembers: "No virtual machine matches now",
   andMore: "and {n} more",

@@ -282,6 +282,8 @@ export default {
   "keep.weekly": "每周",
   "keep.monthly": "每月",
   "keep.yearly": "每年",
+  "keep.quarterly": "每季度",
+  "keep.cycles": "完整备份周期",
   membersNow: ({ n }) => `目前 ${n} 个成员`,
   noMembers: "目前没有匹配的虚拟机",
   andMore: "以及另外 {n} 个",
