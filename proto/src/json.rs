@@ -88,6 +88,7 @@ pub fn job(j: &rpc::Job) -> Value {
         "vm_name": j.vm_name, "state": j.state, "phase": j.phase, "reason": j.reason, "host": j.host,
         "attempts": attempts, "stats": stats(j.stats.as_ref()), "total_bytes": j.total_bytes,
         "created_unix_ms": j.created_unix_ms, "ended_unix_ms": j.ended_unix_ms, "data_safe": j.data_safe,
+        "point_damage": j.point_damage,
         "host_clean": j.host_clean, "point_id": j.point_id, "warnings": j.warnings, "error_code": j.error_code,
         "restored_vm": vm_key(j.restored_vm.as_ref()), "commands": commands, "why": j.why,
         "consistency": consistency(j.consistency()), "point_kind": kind(j.point_kind()), "reasons": j.reasons,
@@ -304,6 +305,7 @@ pub fn status(s: &rpc::StatusReply) -> Value {
         "fabric": s.fabric, "members": members, "leader_id": s.leader_id, "term": s.term, "layout": layout,
         "storage": storage, "hosts_up": s.hosts_up, "hosts_down": s.hosts_down, "vms": s.vms,
         "vms_protected": s.vms_protected, "jobs_running": s.jobs_running, "points": s.points,
+        "jobs_pending": s.jobs_pending, "damaged_points": s.damaged_points,
         "open_duties": s.open_duties, "alarms": s.alarms, "alarm_list": alarms, "next_certificate_end": next_end,
         "stale": s.stale,
         "state_copy": s.state_copy.as_ref().map(|c| json!({ "unix_ms": c.unix_ms, "storage_nodes": c.nodes })),
@@ -318,6 +320,7 @@ fn storage_node(s: &rpc::StorageNodeStatus) -> Value {
         "incarnation": node.map(|n| n.incarnation), "state": s.state, "stored_bytes": s.stored_bytes,
         "free_bytes": s.free_bytes, "chunks": s.chunks, "catching_up_ids": s.catching_up_ids,
         "damaged_records": s.damaged_records, "growth_bytes_per_day": s.growth_bytes_per_day,
+        "scrubbed_unix_ms": s.scrubbed_unix_ms,
         "full_in_days": s.full_in_days,
     })
 }

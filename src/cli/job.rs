@@ -198,6 +198,7 @@ fn show(jobs: &[rpc::Job]) {
 /// Why a job waits or failed, or the first warning of a job that completed.
 fn reason(job: &rpc::Job) -> String {
     match job.warnings.as_slice() {
+        _ if !job.point_damage.is_empty() => job.point_damage.clone(),
         [first, more @ ..] if job.reason.is_empty() => {
             let more =
                 if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
@@ -212,7 +213,11 @@ fn results(job: &rpc::Job) -> String {
     if !has_ended(job) {
         return "-".to_owned();
     }
-    let safe = if job.data_safe { "data safe" } else { "no data" };
+    let safe = match (job.data_safe, job.point_damage.is_empty()) {
+        (_, false) => "data DAMAGED",
+        (true, _) => "data safe",
+        (false, _) => "no data",
+    };
     let clean = if job.host_clean { "host clean" } else { "host not clean" };
     format!("{safe}, {clean}")
 }

@@ -100,15 +100,21 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     if let Some(alarm) = alarms.first().filter(|_| s.stale) {
         println!("{}\nwhat follows may be out of date\n", sentence(alarm));
     }
+    let also = |count: u64, what| match count {
+        0 => String::new(),
+        count => format!(", {count} {what}"),
+    };
     println!("fabric      {}", s.fabric);
     println!(
-        "hosts       {} up, {} down\nvms         {} seen, {}\njobs        {} running\npoints      {}\nduties      {} open",
+        "hosts       {} up, {} down\nvms         {} seen, {}\njobs        {} running{}\npoints      {}{}\nduties      {} open",
         s.hosts_up,
         s.hosts_down,
         s.vms,
         protection(s),
         s.jobs_running,
+        also(s.jobs_pending.into(), "pending"),
         s.points,
+        also(s.damaged_points, "damaged"),
         s.open_duties
     );
     if let Some(copy) = &s.state_copy {
@@ -144,9 +150,11 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
             bytes(n.free_bytes),
             n.catching_up_ids.to_string(),
             n.damaged_records.to_string(),
+            if node.online { output::ago(n.scrubbed_unix_ms) } else { "-".to_owned() },
         ]
     });
-    let headers = ["storage", "zone", "state", "chunks", "stored", "free", "behind", "damaged"];
+    let headers =
+        ["storage", "zone", "state", "chunks", "stored", "free", "behind", "damaged", "scrubbed"];
     println!("{}", output::right(output::table(headers, storage.collect()), &[3, 4, 5, 6, 7]));
     unprotected(s, alarms);
     for alarm in alarms {

@@ -315,6 +315,10 @@ impl Collector {
             let new = Tree { manifest, point: None, listed: false, owner: Owner::SEVERAL };
             trees.entry(manifest).or_insert(new).point = Some(point);
         }
+        // An error names the point that the operator has to delete.
+        for (point, manifest) in self.store.losses().rootless().unwrap_or_default() {
+            trees.entry(manifest).and_modify(|tree| tree.point = Some(point));
+        }
         Ok(trees.into_values().collect())
     }
 

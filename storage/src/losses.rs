@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use outrider_process::fs::{self, FsError};
-use outrider_proto::ids::ChunkId;
+use outrider_proto::ids::{ChunkId, PointId};
 use tokio::sync::Notify;
 
 /// File in the data folder: CRC-32C of the rest, then 32 bytes per lost id.
@@ -39,6 +39,9 @@ pub(crate) struct Losses {
     /// Pages above lost records: those found by this node, and those that other nodes have reported
     /// to the leader.
     doubted: RwLock<[HashSet<ChunkId>; 2]>,
+    /// Manifests of the coordinators' recovery points whose root records this node lacked at its
+    /// start. `None` until the leader has sent its catalogue.
+    rootless: Mutex<Option<BTreeMap<PointId, ChunkId>>>,
     noted: AtomicU64,
     revision: AtomicU64,
     changed: Notify,
@@ -141,6 +144,18 @@ impl Losses {
     /// the leader.
     pub(crate) fn doubt_as_reported(&self, ids: HashSet<ChunkId>) {
         self.doubted.write().unwrap_or_else(PoisonError::into_inner)[1] = ids;
+    }
+
+    /// Recovery points that the coordinators list and of which this node had no root record. `None`:
+    /// not known yet.
+    pub(crate) fn rootless(&self) -> Option<BTreeMap<PointId, ChunkId>> {
+        self.rootless.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces these points.
+    pub(crate) fn set_rootless(&self, points: BTreeMap<PointId, ChunkId>) {
+        *self.rootless.lock().unwrap_or_else(PoisonError::into_inner) = Some(points);
+        self.changed.notify_one();
     }
 
     /// Waits until an id is added or stored again.

@@ -34,6 +34,7 @@ use crate::put_windows::PutWindows;
 use crate::refused::Refused;
 use crate::registry::{Collecting, Facts, Registry, Scrubbing};
 use crate::scrub::Scrub;
+use crate::scrub::early::{self, EarlyChecks};
 use crate::scrub::mend::{Harm, Mender};
 use crate::scrub::verify::{Asked, Progress as Scrubbed};
 use crate::server::{self, RequestContext};
@@ -118,6 +119,8 @@ pub struct StorageServer {
     pub scrubbed: watch::Receiver<Scrubbed>,
     /// Lost and damaged data.
     pub harm: watch::Receiver<Harm>,
+    /// Starts the checks that do not wait for the scrub.
+    pub early: early::Requests,
     /// Locks of recovery points.
     pub locks: Arc<Locks>,
     /// Sets the layout. The registry or a test writes to it.
@@ -256,6 +259,15 @@ impl StorageServer {
             rate: limits.catch_up_rate.as_u64(),
         };
         tasks.spawn("mender", mender.run(tasks.token()));
+        let checks = EarlyChecks {
+            name: config.name.clone(),
+            store: Arc::clone(&store),
+            peers: Arc::clone(&peers),
+            layout: layout_view.clone(),
+            incomplete: incomplete.clone(),
+            rate: limits.scrub_rate.as_u64(),
+        };
+        let early = checks.spawn(&tasks);
         let (asked, asked_view) = watch::channel(Vec::new());
         let (scrubbed_sender, scrubbed) = watch::channel(Scrubbed::default());
         let scrub = Scrub {
@@ -311,6 +323,7 @@ impl StorageServer {
             asked,
             scrubbed,
             harm,
+            early,
             locks,
             layout,
             ticket_key,
@@ -382,6 +395,7 @@ pub async fn run(
             asked: server.asked.clone(),
             progress: server.scrubbed.clone(),
             harm: server.harm.clone(),
+            early: server.early.clone(),
         },
         metrics: server.metrics.clone(),
         layout: server.layout.clone(),

@@ -1,6 +1,8 @@
 //! Bit rot on the disks of storage nodes is found without any reads by clients, and repaired from
 //! other nodes. Data that no node has any more is reported, and the next backup stores it again.
 
+use std::process::Command;
+
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::fabric::MIB;
@@ -17,6 +19,14 @@ fn two(settings: &str) -> Plan {
         storage_node_settings: settings.to_owned(),
         ..Plan::default()
     }
+}
+
+async fn damaged(fabric: &Fabric, point: &Point) {
+    eventually("the recovery point is shown as damaged", async || {
+        let now = fabric.operator.point(VM, &point.point_id).await;
+        if now.missing_places > 0 { Ok(()) } else { Err(format!("{now:?}")) }
+    })
+    .await;
 }
 
 async fn whole(fabric: &Fabric, point: &Point) {
@@ -104,13 +114,22 @@ async fn pages_that_rotted_everywhere_are_made_anew_by_an_incremental_backup() {
 /// The bad bytes have not been read before. The check itself compares the stored data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_consistency_check_finds_what_nobody_has_noticed() {
+    heals_unnoticed_rot(BackupKind::ConsistencyCheck).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_backup_does_not_build_on_unnoticed_rot() {
+    heals_unnoticed_rot(BackupKind::Full).await;
+}
+
+async fn heals_unnoticed_rot(kind: BackupKind) {
     let fabric = Fabric::start(two("")).await;
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
     for place in 0..2 {
         assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
     }
-    let check = fabric.operator.backed_up(VM, BackupKind::ConsistencyCheck).await;
+    let check = fabric.operator.backed_up(VM, kind).await;
     for point in [&check, &full] {
         whole(&fabric, point).await;
         fabric.assert_restores_exactly(point, "beta").await;
@@ -128,11 +147,62 @@ async fn what_an_export_finds_lost_is_shown_for_the_recovery_point() {
     let to = fabric.dir().join("exported").display().to_string();
     let export = ["export", "--point", &full.point_id, "--to", &to];
     assert_eq!(fabric.operator.cli(&export).code, Some(1));
-    eventually("the recovery point is shown as damaged", async || {
-        let now = fabric.operator.point(VM, &full.point_id).await;
-        if now.missing_places > 0 { Ok(()) } else { Err(format!("{now:?}")) }
+    damaged(&fabric, &full).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incremental_backup_brings_unnoticed_rot_to_light_and_a_full_one_heals_it() {
+    let fabric = Fabric::start(two("")).await;
+    fabric.vm(VM, "alpha", 8 * MIB).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    for place in 0..2 {
+        assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
+    }
+    let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    damaged(&fabric, &next).await;
+    let job = fabric.operator.cli(&["job", "show", &next.job_id]).stdout;
+    assert!(job.contains("data DAMAGED") && !job.contains("data safe"), "{job}");
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    whole(&fabric, &next).await;
+    fabric.assert_restores_exactly(&next, "beta").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn points_that_all_nodes_have_forgotten_together_are_shown_as_damaged() {
+    let mut fabric = Fabric::start(two("")).await;
+    fabric.vm(VM, "alpha", 8 * MIB).await;
+    let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    while_stopped(&mut fabric, |dir| {
+        let copy = Command::new("cp").arg("-a").arg(dir).arg(dir.with_extension("old")).status();
+        assert!(copy.expect("cp runs").success());
     })
     .await;
+    let lost = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    while_stopped(&mut fabric, |dir| {
+        std::fs::remove_dir_all(dir).expect("removed");
+        std::fs::rename(dir.with_extension("old"), dir).expect("renamed");
+    })
+    .await;
+    damaged(&fabric, &lost).await;
+    let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    for point in [&first, &next] {
+        whole(&fabric, point).await;
+    }
+    fabric.assert_restores_exactly(&next, "beta").await;
+    let status = fabric.operator.cli(&["status"]).stdout;
+    assert!(status.contains("3, 1 damaged"), "{status}");
+}
+
+/// Stops both storage nodes, changes their data folders, and starts them again.
+async fn while_stopped(fabric: &mut Fabric, change: impl Fn(&std::path::Path)) {
+    for place in 0..2 {
+        fabric.storage[place].kill();
+        change(&fabric.storage_dir(place));
+    }
+    for node in &mut fabric.storage {
+        node.restart();
+        node.ready().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

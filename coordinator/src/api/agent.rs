@@ -245,6 +245,7 @@ impl Agent for AgentService {
             r.taken_unix_ms = taken_ms(r.taken_unix_ms, created, now);
             commit::commit(&self.leader, job, epoch, r)
                 .await
+                .inspect(|_| self.leader.sample_point_of(job))
                 .map_err(|error| commit_status(&self.leader, error))
         })
         .await

@@ -4,17 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{JobId, PointId};
 use outrider_proto::rpc::{self, storage_down::What};
 
 use super::{Leader, LeaderTerm};
 use crate::raft::ProposeError;
-use crate::state::Change;
+use crate::state::{Change, State};
 
 /// A verification is dropped if no operator has asked for its result for this long.
 const FORGOTTEN: Duration = Duration::from_secs(600);
 /// Maximum number of verifications at a time. A further one replaces the oldest.
 const MOST: usize = 8;
+/// Maximum number of recovery points in a catalogue, which has to fit into one message.
+const CATALOGUE: usize = 1_000_000;
 
 /// Verifications that operators asked for.
 #[derive(Debug, Default)]
@@ -33,16 +35,32 @@ struct Verify {
 pub(super) struct Sent {
     orders: Vec<rpc::VerifyOrder>,
     doubted: BTreeSet<[u8; 32]>,
+    catalogue: bool,
+}
+
+/// The newest recovery points, including deleted ones that can be brought back.
+fn catalogue(state: &State) -> rpc::Catalogue {
+    let deleted = state.keeping.deleted.values().map(|deleted| &deleted.point);
+    let mut points: Vec<_> = state.points.values().chain(deleted).collect();
+    if points.len() > CATALOGUE {
+        points.select_nth_unstable_by_key(CATALOGUE, |point| std::cmp::Reverse(point.number));
+        points.truncate(CATALOGUE);
+    }
+    let bytes =
+        points.iter().flat_map(|point| point.id.to_bytes().into_iter().chain(point.manifest.0));
+    rpc::Catalogue { points: bytes.collect() }
 }
 
 impl Leader {
     /// Records in the state what storage nodes report about damaged recovery points.
     pub(super) async fn note_damage(&self) -> Result<(), ProposeError> {
+        self.push_catalogue().await;
         let said: BTreeMap<String, BTreeMap<PointId, u64>> = self
             .with_term(|term| {
                 let statuses = term.storage.iter();
                 let said = statuses.filter_map(|(name, session)| {
-                    let harm = session.status()?.harm.as_ref()?;
+                    let harm =
+                        session.status()?.harm.as_ref().filter(|harm| !harm.awaits_catalogue)?;
                     let points = harm.points.iter();
                     let points = points.filter_map(|p| Some((p.point_id.parse().ok()?, p.missing)));
                     Some((name.clone(), points.collect()))
@@ -71,6 +89,47 @@ impl Leader {
             }
         }
         Ok(())
+    }
+
+    /// Sends the catalogue to storage nodes that have started, so that they notice recovery points
+    /// of which they have lost every trace.
+    async fn push_catalogue(&self) {
+        let awaits = |session: &super::sessions::Storage| {
+            let harm = session.status().and_then(|status| status.harm.as_ref());
+            !session.damage.catalogue && harm.is_some_and(|harm| harm.awaits_catalogue)
+        };
+        if self.with_term(|term| term.storage.values().any(awaits)) != Some(true) {
+            return;
+        }
+        let state = self.member.replica().read(State::clone);
+        let Ok(points) = tokio::task::spawn_blocking(move || catalogue(&state)).await else {
+            return;
+        };
+        self.with_term(|term| {
+            for session in term.storage.values_mut().filter(|session| awaits(session)) {
+                let what = Some(What::Catalogue(points.clone()));
+                session.damage.catalogue =
+                    session.down.try_send(Ok(rpc::StorageDown { what })).is_ok();
+            }
+        });
+    }
+
+    /// Has the storage nodes read back a sample of the job's recovery point, if it builds on an
+    /// earlier one. The backup has not read the stored data that it shares with that point.
+    pub(crate) fn sample_point_of(&self, job: JobId) {
+        let manifest = self.member.replica().read(|state| {
+            let point = state.points.get(&state.jobs.get(job)?.committed?)?;
+            point.parent.map(|_| point.manifest)
+        });
+        let Some(manifest) = manifest else { return };
+        self.with_term(|term| {
+            let queues = term.storage.values().map(|session| &session.down);
+            // Samples may be skipped, and must leave room for the other messages.
+            for down in queues.filter(|down| down.capacity() > down.max_capacity() / 2) {
+                let what = Some(What::Sample(manifest.0.to_vec()));
+                down.try_send(Ok(rpc::StorageDown { what })).ok();
+            }
+        });
     }
 
     /// Sends each storage node what all nodes together have lost, and what to verify.

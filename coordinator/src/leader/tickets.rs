@@ -100,7 +100,8 @@ fn reads(state: &State, job: &Job) -> VmGuid {
 
 fn operations(work: &Work) -> Operations {
     match work {
-        Work::Backup { kind: BackupKind::ConsistencyCheck, .. } => {
+        // These must not rely on stored data that has rotted unnoticed.
+        Work::Backup { kind: BackupKind::Full | BackupKind::ConsistencyCheck, .. } => {
             Operations::BACKUP.and(Operations::COMPARE)
         }
         Work::Backup { .. } => Operations::BACKUP,

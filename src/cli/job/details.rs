@@ -33,6 +33,7 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     line("progress", progress(job, output::now()));
     if !job.point_id.is_empty() {
         line("point", point(job));
+        line("damage", job.point_damage.clone());
     }
     for reason in &job.reasons {
         line(if reason.ends_with(LEFT_OUT) { "missing" } else { "because" }, reason.clone());
@@ -93,6 +94,9 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
         ("backup", false) => vec![format!("{name}: recovery point {}", point(job))],
         _ => vec![format!("{name}: {} {}", job.kind, job.state)],
     };
+    if !job.point_damage.is_empty() {
+        lines.push(format!("  DAMAGED: {}", job.point_damage));
+    }
     // The reasons why an incremental backup read everything.
     let full = job.backup_kind() == rpc::BackupKind::Incremental
         && job.point_kind() != rpc::BackupKind::Incremental;

@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
-use outrider_proto::ids::ChunkId;
+use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::rpc;
 use tonic::Status;
 
+use crate::scrub::early::Catalogue;
 use crate::scrub::mend::Harm;
 use crate::scrub::verify::{Asked, Progress, Scope};
 
@@ -27,6 +28,14 @@ pub(super) fn orders(orders: rpc::VerifyOrders) -> Result<Vec<Asked>, Status> {
 pub(super) fn ids(bytes: &[u8]) -> Result<HashSet<ChunkId>, Status> {
     let (ids, rest) = bytes.as_chunks::<32>();
     if rest.is_empty() { Ok(ids.iter().map(|id| ChunkId(*id)).collect()) } else { Err(cut()) }
+}
+
+pub(super) fn catalogue(message: &rpc::Catalogue) -> Result<Catalogue, Status> {
+    let point = |bytes: &[u8]| {
+        let (id, manifest) = bytes.split_first_chunk()?;
+        Some((PointId::from_bytes(*id), ChunkId(manifest.try_into().ok()?)))
+    };
+    message.points.chunks(48).map(|bytes| point(bytes).ok_or_else(cut)).collect()
 }
 
 fn cut() -> Status {
@@ -61,6 +70,7 @@ pub(super) fn harm(harm: &Harm, revision: u64) -> Option<rpc::Harm> {
     harm.known.then(|| rpc::Harm {
         points: points.collect(),
         lost: harm.lost,
+        awaits_catalogue: !harm.catalogued,
         mending: harm.mending.max(u64::from(harm.revision != revision)),
         doubted: harm.doubted.iter().take(DOUBTED).flat_map(|id| id.0).collect(),
     })

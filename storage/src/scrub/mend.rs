@@ -40,6 +40,8 @@ const SHARE: u32 = 10;
 pub struct Harm {
     /// Whether this process has completed a search.
     pub known: bool,
+    /// Whether the search covered the recovery points in the leader's catalogue.
+    pub(crate) catalogued: bool,
     /// Revision of the losses that the search covered.
     pub(crate) revision: u64,
     /// Recovery points that cannot be fully restored, each with the number of positions at which a
@@ -167,19 +169,21 @@ impl Mender {
     ) -> Result<Duration, StoreError> {
         let losses = self.store.losses();
         let lost = losses.of(Fate::Lost);
+        let catalogued = losses.rootless().is_some();
         let began = Instant::now();
         let needs = if lost.is_empty() {
             Needs::default()
         } else {
             Trace::new(&self.store, &self.peers, layout, &self.name, lost.clone()).all().await?
         };
-        if needs.complete && !*self.incomplete.borrow() {
+        if needs.complete && catalogued && !*self.incomplete.borrow() {
             // These records belonged only to points that have been removed.
             losses.forget(lost.difference(&needs.met).copied());
         }
         let doubted = needs.above.iter().chain(&needs.met).copied().collect();
         let harm = Harm {
             known: true,
+            catalogued,
             revision,
             lost: needs.met.len() as u64,
             points: needs.points,

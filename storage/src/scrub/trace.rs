@@ -4,6 +4,7 @@
 //! Each page is read only once, even if many points share it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use futures::future::{BoxFuture, join_all};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;
-use outrider_proto::page::{FANOUT, Link, Links};
+use outrider_proto::page::{FANOUT, Link, Links, MAX_LEVEL};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
@@ -109,7 +110,7 @@ impl<'a> Trace<'a> {
         self
     }
 
-    /// Walks the trees of all points whose root records are on this node.
+    /// Walks the trees of all points whose root records are on this node, or should be.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -136,6 +137,13 @@ impl<'a> Trace<'a> {
                 }
             }
         }
+        for (point, manifest) in self.losses.rootless().unwrap_or_default() {
+            // Its root record or its removal record may have arrived since.
+            if self.store.find_named(Space::Root, &point.to_bytes())?.is_none() {
+                let missing = self.tree(manifest).await?;
+                points.extend((missing > 0).then_some((point, missing)));
+            }
+        }
         Ok(Needs { points, above: self.broken.into_keys().collect(), met: self.met, complete })
     }
 
@@ -145,6 +153,33 @@ impl<'a> Trace<'a> {
     /// [`StoreError`].
     pub(crate) async fn tree(&mut self, manifest: ChunkId) -> Result<u64, StoreError> {
         self.below(vec![Link { level: 1, id: manifest }]).await
+    }
+
+    /// Follows one random path from a manifest down to data that this node should have, and reads it.
+    /// What cannot be read is recorded in the losses.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub(crate) async fn probe(&mut self, manifest: ChunkId) -> Result<(), StoreError> {
+        let (random, mut page) = (RandomState::new(), manifest);
+        for _ in 0..=MAX_LEVEL {
+            let record = self.pages(&[page]).await?.pop().flatten();
+            let Some(links) = record.and_then(|r| Links::decode(r.clear()).ok()) else { break };
+            // The data directly below a manifest is the VM's configuration, which is new.
+            let wanted = |link: &Link| link.level > 0 || page != manifest && self.keeps(&link.id);
+            let next = links.children().filter(wanted).min_by_key(|link| random.hash_one(link.id));
+            match next {
+                Some(Link { level: 0, id }) => {
+                    if self.store.get(id).await?.is_none() {
+                        self.losses.note(id);
+                    }
+                    break;
+                }
+                Some(link) => page = link.id,
+                None => break,
+            }
+        }
+        Ok(())
     }
 
     fn below(&mut self, links: Vec<Link>) -> BoxFuture<'_, Result<u64, StoreError>> {

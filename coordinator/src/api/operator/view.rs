@@ -268,6 +268,10 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         consistency: point.map_or(0, |point| wire::consistency(point.consistency).into()),
         point_kind: point.map_or(0, |point| wire::backup_kind(point.kind).into()),
         reasons: point.map(|point| point.reasons.to_vec()).unwrap_or_default(),
+        point_damage: point
+            .and_then(|point| state.harm(point))
+            .map(|(what, next)| format!("{what}; {next}"))
+            .unwrap_or_default(),
         job_id: job.id.to_string(),
         kind: job.work.name().to_owned(),
         vm: Some((&job.vm).into()),
@@ -383,6 +387,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
                     chunks: said.chunks,
                     catching_up_ids: said.catching_up_ids,
                     damaged_records: said.damaged_records,
+                    scrubbed_unix_ms: said.scrub.map_or(0, |scrub| scrub.ended_unix_ms),
                     growth_bytes_per_day: said.growth_bytes_per_day,
                     full_in_days: said.full_in_days,
                 }
@@ -401,6 +406,8 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             vms_protected: count(protected),
             jobs_running: count(state.jobs.unfinished().filter(|j| j.lease().is_some()).count()),
             points: state.points.len() as u64,
+            damaged_points: state.damaged_vms().values().sum::<usize>() as u64,
+            jobs_pending: count(state.jobs.unfinished().filter(|j| j.lease().is_none()).count()),
             open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
             alarms: alarms.iter().map(ToString::to_string).collect(),
             alarm_list: alarms.iter().map(Into::into).collect(),

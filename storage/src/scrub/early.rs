@@ -1,0 +1,145 @@
+//! Checks that cannot wait for the scrub, which takes weeks.
+//!
+//! - After a start, the node looks for all records that the coordinators' recovery points need. Its
+//!   disk may have been reset to an older state, together with those of the other nodes.
+//! - After an incremental backup, it reads a sample of the new point. If a record is bad, it reads
+//!   the whole point.
+//!
+//! Both only record what cannot be read. [`super::mend`] repairs or reports it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_process::tasks::TaskGroup;
+use outrider_proto::frame::Space;
+use outrider_proto::ids::{ChunkId, PointId};
+use outrider_proto::layout::Layout;
+use tokio::sync::{mpsc, watch};
+
+use crate::error::StoreError;
+use crate::losses::Fate;
+use crate::peers::Peers;
+use crate::store::Store;
+
+use super::trace::Trace;
+
+/// Number of chunks in a sample.
+const PROBES: usize = 8;
+/// Number of points that may wait for their sample. Further ones are left to the scrub.
+const WAITING: usize = 1024;
+/// How long missing root records may take to arrive from other nodes.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
+/// Manifests by recovery point.
+pub(crate) type Catalogue = BTreeMap<PointId, ChunkId>;
+
+/// Passes the leader's messages to the checks.
+#[derive(Debug, Clone)]
+pub struct Requests {
+    catalogue: mpsc::Sender<Catalogue>,
+    samples: mpsc::Sender<ChunkId>,
+}
+
+impl Requests {
+    /// One catalogue is enough for each start, so later ones are ignored.
+    pub(crate) fn take_stock(&self, catalogue: Catalogue) {
+        self.catalogue.try_send(catalogue).ok();
+    }
+
+    pub(crate) fn sample(&self, manifest: ChunkId) {
+        self.samples.try_send(manifest).ok();
+    }
+}
+
+/// The task that runs the checks.
+pub(crate) struct EarlyChecks {
+    pub(crate) name: String,
+    pub(crate) store: Arc<Store>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) layout: watch::Receiver<Layout>,
+    /// Whether other nodes may have data that this one still has to fetch.
+    pub(crate) incomplete: watch::Receiver<bool>,
+    /// Maximum read rate, bytes per second.
+    pub(crate) rate: u64,
+}
+
+impl EarlyChecks {
+    pub(crate) fn spawn(self, tasks: &TaskGroup) -> Requests {
+        let (catalogue, mut catalogues) = mpsc::channel(1);
+        let (samples, mut manifests) = mpsc::channel(WAITING);
+        let token = tasks.token();
+        tasks.spawn("early checks", async move {
+            let stock = async {
+                let Some(catalogue) = catalogues.recv().await else { return };
+                drop(catalogues);
+                if let Err(error) = self.take_stock(catalogue).await {
+                    tracing::warn!(%error, "cannot look for missing records; the scrub does so later");
+                }
+            };
+            let samples = async {
+                while let Some(manifest) = manifests.recv().await {
+                    if let Err(error) = self.sample(manifest).await {
+                        tracing::warn!(%error, "cannot read a sample of a new recovery point");
+                    }
+                }
+            };
+            token.run_until_cancelled(futures::future::join(stock, samples)).await;
+        });
+        Requests { catalogue, samples }
+    }
+
+    async fn take_stock(&self, catalogue: Catalogue) -> Result<(), StoreError> {
+        let rootless = self.without_roots(catalogue).await;
+        // A node that stays away must not hide the loss of whole points.
+        tokio::time::timeout(CATCH_UP, self.caught_up()).await.ok();
+        let layout = self.layout.borrow().clone();
+        for manifest in self.without_roots(rootless).await.into_values() {
+            let kept = layout.pg_of(&manifest).is_some_and(|pg| layout.keeps(&self.name, pg));
+            if kept && self.store.place(&manifest)?.is_none() {
+                self.store.losses().note(manifest);
+            }
+        }
+        self.caught_up().await;
+        let layout = self.layout.borrow().clone();
+        self.trace(&layout).with_absent().all().await.map(drop)
+    }
+
+    /// Finds the points whose root records this node lacks, and records them in the losses.
+    async fn without_roots(&self, points: Catalogue) -> Catalogue {
+        let mut rootless = Catalogue::new();
+        for (point, manifest) in points {
+            if !matches!(self.store.find_named(Space::Root, &point.to_bytes()), Ok(Some(_))) {
+                rootless.insert(point, manifest);
+            }
+            tokio::task::consume_budget().await;
+        }
+        self.store.losses().set_rootless(rootless.clone());
+        rootless
+    }
+
+    async fn caught_up(&self) {
+        // An error means that the node is stopping.
+        self.incomplete.clone().wait_for(|incomplete| !incomplete).await.ok();
+    }
+
+    async fn sample(&self, manifest: ChunkId) -> Result<(), StoreError> {
+        let layout = self.layout.borrow().clone();
+        // Records that are merely missing do not count: this node may lag behind the commit.
+        let damaged = self.store.status().damaged;
+        let mut trace = self.trace(&layout);
+        for _ in 0..PROBES {
+            trace.probe(manifest).await?;
+        }
+        if self.store.status().damaged > damaged {
+            tracing::warn!(manifest = %manifest.short(), "a sample of a new recovery point is damaged; reading all of the point");
+            trace.with_contents(&|_, _| {}, self.rate).tree(manifest).await?;
+        }
+        Ok(())
+    }
+
+    fn trace<'a>(&'a self, layout: &'a Layout) -> Trace<'a> {
+        let lost = self.store.losses().of(Fate::Lost);
+        Trace::new(&self.store, &self.peers, layout, &self.name, lost)
+    }
+}
