@@ -34,6 +34,7 @@ use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, PointId};
 use outrider_proto::layout::Layout;
+use outrider_proto::rpc::Claim;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -43,7 +44,7 @@ use crate::peers::Peers;
 use crate::store::Store;
 use crate::store::collecting::{Condemned, Share};
 
-use self::census::{Census, Owner};
+use self::census::{Census, Counted, Owner, SEVERAL};
 use self::marks::Marks;
 use self::unfinished::Unfinished;
 use self::walk::{Tree, Walk, WalkError, Walked};
@@ -92,6 +93,8 @@ pub struct Order {
     pub manifests: Arc<[ChunkId]>,
     /// The number of each point's protection group, in the same order. Empty: unknown.
     pub groups: Arc<[u16]>,
+    /// Whether each point is locked or deleted, in the same order. Empty: unknown.
+    pub claims: Arc<[Claim]>,
     /// Jobs that have not ended. What they have stored is kept, and so are their journals.
     pub open_jobs: Arc<BTreeSet<JobId>>,
     /// When the first of them was created, Unix milliseconds; 0: unknown.
@@ -119,6 +122,10 @@ pub struct Progress {
     pub freed_bytes: u64,
     /// Space that would be free without the points of each protection group, bytes.
     pub group_bytes: Vec<u64>,
+    /// Space that locked points use, bytes.
+    pub locked_bytes: u64,
+    /// Space that only deleted points use, bytes.
+    pub waiting_bytes: u64,
     /// The largest share of a placement group that is to be removed, in thousandths.
     pub worst_permille: u32,
     /// Why the collection makes no progress; empty: no problem.
@@ -302,17 +309,19 @@ impl Collector {
     async fn trees(&self, order: &Order, work: &mut Work) -> Result<Vec<Tree>, CollectError> {
         let roots =
             roots::all(&self.store, &self.peers, &work.layout, &self.name, &mut work.roots).await?;
-        let groups = order.groups.iter().map(|group| Owner(*group));
+        let groups = order.groups.iter().copied().chain(std::iter::repeat(SEVERAL));
+        let claims = order.claims.iter().copied().chain(std::iter::repeat(Claim::Kept));
         let mut trees: BTreeMap<ChunkId, Tree> = order
             .manifests
             .iter()
-            .zip(groups.chain(std::iter::repeat(Owner::SEVERAL)))
+            .zip(groups.zip(claims).map(|(group, claim)| Owner(group, claim)))
             .map(|(&manifest, owner)| {
                 (manifest, Tree { manifest, point: None, listed: true, owner })
             })
             .collect();
         for (point, manifest) in roots {
-            let new = Tree { manifest, point: None, listed: false, owner: Owner::SEVERAL };
+            let new =
+                Tree { manifest, point: None, listed: false, owner: Owner(SEVERAL, Claim::Kept) };
             trees.entry(manifest).or_insert(new).point = Some(point);
         }
         // An error names the point that the operator has to delete.
@@ -333,7 +342,7 @@ impl Collector {
     ) -> Result<(), CollectError> {
         self.phase("counting");
         let unfinished = Unfinished::new(&self.store, order)?;
-        let mut group_bytes = Vec::new();
+        let mut counted = Counted::default();
         let mut groups: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
         let mut after = ChunkId::HOLE;
         loop {
@@ -347,7 +356,7 @@ impl Collector {
                 let group = layout.pg_of(id).map_or(0, |pg| pg.0);
                 let (all, garbage) = groups.entry(group).or_default();
                 *all += u64::from(at.len);
-                census.count(id, u64::from(at.len), &mut group_bytes);
+                census.count(id, u64::from(at.len), &mut counted);
                 if condemned.holds(id, at) {
                     *garbage += u64::from(at.len);
                 }
@@ -361,7 +370,8 @@ impl Collector {
         let of_kept = groups.iter().filter(|(group, _)| kept(**group));
         let worst = of_kept.map(|(_, sizes)| share(sizes)).max().unwrap_or(0);
         self.progress.send_modify(|now| {
-            now.group_bytes = group_bytes;
+            now.group_bytes = counted.groups;
+            (now.locked_bytes, now.waiting_bytes) = (counted.locked, counted.waiting);
             now.reclaimable_bytes = groups.values().map(|(_, garbage)| garbage).sum();
             now.worst_permille = u32::try_from(worst).unwrap_or(1000);
         });

@@ -390,6 +390,7 @@ fn read_order(order: &rpc::CollectionOrder) -> Result<Order, Status> {
             .collect(),
         open_jobs: Arc::new(jobs.iter().map(|id| JobId::from_bytes(*id)).collect()),
         open_since_ms: order.open_since_unix_ms,
+        claims: order.claims().collect(),
         layout: LayoutEpoch(order.layout_epoch),
     })
 }
@@ -409,6 +410,8 @@ fn write_progress(progress: Progress) -> rpc::CollectionProgress {
         reclaimable_bytes: progress.reclaimable_bytes,
         freed_bytes: progress.freed_bytes,
         group_bytes: progress.group_bytes,
+        locked_bytes: progress.locked_bytes,
+        waiting_bytes: progress.waiting_bytes,
         worst_permille: progress.worst_permille,
         problem: progress.problem,
         phase: progress.phase.to_owned(),

@@ -12,16 +12,19 @@
 //! None of this is replicated. A new leader starts a new collection, and so does one that loses a
 //! node during a collection.
 
+mod payload;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch};
 use outrider_proto::rpc::{self, CollectionStep};
 
+use self::payload::{Payload, payload};
 use super::Leader;
 use super::sessions::Storage;
 use crate::alarms::{Alarm, Code};
-use crate::capacity::{Groups, added_per_day};
+use crate::capacity::added_per_day;
 use crate::config::RetentionConfig;
 use crate::raft::{ProposeError, levels};
 use crate::state::State;
@@ -93,16 +96,6 @@ enum Stage {
     Condemning,
     Waiting(BTreeSet<Attempt>),
     Sweeping,
-}
-
-#[derive(Debug, Default)]
-struct Payload {
-    manifests: Vec<u8>,
-    /// The place in `numbers` of each point's group.
-    groups: Vec<u32>,
-    numbers: Vec<Option<GroupId>>,
-    open_jobs: Vec<u8>,
-    open_since_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -289,27 +282,6 @@ fn under_way(state: &State) -> impl Iterator<Item = Attempt> {
     backups.filter_map(|job| Some((job.id, job.lease()?.epoch)))
 }
 
-fn payload(state: &State) -> Payload {
-    let deleted = || state.keeping.deleted.values().map(|deleted| &deleted.point);
-    let points = || state.points.values().chain(deleted());
-    let mut found = Groups::of(state);
-    let mut numbers: BTreeMap<Option<GroupId>, u32> = BTreeMap::new();
-    let groups = points().map(|point| {
-        let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
-        *numbers.entry(found.find(&point.vm)).or_insert(next)
-    });
-    let groups = groups.collect();
-    let mut numbers: Vec<_> = numbers.into_iter().map(|(group, number)| (number, group)).collect();
-    numbers.sort_unstable();
-    Payload {
-        manifests: points().flat_map(|point| point.manifest.0).collect(),
-        groups,
-        numbers: numbers.into_iter().map(|(_, group)| group).collect(),
-        open_jobs: state.jobs.unfinished().flat_map(|job| job.id.to_bytes()).collect(),
-        open_since_ms: state.jobs.unfinished().map(|job| job.created_ms).min().unwrap_or(0),
-    }
-}
-
 impl Leader {
     /// Advances the collection and carries out the next action.
     pub(super) async fn advance_collection(&self, term: u64) -> Result<(), ProposeError> {
@@ -342,7 +314,10 @@ impl Leader {
         match next.unwrap_or(Next::Nothing) {
             Next::Nothing => {}
             Next::Begin => {
-                let payload = payload(&self.member.replica().read(State::clone));
+                let payload = payload(
+                    &self.member.replica().read(State::clone),
+                    self.member.clock().unix_millis(),
+                );
                 let number = self.member.clock().unix_millis();
                 self.with_term(|leader_term| {
                     let collecting = &mut leader_term.collecting;
@@ -378,7 +353,10 @@ impl Leader {
             }
             Next::Sweep => {
                 if self.member.prove().await? == term {
-                    let payload = payload(&self.member.replica().read(State::clone));
+                    let payload = payload(
+                        &self.member.replica().read(State::clone),
+                        self.member.clock().unix_millis(),
+                    );
                     self.with_term(|leader_term| {
                         leader_term.collecting.payload = payload;
                         leader_term.collecting.stage = Stage::Sweeping;
@@ -405,28 +383,7 @@ impl Leader {
                 if node.ordered == Some((number, step)) {
                     continue;
                 }
-                let with_points = matches!(step, CollectionStep::Mark | CollectionStep::Sweep);
-                let order = rpc::CollectionOrder {
-                    collection: number,
-                    step: step.into(),
-                    manifests: if with_points {
-                        collecting.payload.manifests.clone()
-                    } else {
-                        Vec::new()
-                    },
-                    groups: if step == CollectionStep::Mark {
-                        collecting.payload.groups.clone()
-                    } else {
-                        Vec::new()
-                    },
-                    open_jobs: if with_points {
-                        collecting.payload.open_jobs.clone()
-                    } else {
-                        Vec::new()
-                    },
-                    open_since_unix_ms: collecting.payload.open_since_ms,
-                    layout_epoch: collecting.layout.0,
-                };
+                let order = collecting.payload.order(number, step, collecting.layout);
                 let what = Some(rpc::storage_down::What::Collection(order));
                 if node.down.try_send(Ok(rpc::StorageDown { what })).is_ok() {
                     node.ordered = Some((number, step));
@@ -591,6 +548,8 @@ fn node_view(name: &str, node: &Node) -> rpc::NodeCollection {
         stored_bytes: node.stored_bytes,
         reclaimable_bytes: progress.reclaimable_bytes,
         freed_bytes: progress.freed_bytes,
+        locked_bytes: progress.locked_bytes,
+        waiting_bytes: progress.waiting_bytes,
         done: progress.done,
         total: progress.total,
         problem: progress.problem.clone(),

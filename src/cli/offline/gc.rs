@@ -67,6 +67,7 @@ fn show(now: &rpc::CollectionReply, json: bool) {
                 json!({
                     "node": n.node, "phase": n.phase, "stored_bytes": n.stored_bytes,
                     "reclaimable_bytes": n.reclaimable_bytes, "freed_bytes": n.freed_bytes,
+                    "locked_bytes": n.locked_bytes, "waiting_bytes": n.waiting_bytes,
                     "done": n.done, "total": n.total, "problem": n.problem,
                 })
             })
@@ -106,9 +107,21 @@ fn show(now: &rpc::CollectionReply, json: bool) {
             bytes(n.stored_bytes),
             bytes(n.reclaimable_bytes),
             bytes(n.freed_bytes),
+            bytes(n.waiting_bytes),
+            bytes(n.locked_bytes),
             output::or_dash(&n.problem),
         ]
     });
-    let headers = ["storage", "phase", "done", "stored", "reclaimable", "freed", "problem"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]));
+    let headers = [
+        "storage",
+        "phase",
+        "done",
+        "stored",
+        "reclaimable",
+        "freed",
+        "waiting",
+        "locked",
+        "problem",
+    ];
+    println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5, 6, 7]));
 }

@@ -1,5 +1,5 @@
 //! Counts the space that only the recovery points of one protection group use, so that operators
-//! see what deleting the group would free.
+//! see what deleting the group would free. Also counts the space of locked and of deleted points.
 //!
 //! It looks at a sample of the records, which takes little memory and is exact for small stores.
 
@@ -7,22 +7,39 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 use outrider_proto::ids::ChunkId;
+use outrider_proto::rpc::Claim;
 
 /// Number of records in the sample, about.
 const SAMPLE: u64 = 1 << 16;
 
-/// The protection group whose points refer to a record. The leader numbers the groups.
+/// Stands for a group if several refer to a record, or if it is not known which.
+pub(super) const SEVERAL: u16 = u16::MAX;
+
+/// The protection group whose points refer to a record, and their strongest claim on it. The leader
+/// numbers the groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Owner(pub(super) u16);
+pub(super) struct Owner(pub(super) u16, pub(super) Claim);
 
 impl Owner {
-    /// Several groups refer to the record, or it is not known which.
-    pub(super) const SEVERAL: Self = Self(u16::MAX);
-
     /// The owner of a record to which the points of both refer.
     pub(super) fn and(self, other: Self) -> Self {
-        if self == other { self } else { Self::SEVERAL }
+        let claim = match (self.1, other.1) {
+            (Claim::Locked, _) | (_, Claim::Locked) => Claim::Locked,
+            (Claim::Deleted, Claim::Deleted) => Claim::Deleted,
+            _ => Claim::Kept,
+        };
+        Self(if self.0 == other.0 { self.0 } else { SEVERAL }, claim)
     }
+}
+
+/// The result of a census, bytes.
+#[derive(Debug, Default)]
+pub(super) struct Counted {
+    /// What only one group uses, by its number.
+    pub(super) groups: Vec<u64>,
+    pub(super) locked: u64,
+    /// What only deleted points use.
+    pub(super) waiting: u64,
 }
 
 /// The owners of the records in the sample.
@@ -46,15 +63,20 @@ impl Census {
         }
     }
 
-    /// Adds a record of the store to the space of its group. `space` is indexed by the groups'
-    /// numbers.
-    pub(super) fn count(&self, id: &ChunkId, bytes: u64, space: &mut Vec<u64>) {
+    /// Adds a record of the store to the space of its owner.
+    pub(super) fn count(&self, id: &ChunkId, bytes: u64, counted: &mut Counted) {
         if !self.has(id) {
             return;
         }
         let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Owner(group)) = owners.get(id).filter(|owner| **owner != Owner::SEVERAL) {
-            let group = usize::from(*group);
+        let Some(&Owner(group, claim)) = owners.get(id) else { return };
+        match claim {
+            Claim::Locked => counted.locked += bytes * self.one_in,
+            Claim::Deleted => counted.waiting += bytes * self.one_in,
+            Claim::Kept => {}
+        }
+        if group != SEVERAL {
+            let (group, space) = (usize::from(group), &mut counted.groups);
             if space.len() <= group {
                 space.resize(group + 1, 0);
             }
@@ -85,13 +107,16 @@ mod tests {
             for owner in [0, 1, 1] {
                 let refers = if owner == 0 { n < COUNT / 2 } else { n >= COUNT / 4 };
                 if refers {
-                    census.note(&id(n), Owner(owner));
+                    let claim = if owner == 0 { Claim::Deleted } else { Claim::Locked };
+                    census.note(&id(n), Owner(owner, claim));
                 }
             }
         }
-        let mut space = Vec::new();
+        let mut space = Counted::default();
         (0..COUNT).for_each(|n| census.count(&id(n), 10, &mut space));
-        for (found, expected) in space.into_iter().zip([COUNT / 4 * 10, COUNT / 2 * 10]) {
+        let found = [space.groups[0], space.groups[1], space.waiting, space.locked];
+        let expected = [1, 2, 1, 3].map(|quarters| quarters * COUNT / 4 * 10);
+        for (found, expected) in found.into_iter().zip(expected) {
             assert!(found.abs_diff(expected) < expected / 25, "{found} of {expected}");
         }
     }

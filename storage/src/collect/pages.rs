@@ -10,15 +10,16 @@ use std::sync::Arc;
 
 use outrider_format::ReadAt;
 use outrider_proto::ids::ChunkId;
+use outrider_proto::rpc::Claim;
 
 use super::census::Owner;
 
-/// Number of entries kept in memory: 15 MiB. Further entries are written to an unnamed file.
+/// Number of entries kept in memory: 17 MiB. Further entries are written to an unnamed file.
 const IN_MEMORY: usize = 400_000;
 /// Number of entries read from a file at once.
 const READ: usize = 4096;
 /// Length of an entry in a file, bytes.
-const ENTRY: usize = 38;
+const ENTRY: usize = 39;
 
 /// A page, the number of the first tree that refers to it, and the group to which all of its trees
 /// belong.
@@ -106,6 +107,7 @@ impl Run {
                 bytes.extend_from_slice(&entry.id.0);
                 bytes.extend_from_slice(&entry.tree.to_le_bytes());
                 bytes.extend_from_slice(&entry.owner.0.to_le_bytes());
+                bytes.push(entry.owner.1 as u8);
             }
             file.write_all(&bytes)?;
         }
@@ -126,8 +128,9 @@ impl Run {
                     let (mut id, mut tree, mut owner) = ([0; 32], [0; 4], [0; 2]);
                     id.copy_from_slice(&bytes[..32]);
                     tree.copy_from_slice(&bytes[32..36]);
-                    owner.copy_from_slice(&bytes[36..]);
-                    let owner = Owner(u16::from_le_bytes(owner));
+                    owner.copy_from_slice(&bytes[36..38]);
+                    let claim = Claim::try_from(i32::from(bytes[38])).unwrap_or_default();
+                    let owner = Owner(u16::from_le_bytes(owner), claim);
                     Entry { id: ChunkId(id), tree: u32::from_le_bytes(tree), owner }
                 };
                 Ok(bytes.chunks_exact(ENTRY).map(entry).collect())
@@ -248,12 +251,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::collect::census::SEVERAL;
 
     fn gathered(dir: &Path, limit: usize, entries: &[(u8, u32)]) -> Pages {
         let mut set = Gathering { limit, ..Gathering::new(dir) };
         for (id, tree) in entries {
             // Two trees belong to each group.
-            let owner = Owner(u16::try_from(*tree / 2).expect("few trees"));
+            let owner = Owner(u16::try_from(*tree / 2).expect("few trees"), Claim::Locked);
             set.add(Entry { id: ChunkId([*id; 32]), tree: *tree, owner }).expect("written");
         }
         set.finish()
@@ -281,7 +285,8 @@ mod tests {
             let (first, second) = (gathered(dir.path(), limit, &one), gathered(dir.path(), 7, &other));
             let (mut reader, mut read) = (first.reader(), Vec::new());
             while let Some(entry) = reader.next().expect("read") {
-                read.push((entry.id.0[0], (entry.tree, entry.owner != Owner::SEVERAL)));
+                prop_assert_eq!(entry.owner.1, Claim::Locked);
+                read.push((entry.id.0[0], (entry.tree, entry.owner.0 != SEVERAL)));
             }
             let expected: Vec<_> = model(&one).into_iter().collect();
             prop_assert_eq!(read, expected);

@@ -1,0 +1,75 @@
+//! What storage nodes need to know of the state for a step of a collection.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{GroupId, LayoutEpoch};
+use outrider_proto::rpc::{self, Claim, CollectionStep};
+
+use crate::capacity::Groups;
+use crate::state::State;
+use crate::state::points::Point;
+
+#[derive(Debug, Default)]
+pub(super) struct Payload {
+    manifests: Vec<u8>,
+    /// The place in `numbers` of each point's group.
+    groups: Vec<u32>,
+    claims: Vec<i32>,
+    pub(super) numbers: Vec<Option<GroupId>>,
+    open_jobs: Vec<u8>,
+    open_since_ms: u64,
+}
+
+pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
+    let deleted = || state.keeping.deleted.values().map(|deleted| &deleted.point);
+    let points = || state.points.values().chain(deleted());
+    let mut found = Groups::of(state);
+    let mut numbers: BTreeMap<Option<GroupId>, u32> = BTreeMap::new();
+    let groups = points().map(|point| {
+        let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
+        *numbers.entry(found.find(&point.vm)).or_insert(next)
+    });
+    let groups = groups.collect();
+    let mut numbers: Vec<_> = numbers.into_iter().map(|(group, number)| (number, group)).collect();
+    numbers.sort_unstable();
+    let claim = |point: &Point| match state.keeping.locks.get(&point.id) {
+        Some(lock) if lock.until_ms > now_ms => Claim::Locked,
+        _ if state.points.contains_key(&point.id) => Claim::Kept,
+        _ => Claim::Deleted,
+    };
+    Payload {
+        claims: points().map(|point| claim(point).into()).collect(),
+        manifests: points().flat_map(|point| point.manifest.0).collect(),
+        groups,
+        numbers: numbers.into_iter().map(|(_, group)| group).collect(),
+        open_jobs: state.jobs.unfinished().flat_map(|job| job.id.to_bytes()).collect(),
+        open_since_ms: state.jobs.unfinished().map(|job| job.created_ms).min().unwrap_or(0),
+    }
+}
+
+impl Payload {
+    /// The order for a step, with only the lists that the step needs.
+    pub(super) fn order(
+        &self,
+        collection: u64,
+        step: CollectionStep,
+        layout: LayoutEpoch,
+    ) -> rpc::CollectionOrder {
+        let mut order = rpc::CollectionOrder {
+            collection,
+            step: step.into(),
+            open_since_unix_ms: self.open_since_ms,
+            layout_epoch: layout.0,
+            ..Default::default()
+        };
+        if matches!(step, CollectionStep::Mark | CollectionStep::Sweep) {
+            order.manifests.clone_from(&self.manifests);
+            order.open_jobs.clone_from(&self.open_jobs);
+        }
+        if step == CollectionStep::Mark {
+            order.groups.clone_from(&self.groups);
+            order.claims.clone_from(&self.claims);
+        }
+        order
+    }
+}
