@@ -22,9 +22,11 @@ fn text(error: impl Display) -> String {
     error.to_string()
 }
 
-/// Reads a small file that the configuration names.
+/// Reads a small text file that the configuration names, and returns it as UTF-8.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|e| format!("cannot read {}: {e}", path.display()))
+    outrider_process::text::read(path)
+        .map(String::into_bytes)
+        .map_err(|e| format!("cannot read {}: {e}", path.display()))
 }
 
 /// Trusts the certificates in the file, or else those that browsers trust.

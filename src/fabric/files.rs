@@ -147,7 +147,7 @@ impl Fabric {
         let mut values = vec![("name", quoted(own.name)), ("fabric", quoted(self.id()))];
         let role = match own.role {
             PeerRole::Coordinator => {
-                let kek = std::fs::read_to_string(self.kek_file())?;
+                let kek = text::read(&self.kek_file())?;
                 fs::write_private(&identity.join("kek"), kek.as_bytes())?;
                 values.extend([
                     ("id", own.id.to_string()),

@@ -102,8 +102,11 @@ fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError
         let path = path.to_owned();
         move |source| CertificateError::Unreadable { path, expected, source }
     };
-    let chain = CertificateDer::pem_file_iter(certificate)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let text = |path| outrider_process::text::read(path).map_err(rustls::pki_types::pem::Error::Io);
+    let chain = text(certificate)
+        .and_then(|pem| {
+            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()
+        })
         .and_then(|chain| {
             if chain.is_empty() {
                 Err(rustls::pki_types::pem::Error::NoItemsFound)
@@ -112,8 +115,9 @@ fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError
             }
         })
         .map_err(unreadable(certificate, "a PEM certificate with its chain"))?;
-    let private =
-        PrivateKeyDer::from_pem_file(key).map_err(unreadable(key, "a PEM private key"))?;
+    let private = text(key)
+        .and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()))
+        .map_err(unreadable(key, "a PEM private key"))?;
     CertifiedKey::from_der(chain, private, &default_provider()).map_err(|source| {
         CertificateError::NoPair {
             certificate: certificate.to_owned(),

@@ -263,7 +263,12 @@ fn sha256(bytes: &[u8]) -> [u8; 32] {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
-    std::fs::read(path).map_err(|source| {
+    // PEM files may have passed through an editor. The signing key is binary.
+    let bytes = match path.extension().is_some_and(|extension| extension == "pem") {
+        true => crate::text::read(path).map(String::into_bytes),
+        false => std::fs::read(path),
+    };
+    bytes.map_err(|source| {
         if source.kind() == std::io::ErrorKind::NotFound {
             IdentityError::Missing { path: path.to_owned() }
         } else {

@@ -240,7 +240,9 @@ impl Machine {
     /// The text of `NAME.notes` beside the VM's socket. QEMU has no place for notes.
     fn notes(&self) -> String {
         let file = self.qmp.socket().with_extension("notes");
-        notes(&String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()))
+        let bytes = std::fs::read(file).unwrap_or_default();
+        let text = outrider_process::text::decode(bytes.clone());
+        notes(&text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     /// Whether the notes differ from those last reported.
