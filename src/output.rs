@@ -55,6 +55,19 @@ pub(crate) fn json(value: &Value) {
     write(&value.to_string());
 }
 
+/// Prints a non-empty JSON object with one more key for a long list. Each item becomes text at once,
+/// which takes far less memory than its tree.
+pub(crate) fn json_with_list(object: &Value, key: &str, items: impl Iterator<Item = Value>) {
+    let mut text = object.to_string();
+    text.pop();
+    text.push_str(&format!(",{}:[", Value::from(key)));
+    for (number, item) in items.enumerate() {
+        text.push_str(if number == 0 { "" } else { "," });
+        text.push_str(&item.to_string());
+    }
+    write(&(text + "]}"));
+}
+
 /// A table without borders: readable on a terminal, and easy to `cut` in a pipe.
 pub(crate) fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Table {
     let mut table = Table::new();

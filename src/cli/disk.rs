@@ -36,6 +36,9 @@ pub(crate) enum Command {
         file: PathBuf,
         /// A directory or file on the volume
         path: Option<OsString>,
+        /// List the volumes, even if there is only one
+        #[arg(long, conflicts_with_all = ["path", "volume"])]
+        volumes: bool,
         #[command(flatten)]
         which: guest::Which,
     },
@@ -59,7 +62,8 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Map { file } => map::run(&file, json),
         Command::Export(args) => export::run(args, json).await,
         Command::Create(args) => create::run(&args, json),
-        Command::Ls { file, path, which } => guest::ls(&file, path.as_deref(), &which, json),
+        Command::Ls { file, volumes: true, .. } => guest::ls_volumes(&file, json),
+        Command::Ls { file, path, which, .. } => guest::ls(&file, path.as_deref(), &which, json),
         Command::Cat { file, path, which, out } => guest::cat(&file, &path, &which, out, json),
     }
 }

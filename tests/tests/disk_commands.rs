@@ -56,6 +56,12 @@ fn a_chain_of_either_format_is_made_mapped_and_exported() {
 
         let exported = json(dir.path(), &["export", &child, "out.raw"]);
         assert_eq!(exported["size_bytes"], 16 * MIB);
+        assert_eq!(exported["written_bytes"], 8192, "all zeros are holes");
+        std::fs::create_dir(dir.path().join("links")).expect("made");
+        let link = format!("links/{child}");
+        std::os::unix::fs::symlink(dir.path().join(&child), dir.path().join(&link))
+            .expect("linked");
+        assert_eq!(json(dir.path(), &["info", &link])["allocated_bytes"], info["allocated_bytes"]);
         let (chain, raw) = (
             open_disk(dir.path().join(&child)).expect("opens"),
             RawDisk::open(dir.path().join("out.raw")).expect("opens"),
@@ -69,6 +75,23 @@ fn a_chain_of_either_format_is_made_mapped_and_exported() {
         assert!(code == 3 && said.contains("a file of the disk itself"), "{code}: {said}");
         assert!(!dir.path().join("out.raw.part").exists());
     }
+}
+
+#[test]
+fn a_copy_that_stopped_early_is_not_exported_without_a_note() {
+    let dir = tempfile::tempdir().expect("a folder");
+    json(dir.path(), &["create", "half.vhd", "--size", "16MiB"]);
+    let file = dir.path().join("half.vhd");
+    let mut bytes = std::fs::read(&file).expect("read");
+    bytes.last_chunk_mut::<512>().expect("a footer").fill(0);
+    std::fs::write(&file, bytes).expect("written");
+    let out = disk(dir.path(), &["export", "half.vhd", "out.raw", "--json"]);
+    for text in [&out.stdout, &out.stderr] {
+        assert!(String::from_utf8_lossy(text).contains("footer"), "{out:?}");
+    }
+    // It has no volume, which is an error in both forms.
+    refused(dir.path(), &["ls", "half.vhd"]);
+    refused(dir.path(), &["ls", "half.vhd", "--json"]);
 }
 
 #[test]

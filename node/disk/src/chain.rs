@@ -56,7 +56,14 @@ impl DiskChain {
     /// [`DiskError::ParentMissing`], [`DiskError::ParentMismatch`], [`DiskError::ChainCycle`],
     /// [`DiskError::ChainTooDeep`], or errors from opening one of the files.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, DiskError> {
-        Self::of(Layer::open(path)?, &open_file)
+        let path = path.as_ref();
+        Self::of(Layer::open(path)?, &open_file).or_else(|error| match error {
+            // The parent may be beside the file that the link leads to.
+            DiskError::ParentMissing { .. } if path.is_symlink() => {
+                Layer::open(real(path)).and_then(|leaf| Self::of(leaf, &open_file)).or(Err(error))
+            }
+            error => Err(error),
+        })
     }
 
     /// As [`DiskChain::open`], but reads every file through `opener`.

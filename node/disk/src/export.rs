@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use crate::block_file::BlockFile;
-use crate::{DiskError, ReadDisk};
+use crate::{ByteRange, DiskError, RangeSet, ReadDisk};
 
-/// Bytes copied at a time. A step of only zeros becomes a hole.
+/// Bytes copied at a time.
 const STEP: u64 = 1 << 20;
+/// The smallest hole: a block of common file systems.
+const HOLE: usize = 4096;
 
 /// Called with the number of allocated bytes copied so far and their total. Returns `false` to
 /// stop.
@@ -53,9 +55,9 @@ fn copy(
         for done in (0..range.len).step_by(STEP as usize) {
             let (at, part) = (range.start + done, &mut buf[..STEP.min(range.len - done) as usize]);
             disk.read_at(at, part)?;
-            if part.iter().any(|byte| *byte != 0) {
-                out.write_all_at(at, part)?;
-                written += part.len() as u64;
+            for data in &without_zeros(part) {
+                out.write_all_at(at + data.start, &part[data.start as usize..data.end() as usize])?;
+                written += data.len;
             }
             copied += part.len() as u64;
             if !progress(copied, total) {
@@ -65,4 +67,11 @@ fn copy(
     }
     out.sync()?;
     Ok(written)
+}
+
+/// The parts of `bytes` that cannot become holes.
+fn without_zeros(bytes: &[u8]) -> RangeSet {
+    let blocks = (0..).step_by(HOLE).zip(bytes.chunks(HOLE));
+    let data = blocks.filter(|(_, block)| **block != [0; HOLE][..block.len()]);
+    data.map(|(at, block)| ByteRange::new(at, block.len() as u64)).collect()
 }

@@ -81,6 +81,7 @@ pub struct LayerMap {
 }
 
 /// Collects a [`LayerMap`] in bounded memory.
+#[derive(Default)]
 pub(crate) struct MapBuilder {
     present: BoundedRanges,
     zeroed: RangeSet,
@@ -88,10 +89,6 @@ pub(crate) struct MapBuilder {
 }
 
 impl MapBuilder {
-    pub(crate) fn new(size: u64) -> Self {
-        Self { present: BoundedRanges::new(size), zeroed: RangeSet::new(), left_out: false }
-    }
-
     #[inline]
     pub(crate) fn present(&mut self, start: u64, len: u64) {
         self.present.insert(start, len);

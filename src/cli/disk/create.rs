@@ -16,7 +16,7 @@ use crate::report::Failure;
 pub(crate) struct Args {
     /// The file to make, named .vhdx or .vhd (a differencing one also .avhdx or .avhd)
     file: PathBuf,
-    /// Size that the guest sees, for example 40GiB; of a differencing disk that of its parent
+    /// Size that the guest sees, for example 40GiB (40G and 40GB are decimal); of a differencing disk that of its parent
     #[arg(
         long,
         value_name = "SIZE",

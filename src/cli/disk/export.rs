@@ -31,6 +31,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let Args { file, out, force } = args;
     let opened = Opened::open(&file)?;
     check_target(&opened, &file, &out, force)?;
+    let notes = opened.print_notes();
     let size = opened.disk().info().size;
     let mut partial = OsString::from(out.as_os_str());
     partial.push(".part");
@@ -68,7 +69,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     })?;
     if json {
         output::json(&json!({
-            "ok": true, "file": out, "size_bytes": size, "written_bytes": written,
+            "ok": true, "file": out, "size_bytes": size, "written_bytes": written, "notes": notes,
         }));
     } else {
         println!(

@@ -7,17 +7,16 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::Args;
 use outrider_disk::guest::partition::{self, TableKind};
 use outrider_disk::guest::{
     Content, Entry, FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, Stat, Volume, path,
 };
-use outrider_disk::open_disk;
 use serde_json::{Value, json};
 
 use self::shown::{entry_json, row, stat_json};
+use super::opened::Opened;
 use crate::cli::Done;
 use crate::output::{self, bytes};
 use crate::report::Failure;
@@ -36,6 +35,10 @@ pub(in crate::cli) struct Which {
 struct Open {
     volume: Volume,
     fs: Box<dyn FileSystem>,
+}
+
+pub(super) fn ls_volumes(file: &Path, json: bool) -> Done {
+    volumes(&open(file)?, json)
 }
 
 pub(super) fn ls(file: &Path, at: Option<&OsStr>, which: &Which, json: bool) -> Done {
@@ -112,15 +115,22 @@ fn copy(fs: &dyn FileSystem, id: FileId, size: u64, mut out: impl Write) -> Resu
         if read == 0 {
             return Err(Failure::new(format!("the file ends after {done} of its {size} bytes")));
         }
-        out.write_all(&buf[..read])?;
+        match out.write_all(&buf[..read]).and_then(|()| out.flush()) {
+            // The reader has closed the pipe.
+            Err(e) if e.kind() == io::ErrorKind::BrokenPipe => break,
+            written => written?,
+        }
         done += read as u64;
     }
-    out.flush()?;
     Ok(())
 }
 
 fn open(file: &Path) -> Result<GuestDisk, Failure> {
-    Ok(GuestDisk::open(Arc::from(open_disk(file)?), Limits::default())?)
+    let opened = Opened::open(file)?;
+    opened.print_notes();
+    let disk = GuestDisk::open(opened.into_disk(), Limits::default())?;
+    disk.doubts.iter().for_each(|doubt| eprintln!("note: {doubt}"));
+    Ok(disk)
 }
 
 fn is_readable(volume: &Volume) -> bool {
@@ -177,6 +187,9 @@ fn warn(open: &Open) {
 type Described<'a> = (&'a Volume, Option<Box<dyn FileSystem>>, String);
 
 fn volumes(disk: &GuestDisk, json: bool) -> Done {
+    if disk.volumes.is_empty() {
+        return Err(nothing_readable(disk));
+    }
     let described: Vec<Described<'_>> = disk
         .volumes
         .iter()
@@ -205,12 +218,6 @@ fn volumes(disk: &GuestDisk, json: bool) -> Done {
             &json!({ "ok": true, "table": table, "doubts": disk.doubts, "volumes": volumes }),
         );
         return Ok(ExitCode::SUCCESS);
-    }
-    for doubt in &disk.doubts {
-        eprintln!("note: {doubt}");
-    }
-    if described.is_empty() {
-        return Err(nothing_readable(disk));
     }
     let rows = described.iter().map(|(v, fs, text)| {
         [
@@ -248,10 +255,9 @@ fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> Done {
         found.push((entry, stat));
     }
     if json {
-        let entries: Vec<Value> = found.iter().map(|(e, s)| entry_json(e, s)).collect();
-        output::json(&json!({
-            "ok": true, "volume": open.volume.number, "path": at.to_string_lossy(), "entries": entries,
-        }));
+        let head =
+            json!({ "ok": true, "volume": open.volume.number, "path": at.to_string_lossy() });
+        output::json_with_list(&head, "entries", found.iter().map(|(e, s)| entry_json(e, s)));
         return Ok(ExitCode::SUCCESS);
     }
     let rows = found.iter().map(|(entry, stat)| match stat {
@@ -259,7 +265,7 @@ fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> Done {
         Err(e) => ["?".into(), "?".into(), "?".into(), format!("{} ({e})", entry.name)],
     });
     let headers = ["kind", "size", "modified", "name"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[1]));
+    println!("{}", output::right(output::table(headers, rows.collect()), &[1]).trim_fmt());
     Ok(ExitCode::SUCCESS)
 }
 

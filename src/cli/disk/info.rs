@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use outrider_disk::{DiskFormat, Layer, ReadLayer};
+use outrider_disk::{DiskFormat, Layer, Presence, ReadLayer};
 use serde_json::{Value, json};
 
 use super::opened::Opened;
@@ -13,7 +13,7 @@ use crate::output::{self, bytes};
 pub(super) fn run(file: &Path, json: bool) -> Done {
     let opened = Opened::open(file)?;
     let info = opened.disk().info();
-    let allocated = opened.disk().allocated()?.total_len();
+    let allocated = allocated(&opened)?;
     let (mut layers, mut notes, mut dirty) = (Vec::new(), Vec::new(), false);
     if let Some(chain) = opened.chain() {
         chain.layers().try_for_each(ReadLayer::check)?;
@@ -55,11 +55,28 @@ pub(super) fn run(file: &Path, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Bytes that the disk stores. They are counted, because maps of fragmented disks are rounded.
+fn allocated(opened: &Opened) -> Result<u64, outrider_disk::DiskError> {
+    let Some(chain) = opened.chain() else { return Ok(opened.disk().allocated()?.total_len()) };
+    let mut bytes = 0;
+    chain.origins(&mut |range| {
+        bytes += range.len;
+        Ok(())
+    })?;
+    Ok(bytes)
+}
+
 fn of_layer(layer: &Layer) -> Result<Value, outrider_disk::DiskError> {
     let info = layer.info();
-    let map = layer.map()?;
+    let mut stored = 0;
+    layer.runs(0, info.size, &mut |run| {
+        if matches!(run.presence, Presence::Here { .. }) {
+            stored += run.len;
+        }
+        Ok(())
+    })?;
     Ok(json!({
         "file": layer.path(), "kind": info.kind.to_string(), "size_bytes": info.size,
-        "block_size": info.block_size, "stored_bytes": map.present.total_len(), "dirty": layer.is_dirty(),
+        "block_size": info.block_size, "stored_bytes": stored, "dirty": layer.is_dirty(),
     }))
 }

@@ -14,6 +14,7 @@ use crate::report::Failure;
 
 pub(super) fn run(file: &Path, json: bool) -> Done {
     let opened = Opened::open(file)?;
+    opened.print_notes();
     let mut out = BufWriter::new(io::stdout().lock());
     let printed = if json { print_json(&opened, &mut out) } else { print(&opened, &mut out) };
     match printed.and_then(|()| Ok(out.flush()?)) {

@@ -1,6 +1,7 @@
 //! Opens the disk file that a command works on, with a clear error if it is not a disk.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use outrider_disk::{DiskChain, RawDisk, ReadDisk};
 use outrider_proto::error_code;
@@ -28,6 +29,20 @@ impl Opened {
         match self {
             Self::Raw(disk) => disk,
             Self::Chain(chain) => &**chain,
+        }
+    }
+
+    /// Prints the irregularities of the files to standard error, and returns them.
+    pub(super) fn print_notes(&self) -> Vec<String> {
+        let notes = self.chain().map(DiskChain::notes).unwrap_or_default();
+        notes.iter().for_each(|note| eprintln!("note: {note}"));
+        notes
+    }
+
+    pub(super) fn into_disk(self) -> Arc<dyn ReadDisk> {
+        match self {
+            Self::Raw(disk) => Arc::new(disk),
+            Self::Chain(chain) => Arc::new(*chain),
         }
     }
 

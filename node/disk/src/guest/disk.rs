@@ -49,7 +49,7 @@ pub struct GuestDisk {
     pub table: TableKind,
     /// Its volumes.
     pub volumes: Vec<Volume>,
-    /// Faults of the partition table that do not prevent its use, as sentences.
+    /// Irregularities of the table and its volumes that do not prevent their use, as sentences.
     pub doubts: Vec<String>,
 }
 
@@ -74,6 +74,12 @@ impl GuestDisk {
         for p in table.partitions {
             let partition = (table.kind != TableKind::None).then_some(p.kind);
             let content = recognise::recognise(&window.part(p.range), partition)?;
+            if recognise::trailing_raid_level(&window.part(p.range)) == Some(recognise::MIRROR) {
+                table.doubts.push(format!(
+                    "volume {} is a member of a Linux RAID 1; other members may be newer",
+                    p.number
+                ));
+            }
             volumes.push(Volume {
                 number: p.number,
                 range: p.range,

@@ -113,6 +113,9 @@ pub(crate) fn recognise(
             return known(what, reason);
         }
     }
+    if trailing_raid_level(volume).is_some_and(|level| level != MIRROR) {
+        return known("a member of a Linux RAID", MANY_DISKS);
+    }
     // The label of a physical volume is in one of the first four sectors.
     if (0..4).any(|s| slice(&head, s * 512, 8) == Some(b"LABELONE")) {
         return known(LVM, MANY_DISKS);
@@ -141,6 +144,23 @@ pub(crate) fn recognise(
         return Ok(Content::Empty);
     }
     Ok(Content::Unknown)
+}
+
+/// The RAID level at which each member has all data.
+pub(crate) const MIRROR: u32 = 1;
+
+/// The level of a Linux RAID whose superblock is at the end of the volume (versions 0.90 and 1.0).
+/// Such a member begins like an ordinary volume.
+pub(crate) fn trailing_raid_level(volume: &Window) -> Option<u32> {
+    // Alignment, distance from the end, major version, offset of the level.
+    let places = [(0x10000, 0x10000, 0, 28), (0x1000, 0x2000, 1, 72)];
+    places.into_iter().find_map(|(alignment, distance, version, level)| {
+        let at = (volume.len() / alignment * alignment).checked_sub(distance)?;
+        // An unreadable end must not hide the files before it.
+        let block = volume.bytes(at, 512).ok()?;
+        let found = u32_at(&block, 0) == 0xa92b_4efc && u32_at(&block, 4) == version;
+        found.then(|| u32_at(&block, level))
+    })
 }
 
 /// Number of bytes read: up to the end of btrfs's superblock.

@@ -317,7 +317,7 @@ impl ReadLayer for VhdLayer {
             present.clamp(self.info.size);
             return Ok(LayerMap { present, ..LayerMap::default() });
         };
-        let mut map = MapBuilder::new(self.info.size);
+        let mut map = MapBuilder::default();
         self.for_blocks(blocks, |block, _| {
             let start = block * blocks.size;
             let end = start + blocks.visible(self.footer.size, block);

@@ -260,7 +260,7 @@ impl ReadLayer for VhdxLayer {
     }
 
     fn map(&self) -> Result<LayerMap, DiskError> {
-        let mut map = MapBuilder::new(self.info.size);
+        let mut map = MapBuilder::default();
         // The bitmap block read last, which all blocks of a chunk share.
         let mut bitmap = vec![0; MIB as usize];
         let mut in_hand = None;

@@ -167,6 +167,23 @@ fn what_is_not_read_is_named() {
 }
 
 #[test]
+fn a_raid_with_its_superblock_at_the_end_is_named_and_only_a_mirror_is_read() {
+    for (at, version, level_at) in [(0xf_0000, 0, 28), (0xf_e000, 1, 72)] {
+        for level in [0, 1, 5] {
+            let mut bytes = vec![0; (1 << 20) + 512];
+            bytes[..4].copy_from_slice(b"XFSB");
+            bytes[at..at + 5].copy_from_slice(&[0xfc, 0x4e, 0x2b, 0xa9, version]);
+            bytes[at + level_at] = level;
+            let disk = GuestDisk::open(Arc::new(MemoryDisk::new(bytes)), Limits::default())
+                .expect("readable");
+            let content = disk.volumes[0].describe();
+            assert_eq!(content == "XFS", level == 1, "{content}");
+            assert!(disk.doubts.iter().chain([&content]).any(|text| text.contains("Linux RAID")));
+        }
+    }
+}
+
+#[test]
 fn dynamic_disks_are_named_and_not_read() {
     if !have(&["sfdisk"]) {
         return;
