@@ -93,6 +93,9 @@ async fn a_deleted_point_comes_back_or_goes_for_good_with_its_space() {
         let after = stored(&fabric, place);
         assert!(after + 6 * MIB < *before, "s{}: {after} of {before} bytes: {end}", place + 1);
     }
+    let node = &end["nodes"][0];
+    assert!(node["locked_bytes"].as_u64() > Some(stored(&fabric, 0) / 2), "{end}");
+    assert_eq!(node["waiting_bytes"], 0, "{end}");
     // The collection also counted what only this VM's points use: nearly everything.
     let stats = done(&fabric, &["storage", "stats"]);
     let own = stats["groups"][0]["own_bytes"].as_u64().expect("counted");
