@@ -306,6 +306,7 @@ pub fn status(s: &rpc::StatusReply) -> Value {
         "storage": storage, "hosts_up": s.hosts_up, "hosts_down": s.hosts_down, "vms": s.vms,
         "vms_protected": s.vms_protected, "jobs_running": s.jobs_running, "points": s.points,
         "jobs_pending": s.jobs_pending, "damaged_points": s.damaged_points,
+        "vms_lacking_disks": s.vms_lacking_disks,
         "open_duties": s.open_duties, "alarms": s.alarms, "alarm_list": alarms, "next_certificate_end": next_end,
         "stale": s.stale,
         "state_copy": s.state_copy.as_ref().map(|c| json!({ "unix_ms": c.unix_ms, "storage_nodes": c.nodes })),

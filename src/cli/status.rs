@@ -166,6 +166,12 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
 /// none.
 fn protection(s: &rpc::StatusReply) -> String {
     let mut text = format!("{} protected", s.vms_protected);
+    if s.vms_lacking_disks > 0 {
+        text.push_str(&format!(
+            " ({} with disks left out: see `outrider vm list`)",
+            s.vms_lacking_disks
+        ));
+    }
     for found in s.conditions.iter().filter(|found| found.condition != "protected") {
         text.push_str(&format!(", {} {}", found.vms, view::condition(&found.condition)));
     }

@@ -64,7 +64,7 @@ async fn a_vm_whose_runs_fail_is_an_alarm_until_one_succeeds_and_what_its_point_
     .await;
     assert!(ran.stdout.contains("warning: disk") && ran.stdout.contains("not part of"), "{ran:?}");
     let vm = until_condition(&fabric, "sql", "protected").await;
-    assert_eq!(vm["condition_why"], "");
+    assert_eq!(vm["condition_why"], "is backed up without 1 of its disks");
     let status = good(&fabric, &["status", "--json"]).json();
     assert_eq!(status["status"]["vms_protected"], 1, "{status}");
     let alarms = status["status"]["alarm_list"].to_string();

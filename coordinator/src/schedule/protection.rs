@@ -12,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
+use outrider_proto::model::LEFT_OUT;
 
 use super::hours::Gates;
 use super::timing::{self, span};
@@ -41,7 +42,7 @@ pub(crate) struct Protection {
     /// When the newest undamaged recovery point was taken, Unix milliseconds.
     pub(crate) newest_ms: Option<u64>,
     /// Why the VM is in this condition, as a clause that follows the VM's name. Empty for a
-    /// protected VM.
+    /// VM that is protected with all its disks.
     pub(crate) why: String,
     /// What the operator should do. May be empty.
     pub(crate) next: String,
@@ -100,6 +101,7 @@ impl Look<'_> {
         let history = self.state.history(key);
         let times = order::taken_by(&history);
         let (mut newest_ms, mut damaged_ms, mut undated) = (None, None, false);
+        let mut left_out = 0;
         for (point, taken) in history.iter().zip(times).rev() {
             if self.state.missing(&point.id) > 0 {
                 damaged_ms = damaged_ms.or(Some(taken));
@@ -107,13 +109,18 @@ impl Look<'_> {
                 undated = true;
             } else {
                 newest_ms = Some(taken);
+                left_out = point.reasons.iter().filter(|why| why.ends_with(LEFT_OUT)).count();
                 break;
             }
         }
         let undated = undated && newest_ms.is_none();
         let found =
             Found { key, vm, newest_ms, undated, damaged_ms, group: group.map(|(_, group)| group) };
-        let (condition, why, next, alarm) = self.judge(&found);
+        let (condition, mut why, next, alarm) = self.judge(&found);
+        if left_out > 0 && matches!(condition, Condition::Protected | Condition::OnDemand) {
+            let rest = if why.is_empty() { why } else { format!(", and {why}") };
+            why = format!("is backed up without {left_out} of its disks{rest}");
+        }
         Protection { condition, group: group.map(|(id, _)| id), newest_ms, why, next, alarm }
     }
 

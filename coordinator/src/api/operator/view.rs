@@ -404,6 +404,13 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             hosts_down: count(state.hosts.len() - up),
             vms: count(state.vms.len()),
             vms_protected: count(protected),
+            vms_lacking_disks: count(
+                overview
+                    .vms
+                    .values()
+                    .filter(|vm| vm.condition == Condition::Protected && !vm.why.is_empty())
+                    .count(),
+            ),
             jobs_running: count(state.jobs.unfinished().filter(|j| j.lease().is_some()).count()),
             points: state.points.len() as u64,
             damaged_points: state.damaged_vms().values().sum::<usize>() as u64,

@@ -46,6 +46,20 @@ fn conditions(w: &World, vms: &[&VmKey]) -> Vec<Condition> {
 }
 
 #[test]
+fn disks_that_the_newest_point_leaves_out_are_mentioned() {
+    let mut w = World::new();
+    let vm = w.vm(1, "hv1");
+    group(&mut w, "daily", &[&vm], DAY);
+    back_up(&mut w, &vm);
+    assert_eq!(seen(&w, &vm).why, "");
+    let mut point = w.state.history(&vm)[0].clone();
+    point.reasons = [format!("a disk is shared; {LEFT_OUT}")].into();
+    w.state.points = crate::state::State::default().points;
+    w.state.points.insert(point.id, point);
+    assert_eq!(seen(&w, &vm).why, "is backed up without 1 of its disks");
+}
+
+#[test]
 fn only_a_point_that_is_young_enough_protects_a_vm() {
     let mut w = World::new();
     w.now = 100 * DAY;
