@@ -190,6 +190,9 @@ fn on_leaving_host(state: &State, vm: &VmKey) -> bool {
     host.is_some_and(|host| state.is_leaving(host))
 }
 
+/// How the reason begins for which the fabric cancels the backup of a VM that is off or gone.
+pub(crate) const NOT_THERE: &str = "the fabric: VM";
+
 /// Backup jobs that have not started and whose VM has been on no host for longer than a move takes.
 fn vain(state: &State, now_ms: u64) -> Vec<Decision> {
     let waiting = state
@@ -200,7 +203,7 @@ fn vain(state: &State, now_ms: u64) -> Vec<Decision> {
         let vm = state.vms.get(&job.vm)?;
         let passed = now_ms.saturating_sub(vm.gone_since_ms?);
         let what = if state.is_off(vm) { "is off" } else { "is on no host" };
-        let why = format!("the fabric: VM {:?} {what}; start it and back it up then", vm.name);
+        let why = format!("{NOT_THERE} {:?} {what}; start it and back it up then", vm.name);
         (passed >= TRAVELS_MS).then_some(Decision::Skip { job: job.id, why })
     });
     vain.collect()

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use outrider_proto::error_code::VM_NOT_THERE;
 use outrider_proto::rpc;
 
 use super::progress::Progress;
@@ -31,7 +32,12 @@ pub(in crate::cli) async fn follow(
     timeout: Option<Duration>,
     json: bool,
 ) -> Done {
-    let Watched { seen, stopped } = watch(operator, ids, timeout, json).await?;
+    let Watched { mut seen, stopped } = watch(operator, ids, timeout, json).await?;
+    let gone = take_skipped(&mut seen);
+    for vm in gone.iter().filter(|_| !json) {
+        eprintln!("{}: skipped: {}", output::plain(&vm.name), vm.reason);
+    }
+    let skipped = &[skipped, &gone].concat();
     let failed: Vec<_> = seen.iter().filter(|job| has_ended(job) && !has_succeeded(job)).collect();
     let ok = stopped.is_none() && failed.is_empty();
     if json {
@@ -52,6 +58,20 @@ pub(in crate::cli) async fn follow(
         None if ok => ExitCode::SUCCESS,
         None => ExitCode::FAILURE,
     })
+}
+
+/// Takes out the backups of VMs that turned out to be off or gone, unless there are no others. They
+/// count like VMs that were known to be so when the run began.
+fn take_skipped(jobs: &mut Vec<rpc::Job>) -> Vec<rpc::SkippedVm> {
+    let is_skipped =
+        |job: &rpc::Job| job.state == "cancelled" && job.error_code == VM_NOT_THERE.code;
+    if jobs.iter().all(is_skipped) {
+        return Vec::new();
+    }
+    let skipped = jobs.extract_if(.., |job| is_skipped(job));
+    skipped
+        .map(|job| rpc::SkippedVm { vm: job.vm, name: job.vm_name, reason: job.reason })
+        .collect()
 }
 
 /// The last state of jobs that were followed.
@@ -105,4 +125,19 @@ fn goes_on(job: &rpc::Job) -> String {
         "the {} of {:?} continues: {}{reason}; follow it with `outrider job watch {}`, stop it with `outrider job cancel {}`",
         job.kind, job.vm_name, job.state, job.job_id, job.job_id
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_vm_that_is_gone_is_skipped_unless_it_is_the_only_one() {
+        let by_operator = rpc::Job { state: "cancelled".into(), ..Default::default() };
+        let gone = rpc::Job { error_code: VM_NOT_THERE.code.into(), ..by_operator.clone() };
+        assert!(take_skipped(&mut vec![gone.clone()]).is_empty());
+        let mut jobs = vec![gone, by_operator.clone()];
+        assert_eq!(take_skipped(&mut jobs).len(), 1);
+        assert_eq!(jobs, [by_operator]);
+    }
 }

@@ -289,7 +289,12 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         point_id,
         backup_kind: backup_kind.into(),
         warnings: job.warnings.clone(),
-        error_code: job.error_code.clone(),
+        error_code: match job.message.strip_prefix("cancelled by ") {
+            Some(by) if by.starts_with(schedule::NOT_THERE) => {
+                error_code::VM_NOT_THERE.code.to_owned()
+            }
+            _ => job.error_code.clone(),
+        },
         restored_vm: job.restored_vm.as_ref().map(Into::into),
         phase,
         commands: job.commands.iter().map(wire::command).collect(),
