@@ -89,7 +89,15 @@ impl Operator {
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let answer = self.leader.call(self.patience, f).await?;
+        let answer = self.leader.call(self.patience, f).await.map_err(|failure| {
+            // Only failures of the connection have a source. They do not name the address.
+            let Some(cause) = std::error::Error::source(&failure) else { return failure };
+            let message = format!("{} (tried {})", failure.message(), self.members.join(", "));
+            let mut named = Status::new(failure.code(), message);
+            let cause = outrider_process::causes::with_causes(cause);
+            named.set_source(Arc::new(std::io::Error::other(cause)));
+            named
+        })?;
         self.renew_if_due().await;
         Ok(answer.into_inner())
     }

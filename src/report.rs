@@ -141,6 +141,24 @@ impl Failure {
         self
     }
 
+    /// Splits off the advice at the end of a message if the general remedy of the code would only
+    /// repeat it: both begin with the same verb, or name the same command.
+    fn own_advice<'m>(&self, message: &'m str) -> Option<(&'m str, &'m str)> {
+        let known = error_code::find(self.code()?)?;
+        let remedy = self.hint.as_deref().filter(|hint| *hint == known.remedy)?;
+        let verb = |text: &str| text.split(' ').next().map(str::to_lowercase);
+        let mut parts =
+            message.match_indices("; ").map(|(at, _)| (&message[..at], &message[at + 2..]));
+        if known.code == error_code::AMBIGUOUS_NAME.code {
+            // It is also the code of names that are taken, where an id does not help.
+            return parts.next();
+        }
+        let command = remedy.split('`').nth(1);
+        parts.find(|(_, advice)| {
+            verb(advice) == verb(remedy) || command.is_some_and(|command| advice.contains(command))
+        })
+    }
+
     fn of_status(status: &Status) -> Self {
         if let Some(detail) = status::detail(status) {
             return Self::new(detail.message).with_code(&detail.code);
@@ -229,11 +247,19 @@ fn code_of_disk(error: &DiskError) -> Option<ErrorCode> {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error: {}", self.what)?;
-        for cause in &self.because {
+        let mut lines: Vec<&str> =
+            std::iter::once(&self.what).chain(&self.because).map(String::as_str).collect();
+        let mut hint = self.hint.as_deref();
+        if let Some(last) = lines.last_mut()
+            && let Some((fact, advice)) = self.own_advice(last)
+        {
+            (*last, hint) = (fact, Some(advice));
+        }
+        write!(f, "error: {}", lines[0])?;
+        for cause in &lines[1..] {
             write!(f, "\nbecause: {cause}")?;
         }
-        if let Some(hint) = &self.hint {
+        if let Some(hint) = hint {
             write!(f, "\nhint: {hint}")?;
         }
         if let Some(code) = &self.code {
@@ -282,6 +308,21 @@ mod tests {
         let unreachable = Failure::from(Status::unavailable("tcp connect error"));
         assert_eq!(unreachable.exit(), Exit::Failed);
         assert!(unreachable.to_string().contains("because: tcp connect error"));
+    }
+
+    #[test]
+    fn advice_is_given_once() {
+        for (code, advice) in [
+            (error_code::UNKNOWN_VM, "list the VMs; an agent must run"),
+            (error_code::BUSY, "end it with `outrider job cancel 1`"),
+            (error_code::AMBIGUOUS_NAME, "choose another name"),
+        ] {
+            let failure = Failure::new(format!("no; {advice}")).with_code(code.code);
+            assert_eq!(
+                failure.to_string(),
+                format!("error: no\nhint: {advice}\ncode: {}", code.code)
+            );
+        }
     }
 
     #[test]

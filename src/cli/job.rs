@@ -170,7 +170,9 @@ fn summary(ok: bool, jobs: &[rpc::Job], skipped: &[rpc::SkippedVm]) -> Value {
 fn show(jobs: &[rpc::Job]) {
     let rows = jobs.iter().map(|j| {
         let stats = j.stats.unwrap_or_default();
-        let kind = match view::kind(j.backup_kind()) {
+        // An incremental backup may have had to read everything.
+        let done = Some(view::kind(j.point_kind())).filter(|kind| !kind.is_empty());
+        let kind = match done.unwrap_or(view::kind(j.backup_kind())) {
             "" => j.kind.clone(),
             kind => format!("{} ({kind})", j.kind),
         };
@@ -227,5 +229,11 @@ pub(crate) fn failure_of(job: &rpc::Job) -> Failure {
     let failure =
         Failure::new(format!("the {} of {:?} ended as {}", job.kind, job.vm_name, job.state));
     let failure = if job.reason.is_empty() { failure } else { failure.because(&job.reason) };
+    // The hypervisor's refusals share this code, whose remedy is about backups.
+    let is_refusal = job.error_code == outrider_proto::error_code::CHECKPOINT_FAILED.code;
+    let failure = match is_refusal && job.kind == "restore" {
+        true => failure.hint(format!("`outrider job show {}` has the details.", job.job_id)),
+        false => failure,
+    };
     if job.error_code.is_empty() { failure } else { failure.with_code(&job.error_code) }
 }

@@ -92,6 +92,7 @@ fn syntax(text: &str, error: &toml::de::Error) -> Fault {
     if what.contains("escape") {
         what.push_str("; write Windows paths in single quotes: 'C:\\Backup'");
     }
+    what.extend(line.map(|line| outrider_process::config::invisible_cause(text, line)));
     Fault { line, what }
 }
 

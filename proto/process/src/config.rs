@@ -118,21 +118,31 @@ pub fn parse<T: DeserializeOwned>(
     environment: impl Fn(&str) -> Option<String>,
 ) -> Result<T, ConfigError> {
     let text = substitute(path, text, environment)?;
-    refuse_home(path, &text)?;
+    refuse_mistyped_paths(path, &text)?;
     toml::from_str(&text).map_err(|error| locate(path, &text, &error))
 }
 
 /// Refuses `~` in paths: only a shell replaces it, and here it would become the name of a folder.
-fn refuse_home(path: &Path, text: &str) -> Result<(), ConfigError> {
+/// Also refuses Windows paths in double quotes whose backslashes would become control characters.
+fn refuse_mistyped_paths(path: &Path, text: &str) -> Result<(), ConfigError> {
     for (index, line) in text.lines().enumerate() {
         let value = line.split_once('=').map_or("", |(_, value)| value.trim_start());
         let is_home = value.trim_start_matches(['"', '\'']).starts_with("~/");
-        if !is_home || line.trim_start().starts_with('#') {
+        let quoted = value.strip_prefix('"').and_then(|rest| rest.split('"').next());
+        let single = quoted.unwrap_or_default().replace(r"\\", "/");
+        let is_escaped =
+            [r"\b", r"\e", r"\f", r"\n", r"\r", r"\t"].iter().any(|e| single.contains(e));
+        if !(is_home || is_escaped) || line.trim_start().starts_with('#') {
             continue;
         }
         let key = key_at(text, index + 1);
         if key.ends_with("dir") || key.ends_with("file") {
-            let problem = "`~` has no meaning here: write the whole path".to_owned();
+            let problem = String::from(match is_home {
+                true => "`~` has no meaning here: write the whole path",
+                false => {
+                    r"a backslash in double quotes begins an escape; write Windows paths in single quotes: 'C:\Backup'"
+                }
+            });
             return Err(ConfigError::Value {
                 path: path.to_owned(),
                 line: index + 1,
@@ -223,7 +233,19 @@ fn locate(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
         return ConfigError::UnknownKey { path, line, key, nearest, known };
     }
     let key = if key.is_empty() { "the file".to_owned() } else { key };
-    ConfigError::Value { path, line, key, problem: message.replace('\n', " ") }
+    let problem = message.replace('\n', " ") + invisible_cause(text, line);
+    ConfigError::Value { path, line, key, problem }
+}
+
+/// A clause to add to an error in this line (counted from 1) if an editor does not show its cause.
+#[must_use]
+pub fn invisible_cause(text: &str, line: usize) -> &'static str {
+    match text.lines().nth(line.saturating_sub(1)) {
+        Some(line) if line.contains('\u{a0}') => {
+            "; the line has a no-break space, as text from web pages does: type it again"
+        }
+        _ => "",
+    }
 }
 
 /// The key at a line, with its section, as far as the text shows them.
@@ -315,6 +337,21 @@ mod tests {
         parse(Path::new("storage.toml"), text, |name| {
             (name == "OUTRIDER_NAME").then(|| "s-\"1\"".to_owned())
         })
+    }
+
+    #[test]
+    fn invisible_mistakes_are_named() {
+        let read = |text| parse::<toml::Table>(Path::new("a.toml"), text, |_| None);
+        for (text, word) in [
+            (r#"data_dir = "D:\backup\new""#, "single quotes"),
+            ("name =\u{a0}\"a\"", "no-break space"),
+        ] {
+            let error = read(text).expect_err(text).to_string();
+            assert!(error.contains(word), "{error}");
+        }
+        for text in [r#"data_dir = "D:\\backup\\new""#, r"data_dir = 'D:\backup\new'"] {
+            assert_eq!(read(text).expect(text)["data_dir"].as_str(), Some(r"D:\backup\new"));
+        }
     }
 
     #[test]

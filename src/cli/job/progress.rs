@@ -30,6 +30,7 @@ impl Progress {
     pub(super) fn update(&mut self, job: &rpc::Job) {
         let stats = job.stats.unwrap_or_default();
         let phase = if job.phase.is_empty() || has_ended(job) { &job.state } else { &job.phase };
+        let name = plain(if job.target_name.is_empty() { &job.vm_name } else { &job.target_name });
         let (bar, said) = self.jobs.entry(job.job_id.clone()).or_insert_with(|| {
             let bar = ProgressBar::new(0);
             let style = ProgressStyle::with_template(
@@ -42,7 +43,7 @@ impl Progress {
                 Some(bars) => bars.add(bar),
                 None => ProgressBar::hidden(),
             };
-            bar.set_prefix(plain(&job.vm_name).into_owned());
+            bar.set_prefix(name.to_string());
             bar.enable_steady_tick(Duration::from_millis(250));
             (bar, String::new())
         });
@@ -67,7 +68,6 @@ impl Progress {
         if *said != message {
             if self.lines {
                 let sent = bytes(stats.sent_bytes);
-                let name = plain(&job.vm_name);
                 eprintln!("{name}: {message} (read {}, sent {sent})", bytes(stats.read_bytes));
             }
             *said = message;

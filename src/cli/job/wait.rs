@@ -35,7 +35,7 @@ pub(in crate::cli) async fn follow(
     let Watched { mut seen, stopped } = watch(operator, ids, timeout, json).await?;
     let gone = take_skipped(&mut seen);
     for vm in gone.iter().filter(|_| !json) {
-        eprintln!("{}: skipped: {}", output::plain(&vm.name), vm.reason);
+        eprintln!("{} is skipped: {}", output::plain(&vm.name), vm.reason);
     }
     let skipped = &[skipped, &gone].concat();
     let failed: Vec<_> = seen.iter().filter(|job| has_ended(job) && !has_succeeded(job)).collect();

@@ -415,6 +415,7 @@ fn proof(
     if !host.is_empty() && !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
     }
+    let folder = names::host_folder(folder)?;
     let since_ms = now.map_or(now_ms, |rule| rule.since_ms);
     Ok(Some(ProofRule { every_ms, host, folder, boot: !disks_only, since_ms }))
 }

@@ -16,6 +16,8 @@ pub(crate) enum NameError {
         "no VM {0:?} is known; list the VMs with `outrider vm list`; an agent must run on the VM's host"
     )]
     UnknownVm(String),
+    #[error("no VM {name:?} is known; did you mean {similar:?}?")]
+    SimilarVm { name: String, similar: String },
     #[error("{} {what}s are named {name:?}: {}; use one of these ids instead of the name", .ids.len(), .ids.join(", "))]
     Ambiguous { what: &'static str, name: String, ids: Vec<String> },
     #[error("no protection group {0:?} is known; list the groups with `outrider group list`")]
@@ -42,6 +44,17 @@ pub(super) fn check_name(what: &'static str, name: &str) -> Result<(), NameError
         && name.chars().count() <= 100
         && !name.chars().any(char::is_control);
     if fits { Ok(()) } else { Err(NameError::Bad { what, name: name.to_owned() }) }
+}
+
+/// Refuses a relative folder on a host, which would end up in the working folder of its agent. Empty
+/// stands for the default.
+pub(super) fn host_folder(folder: String) -> Result<String, tonic::Status> {
+    match folder.as_bytes() {
+        [] | [b'/' | b'\\', ..] | [_, b':', b'/' | b'\\', ..] => Ok(folder),
+        _ => Err(tonic::Status::invalid_argument(format!(
+            "folder {folder:?} is relative, but it is on the host that restores the VM; write its whole path there"
+        ))),
+    }
 }
 
 /// Suffix that selects the receiving side of a replication: `NAME@replica`.
@@ -126,6 +139,12 @@ fn is_there(state: &State, key: &VmKey) -> bool {
 /// selected.
 pub(super) fn vm_at_work(state: &State, text: &str) -> Result<VmKey, NameError> {
     let found = vm(state, text);
+    if matches!(found, Err(NameError::UnknownVm(_))) {
+        let wanted = text.trim().to_lowercase();
+        if let Some(vm) = state.vms.values().find(|vm| vm.name.to_lowercase() == wanted) {
+            return Err(NameError::SimilarVm { name: text.to_owned(), similar: vm.name.clone() });
+        }
+    }
     if !matches!(found, Err(NameError::Ambiguous { .. })) {
         return found;
     }

@@ -62,7 +62,7 @@ pub(super) fn unknown_job(id: &dyn Display) -> Status {
 /// A name is unknown or ambiguous.
 pub(super) fn named(error: NameError) -> Status {
     let code: &ErrorCode = match &error {
-        NameError::UnknownVm(_) => &error_code::UNKNOWN_VM,
+        NameError::UnknownVm(_) | NameError::SimilarVm { .. } => &error_code::UNKNOWN_VM,
         NameError::Ambiguous { .. } => &error_code::AMBIGUOUS_NAME,
         NameError::UnknownGroup(_) => &error_code::UNKNOWN_GROUP,
         NameError::UnknownPoint(_) | NameError::NoPoints(_) | NameError::FormerPoints { .. } => {

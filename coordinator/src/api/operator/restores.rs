@@ -44,7 +44,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         manifest: point.manifest,
         host,
         name,
-        folder: r.target_folder,
+        folder: names::host_folder(r.target_folder)?,
         keep_guid: r.keep_guid,
         overwrite: r.overwrite || !replace.is_empty(),
         replace,

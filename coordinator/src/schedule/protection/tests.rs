@@ -54,7 +54,7 @@ fn disks_that_the_newest_point_leaves_out_are_mentioned() {
     assert_eq!(seen(&w, &vm).why, "");
     let mut point = w.state.history(&vm)[0].clone();
     point.reasons = [format!("a disk is shared; {LEFT_OUT}")].into();
-    w.state.points = crate::state::State::default().points;
+    w.state.points = State::default().points;
     w.state.points.insert(point.id, point);
     assert_eq!(seen(&w, &vm).why, "is backed up without 1 of its disks");
 }
