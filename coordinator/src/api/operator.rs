@@ -1,7 +1,10 @@
 //! The gRPC service for operators. The command line, the console and scripts use it.
 
+mod access;
 mod approvals;
 mod groups;
+mod hosts;
+mod jobs;
 mod layout;
 mod names;
 mod offline;
@@ -20,51 +23,33 @@ pub(crate) use view::job as job_view;
 mod watch;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::StreamExt;
 use outrider_process::identity::{PeerName, Role};
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::error_code;
-use outrider_proto::ids::{DutyId, GroupId, JobId, VmKey};
+use outrider_proto::ids::{DutyId, GroupId};
 use outrider_proto::model::required;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::{Operator, OperatorServer};
 use outrider_proto::status::status;
-use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::guard::{self, Shown};
-use super::{departures, members, peer, wire};
+use super::{departures, guard, members, peer, wire};
 use crate::acting::noted;
-use crate::keys::wrapped;
-use crate::leader::{Leader, backup, operator_ticket, wire_layout};
+use crate::leader::Leader;
 use crate::raft::{ProposeError, levels};
-use crate::schedule::crash_check;
-use crate::schedule::hours::Gates;
-use crate::state::facts::BackupKind;
-use crate::state::jobs::{Job, NewJob, Work};
-use crate::state::keeping::KeepingChange;
 use crate::state::order;
 use crate::state::recovery::RecoveryChange;
-use crate::state::{Change, Outcome, Refusal, State};
+use crate::state::{Change, Outcome, State};
 
 use names::NameError;
-use refusals::{named, unknown_job};
-use runs::Chosen;
+use refusals::named;
 
 /// The group of this name or id.
 pub(crate) fn group_named(state: &State, name: &str) -> Result<GroupId, Status> {
     names::group(state, name).map_err(named)
 }
-
-/// How long a restore in place waits for a cleanup, and the pause between two looks at it.
-const CLEANUP: Duration = Duration::from_secs(15);
-const CLEANUP_LOOK: Duration = Duration::from_millis(50);
-/// Number of a group's jobs that are created at the same time. Each waits for the disks of a majority,
-/// so one after the other would take minutes for a large group.
-const CREATED_AT_ONCE: usize = 64;
 
 pub(crate) struct OperatorService {
     leader: Arc<Leader>,
@@ -123,57 +108,6 @@ impl OperatorService {
         }
     }
 
-    /// Cancels the backup of a VM if it only waits for the hours of its group, so that other work on
-    /// the VM does not wait until the evening.
-    async fn make_way(&self, vm: &VmKey, by: String) -> Result<(), Status> {
-        let now = self.leader.member().clock().unix_millis();
-        let waiting = self.read(|state| {
-            let job = state.jobs.active(vm)?;
-            Gates::new(state).holds(job, now).map(|_| job.id)
-        });
-        match waiting {
-            Some(job) => self.propose(Change::Cancel { job, by }).await.map(drop),
-            None => Ok(()),
-        }
-    }
-
-    /// Waits until the cleanup of a VM that refused a job has ended. False if other work refused it.
-    async fn cleanup_ended(&self, refusal: &Refusal) -> bool {
-        let Refusal::Busy { job, .. } = refusal else { return false };
-        let cleans = || {
-            self.read(|state| {
-                let job = state.jobs.get(*job).filter(|j| matches!(j.work, Work::Cleanup { .. }));
-                job.map(Job::has_ended)
-            })
-        };
-        while cleans() == Some(false) {
-            tokio::time::sleep(CLEANUP_LOOK).await;
-        }
-        cleans().is_some()
-    }
-
-    async fn create(&self, job: NewJob) -> Result<rpc::Job, Status> {
-        let id = job.id;
-        let restores_in_place = matches!(job.work, Work::Restore(_)) && job.work.occupies_vm();
-        if restores_in_place {
-            self.make_way(&job.vm, "another job that an operator asked for".to_owned()).await?;
-        }
-        let until = Instant::now() + CLEANUP;
-        loop {
-            let created = self.leader.propose(Change::CreateJob(Box::new(job.clone()))).await;
-            match created.map_err(|error| super::proposal(&self.leader, error))? {
-                // A cleanup takes seconds, after which the operator would have to ask again.
-                Outcome::Refused(refusal) => {
-                    let wait = tokio::time::timeout_at(until, self.cleanup_ended(&refusal));
-                    if !restores_in_place || !wait.await.unwrap_or(false) {
-                        return Err(super::refused(&refusal));
-                    }
-                }
-                _ => return self.job(id),
-            }
-        }
-    }
-
     /// Carries out a change of a group; returns the group as it is then.
     async fn change_one_group(&self, change: Change) -> Result<Response<rpc::Group>, Status> {
         let id = match self.propose(change).await? {
@@ -192,17 +126,6 @@ impl OperatorService {
             Some(tokens::view(public_key, token, now))
         })
         .ok_or_else(|| Status::unavailable("the token was just forgotten"))
-    }
-
-    fn job_id(&self, text: &str) -> Result<JobId, Status> {
-        let found = self.read(|state| names::job(state, text)).map_err(named)?;
-        found.ok_or_else(|| unknown_job(&text))
-    }
-
-    fn job(&self, id: JobId) -> Result<rpc::Job, Status> {
-        let outlook = self.leader.outlook();
-        self.read(|state| state.jobs.get(id).map(|job| view::job(state, &outlook, job)))
-            .ok_or_else(|| unknown_job(&id))
     }
 }
 
@@ -289,23 +212,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<rpc::StartVmRequest>,
     ) -> Result<Response<rpc::StartVmReply>, Status> {
-        self.enter(&request).await?;
-        let wanted = request.into_inner().vm;
-        let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
-        let found = self.read(|state| {
-            let found = state.vms.get(&vm)?;
-            Some((found.name.clone(), found.host.clone()?))
-        });
-        let (name, host) = found.ok_or_else(|| named(NameError::UnknownVm(wanted)))?;
-        self.note("start VM", &name).await?;
-        let started = self.leader.start_vm(&host, vm.guid).await;
-        let failed = |error| {
-            Status::failed_precondition(format!(
-                "VM {name:?} was not started on host {host}: {error}"
-            ))
-        };
-        started.map_err(failed)?;
-        Ok(Response::new(rpc::StartVmReply { name, host }))
+        self.power_on(request).await
     }
 
     async fn release_vm(
@@ -371,46 +278,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<rpc::RunBackupRequest>,
     ) -> Result<Response<rpc::RunBackupReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
-        let kind = wire::to_backup_kind(r.kind());
-        let now = self.leader.member().clock().unix_millis();
-        let Chosen { vms, mut skipped } = self.read(|state| runs::choose(state, &r, now))?;
-        let why = format!("asked for by {}", peer.name);
-        let create = vms.into_iter().map(async |vm| {
-            let (group, due, reading) = self.read(|state| {
-                let group = state.group_of(&vm).map(|(id, _)| id);
-                (group, crash_check::is_due(state, &vm, now), crash_check::why(state, &vm))
-            });
-            let (kind, why) = match kind {
-                BackupKind::Incremental if due => {
-                    (BackupKind::ConsistencyCheck, format!("{reading}; {why}"))
-                }
-                kind => (kind, why.clone()),
-            };
-            let by = format!("{}, who runs the backup now", peer.name);
-            if let Err(error) = self.make_way(&vm, by).await {
-                return (vm, Err(error));
-            }
-            let created = self.create(backup(vm.clone(), group, kind, &why)).await;
-            (vm, created)
-        });
-        let mut created = futures::stream::iter(create).buffered(CREATED_AT_ONCE);
-        let mut jobs = Vec::new();
-        while let Some((vm, result)) = created.next().await {
-            match result {
-                Ok(job) => jobs.push(job),
-                Err(error) => skipped.push((vm, error)),
-            }
-        }
-        if jobs.is_empty()
-            && let Some((_, error)) = skipped.pop()
-        {
-            return Err(error);
-        }
-        // A group's run continues with the VMs that can be backed up.
-        let skipped = self.read(|state| runs::skipped(state, skipped));
-        Ok(Response::new(rpc::RunBackupReply { jobs, skipped }))
+        self.start_backups(request).await
     }
 
     async fn list_jobs(
@@ -440,26 +308,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<rpc::WatchJobsRequest>,
     ) -> Result<Response<Self::WatchJobsStream>, Status> {
-        self.enter(&request).await?;
-        let caller = Shown::by(&request);
-        let ids = request
-            .into_inner()
-            .job_ids
-            .iter()
-            .map(|id| self.job_id(id))
-            .collect::<Result<Vec<JobId>, _>>()?;
-        if let Some(id) = ids.iter().find(|id| self.read(|state| state.jobs.get(**id).is_none())) {
-            return Err(unknown_job(id));
-        }
-        let (sender, receiver) = tokio::sync::mpsc::channel(super::STREAM_QUEUE);
-        let (leader, stop) = (Arc::clone(&self.leader), self.tasks.token());
-        self.tasks.spawn("watch jobs", async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = watch::watch(&leader, ids, caller.as_ref(), sender) => {}
-            }
-        });
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        self.stream_jobs(request).await
     }
 
     async fn cancel_job(
@@ -500,34 +349,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<rpc::ReadAccessRequest>,
     ) -> Result<Response<rpc::ReadAccessReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
-        let point =
-            self.read(|state| names::point(state, &r.point_id, "").cloned()).map_err(named)?;
-        let keys = self.leader.keys().ok_or_else(no_keys)?;
-        let now = self.leader.member().clock().unix_millis();
-        // The point must not be removed while it is being read. While some coordinators run a
-        // release without deletion, nothing is removed anyway.
-        let read_ms = self.leader.settings().retention.read_time.as_millis();
-        let until_ms = now.saturating_add(u64::try_from(read_ms).unwrap_or(u64::MAX));
-        let read = KeepingChange::Read { point: point.id, until_ms };
-        match self.leader.propose(Change::Keep(Box::new(read))).await {
-            Ok(Outcome::Refused(refusal)) => return Err(super::refused(&refusal)),
-            Ok(_) | Err(ProposeError::Behind(_)) => {}
-            Err(error) => return Err(super::proposal(&self.leader, error)),
-        }
-        let domain = self.read(|state| keys.domain(state.keys.as_ref(), point.domain));
-        let domain = domain.map_err(|error| Status::data_loss(error.to_string()))?;
-        let ticket = operator_ticket(self.leader.settings().fabric, keys, &point, &peer.name, now);
-        self.note("read recovery point", &point.vm_name).await?;
-        tracing::info!(operator = peer.name, point_id = %point.id, "read access given");
-        Ok(Response::new(rpc::ReadAccessReply {
-            point: Some(self.read(|state| view::point(state, &point))),
-            ticket,
-            keys: Some(domain.keys.as_ref().into()),
-            layout: wire_layout(&self.leader.layout()),
-            wrapped_keys: self.read(|state| wrapped(state.keys.as_ref(), point.domain)),
-        }))
+        self.grant_access(request).await
     }
 
     async fn create_join_token(
@@ -623,26 +445,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<rpc::RetireHostRequest>,
     ) -> Result<Response<rpc::RetireHostReply>, Status> {
-        let peer = self.enter(&request).await?;
-        let r = request.into_inner();
-        let host = r.host;
-        if r.cancel {
-            self.propose(Change::KeepHost { host: host.clone() }).await?;
-            tracing::info!(operator = peer.name, host, "the removal of a host was cancelled");
-        } else {
-            self.propose(Change::RetireHost { host: host.clone(), by: peer.name.clone() }).await?;
-            tracing::info!(operator = peer.name, host, "a host is being removed from the fabric");
-        }
-        let (live, heard) = (self.leader.live(), self.leader.heard());
-        let (shown, mut waits) = self.read(|state| {
-            let shown = view::hosts(state, &live, &heard).into_iter().find(|h| h.name == host);
-            let waits = if r.cancel { Vec::new() } else { state.departure(&host).waits() };
-            (shown, waits)
-        });
-        if !r.cancel && waits.is_empty() {
-            waits = departures::litter(&self.leader, &host).await;
-        }
-        Ok(Response::new(rpc::RetireHostReply { host: shown, waits }))
+        self.drain_host(request).await
     }
 
     async fn forget_host(

@@ -1,0 +1,168 @@
+//! Creates the jobs that operators ask for, and looks them up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use outrider_proto::ids::{JobId, VmKey};
+use outrider_proto::rpc;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::refusals::{named, unknown_job};
+use super::runs::{self, Chosen};
+use super::{OperatorService, names, view, watch};
+use crate::api::guard::Shown;
+use crate::api::{STREAM_QUEUE, proposal, refused, wire};
+use crate::leader::backup;
+use crate::schedule::crash_check;
+use crate::schedule::hours::Gates;
+use crate::state::facts::BackupKind;
+use crate::state::jobs::{Job, NewJob, Work};
+use crate::state::{Change, Outcome, Refusal};
+
+/// How long a restore in place waits for a cleanup, and the pause between two looks at it.
+const CLEANUP: Duration = Duration::from_secs(15);
+const CLEANUP_LOOK: Duration = Duration::from_millis(50);
+/// Number of a group's jobs that are created at the same time. Each waits for the disks of a majority,
+/// so one after the other would take minutes for a large group.
+const CREATED_AT_ONCE: usize = 64;
+
+impl OperatorService {
+    /// Creates a backup job for a VM, or one for each member of a group.
+    pub(super) async fn start_backups(
+        &self,
+        request: Request<rpc::RunBackupRequest>,
+    ) -> Result<Response<rpc::RunBackupReply>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let kind = wire::to_backup_kind(r.kind());
+        let now = self.leader.member().clock().unix_millis();
+        let Chosen { vms, mut skipped } = self.read(|state| runs::choose(state, &r, now))?;
+        let why = format!("asked for by {}", peer.name);
+        let create = vms.into_iter().map(async |vm| {
+            let (group, due, reading) = self.read(|state| {
+                let group = state.group_of(&vm).map(|(id, _)| id);
+                (group, crash_check::is_due(state, &vm, now), crash_check::why(state, &vm))
+            });
+            let (kind, why) = match kind {
+                BackupKind::Incremental if due => {
+                    (BackupKind::ConsistencyCheck, format!("{reading}; {why}"))
+                }
+                kind => (kind, why.clone()),
+            };
+            let by = format!("{}, who runs the backup now", peer.name);
+            if let Err(error) = self.make_way(&vm, by).await {
+                return (vm, Err(error));
+            }
+            let created = self.create(backup(vm.clone(), group, kind, &why)).await;
+            (vm, created)
+        });
+        let mut created = futures::stream::iter(create).buffered(CREATED_AT_ONCE);
+        let mut jobs = Vec::new();
+        while let Some((vm, result)) = created.next().await {
+            match result {
+                Ok(job) => jobs.push(job),
+                Err(error) => skipped.push((vm, error)),
+            }
+        }
+        if jobs.is_empty()
+            && let Some((_, error)) = skipped.pop()
+        {
+            return Err(error);
+        }
+        // A group's run continues with the VMs that can be backed up.
+        let skipped = self.read(|state| runs::skipped(state, skipped));
+        Ok(Response::new(rpc::RunBackupReply { jobs, skipped }))
+    }
+
+    /// Streams the changes of jobs from a task of its own.
+    pub(super) async fn stream_jobs(
+        &self,
+        request: Request<rpc::WatchJobsRequest>,
+    ) -> Result<Response<ReceiverStream<Result<rpc::Job, Status>>>, Status> {
+        self.enter(&request).await?;
+        let caller = Shown::by(&request);
+        let ids = request
+            .into_inner()
+            .job_ids
+            .iter()
+            .map(|id| self.job_id(id))
+            .collect::<Result<Vec<JobId>, _>>()?;
+        if let Some(id) = ids.iter().find(|id| self.read(|state| state.jobs.get(**id).is_none())) {
+            return Err(unknown_job(id));
+        }
+        let (sender, receiver) = tokio::sync::mpsc::channel(STREAM_QUEUE);
+        let (leader, stop) = (Arc::clone(&self.leader), self.tasks.token());
+        self.tasks.spawn("watch jobs", async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = watch::watch(&leader, ids, caller.as_ref(), sender) => {}
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    /// Cancels the backup of a VM if it only waits for the hours of its group, so that other work on
+    /// the VM does not wait until the evening.
+    async fn make_way(&self, vm: &VmKey, by: String) -> Result<(), Status> {
+        let now = self.leader.member().clock().unix_millis();
+        let waiting = self.read(|state| {
+            let job = state.jobs.active(vm)?;
+            Gates::new(state).holds(job, now).map(|_| job.id)
+        });
+        match waiting {
+            Some(job) => self.propose(Change::Cancel { job, by }).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the cleanup of a VM that refused a job has ended. False if other work refused it.
+    async fn cleanup_ended(&self, refusal: &Refusal) -> bool {
+        let Refusal::Busy { job, .. } = refusal else { return false };
+        let cleans = || {
+            self.read(|state| {
+                let job = state.jobs.get(*job).filter(|j| matches!(j.work, Work::Cleanup { .. }));
+                job.map(Job::has_ended)
+            })
+        };
+        while cleans() == Some(false) {
+            tokio::time::sleep(CLEANUP_LOOK).await;
+        }
+        cleans().is_some()
+    }
+
+    pub(super) async fn create(&self, job: NewJob) -> Result<rpc::Job, Status> {
+        let id = job.id;
+        let restores_in_place = matches!(job.work, Work::Restore(_)) && job.work.occupies_vm();
+        if restores_in_place {
+            self.make_way(&job.vm, "another job that an operator asked for".to_owned()).await?;
+        }
+        let until = Instant::now() + CLEANUP;
+        loop {
+            let created = self.leader.propose(Change::CreateJob(Box::new(job.clone()))).await;
+            match created.map_err(|error| proposal(&self.leader, error))? {
+                // A cleanup takes seconds, after which the operator would have to ask again.
+                Outcome::Refused(refusal) => {
+                    let wait = tokio::time::timeout_at(until, self.cleanup_ended(&refusal));
+                    if !restores_in_place || !wait.await.unwrap_or(false) {
+                        return Err(refused(&refusal));
+                    }
+                }
+                _ => return self.job(id),
+            }
+        }
+    }
+
+    pub(super) fn job_id(&self, text: &str) -> Result<JobId, Status> {
+        let found = self.read(|state| names::job(state, text)).map_err(named)?;
+        found.ok_or_else(|| unknown_job(&text))
+    }
+
+    pub(super) fn job(&self, id: JobId) -> Result<rpc::Job, Status> {
+        let outlook = self.leader.outlook();
+        self.read(|state| state.jobs.get(id).map(|job| view::job(state, &outlook, job)))
+            .ok_or_else(|| unknown_job(&id))
+    }
+}
