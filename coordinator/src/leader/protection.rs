@@ -12,6 +12,10 @@ use crate::state::State;
 /// A result is reused for this many times as long as it took to compute, so that computing takes at
 /// most a fiftieth of the time.
 const SHARE: u32 = 50;
+/// With this many VMs, callers use a result for `GRACE` longer. The update of the metrics renews it
+/// in that time, so that no request waits for the computation.
+const LARGE: usize = 1_000;
+const GRACE: Duration = Duration::from_secs(3);
 
 /// The last result.
 #[derive(Debug, Default)]
@@ -27,19 +31,37 @@ struct Look {
 impl Leader {
     /// The protection of all VMs.
     pub(crate) fn protection(&self) -> Arc<Overview> {
-        let clock = self.member.clock();
         let mut last = self.looked.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let began = clock.monotonic();
-        if let Some(look) = last.as_ref().filter(|look| began < look.until) {
-            return Arc::clone(&look.overview);
+        let now = self.member.clock().monotonic();
+        last.take_if(|look| {
+            let grace = if look.overview.vms.len() >= LARGE { GRACE } else { Duration::ZERO };
+            now >= look.until + grace
+        });
+        Arc::clone(&last.get_or_insert_with(|| self.judge_all()).overview)
+    }
+
+    /// Like [`Self::protection`], but renews a large result while others still use the old one.
+    fn renewed_protection(&self) -> Arc<Overview> {
+        let last = || self.looked.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.member.clock().monotonic();
+        let due = last()
+            .as_ref()
+            .is_some_and(|look| look.overview.vms.len() >= LARGE && now >= look.until);
+        if due {
+            let look = self.judge_all();
+            *last() = Some(look);
         }
+        self.protection()
+    }
+
+    fn judge_all(&self) -> Look {
+        let clock = self.member.clock();
+        let began = clock.monotonic();
         // Works on a clone, so that nothing waits for it.
         let state = self.member.replica().read(State::clone);
         let overview = Arc::new(Overview::of(&state, clock.unix_millis()));
         let ended = clock.monotonic();
-        let until = ended + ended.saturating_sub(began) * SHARE;
-        *last = Some(Look { until, overview: Arc::clone(&overview) });
-        overview
+        Look { until: ended + ended.saturating_sub(began) * SHARE, overview }
     }
 
     /// Updates the metrics about protection. Only the leader's are meaningful.
@@ -51,7 +73,7 @@ impl Leader {
             proof_age.clear();
             return;
         }
-        let overview = self.protection();
+        let overview = self.renewed_protection();
         let counts = overview.counts();
         for condition in Condition::ALL {
             let count = counts.get(&condition).copied().unwrap_or_default();
