@@ -47,6 +47,11 @@ pub(crate) fn out_of_scope(state: &State, change: &Change) -> Option<PeopleRefus
     ACTOR.try_with(outside).ok().flatten()
 }
 
+/// The scope of the current task's actor.
+pub(crate) fn scope() -> Scope {
+    ACTOR.try_with(|actor| actor.scope.clone()).unwrap_or_default()
+}
+
 /// Runs `work` on behalf of `actor`.
 pub(crate) async fn acting<T>(actor: Actor, work: impl Future<Output = T>) -> T {
     ACTOR.scope(actor, work).await

@@ -9,12 +9,16 @@
 //! | `news` | determines which alarms a receiver has not been sent yet, and writes the text; pure |
 //! | `pace` | decides when: at once, together, after the quiet hours, or as a regular report; pure |
 //! | `receiver` | the receivers, by mail or webhook |
+//! | `restores` | reports restores that have ended |
 //! | `mail`, `webhook` | deliver the notifications |
 
+#[cfg(test)]
+mod failures;
 mod mail;
 mod news;
 mod pace;
 mod receiver;
+mod restores;
 mod webhook;
 
 use std::sync::Arc;
@@ -29,15 +33,19 @@ use crate::leader::Leader;
 use crate::schedule::protection::Condition;
 use crate::state::Change;
 use crate::state::alerts::Sent;
+use crate::state::jobs::Jobs;
 use news::{Message, Standing};
 pub(crate) use pace::Pace;
 use receiver::Receiver;
+pub(crate) use receiver::all as receivers;
 
 /// Interval between two checks of the alarms.
 const LOOK: Duration = Duration::from_secs(2);
 /// First and longest pause after a notification that could not be sent.
 const FIRST: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(600);
+/// Time limit for a test message. A member that forwards the console's call waits a little longer.
+const TEST: Duration = Duration::from_secs(15);
 
 /// Sends notifications while this member leads.
 pub(crate) struct Alerts {
@@ -52,12 +60,14 @@ struct Line {
     /// When the last notification was accepted.
     sent: Option<Duration>,
     failure: Option<Alarm>,
+    /// The jobs when the receiver was last up to date about restores.
+    jobs: Jobs,
 }
 
 impl Alerts {
     /// Runs until the token is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut lines: Vec<Line> = receiver::all(&self.config)
+        let mut lines: Vec<Line> = receivers(&self.config)
             .into_iter()
             .map(|receiver| Line {
                 receiver,
@@ -65,6 +75,7 @@ impl Alerts {
                 not_before: Duration::ZERO,
                 sent: None,
                 failure: None,
+                jobs: Jobs::default(),
             })
             .collect();
         if lines.is_empty() {
@@ -94,6 +105,10 @@ impl Alerts {
                     () = stop.cancelled() => return,
                     () = self.report(line, &pace, began_ms) => {}
                 }
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    () = self.report_restores(line, began_ms) => {}
+                }
             }
             let failures = lines.iter().filter_map(|line| line.failure.clone()).collect();
             self.leader.board().set("alerts", failures);
@@ -104,10 +119,7 @@ impl Alerts {
     async fn report(&self, line: &mut Line, pace: &Pace, began_ms: u64) {
         let clock = self.leader.member().clock();
         let record = format!("report for {}", line.receiver.name());
-        let last =
-            self.leader.member().replica().read(|state| {
-                state.alerts.get(&record).and_then(|at| at.get("sent")?.parse().ok())
-            });
+        let last = self.sent_until(&record);
         let now_ms = clock.unix_millis();
         let waits = clock.monotonic() < line.not_before;
         if waits || !pace.reports(last.unwrap_or(began_ms), now_ms) {
@@ -118,16 +130,30 @@ impl Alerts {
         let protected = protected.filter(|vm| vm.condition == Condition::Protected).count();
         let fabric = self.leader.settings().fabric.to_string();
         let message = Message::report(&self.leader.alarms(), protected, &fabric);
-        if let Err(reason) = line.receiver.send(&message).await {
+        self.deliver(line, &message, until(record, now_ms)).await;
+    }
+
+    /// The time that [`until`] has recorded, Unix milliseconds.
+    fn sent_until(&self, record: &str) -> Option<u64> {
+        self.leader
+            .member()
+            .replica()
+            .read(|state| state.alerts.get(record)?.get("sent")?.parse().ok())
+    }
+
+    /// Sends a message and records `sent` in the state. Returns whether the receiver accepted it.
+    async fn deliver(&self, line: &mut Line, message: &Message, sent: Sent) -> bool {
+        if let Err(reason) = line.receiver.send(message).await {
             self.failed(line, &reason);
-            return;
+            return false;
         }
-        let began = [("sent".to_owned(), now_ms.to_string())].into();
-        let sent = Sent { receiver: record, began, ended: Vec::new() };
+        line.backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
+        line.failure = None;
         if let Err(error) = self.leader.propose(Change::AlertSent(Box::new(sent))).await {
-            tracing::warn!(%error, receiver = line.receiver.name(), "a report may be sent again");
-            line.not_before = clock.monotonic() + FIRST;
+            tracing::warn!(%error, receiver = line.receiver.name(), "a message may be sent again");
+            line.not_before = self.leader.member().clock().monotonic() + FIRST;
         }
+        true
     }
 
     fn failed(&self, line: &mut Line, reason: &str) {
@@ -153,7 +179,7 @@ impl Alerts {
             .member()
             .replica()
             .read(|state| state.alerts.get(name).cloned().unwrap_or_default());
-        let wanted = |alarm: &Alarm| line.receiver.wants(alarm.code);
+        let wanted = |alarm: &Alarm| line.receiver.wants(alarm.code.as_str());
         let Some(news) = standing.news_for(&known, wanted) else { return };
         let urgent = news.began.iter().any(|alarm| alarm.code.is_urgent());
         let since_last = line.sent.map(|at| clock.monotonic().saturating_sub(at));
@@ -161,33 +187,34 @@ impl Alerts {
             return;
         }
         let message = Message::about(&news, &self.leader.settings().fabric.to_string());
-        match line.receiver.send(&message).await {
-            Ok(()) => {
-                line.backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
-                line.failure = None;
-                line.sent = Some(clock.monotonic());
-                let sent = Sent {
-                    receiver: name.to_owned(),
-                    began: news.began.iter().map(|a| (news::key(a), a.what.clone())).collect(),
-                    ended: news.ended.keys().cloned().collect(),
-                };
-                if let Err(error) = self.leader.propose(Change::AlertSent(Box::new(sent))).await {
-                    tracing::warn!(%error, receiver = name, "a message may be sent again");
-                    line.not_before = clock.monotonic() + FIRST;
-                }
-            }
-            Err(reason) => self.failed(line, &reason),
+        let sent = Sent {
+            receiver: name.to_owned(),
+            began: news.began.iter().map(|a| (news::key(a), a.what.clone())).collect(),
+            ended: news.ended.keys().cloned().collect(),
+        };
+        if self.deliver(line, &message, sent).await {
+            line.sent = Some(clock.monotonic());
         }
+    }
+}
+
+/// Records under a name that everything up to a time was sent.
+fn until(record: String, unix_ms: u64) -> Sent {
+    Sent {
+        receiver: record,
+        began: [("sent".to_owned(), unix_ms.to_string())].into(),
+        ended: Vec::new(),
     }
 }
 
 /// Sends a test notification to each receiver. Returns the receivers' names, with the error if it
 /// failed.
 pub async fn test(config: &AlertsConfig, fabric: &str) -> Vec<(String, Result<(), String>)> {
-    let mut results = Vec::new();
-    for receiver in receiver::all(config) {
-        let result = receiver.send(&Message::test(fabric)).await;
-        results.push((receiver.name().to_owned(), result));
-    }
-    results
+    let message = &Message::test(fabric);
+    let results = receivers(config).into_iter().map(|receiver| async move {
+        let sent = tokio::time::timeout(TEST, receiver.send(message)).await;
+        let sent = sent.unwrap_or_else(|_| Err(format!("no answer within {} s", TEST.as_secs())));
+        (receiver.name().to_owned(), sent)
+    });
+    futures::future::join_all(results).await
 }

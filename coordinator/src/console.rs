@@ -10,15 +10,16 @@
 //! | [`listener`], [`certificate`] | connections, and the certificate for browsers |
 //! | [`site`] | a request from its arrival to its answer |
 //! | [`routes`], [`gate`], [`call`] | the calls, who may make them, and their parameters |
-//! | [`fabric`], [`vms`], [`groups`], [`jobs`], [`restores`], [`files`], [`report`], [`people`], [`events`] | the calls themselves |
+//! | [`fabric`], [`vms`], [`groups`], [`jobs`], [`restores`], [`files`], [`report`], [`statistics`], [`alerts`], [`people`], [`events`] | the calls themselves |
 //! | [`login`], [`second_factor`], [`provider`], [`tries`] | logins by password and by an identity provider; failed ones |
+//! | [`shared`] | answers that open pages share |
 //! | [`download`], [`csv`] | answers that browsers save |
 //! | [`pages`] | the console's files, which are embedded in the program |
 
+mod alerts;
 mod answer;
 mod call;
 mod certificate;
-mod condition;
 mod csv;
 mod download;
 mod events;
@@ -37,7 +38,9 @@ mod report;
 mod restores;
 mod routes;
 mod second_factor;
+mod shared;
 mod site;
+mod statistics;
 mod tries;
 mod vms;
 
@@ -51,7 +54,7 @@ use outrider_process::tasks::{TaskGroup, TaskSpawner};
 use tokio::net::TcpListener;
 
 use crate::api::operator::OperatorService;
-use crate::config::OpenIdConfig;
+use crate::config::{AlertsConfig, OpenIdConfig};
 use crate::leader::Leader;
 use crate::state::State;
 
@@ -95,8 +98,9 @@ pub(crate) fn start(
     Ok(announced)
 }
 
-/// What logins need.
-pub(crate) struct Logins {
+/// What the console needs of the configuration.
+pub(crate) struct ConsoleSetup {
+    pub(crate) alerts: AlertsConfig,
     pub(crate) kek: KeyEncryptionKey,
     pub(crate) provider: Option<OpenIdConfig>,
 }
@@ -107,7 +111,9 @@ pub(crate) struct Console {
     operator: OperatorService,
     tries: Mutex<tries::Tries>,
     feed: events::Feed,
-    overview: fabric::Latest,
+    shared: shared::Shared,
+    growth: fabric::Growth,
+    alerts: AlertsConfig,
     files: files::Files,
     /// Seals second factors.
     kek: KeyEncryptionKey,
@@ -120,7 +126,12 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    fn new(leader: Arc<Leader>, files: files::Files, logins: Logins, tasks: TaskSpawner) -> Self {
+    fn new(
+        leader: Arc<Leader>,
+        files: files::Files,
+        setup: ConsoleSetup,
+        tasks: TaskSpawner,
+    ) -> Self {
         let operator = OperatorService::new(Arc::clone(&leader), tasks.clone());
         let led_ms = AtomicU64::new(leader.member().clock().unix_millis());
         Self {
@@ -128,10 +139,12 @@ impl Console {
             operator,
             tries: Mutex::default(),
             feed: events::Feed::default(),
-            overview: fabric::Latest::default(),
+            shared: shared::Shared::default(),
+            growth: fabric::Growth::default(),
+            alerts: setup.alerts,
             files,
-            kek: logins.kek,
-            provider: logins.provider.map(provider::Provider::new),
+            kek: setup.kek,
+            provider: setup.provider.map(provider::Provider::new),
             line: pass::Line::default(),
             led_ms,
             tasks,
@@ -142,6 +155,7 @@ impl Console {
         self.leader.member().clock().unix_millis()
     }
 
+    /// Reads the whole state, whatever the caller's scope. See [`call::Call::sight`].
     fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.leader.member().replica().read(look)
     }

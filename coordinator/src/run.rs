@@ -32,7 +32,7 @@ use crate::api::operator::OperatorService;
 use crate::api::people::PeopleService;
 use crate::api::storage::StorageService;
 use crate::config::{Config, ConfigConflict};
-use crate::console::{self, Logins, PassingService, Site};
+use crate::console::{self, ConsoleSetup, PassingService, Site};
 use crate::copies::Copier;
 use crate::enrolment::Enroller;
 use crate::folder::{self, FolderError, Owner};
@@ -230,8 +230,9 @@ async fn run_once(
 
     let failed: CancellationToken = CancellationToken::new();
     let (of_guests, own) = (Arc::clone(files), Arc::clone(&identity));
-    let logins = Logins { kek: kek.clone(), provider: config.console.openid.clone() };
-    let site = Site::new(Arc::clone(&leader), of_guests, own, logins, group.spawner());
+    let (provider, alerts) = (config.console.openid.clone(), config.alerts.clone());
+    let setup = ConsoleSetup { kek: kek.clone(), provider, alerts };
+    let site = Site::new(Arc::clone(&leader), of_guests, own, setup, group.spawner());
     let served = serve(&leader, &enroller, &identity, &site, listener, &group, failed.clone())?;
     let (start_error, mut start_failed) = oneshot::channel();
     {

@@ -1,5 +1,5 @@
-//! Confines people to the VMs of some protection groups. They see everything, and change only what
-//! belongs to these VMs.
+//! Confines people to the VMs of some protection groups. They see and change only what belongs to
+//! these VMs.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,30 @@ use crate::state::jobs::Work;
 use crate::state::{Change, State};
 
 /// The groups to which a caller is confined. Empty: there is no limit.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Scope(pub(crate) BTreeSet<GroupId>);
 
 impl Scope {
+    pub(crate) fn is_confined(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// The part of the state that the caller may see.
+    pub(crate) fn visible(&self, state: State) -> State {
+        if self.is_confined() { state.excerpt(&self.0) } else { state }
+    }
+
+    /// Whether the caller may see the VMs of a group. `None`: those without a group.
+    pub(crate) fn shows(&self, group: Option<GroupId>) -> bool {
+        !self.is_confined() || group.is_some_and(|group| self.0.contains(&group))
+    }
+
     fn holds(&self, state: &State, vm: &VmKey) -> bool {
         state.group_of(vm).is_some_and(|(group, _)| self.0.contains(&group))
     }
 
     /// Whether the caller may read a recovery point.
-    pub(crate) fn covers_point(&self, state: &State, point: &PointId) -> bool {
+    fn covers_point(&self, state: &State, point: &PointId) -> bool {
         let vm = state.points.get(point).map(|point| &point.vm);
         self.0.is_empty() || vm.is_some_and(|vm| self.holds(state, vm))
     }

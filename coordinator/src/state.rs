@@ -17,6 +17,7 @@ pub(crate) mod departures;
 pub(crate) mod domains;
 pub(crate) mod duties;
 pub(crate) mod enrolment;
+mod excerpt;
 pub(crate) mod facts;
 mod forget;
 pub(crate) mod groups;
@@ -36,6 +37,7 @@ pub(crate) mod proofs;
 pub(crate) mod pruning;
 pub(crate) mod recovery;
 pub(crate) mod revocation;
+pub(crate) mod tallies;
 pub(crate) mod vms;
 pub(crate) mod wishes;
 
@@ -102,6 +104,9 @@ pub(crate) struct State {
     pub(crate) groups: BTreeMap<GroupId, Group>,
     /// Jobs with their attempts and leases.
     pub(crate) jobs: Jobs,
+    /// Sums of the backups whose jobs were removed.
+    #[serde(with = "pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub(crate) tallies: OrdMap<VmKey, tallies::Tallies>,
     /// Duties that are not fulfilled yet.
     pub(crate) duties: BTreeMap<DutyId, Duty>,
     /// Failed cleanups, per VM with open duties.

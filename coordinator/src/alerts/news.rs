@@ -10,7 +10,7 @@ use crate::alarms::Alarm;
 use crate::state::alerts::Known;
 
 /// Maximum number of alarms that a notification names.
-const NAMED: usize = 50;
+pub(super) const NAMED: usize = 50;
 
 /// Key of an alarm in [`Known`].
 pub(super) fn key(alarm: &Alarm) -> String {
@@ -159,7 +159,7 @@ impl Message {
         Self::new("Outrider: test message".to_owned(), text, fabric, &lists)
     }
 
-    fn new(subject: String, text: String, fabric: &str, lists: &Value) -> Self {
+    pub(super) fn new(subject: String, text: String, fabric: &str, lists: &Value) -> Self {
         // Names of VMs may contain line breaks, but a subject must be one line.
         let subject: String =
             subject.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect();

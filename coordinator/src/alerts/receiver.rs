@@ -1,17 +1,17 @@
 //! The receivers of notifications.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::news::Message;
 use super::{mail, webhook};
-use crate::alarms::Code;
 use crate::config::{AlertsConfig, MailConfig, WebhookConfig};
 
 /// Time limit for sending a notification. It is retried later.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A receiver, with the name that the state and the alarms use.
-pub(super) struct Receiver {
+pub(crate) struct Receiver {
     name: String,
     /// Codes of the alarms that it gets, or their beginnings with `*`. Empty: all.
     only: Vec<String>,
@@ -24,7 +24,7 @@ enum Way {
 }
 
 /// All receivers in the configuration.
-pub(super) fn all(config: &AlertsConfig) -> Vec<Receiver> {
+pub(crate) fn all(config: &AlertsConfig) -> Vec<Receiver> {
     let mail = config.mail.iter().map(|mail| Receiver {
         name: format!("mail to {}", mail.to.join(", ")),
         only: mail.only.clone(),
@@ -36,19 +36,33 @@ pub(super) fn all(config: &AlertsConfig) -> Vec<Receiver> {
         only: hook.only.clone(),
         way: Way::Webhook(hook.clone()),
     });
-    mail.chain(webhooks).collect()
+    // The state records by name what was sent, so two channels of one chat server need two names.
+    let mut taken: BTreeMap<String, u32> = BTreeMap::new();
+    let numbered = mail.chain(webhooks).map(|mut receiver| {
+        let count = taken.entry(receiver.name.clone()).or_default();
+        *count += 1;
+        if *count > 1 {
+            receiver.name = format!("{} ({count})", receiver.name);
+        }
+        receiver
+    });
+    numbered.collect()
 }
 
 impl Receiver {
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn only(&self) -> &[String] {
+        &self.only
+    }
+
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether the receiver gets alarms of this kind.
-    pub(super) fn wants(&self, code: Code) -> bool {
+    /// Whether the receiver gets events with this code.
+    pub(super) fn wants(&self, code: &str) -> bool {
         let fits = |wanted: &String| match wanted.strip_suffix('*') {
-            Some(start) => code.as_str().starts_with(start),
-            None => code.as_str() == wanted,
+            Some(start) => code.starts_with(start),
+            None => code == wanted,
         };
         self.only.is_empty() || self.only.iter().any(fits)
     }

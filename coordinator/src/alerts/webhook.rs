@@ -17,17 +17,35 @@ pub(super) fn host(url: &str) -> String {
     uri.and_then(|uri| uri.host().map(str::to_owned)).unwrap_or_else(|| "without a host".to_owned())
 }
 
+/// Keeps the name of a VM from becoming a link or a mention in a chat. A zero-width space breaks the
+/// markup of all these tools, which have no common way to escape it.
+fn plain(text: &str) -> String {
+    let mut plain = String::with_capacity(text.len());
+    for letter in text.chars() {
+        let mention = letter == '@' && !plain.ends_with(char::is_alphanumeric);
+        plain.push(letter);
+        if mention || matches!(letter, '<' | ']') {
+            plain.push('\u{200b}');
+        }
+    }
+    plain
+}
+
 /// The JSON that the endpoint expects.
 fn content(form: Form, message: &Message) -> Value {
-    let text = message.json["text"].as_str().unwrap_or_default();
+    let text = plain(message.json["text"].as_str().unwrap_or_default());
     match form {
-        Form::Full => message.json.clone(),
+        Form::Full => {
+            let mut full = message.json.clone();
+            full["text"] = text.into();
+            full
+        }
         Form::Text => json!({ "text": text }),
         Form::Discord => {
             json!({ "content": text.chars().take(DISCORD).collect::<String>(), "allowed_mentions": { "parse": [] } })
         }
         Form::Teams => {
-            let block = |text: &str, weight: &str| json!({ "type": "TextBlock", "text": text, "weight": weight, "wrap": true });
+            let block = |text: &str, weight: &str| json!({ "type": "TextBlock", "text": plain(text), "weight": weight, "wrap": true });
             let lines = message.text.lines().filter(|line| !line.trim().is_empty());
             let lines = lines.map(|line| block(line, "default"));
             let body: Vec<Value> =
@@ -57,6 +75,17 @@ pub(super) async fn send(config: &WebhookConfig, message: &Message) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn markup_in_a_name_is_neither_a_link_nor_a_mention() {
+        let name = "<!channel> @all [here](https://example.com) web@replica";
+        let message = Message::new(name.into(), name.into(), "f", &json!({}));
+        for form in [Form::Full, Form::Text, Form::Discord, Form::Teams] {
+            let sent = content(form, &message).to_string();
+            assert!(["<!", "@all", "]("].iter().all(|markup| !sent.contains(markup)), "{sent}");
+            assert!(sent.contains("web@replica") && sent.replace('\u{200b}', "").contains(name));
+        }
+    }
 
     #[test]
     fn each_chat_tool_gets_the_form_that_it_shows() {

@@ -17,6 +17,8 @@ mod retention;
 mod revocation;
 mod runs;
 mod schedules;
+mod sight;
+pub(crate) use sight::Sight;
 mod tokens;
 mod view;
 pub(crate) use view::job as job_view;
@@ -36,7 +38,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{departures, guard, members, peer, wire};
-use crate::acting::noted;
+use crate::acting::{noted, scope};
 use crate::leader::Leader;
 use crate::raft::{ProposeError, levels};
 use crate::state::order;
@@ -65,10 +67,10 @@ impl OperatorService {
         OperatorServer::new(Self::new(leader, tasks))
     }
 
-    /// Reads from a clone of the state. For lists, which take long in a large fabric, so that
-    /// nothing waits for them.
+    /// Reads from a copy of the state with what the caller may see. Nothing waits for it, so it
+    /// suits lists, which take long in a large fabric.
     fn read_copy<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.read(State::clone))
+        look(&scope().visible(self.read(State::clone)))
     }
 
     fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
@@ -170,7 +172,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<rpc::ListHostsReply>, Status> {
         self.enter(&request).await?;
         let (live, heard) = (self.leader.live(), self.leader.heard());
-        let hosts = self.read(|state| view::hosts(state, &live, &heard));
+        let hosts = self.read_copy(|state| view::hosts(state, &live, &heard));
         Ok(Response::new(rpc::ListHostsReply { hosts }))
     }
 
@@ -269,8 +271,9 @@ impl Operator for OperatorService {
         request: Request<rpc::ListGroupsRequest>,
     ) -> Result<Response<rpc::ListGroupsReply>, Status> {
         self.enter(&request).await?;
-        let groups = self
-            .read(|state| state.groups.keys().filter_map(|id| view::group(state, *id)).collect());
+        let groups = self.read_copy(|state| {
+            state.groups.keys().filter_map(|id| view::group(state, *id)).collect()
+        });
         Ok(Response::new(rpc::ListGroupsReply { groups }))
     }
 

@@ -23,6 +23,8 @@ pub struct AlertsConfig {
     pub report: Option<String>,
     /// Time zone of `quiet` and `report`.
     pub zone: String,
+    /// Whether the end of each restore is reported, too.
+    pub restores: bool,
     /// Mail settings. Without them no mail is sent.
     pub mail: Option<MailConfig>,
     /// HTTP endpoints that receive notifications.
@@ -37,6 +39,7 @@ impl Default for AlertsConfig {
             quiet: Vec::new(),
             report: None,
             zone: "UTC".to_owned(),
+            restores: false,
             mail: None,
             webhooks: Vec::new(),
         }

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use super::Console;
 use super::answer::Failure;
 use super::gate::Who;
+use crate::api::operator::Sight;
 use crate::api::peer::Inside;
 
 /// A call whose caller is authorized.
@@ -37,6 +38,11 @@ impl Call {
         let mut request = tonic::Request::new(message);
         request.extensions_mut().insert(Inside { peer, stale: self.stale });
         request
+    }
+
+    /// The part of the fabric that the caller may see.
+    pub(super) async fn sight(&self) -> Result<Sight, Failure> {
+        Ok(self.console.operator.sight(self.ask(())).await?)
     }
 
     /// A parameter in the path.

@@ -2,10 +2,21 @@
 
 use jiff::Timestamp;
 
+use super::answer::Failure;
+
 /// Spreadsheets evaluate text that begins with one of these.
 const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 /// Tells Excel that the file is UTF-8.
 const MARK: char = '\u{feff}';
+
+/// Whether the parameter `format` asks for CSV instead of JSON.
+pub(super) fn is_wanted(format: &str) -> Result<bool, Failure> {
+    match format {
+        "" | "json" => Ok(false),
+        "csv" => Ok(true),
+        other => Err(Failure::bad(format!("`format` is `json` or `csv`, not {other:?}"))),
+    }
+}
 
 /// A file with a line of headers, which are separated by commas.
 pub(super) fn sheet(headers: &str, rows: impl Iterator<Item = Vec<String>>) -> String {

@@ -1,51 +1,74 @@
 //! The fabric as a whole, and the overview page.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::json;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
 
 use super::answer::{Answer, Failure, json_of};
 use super::call::Call;
-use super::condition::WORST_FIRST;
-use super::{Console, vms};
+use super::{Console, jobs};
+use crate::acting::scope;
+use crate::api::operator::Sight;
+use crate::schedule::protection::Condition;
 use crate::state::State;
 
-/// Maximum number of VMs that the overview lists.
+/// Maximum numbers of VMs at risk, of protected VMs and of running jobs that the overview lists.
 const NAMED: usize = 50;
+const PROTECTED: usize = 20;
+const RUNNING: usize = 20;
 /// Number of moves that the overview lists, and of VMs in the list of the largest.
 const MOVES: usize = 5;
 const LARGEST: usize = 10;
 /// Number of days whose recovery points are used to estimate how fast storage fills.
 const PACE_DAYS: u64 = 7;
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Computing overviews takes at most this fraction of the time (one in `SHARE`).
-const SHARE: u32 = 20;
-/// How long an overview is reused while nothing changes.
-const LASTS: Duration = Duration::from_secs(5);
+/// How long that estimate is reused. It reads all recovery points, and changes slowly.
+const PACE_LASTS_MS: u64 = 10 * 60_000;
 
-/// The last overview. All open pages share it.
-pub(super) type Latest = Mutex<Option<Screen>>;
+/// When growth was last estimated, Unix milliseconds, and the bytes per day.
+pub(super) type Growth = Mutex<(u64, Option<u64>)>;
 
-/// An overview, and the state that it was computed from.
-pub(super) struct Screen {
-    /// End of its validity, by the member's monotonic clock.
-    until: Duration,
-    /// No other overview is computed before this time.
-    next: Duration,
-    /// Index of the last applied log entry.
-    applied: u64,
-    value: Value,
+/// The status as the caller may see it.
+async fn reply(call: &Call) -> Result<rpc::StatusReply, Failure> {
+    let request = call.ask(rpc::StatusRequest {});
+    let whole = call.console.operator.status(request).await?.into_inner();
+    Ok(if scope().is_confined() { confined(whole, &call.sight().await?) } else { whole })
 }
 
-async fn reply(call: &Call) -> Result<rpc::StatusReply, tonic::Status> {
-    let request = call.ask(rpc::StatusRequest {});
-    Ok(call.console.operator.status(request).await?.into_inner())
+/// Replaces what a status says about VMs. The machines of the fabric concern everyone.
+fn confined(mut whole: rpc::StatusReply, sight: &Sight) -> rpc::StatusReply {
+    let (state, counts) = (&sight.state, sight.counts());
+    whole.alarm_list.retain(|alarm| match alarm.object.split_once('/') {
+        Some(("vm", key)) => key.parse::<VmKey>().is_ok_and(|key| state.vms.contains_key(&key)),
+        Some(("group", name)) => state.groups.values().any(|group| group.name == name),
+        Some(("host" | "storage" | "coordinator", _)) | None => true,
+        Some(_) => false,
+    });
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let conditions = counts.iter().map(|(condition, vms)| rpc::ConditionCount {
+        condition: condition.as_str().to_owned(),
+        vms: count(*vms),
+    });
+    rpc::StatusReply {
+        alarms: whole.alarm_list.iter().map(|a| format!("{}; {}", a.what, a.next)).collect(),
+        vms: count(state.vms.len()),
+        vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
+        conditions: conditions.collect(),
+        unprotected: sight.worst(is_at_risk, NAMED),
+        jobs_running: count(state.jobs.unfinished().filter(|job| job.lease().is_some()).count()),
+        points: state.points.len() as u64,
+        open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
+        ..whole
+    }
+}
+
+fn is_at_risk(condition: Condition) -> bool {
+    condition < Condition::Copy
 }
 
 pub(super) async fn status(call: Call) -> Answer {
@@ -79,7 +102,7 @@ pub(super) async fn storage(call: Call) -> Answer {
         shown["days_until_full"] = days_until_full(node, pace).into();
     }
     let (nodes, layout) = (&status["storage"], &status["layout"]);
-    let largest = largest(&call.console.read(State::clone));
+    let largest = largest(&call.sight().await?.state);
     Ok(json_of(json!({ "storage": nodes, "layout": layout, "room": room, "largest": largest })))
 }
 
@@ -118,15 +141,14 @@ fn latest_moves(state: &State, most: usize) -> Vec<Value> {
 }
 
 pub(super) async fn moves(call: Call) -> Answer {
-    let moves = call.console.read(|state| latest_moves(state, usize::MAX));
+    let moves = latest_moves(&call.sight().await?.state, usize::MAX);
     Ok(json_of(json!({ "moves": moves })))
 }
 
 /// Used and free space of the storage nodes, and how long the space lasts at the rate of the last
 /// days.
 fn room(console: &Console, reply: &rpc::StatusReply) -> Value {
-    let now = console.now_ms();
-    let pace = console.read(|state| pace(state, now));
+    let pace = recent_pace(console);
     let sum = |of: fn(&rpc::StorageNodeStatus) -> u64| reply.storage.iter().map(of).sum::<u64>();
     let known = reply.storage.iter().filter(|node| node.free_bytes > 0).count() as u64;
     let of_each = pace.map(|pace| pace / known.max(1));
@@ -141,6 +163,16 @@ fn room(console: &Console, reply: &rpc::StatusReply) -> Value {
     })
 }
 
+/// [`pace`], computed at most once in [`PACE_LASTS_MS`].
+fn recent_pace(console: &Console) -> Option<u64> {
+    let now = console.now_ms();
+    let mut growth = console.growth.lock().unwrap_or_else(PoisonError::into_inner);
+    if now.abs_diff(growth.0) >= PACE_LASTS_MS {
+        *growth = (now, pace(&console.read(State::clone), now));
+    }
+    growth.1
+}
+
 /// Bytes per day that recovery points added. `None` if there are less than two days of data.
 fn pace(state: &State, now: u64) -> Option<u64> {
     let since = now.saturating_sub(PACE_DAYS * DAY_MS);
@@ -151,55 +183,39 @@ fn pace(state: &State, now: u64) -> Option<u64> {
     (days >= 2).then(|| added / days)
 }
 
-/// Many pages may request the overview at once after each change. They share one answer.
-pub(super) async fn overview(call: Call) -> Answer {
-    let member = call.console.leader.member();
-    let (clock, changes) = (member.clock(), member.replica().changes());
-    if call.stale {
-        return first_screen(&call).await.map(json_of);
-    }
-    // Deliberately held while computing, so that waiting callers share the result.
-    let mut latest = call.console.overview.lock().await;
-    if let Some(screen) = &*latest {
-        let now = clock.monotonic();
-        if screen.applied == *changes.borrow() && now < screen.until {
-            return Ok(json_of(screen.value.clone()));
-        }
-        tokio::time::sleep(screen.next.saturating_sub(now)).await;
-    }
-    let (began, applied) = (clock.monotonic(), *changes.borrow());
-    let value = first_screen(&call).await?;
-    let ended = clock.monotonic();
-    let next = ended + ended.saturating_sub(began) * SHARE;
-    *latest = Some(Screen { until: next + LASTS, next, applied, value: value.clone() });
-    Ok(json_of(value))
+/// Whether some data is only on storage nodes that are offline. The data of each VM is spread over
+/// all placement groups, so no restore would complete.
+fn is_unreadable(state: &State, status: &rpc::StatusReply) -> bool {
+    let nodes = status.storage.iter().filter_map(|node| node.node.as_ref());
+    let online: Vec<&String> = nodes.filter(|node| node.online).map(|node| &node.name).collect();
+    let layout = &state.storage.layout;
+    let answers = |place: &u16| {
+        layout.nodes.get(usize::from(*place)).is_some_and(|name| online.contains(&name))
+    };
+    // Only the leader knows which nodes are online.
+    !status.stale && layout.pgs.iter().any(|replicas| !replicas.iter().any(answers))
 }
 
-async fn first_screen(call: &Call) -> Result<Value, Failure> {
-    let status = reply(call).await?;
-    let mut vms = vms::all(call).await?;
-    let request = rpc::ListJobsRequest { state: "running".into(), limit: 20, ..Default::default() };
-    let jobs = call.console.operator.list_jobs(call.ask(request)).await?.into_inner().jobs;
-
-    let count = |condition: &str| vms.iter().filter(|(_, p)| p.condition == condition).count();
-    let counts: serde_json::Map<String, Value> =
-        WORST_FIRST.iter().map(|word| ((*word).to_owned(), count(word).into())).collect();
-    let place = |word: &str| WORST_FIRST.iter().position(|known| *known == word);
-    let newest = vms.iter().map(|(vm, _)| vm.last_point_unix_ms).max().unwrap_or_default();
-    let total = vms.len();
-    vms.retain(|(_, protection)| !["protected", "copy"].contains(&protection.condition));
-    vms.sort_by_cached_key(|(vm, protection)| {
-        (place(protection.condition), vm.name.to_lowercase())
-    });
-    let at_risk = vms.len();
-    let named: Vec<Value> =
-        vms.iter().take(NAMED).map(|(vm, protection)| vms::shown(vm, protection)).collect();
+pub(super) async fn overview(call: Call) -> Answer {
+    let sight = call.sight().await?;
+    let status = rpc::StatusReply { unprotected: Vec::new(), ..reply(&call).await? };
+    let (state, counts) = (&sight.state, sight.counts());
+    let count = |condition| counts.get(&condition).copied().unwrap_or_default();
+    let at_risk: usize = Condition::ALL.into_iter().filter(|c| is_at_risk(*c)).map(count).sum();
+    let counts = BTreeMap::from(Condition::ALL.map(|c| (c.as_str(), count(c))));
+    let newest = sight.vms().filter_map(|(_, _, protection)| protection?.newest_ms).max();
+    let list = |vms: Vec<rpc::Vm>| vms.iter().map(json::vm).collect::<Vec<_>>();
+    let running = state.jobs.unfinished().filter(|job| job.lease().is_some());
+    let running = jobs::newest_first(&call.console, running).take(RUNNING);
     let shown = json::status(&status);
-    Ok(json!({
-        "now_unix_ms": call.console.now_ms(), "total": total, "counts": counts, "at_risk": at_risk,
-        "vms": named, "newest_point_unix_ms": newest, "jobs": jobs.iter().map(json::job).collect::<Vec<_>>(),
+    Ok(json_of(json!({
+        "now_unix_ms": call.console.now_ms(), "total": state.vms.len(), "counts": counts, "at_risk": at_risk,
+        "vms": list(sight.worst(is_at_risk, NAMED)), "newest_point_unix_ms": newest.unwrap_or_default(),
+        "protected": list(sight.worst(|condition| condition == Condition::Protected, PROTECTED)),
+        "jobs": running.map(|job| json::job(&job)).collect::<Vec<_>>(),
         "jobs_running": status.jobs_running, "alarms": shown["alarm_list"], "room": room(&call.console, &status),
         "hosts_up": status.hosts_up, "hosts_down": status.hosts_down, "storage": shown["storage"],
-        "points": status.points, "moves": call.console.read(|state| latest_moves(state, MOVES)),
-    }))
+        "storage_unreadable": is_unreadable(state, &status),
+        "points": status.points, "moves": latest_moves(state, MOVES),
+    })))
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use outrider_process::identity::Identity;
-use outrider_proto::error_code::{BUSY, ROLE_TOO_LOW};
+use outrider_proto::error_code::BUSY;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use serde::Deserialize;
@@ -18,8 +18,6 @@ use super::call::Call;
 use super::download::{attached, pipe};
 use crate::api::peer::Inside;
 use crate::guest_files::{GuestFiles, GuestFilesError, GuestPlace, PointAccess, Question};
-use crate::scope::Scope;
-use crate::state::people::PeopleRefusal;
 
 /// Number of lists, searches and downloads at the same time. Each needs memory for the chunks that it
 /// reads.
@@ -83,34 +81,12 @@ impl From<GuestFilesError> for Failure {
 /// Access to the wanted point on behalf of the caller.
 async fn access(call: &Call, wanted: &Wanted) -> Result<PointAccess, Failure> {
     let console = &call.console;
-    let point = match (wanted.point.as_str(), wanted.vm.as_str()) {
-        ("", "") => {
-            return Err(Failure::bad(
-                "name a recovery point (`point`), or a VM for its newest one (`vm`)",
-            ));
-        }
-        ("", vm) => {
-            let request = call.ask(rpc::ListPointsRequest { vm: vm.to_owned() });
-            let points = console.operator.list_points(request).await?.into_inner().points;
-            // They come in the order of their commits.
-            let newest = points.into_iter().next_back();
-            newest.map(|point| point.point_id).ok_or_else(|| {
-                Failure::bad(format!("VM {vm:?} has no recovery point yet"))
-                    .hint("Back it up first.")
-            })?
-        }
-        (point, _) => point.to_owned(),
-    };
-    let covered = |scope: &Scope| {
-        let id = point.parse();
-        console.read(|state| id.is_ok_and(|id| scope.covers_point(state, &id)))
-    };
-    if let Some(who) = call.who.as_ref().filter(|who| who.scope != Scope::default())
-        && !covered(&who.scope)
-    {
-        let refusal = PeopleRefusal::OutOfScope(who.name.clone());
-        return Err(Failure::new(&ROLE_TOO_LOW, refusal.to_string()));
+    if wanted.point.is_empty() && wanted.vm.is_empty() {
+        return Err(Failure::bad(
+            "name a recovery point (`point`), or a VM for its newest one (`vm`)",
+        ));
     }
+    let point = call.sight().await?.point(&wanted.point, &wanted.vm)?.id.to_string();
     let (files, now) = (&console.files, console.now_ms());
     let identity = Arc::clone(&files.identity);
     let who = call.who.as_ref().map(|who| who.name.clone()).unwrap_or_default();

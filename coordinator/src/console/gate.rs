@@ -11,11 +11,11 @@ use axum::response::{IntoResponse, Response};
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
 use outrider_proto::ids::GroupId;
 
-use super::Console;
 use super::answer::{Answer, Failure};
 use super::call::Call;
 use super::routes::{May, Route};
 use super::site::{Circumstances, MAX_BODY};
+use super::{Console, shared};
 use crate::acting::{Actor, acting};
 use crate::scope::Scope;
 use crate::state::people::UserRole;
@@ -140,7 +140,7 @@ async fn admit(route: &'static Route, console: Arc<Console>, request: Request) -
     };
     let (uri, headers) = (parts.uri, parts.headers);
     let call = Call { console, who, from, stale, parameters, uri, headers, body };
-    acting(actor, (route.run)(call)).await
+    acting(actor, shared::answer(route, call)).await
 }
 
 /// Checks whether the caller may use the route.

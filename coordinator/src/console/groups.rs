@@ -165,6 +165,11 @@ fn run(at_ms: u64, kind: &str) -> Value {
     json!({ "at_unix_ms": at_ms, "kind": kind })
 }
 
+/// The id of the group in the path, if the caller may see it.
+async fn visible_id(call: &Call) -> Result<String, Failure> {
+    Ok(call.sight().await?.group(&call.parameter("group"))?.to_string())
+}
+
 pub(super) async fn list(call: Call) -> Answer {
     let request = call.ask(rpc::ListGroupsRequest {});
     let groups = call.console.operator.list_groups(request).await?.into_inner().groups;
@@ -174,7 +179,7 @@ pub(super) async fn list(call: Call) -> Answer {
 }
 
 pub(super) async fn one(call: Call) -> Answer {
-    let wanted = call.ask(call.parameter("group"));
+    let wanted = call.ask(visible_id(&call).await?);
     let (id, group) = call.console.operator.find_group(wanted).await?;
     let state = call.console.read(State::clone);
     let now = call.console.now_ms();
@@ -272,7 +277,7 @@ pub(super) async fn pause(call: Call) -> Answer {
     let Pausing { paused } = call.json()?;
     let changes = rpc::GroupChanges { paused: Some(paused), ..rpc::GroupChanges::default() };
     let request = rpc::ChangeGroupRequest {
-        group: call.parameter("group"),
+        group: visible_id(&call).await?,
         changes: Some(changes),
         ..rpc::ChangeGroupRequest::default()
     };

@@ -24,7 +24,9 @@ files! {
     "/assets/console.css", CSS, "console.css";
     "/assets/icon.svg", SVG, "icon.svg";
     "/assets/api.js", SCRIPT, "api.js";
+    "/assets/charts.js", SCRIPT, "charts.js";
     "/assets/dom.js", SCRIPT, "dom.js";
+    "/assets/filters.js", SCRIPT, "filters.js";
     "/assets/form.js", SCRIPT, "form.js";
     "/assets/format.js", SCRIPT, "format.js";
     "/assets/main.js", SCRIPT, "main.js";

@@ -138,18 +138,18 @@ struct WantedEntries {
 
 pub(super) async fn audit(call: Call) -> Answer {
     let WantedEntries { before, limit, format } = call.query()?;
-    match format.as_str() {
-        "" | "json" => {}
-        "csv" => {
-            let sheet = spreadsheet(&call.console.read(State::clone));
-            let name = format!("outrider-audit-{}.csv", csv::day(call.console.now_ms()));
-            return Ok(attached(&name, CSV, None, sheet));
-        }
-        other => return Err(Failure::bad(format!("`format` is `json` or `csv`, not {other:?}"))),
+    // Entries name their objects as text, so those of other people could reveal any VM.
+    let confined = call.who.as_ref().filter(|who| who.scope.is_confined());
+    let visible = |(_, entry): &(u64, &Entry)| confined.is_none_or(|who| who.name == entry.by);
+    if csv::is_wanted(&format)? {
+        let state = call.console.read(State::clone);
+        let sheet = spreadsheet(state.audit.before(u64::MAX).filter(visible).collect());
+        let name = format!("outrider-audit-{}.csv", csv::day(call.console.now_ms()));
+        return Ok(attached(&name, CSV, None, sheet));
     }
     let limit = if limit == 0 { ENTRIES } else { limit.min(MOST) };
     let entries: Vec<Value> = call.console.read(|state| {
-        let entries = state.audit.before(before.unwrap_or(u64::MAX)).take(limit);
+        let entries = state.audit.before(before.unwrap_or(u64::MAX)).filter(visible).take(limit);
         let shown = entries.map(|(number, entry)| {
             json!({
                 "number": number, "unix_ms": entry.at_ms, "by": entry.by, "from": entry.from,
@@ -162,9 +162,8 @@ pub(super) async fn audit(call: Call) -> Answer {
     Ok(json_of(json!({ "entries": entries })))
 }
 
-/// The whole audit log, oldest first.
-fn spreadsheet(state: &State) -> String {
-    let mut all: Vec<_> = state.audit.before(u64::MAX).collect();
+/// Takes entries with the newest first, and lists the oldest first.
+fn spreadsheet(mut all: Vec<(u64, &Entry)>) -> String {
     all.reverse();
     let row = |(number, entry): (u64, &Entry)| {
         let texts = [&entry.by, &entry.from, &entry.action, &entry.object, &entry.refused];

@@ -10,7 +10,6 @@ use super::answer::{Answer, Failure, json_of};
 use super::call::Call;
 use super::csv;
 use super::download::{CSV, attached};
-use crate::state::State;
 use history::{History, Record};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -75,14 +74,10 @@ pub(super) async fn report(call: Call) -> Answer {
     }
     let to = call.console.now_ms();
     let from = to.saturating_sub(days * DAY_MS);
-    let history = History::of(&call.console.read(State::clone), from, to);
-    match format.as_str() {
-        "" | "json" => {}
-        "csv" => {
-            let name = format!("outrider-report-{}.csv", csv::day(to));
-            return Ok(attached(&name, CSV, None, spreadsheet(&history.records)));
-        }
-        other => return Err(Failure::bad(format!("`format` is `json` or `csv`, not {other:?}"))),
+    let history = History::of(&call.sight().await?.state, from, to);
+    if csv::is_wanted(&format)? {
+        let name = format!("outrider-report-{}.csv", csv::day(to));
+        return Ok(attached(&name, CSV, None, spreadsheet(&history.records)));
     }
     let count = |fits: fn(&Record) -> bool| history.records.iter().filter(|r| fits(r)).count();
     let days = history.days.iter().map(

@@ -40,18 +40,22 @@ struct Wanted {
     boot_check_seconds: u64,
 }
 
-fn request(call: &Call) -> Result<rpc::RestoreRequest, Failure> {
+async fn request(call: &Call) -> Result<rpc::RestoreRequest, Failure> {
     let wanted: Wanted = call.json()?;
     if wanted.point_id.is_empty() && wanted.vm.is_empty() {
         return Err(Failure::bad(
             "name a recovery point (`point_id`), or a VM for its newest one (`vm`)",
         ));
     }
+    let sight = call.sight().await?;
+    if !wanted.replace.is_empty() {
+        sight.knows_id(&wanted.replace)?;
+    }
     let switches = wanted.switches.into_iter().map(|(from, to)| rpc::SwitchChoice { from, to });
     let patience_ms = wanted.boot_check_seconds.saturating_mul(1000);
     let boot_check = rpc::BootCheck { patience_ms, ..rpc::BootCheck::default() };
     Ok(rpc::RestoreRequest {
-        point_id: wanted.point_id,
+        point_id: sight.point(&wanted.point_id, &wanted.vm)?.id.to_string(),
         vm: wanted.vm,
         to_host: wanted.to_host,
         new_name: wanted.name,
@@ -73,13 +77,13 @@ fn request(call: &Call) -> Result<rpc::RestoreRequest, Failure> {
 }
 
 pub(super) async fn plan(call: Call) -> Answer {
-    let request = call.ask(request(&call)?);
+    let request = call.ask(request(&call).await?);
     let plan = call.console.operator.plan_restore(request).await?.into_inner();
     Ok(json_of(json!({ "plan": json::restore_plan(&plan) })))
 }
 
 pub(super) async fn start(call: Call) -> Answer {
-    let request = call.ask(request(&call)?);
+    let request = call.ask(request(&call).await?);
     let job = call.console.operator.restore(request).await?.into_inner();
     Ok(json_of(json!({ "job": json::job(&job) })))
 }

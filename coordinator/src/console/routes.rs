@@ -12,7 +12,8 @@ use futures::future::BoxFuture;
 use super::answer::{Answer, Failure};
 use super::call::Call;
 use super::{
-    Console, events, fabric, files, gate, groups, jobs, login, people, report, restores, vms,
+    Console, alerts, events, fabric, files, gate, groups, jobs, login, people, report, restores,
+    statistics, vms,
 };
 use crate::state::people::UserRole;
 
@@ -83,12 +84,15 @@ routes! {
     GET "/vms", VIEWER, "VMs; `search`, `condition`, `group`, `host`, `limit`, `offset`", vms::list;
     GET "/vms/{vm}", VIEWER, "one VM with its recovery points and its latest jobs", vms::one;
     GET "/points", VIEWER, "recovery points of `vm`, newest first; `limit`", vms::points;
-    GET "/jobs", VIEWER, "jobs, newest first; `vm`, `state`, `limit`", jobs::list;
+    GET "/jobs", VIEWER, "jobs, newest first; `vm`, `state`, `host`, `group`, `days`, `limit`; `format`: `json` or `csv`", jobs::list;
     GET "/jobs/{job}", VIEWER, "one job with its attempts", jobs::one;
     POST "/jobs/{job}/cancel", OPERATOR, "cancel a job", jobs::cancel;
     GET "/failures", VIEWER, "how many jobs have failed since the caller last looked", jobs::failures;
     POST "/failures/seen", VIEWER, "the caller has looked at failed jobs", jobs::see_failures;
     GET "/report", VIEWER, "which VMs were protected throughout the last `days`, and proven restorable; `format`: `json` or `csv`", report::report;
+    GET "/statistics", VIEWER, "backups of a `vm`, a `group` or all VMs: by day, by month, and ever", statistics::statistics;
+    GET "/alerts", ADMIN, "the receivers of alerts", alerts::receivers;
+    POST "/alerts/test", ADMIN, "send a test message to each receiver", alerts::test;
     GET "/moves", VIEWER, "the latest moves of VMs between hosts", fabric::moves;
     POST "/backups", OPERATOR, "start backups of `vm` or `group`; `kind`", jobs::back_up;
     POST "/restores/plan", RESTORES, "what a restore would do, without doing it", restores::plan;

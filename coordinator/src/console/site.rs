@@ -16,7 +16,7 @@ use tower::ServiceExt;
 
 use super::answer::Failure;
 use super::files::Files;
-use super::{Console, Logins, pages, pass, routes};
+use super::{Console, ConsoleSetup, pages, pass, routes};
 use crate::guest_files::GuestFiles;
 use crate::leader::Leader;
 
@@ -69,10 +69,10 @@ impl Site {
         leader: Arc<Leader>,
         files: Arc<dyn GuestFiles>,
         identity: Arc<Identity>,
-        logins: Logins,
+        setup: ConsoleSetup,
         tasks: TaskSpawner,
     ) -> Self {
-        let console = Arc::new(Console::new(leader, Files::new(files, identity), logins, tasks));
+        let console = Arc::new(Console::new(leader, Files::new(files, identity), setup, tasks));
         let router = routes::router().with_state(Arc::clone(&console));
         Self { console, router }
     }

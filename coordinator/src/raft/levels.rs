@@ -53,6 +53,8 @@ pub(crate) const PLACES: u32 = 7;
 pub(crate) const UNDONE: u32 = 7;
 /// Since this level, the state records moves of VMs, and which failed runs a user has seen.
 pub(crate) const MOVES: u32 = 7;
+/// Since this level, backups stay in the statistics when their jobs are removed.
+pub(crate) const TALLIES: u32 = 7;
 /// Since this level, users have second factors, come from an identity provider, and can be auditors
 /// or confined to groups.
 pub(crate) const LOGINS: u32 = 7;

@@ -45,6 +45,16 @@ impl Points {
         self.by_vm.get(vm).into_iter().flatten().map(Arc::as_ref)
     }
 
+    /// The points of some VMs, shared with this catalogue.
+    pub(super) fn only<'k>(&self, vms: impl Iterator<Item = &'k VmKey>) -> Self {
+        let mut only = Self::default();
+        for (vm, points) in vms.filter_map(|vm| self.by_vm.get_key_value(vm)) {
+            only.by_id.extend(points.iter().map(|point| (point.id, Arc::clone(point))));
+            only.by_vm.insert(vm.clone(), points.clone());
+        }
+        only
+    }
+
     /// Adds a point. An existing point with this id stays.
     pub(crate) fn insert(&mut self, id: PointId, mut point: Point) {
         if !self.by_id.contains_key(&id) {

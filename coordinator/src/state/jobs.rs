@@ -381,9 +381,19 @@ impl Jobs {
         self.all.get(id)
     }
 
-    /// Whether a job has ended since `earlier` was cloned.
-    pub(crate) fn has_ended_since(&self, earlier: &Self) -> bool {
-        self.all.has_ended_since(&earlier.all)
+    /// The jobs that have ended since `earlier` was cloned.
+    pub(crate) fn ended_since(&self, earlier: &Self) -> Vec<&Job> {
+        self.all.ended_since(&earlier.all)
+    }
+
+    /// The jobs of some VMs, for reading.
+    pub(super) fn only(&self, wanted: impl Fn(&VmKey) -> bool) -> Self {
+        let mut only =
+            Self { all: self.all.only(&wanted), outcomes: OrdMap::new(), ..self.clone() };
+        only.active.retain(|vm, _| wanted(vm));
+        only.unfinished.retain(|id| only.all.get(*id).is_some());
+        only.open.retain(|(id, _)| only.all.get(*id).is_some());
+        only
     }
 
     pub(super) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {

@@ -32,6 +32,11 @@ impl Moves {
         self.0.push_back(one);
     }
 
+    /// The moves of some VMs.
+    pub(super) fn only(&self, wanted: impl Fn(&VmKey) -> bool) -> Self {
+        Self(self.0.iter().filter(|one| wanted(&one.vm)).cloned().collect())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

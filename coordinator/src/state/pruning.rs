@@ -76,6 +76,7 @@ impl State {
     pub(super) fn prune(&mut self, prune: Prune) -> Outcome {
         let referred = self.referred_jobs();
         for id in prune.jobs.into_iter().filter(|id| !referred.contains(id)) {
+            self.tally(id);
             self.jobs.forget(id);
         }
         for id in prune.attempts {
@@ -88,6 +89,7 @@ impl State {
                 self.remove_vm(&vm);
             }
         }
+        self.drop_unused_tallies();
         Outcome::Done
     }
 

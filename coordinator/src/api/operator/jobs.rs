@@ -39,7 +39,7 @@ impl OperatorService {
         let r = request.into_inner();
         let kind = wire::to_backup_kind(r.kind());
         let now = self.leader.member().clock().unix_millis();
-        let Chosen { vms, mut skipped } = self.read(|state| runs::choose(state, &r, now))?;
+        let Chosen { vms, mut skipped } = self.read_copy(|state| runs::choose(state, &r, now))?;
         let why = format!("asked for by {}", peer.name);
         let create = vms.into_iter().map(async |vm| {
             let (group, due, reading) = self.read(|state| {

@@ -1,6 +1,7 @@
 // Calls to the coordinator, and its events. The API is documented in docs/console.md.
 
 let proof = "";
+let reading = {};
 
 /** A call that was refused or got no answer; `message` and `hint` are for the person. */
 export class Failure extends Error {
@@ -18,9 +19,19 @@ export function prove(session) {
   proof = session?.proof ?? "";
 }
 
+/** Runs `load` after an event. The calls that it starts at once may share their answers with other open pages. */
+export function refreshing(load) {
+  reading = { "x-outrider-refresh": "1" };
+  try {
+    return load();
+  } finally {
+    reading = {};
+  }
+}
+
 /** Makes a call and gives its JSON. */
 export async function ask(method, path, body) {
-  const headers = method === "GET" ? {} : { "content-type": "application/json", "x-outrider-proof": proof };
+  const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": proof };
   const content = method === "GET" ? undefined : JSON.stringify(body ?? {});
   let answer;
   try {

@@ -1,6 +1,6 @@
 // The frame around the pages: who is logged in, which page is shown, and live changes.
 
-import { ask, follow, prove, watchers } from "./api.js";
+import { ask, follow, prove, refreshing, watchers } from "./api.js";
 import { h, morph } from "./dom.js";
 import { relative } from "./format.js";
 import { alarms } from "./pages/alarms.js";
@@ -32,7 +32,7 @@ const PAGES = [
   { path: "storage", title: "storage", page: storage, nav: "viewer" },
   { path: "alarms", title: "alarms", page: alarms, nav: "viewer" },
   { path: "report", title: "report", page: report, nav: "viewer" },
-  { path: "audit", title: "audit", page: audit, nav: "operator" },
+  { path: "audit", title: "audit", page: audit, nav: "auditor" },
   { path: "people", title: "people", page: people, nav: "admin" },
   { path: "password", title: "account", page: account },
   { path: "restore/:vm", title: "restore", page: restore },
@@ -100,6 +100,8 @@ async function logOut() {
 async function go() {
   const { entry, parameters, query } = place();
   const moved = current?.hash !== location.hash;
+  // A change of the filters keeps the form, so that typing in it is not interrupted.
+  const filtering = current?.entry === entry && document.activeElement.closest("form.filters");
   current = { hash: location.hash, entry, parameters, query, data: null };
   for (const link of document.querySelectorAll("nav a")) {
     const open = link.dataset.path === entry.path.split("/")[0];
@@ -113,7 +115,7 @@ async function go() {
     document.getElementById("said").replaceChildren();
     scrollTo(0, 0);
   }
-  await load(true);
+  await load(!filtering);
 }
 
 async function load(anew = false) {
@@ -147,15 +149,15 @@ function again() {
   const wait = Math.max(200, loadedAt + PAUSE - Date.now());
   due = setTimeout(() => {
     due = null;
-    load();
+    if (current) refreshing(load);
   }, wait);
 }
 
 function changed(topics) {
   const wanted = current?.entry.page.topics;
   if (wanted && (topics.includes("everything") || topics.some((topic) => wanted.includes(topic)))) again();
-  if (topics.includes("everything") || topics.includes("alarms")) countAlarms();
-  if (topics.includes("everything") || topics.includes("jobs")) countFailures();
+  if (topics.includes("everything") || topics.includes("alarms")) refreshing(countAlarms);
+  if (topics.includes("everything") || topics.includes("failures")) countFailures();
 }
 
 function jobChanged(news) {
@@ -206,6 +208,8 @@ function begin(session, error) {
     changed,
     job: jobChanged,
     connected: (connected) => {
+      // The stream also ends with the session.
+      if (!connected) ask("GET", "/session").then((found) => found.session || watchers.loggedOut(), () => {});
       states.connected = connected;
       showState();
     },

@@ -2,7 +2,7 @@
 
 import { ask } from "./api.js";
 import { h } from "./dom.js";
-import { bytes, duration, exact, relative } from "./format.js";
+import { bytes, duration, exact, moment, relative } from "./format.js";
 import { t, word } from "./texts.js";
 
 /** Each role includes those before it. */
@@ -88,6 +88,17 @@ export function vmPage(vm) {
 
 export function vmName(vm, name) {
   return h("a", { href: vmPage(vm), class: "name" }, name);
+}
+
+/** The newest recovery point that is not damaged, or else the newest. */
+export function newestGood(points) {
+  return points.find((point) => !point.damage) ?? points[0];
+}
+
+/** A recovery point in a list to choose from. */
+export function pointOption(point, chosen) {
+  const parts = [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged")];
+  return h("option", { value: point.point_id, selected: point.point_id === chosen }, parts.filter(Boolean).join(" · "));
 }
 
 /** Beside each VM that has something to restore. */
@@ -187,6 +198,8 @@ export function field(label, input) {
 
 // Rates come from two looks at the same job.
 const looks = new Map();
+/** Number of rates that are kept for the chart of a job. */
+const RATES = 120;
 
 /** Bytes a second of a running job, from its last two looks; null while there is only one. */
 function rate(job) {
@@ -194,16 +207,22 @@ function rate(job) {
   const read = job.stats?.read_bytes ?? 0;
   const last = looks.get(job.job_id);
   if (!last || read < last.read) {
-    looks.set(job.job_id, { at: now, read, rate: null });
+    looks.set(job.job_id, { at: now, read, rate: null, rates: [] });
     return null;
   }
   if (now - last.at > 900 && read > last.read) {
     const fresh = ((read - last.read) * 1000) / (now - last.at);
     const smooth = last.rate === null ? fresh : last.rate * 0.6 + fresh * 0.4;
-    looks.set(job.job_id, { at: now, read, rate: smooth });
+    looks.set(job.job_id, { at: now, read, rate: smooth, rates: [...last.rates, fresh].slice(-RATES) });
     return smooth;
   }
   return last.rate;
+}
+
+/** The latest rates of a running job, bytes a second, oldest first. */
+export function ratesOf(job) {
+  rate(job);
+  return looks.get(job.job_id).rates;
 }
 
 export function isOpen(job) {
@@ -220,6 +239,7 @@ export function jobState(job) {
 
 /** The progress of a running job with its rate and the time left; else why it waits or failed. */
 export function jobProgress(job) {
+  if (!isOpen(job)) looks.delete(job.job_id);
   if (!isOpen(job) || !job.total_bytes) return job.reason ? h("span", { class: "quiet" }, prose(job.reason)) : null;
   const read = Math.min(job.stats?.read_bytes ?? 0, job.total_bytes);
   const speed = rate(job);

@@ -53,15 +53,24 @@ impl Register {
         self.last.values().filter_map(|id| self.get(*id))
     }
 
-    /// Whether a job has ended since `earlier` was cloned. Skips what both share.
-    pub(super) fn has_ended_since(&self, earlier: &Self) -> bool {
-        earlier.by_id.diff(&self.by_id).any(|difference| match difference {
-            DiffItem::Add(_, job) => job.has_ended(),
-            DiffItem::Update { old: (_, old), new: (_, new) } => {
-                !old.has_ended() && new.has_ended()
-            }
-            DiffItem::Remove(..) => false,
-        })
+    /// The jobs that have ended since `earlier` was cloned. Skips what both share.
+    pub(super) fn ended_since(&self, earlier: &Self) -> Vec<&Job> {
+        let ids = earlier.by_id.diff(&self.by_id).filter_map(|difference| match difference {
+            DiffItem::Add(id, _) => Some(*id),
+            DiffItem::Update { old: (id, old), .. } => (!old.has_ended()).then_some(*id),
+            DiffItem::Remove(..) => None,
+        });
+        ids.filter_map(|id| self.get(id)).filter(|job| job.has_ended()).collect()
+    }
+
+    /// The jobs of some VMs, shared with this register.
+    pub(super) fn only(&self, wanted: impl Fn(&VmKey) -> bool) -> Self {
+        let by_id = self.by_id.values().filter(|job| wanted(&job.vm));
+        let last = self.last.iter().filter(|(vm, _)| wanted(vm));
+        Self {
+            by_id: by_id.map(|job| (job.id, Arc::clone(job))).collect(),
+            last: last.map(|(vm, id)| (vm.clone(), *id)).collect(),
+        }
     }
 
     /// Records how a job ended.

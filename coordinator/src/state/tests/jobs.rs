@@ -164,10 +164,10 @@ fn a_job_that_began_and_ended_between_two_looks_is_noticed() {
     let vm = w.vm(1, "hv1");
     let before = w.state.jobs.clone();
     let job = w.backup(&vm).expect("created");
-    assert!(!w.state.jobs.has_ended_since(&before), "it is still to run");
+    assert!(w.state.jobs.ended_since(&before).is_empty(), "it is still to run");
     let pending = w.state.jobs.clone();
     w.apply(Change::Cancel { job, by: "ann".into() });
-    assert!(w.state.jobs.has_ended_since(&before));
-    assert!(w.state.jobs.has_ended_since(&pending));
-    assert!(!w.state.jobs.has_ended_since(&w.state.jobs.clone()));
+    assert_eq!(w.state.jobs.ended_since(&before).len(), 1);
+    assert_eq!(w.state.jobs.ended_since(&pending).len(), 1);
+    assert!(w.state.jobs.ended_since(&w.state.jobs.clone()).is_empty());
 }

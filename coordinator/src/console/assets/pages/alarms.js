@@ -2,13 +2,23 @@
 
 import { ask } from "../api.js";
 import { h } from "../dom.js";
-import { badge, prose, table } from "../parts.js";
+import { action, badge, may, prose, table } from "../parts.js";
 import { t } from "../texts.js";
+
+/** Who receives alerts, and a button that tests them. */
+function receiverList(receivers) {
+  const result = ({ name, error }) => h("span", { class: "next" }, error ? badge("bad", `${name}: ${error}`) : badge("good", t("testSent", { name })));
+  const test = action(t("sendTest"), () => ask("POST", "/alerts/test"), { done: (answer) => answer.receivers.map(result) });
+  const row = ({ name, only }) => h("li", null, name, " ", h("code", { class: "quiet" }, only.join(", ")));
+  const content = receivers.length ? [h("ul", { class: "plain" }, receivers.map(row)), test] : h("p", null, badge("warn", prose(t("noReceivers"))));
+  return h("section", null, h("h2", null, t("receivers")), content);
+}
 
 export const alarms = {
   topics: ["alarms", "vms", "hosts", "jobs"],
-  load: () => ask("GET", "/alarms"),
-  render({ alarms: listed }) {
+  // A leader of an older release does not list receivers.
+  load: async () => Object.assign(...(await Promise.all([ask("GET", "/alarms"), may("admin") && ask("GET", "/alerts").catch(() => ({}))]))),
+  render({ alarms: listed, receivers }) {
     return [
       h("h1", null, t("alarms")),
       listed.length === 0 && h("p", null, badge("good", t("noAlarms"))),
@@ -22,6 +32,7 @@ export const alarms = {
           listed,
           { label: t("alarms"), row: (alarm) => ({ "data-key": `${alarm.code} ${alarm.object}` }) },
         ),
+      receivers && receiverList(receivers),
     ];
   },
 };

@@ -2,8 +2,8 @@
 
 import { ask, query as toQuery } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, moment, relative } from "../format.js";
-import { badge, empty, may, table } from "../parts.js";
+import { bytes, moment } from "../format.js";
+import { badge, empty, may, newestGood, pointOption, table } from "../parts.js";
 import { t } from "../texts.js";
 
 /** Points in the list to choose from; older ones are on the page of the virtual machine. */
@@ -75,7 +75,7 @@ export const files = {
     const { vm: found, points } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
-    const place = { point: points[0].point_id, ...Object.fromEntries(query) };
+    const place = { point: newestGood(points).point_id, ...Object.fromEntries(query) };
     const call = place.name ? "/files/search" : "/files";
     let looked = await ask("GET", `${call}${toQuery(place)}`);
     const readable = looked.volumes?.filter((one) => one.file_system) ?? [];
@@ -115,7 +115,7 @@ export const files = {
       h(
         "div",
         { class: "filters" },
-        h("select", { "aria-label": t("pointToUse"), onchange: other }, listed.map((one) => h("option", { value: one.point_id, selected: one.point_id === point }, `${moment(one.taken_unix_ms)} · ${relative(one.taken_unix_ms)}`))),
+        h("select", { "aria-label": t("pointToUse"), onchange: other }, listed.map((one) => pointOption(one, point))),
         h("form", { role: "search", class: "inline", onsubmit: search }, input, h("button", { type: "submit" }, t("find"))),
       ),
       crumbs(vm, place),

@@ -1,6 +1,7 @@
 // Protection groups: who is in them as they match now, and their next runs.
 
 import { ask } from "../api.js";
+import { statistics, withStatistics } from "../charts.js";
 import { h } from "../dom.js";
 import { duration, moment } from "../format.js";
 import { PERIODS, action, badge, confirm, empty, may, prose, restoreLink, table, vmName, when } from "../parts.js";
@@ -102,8 +103,9 @@ function pause(group) {
 
 export const group = {
   topics: ["groups", "vms", "points"],
-  load: ({ group: wanted }) => ask("GET", `/groups/${encodeURIComponent(wanted)}`),
-  render({ group: shown, members, runs, retention }) {
+  load: ({ group: wanted }) => withStatistics(ask("GET", `/groups/${encodeURIComponent(wanted)}`), { group: wanted }),
+  render(data) {
+    const { group: shown, members, runs, retention } = data;
     const { policy } = shown;
     const prove = policy?.prove;
     const figures = [
@@ -159,6 +161,7 @@ export const group = {
         ),
         h("div", { class: "side" }, h("section", null, h("h2", null, t("nextRuns")), runList(runs))),
       ),
+      statistics(data),
     ];
   },
 };

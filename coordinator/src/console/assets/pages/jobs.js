@@ -1,7 +1,9 @@
 // What is going on, and when does it end?
 
 import { ask, query as toQuery, watchers } from "../api.js";
+import { throughput } from "../charts.js";
 import { h } from "../dom.js";
+import { choice, filterForm } from "../filters.js";
 import { bytes, duration } from "../format.js";
 import { action, badge, confirm, empty, id, isOpen, jobProgress, jobState, may, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
 import { t, word } from "../texts.js";
@@ -38,19 +40,26 @@ export const jobs = {
   topics: ["jobs"],
   async load(_, query) {
     const state = query.get("state") ?? "";
-    const found = await ask("GET", `/jobs${toQuery({ state, limit: 100 })}`);
+    const found = await ask("GET", `/jobs${toQuery({ ...Object.fromEntries(query), limit: 100 })}`);
     if (state !== "failed") return found;
     const { failures } = await ask("GET", "/failures").catch(() => ({ failures: 0 }));
     if (failures > 0) await ask("POST", "/failures/seen").then(watchers.looked, () => {});
     return found;
   },
   job: ({ jobs: listed }, news) => replace(listed, news),
-  render({ jobs: listed }, _, query) {
+  render({ jobs: listed, filters }, _, query) {
+    const wanted = Object.fromEntries(query);
     const chosen = query.get("state") ?? "";
-    const tab = (state, text) => h("a", { href: `#/jobs${state ? `?state=${state}` : ""}`, "aria-current": state === chosen ? "true" : null }, text);
+    const tab = (state, text) => h("a", { href: `#/jobs${toQuery({ ...wanted, state })}`, "aria-current": state === chosen ? "true" : null }, text);
     return [
-      h("h1", null, t("jobs")),
-      h("p", { class: "tabs" }, tab("", t("anyState")), tab("running", t("runningOnly")), tab("failed", t("failedOnly"))),
+      h(
+        "div",
+        { class: "title" },
+        h("h1", null, t("jobs")),
+        h("span", { class: "tabs" }, tab("", t("anyState")), tab("running", t("runningOnly")), tab("failed", t("failedOnly"))),
+        h("span", { class: "buttons" }, h("a", { class: "button", href: `/api/v1/jobs${toQuery({ ...wanted, format: "csv" })}`, download: "" }, "CSV")),
+      ),
+      filterForm(query, filters, choice(query, "days", t("anyTime"), ["1", "7", "30"], { text: (n) => t("days", { n: Number(n) }), label: t("timeSpan") })),
       listed.length === 0 && empty(t("noJobs")),
       listed.length > 0 &&
         table(
@@ -106,6 +115,7 @@ export const job = {
     return [
       h("div", { class: "title" }, h("h1", null, `${word("kind", shown.kind)}: `, vmName(shown.vm, shown.vm_name)), jobState(shown), h("span", { class: "buttons" }, cancelButton(shown), again(shown))),
       isOpen(shown) ? jobProgress(shown) : shown.reason && h("p", null, prose(shown.reason)),
+      h("div", null, throughput(shown)),
       restored(shown),
       result && shown.kind === "backup" && h("p", { class: "buttons" }, result),
       h("dl", null, figures.map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value)))),

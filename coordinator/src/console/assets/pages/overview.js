@@ -3,15 +3,16 @@
 import { ask } from "../api.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
-import { backUp, badge, condition, empty, isOpen, jobProgress, jobState, prose, restoreLink, severity, vmName, vmPage, when } from "../parts.js";
+import { backUp, badge, condition, empty, isOpen, jobProgress, jobState, prose, restoreLink, severity, table, vmName, vmPage, when } from "../parts.js";
 import { t, word } from "../texts.js";
 
-function answer({ total, counts, newest_point_unix_ms: newest }) {
+function answer({ total, counts, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
   const of = (level) =>
     Object.entries(counts).reduce((sum, [name, count]) => sum + (severity(name) === level ? count : 0), 0);
   const [bad, open] = [of("bad"), of("warn")];
   const safe = of("good");
   const sentence = () => {
+    if (unreadable) return ["bad", t("storageUnreadable")];
     if (bad) return ["bad", t("someUnsafe", { bad, n: total })];
     if (open) return ["warn", t("someOpen", { n: open })];
     // Without a schedule nothing says how old a recovery point may be.
@@ -58,6 +59,19 @@ export function roomLine({ room }) {
   ];
 }
 
+/** Protected virtual machines, each with the reason for calling it so. */
+function protectedList({ protected: vms = [], counts }) {
+  const columns = [
+    { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
+    { title: t("newest"), cell: (vm) => when(vm.last_point_unix_ms) },
+    { title: t("proof"), cell: (vm) => (vm.proof?.result === "failed" ? badge("bad", t("proofFailedNow")) : when(vm.proof?.proven_unix_ms)) },
+    { title: "", cell: (vm) => restoreLink(vm.vm) },
+  ];
+  const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
+  const label = t("condition.protected");
+  return vms.length > 0 && [h("h2", null, label), table(columns, vms, { label, row: (vm) => ({ "data-key": vm.vm }) }), more];
+}
+
 function first() {
   return empty(
     t("noVms"),
@@ -97,13 +111,14 @@ export const overview = {
       h(
         "div",
         { class: "columns" },
-        data.vms.length > 0 &&
+        data.total > 0 &&
           h(
             "section",
             { class: "wide" },
             list("worstFirst", urgent),
             list("noSchedule", others),
             more && h("p", null, h("a", { href: "#/vms" }, t("showAll", { n: data.at_risk }))),
+            protectedList(data),
           ),
         h(
           "div",
@@ -120,7 +135,7 @@ export const overview = {
             h("h2", null, h("a", { href: "#/alarms" }, t("alarms"))),
             alarms.length
               ? h("ul", { class: "alarms" }, alarms.slice(0, 8).map((alarm) => h("li", null, badge("bad", alarm.what), h("span", { class: "quiet next" }, prose(alarm.next)))))
-              : h("p", { class: "quiet" }, t("noAlarms")),
+              : h("p", { class: "quiet" }, t(data.alarms.length ? "noOtherAlarms" : "noAlarms")),
           ),
           h("section", null, h("h2", null, h("a", { href: "#/storage" }, t("room"))), data.storage.length ? roomLine(data) : h("p", null, t("noStorage"))),
           data.moves?.length > 0 && h("section", null, h("h2", null, t("moves")), moveList(data.moves)),

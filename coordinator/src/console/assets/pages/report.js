@@ -1,14 +1,14 @@
 // Was everything protected, and proven restorable? A page that prints well.
 
 import { ask, query as toQuery } from "../api.js";
-import { h, svg } from "../dom.js";
+import { bars } from "../charts.js";
+import { h } from "../dom.js";
 import { day, duration, moment } from "../format.js";
 import { badge, condition, table, vmName } from "../parts.js";
-import { language, t } from "../texts.js";
+import { t } from "../texts.js";
 
 const PERIODS = [7, 30, 90];
 const DAY = 86400000;
-const HEIGHT = 60;
 
 function verdict({ scheduled, throughout, total }) {
   if (total === 0) return ["plain", t("noVms")];
@@ -17,21 +17,9 @@ function verdict({ scheduled, throughout, total }) {
   return ["bad", t("someGaps", { bad: scheduled - throughout, n: scheduled })];
 }
 
-/** Backups a day: completed ones in grey, failed ones on top in red. */
 function chart(days) {
-  const most = Math.max(1, ...days.map((one) => one.succeeded + one.failed));
-  const width = 100 / Math.max(1, days.length);
-  const bars = days.flatMap((one, n) => {
-    const good = (one.succeeded / most) * HEIGHT;
-    const bad = (one.failed / most) * HEIGHT;
-    const date = new Date(one.unix_ms + DAY / 2).toLocaleDateString(language, { dateStyle: "medium" });
-    const bar = (height, top, kind) => svg("rect", { x: `${n * width + width * 0.1}%`, width: `${width * 0.8}%`, y: top, height, class: kind });
-    const label = svg("title", {}, t("dayRuns", { day: date, good: one.succeeded, bad: one.failed }));
-    return svg("g", {}, label, bar(good, HEIGHT - good, "ran"), bar(bad, HEIGHT - good - bad, "failed"));
-  });
   const [good, bad] = ["succeeded", "failed"].map((name) => days.reduce((sum, one) => sum + one[name], 0));
-  const label = t("runsInAll", { good, bad });
-  return h("figure", null, svg("svg", { class: "chart", width: "100%", height: HEIGHT, role: "img", "aria-label": label }, ...bars), h("figcaption", { class: "quiet" }, label));
+  return bars(days.map((one) => ({ ...one, period: day(one.unix_ms + DAY / 2) })), t("runsInAll", { good, bad }));
 }
 
 function kept(vm) {

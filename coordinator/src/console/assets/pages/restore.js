@@ -2,8 +2,8 @@
 
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
-import { bytes, duration, moment, relative } from "../format.js";
-import { badge, failure, field, may, prose, say } from "../parts.js";
+import { bytes, duration } from "../format.js";
+import { badge, failure, field, may, newestGood, pointOption, prose, say } from "../parts.js";
 import { t } from "../texts.js";
 
 /** Points in a list that a person still reads; older ones are on the page of the virtual machine. */
@@ -18,16 +18,16 @@ export const restore = {
     const name = vm?.name ?? points[0]?.vm_name ?? wanted;
     if (!may("restore-operator")) return [h("h1", null, t("restoreTitle", { vm: name })), h("p", null, t("notAllowed"))];
     if (points.length === 0) return [h("h1", null, t("restoreTitle", { vm: name })), h("p", null, t("noPoints"))];
-    const first = query.get("point") ?? points[0].point_id;
+    const first = query.get("point") ?? newestGood(points).point_id;
     const listed = points.filter((point, n) => n < LISTED || point.point_id === first);
     const gone = !vm || vm.condition === "gone";
 
-    const point = h("select", { name: "point" }, listed.map((one, n) => h("option", { value: one.point_id, selected: one.point_id === first }, `${moment(one.taken_unix_ms)} · ${relative(one.taken_unix_ms)}${n === 0 ? ` (${t("newestGood")})` : ""}`)));
+    const point = h("select", { name: "point" }, listed.map((one) => pointOption(one, first)));
     const host = h("select", { name: "host" }, hosts.filter((one) => one.state.startsWith("up")).map((one) => h("option", { value: one.name, selected: one.name === vm?.host }, one.name)));
     const copy = h("input", { type: "radio", name: "place", value: "copy", checked: true });
     const replace = h("input", { type: "radio", name: "place", value: "replace" });
     const newName = h("input", { name: "name", required: true, maxlength: 100, value: gone ? name : t("copyOf", { vm: name }) });
-    const typed = h("input", { name: "confirm", autocomplete: "off" });
+    const typed = h("input", { name: "confirm", "aria-label": t("typeName"), autocomplete: "off" });
     const start = h("input", { type: "checkbox", name: "start" });
     const connect = h("input", { type: "checkbox", name: "connect", checked: gone });
     const button = h("button", { type: "submit", class: "primary" }, t("startRestore"));
@@ -114,6 +114,6 @@ function planned(plan) {
   ];
   return [
     plan.obstacles.length > 0 && [h("p", null, badge("bad", t("planWaits"))), h("ul", null, plan.obstacles.map((text) => h("li", null, prose(text))))],
-    h("ul", null, lines.filter(Boolean).map((text) => h("li", null, text))),
+    h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))),
   ];
 }

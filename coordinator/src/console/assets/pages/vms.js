@@ -1,7 +1,9 @@
 // All virtual machines, and one with its recovery points.
 
 import { ask, query as toQuery } from "../api.js";
+import { statistics, throughput, withStatistics } from "../charts.js";
 import { h } from "../dom.js";
+import { choice, filter, filterForm } from "../filters.js";
 import { bytes, day, duration, moment } from "../format.js";
 import { backUp, badge, condition, empty, filesLink, id, isOpen, jobProgress, jobState, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
 import { language, t, word } from "../texts.js";
@@ -9,56 +11,28 @@ import { language, t, word } from "../texts.js";
 const ROWS = 100;
 const CONDITIONS = ["failing", "never-backed-up", "damaged", "late", "gone", "off", "paused", "no-group", "on-demand", "copy", "protected"];
 
-/** Goes to the same page with other filters. */
-function filter(query, changes) {
-  const next = new URLSearchParams(query);
-  next.delete("offset");
-  for (const [name, value] of Object.entries(changes)) value ? next.set(name, value) : next.delete(name);
-  location.hash = `#/vms${next.size ? `?${next}` : ""}`;
-}
-
-function choice(query, name, any, values, text = (value) => value) {
-  const chosen = query.get(name) ?? "";
-  const options = [["", any], ...values.map((value) => [value, text(value)])];
-  return h(
-    "select",
-    { name, "aria-label": t(name), onchange: (event) => filter(query, { [name]: event.target.value }) },
-    options.map(([value, label]) => h("option", { value, selected: value === chosen }, label)),
-  );
-}
-
 let typing;
 
 export const vms = {
   topics: ["vms", "points", "groups"],
-  async load(_, query) {
-    const wanted = Object.fromEntries(query);
-    const [list, groups, hosts] = await Promise.all([
-      ask("GET", `/vms${toQuery({ ...wanted, limit: ROWS })}`),
-      ask("GET", "/groups"),
-      ask("GET", "/hosts"),
-    ]);
-    return { ...list, ...groups, ...hosts };
-  },
-  render({ vms: rows, total, groups, hosts }, _, query) {
+  load: (_, query) => ask("GET", `/vms${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`),
+  render({ vms: rows, total, filters }, _, query) {
     const offset = Number(query.get("offset") ?? 0);
     const search = (event) => {
       clearTimeout(typing);
       const value = event.target.value;
-      typing = setTimeout(() => filter(query, { search: value }), 300);
+      typing = setTimeout(() => filter({ search: value }), 300);
     };
     const turn = (to, text) =>
       h("button", { type: "button", disabled: to < 0 || to >= total, onclick: () => (location.hash = `#/vms${toQuery({ ...Object.fromEntries(query), offset: to })}`) }, text);
     const filtered = [...query.keys()].length > 0;
     return [
       h("h1", null, t("vms")),
-      h(
-        "form",
-        { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() },
+      filterForm(
+        query,
+        filters,
         h("input", { type: "search", name: "search", placeholder: t("search"), "aria-label": t("search"), value: query.get("search") ?? "", oninput: search }),
-        choice(query, "condition", t("anyCondition"), CONDITIONS, (name) => word("condition", name)),
-        choice(query, "group", t("anyGroup"), groups.map((group) => group.name)),
-        choice(query, "host", t("anyHost"), hosts.map((host) => host.name)),
+        choice(query, "condition", t("anyCondition"), CONDITIONS, { text: (name) => word("condition", name) }),
       ),
       rows.length === 0 && (filtered ? h("p", null, t("noMatch")) : empty(t("noVms"), t("noVmsNext"), "outrider fabric token create --role node", "outrider node install --join TOKEN")),
       rows.length > 0 &&
@@ -128,7 +102,7 @@ function calendar(points, chosen, choose, back) {
 export function remarks(point) {
   const left = point.stats?.excluded_bytes ?? 0;
   const notes = [point.tracking_unproven && t("unproven"), left > 0 && t("excluded", { bytes: bytes(left) })].filter(Boolean);
-  return [point.kind, notes.length > 0 && h("span", { class: "quiet next" }, notes.join("; "))];
+  return [point.kind, point.damage && h("span", { class: "next" }, badge("bad", point.damage)), notes.length > 0 && h("span", { class: "quiet next" }, notes.join("; "))];
 }
 
 /** When the VM was last proven restorable, and why the last test restore failed. */
@@ -139,7 +113,7 @@ function proofOf(proof) {
 
 export const vm = {
   topics: ["vms", "points", "jobs", "groups"],
-  load: ({ vm: wanted }) => ask("GET", `/vms/${encodeURIComponent(wanted)}`),
+  load: ({ vm: wanted }) => withStatistics(ask("GET", `/vms/${encodeURIComponent(wanted)}`), { vm: wanted }),
   job(data, news) {
     const known = data.jobs.findIndex((job) => job.job_id === news.job_id);
     if (known < 0) return false;
@@ -177,6 +151,7 @@ export const vm = {
             ["Id", id(found.vm)],
           ].filter(Boolean).map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value))),
         ),
+      h("div", null, jobs.map(throughput)),
       points.length === 0 && empty(t("noPoints"), t("noPointsNext")),
       points.length > 0 &&
         h(
@@ -201,6 +176,7 @@ export const vm = {
             { label: t("points"), row: (point) => ({ "data-key": point.point_id }) },
           ),
         ),
+      statistics(data),
       jobs.length > 0 &&
         h(
           "section",

@@ -53,7 +53,7 @@ export default {
   factorRemoved: "Der zweite Faktor ist ausgeschaltet.",
   allGroups: "alle Gruppen",
   groupsOf: "Gruppen von {name}",
-  groupsNote: "Zu sehen ist alles, zu ändern nur, was zu den virtuellen Maschinen dieser Gruppen gehört. Keine gewählt: alle Gruppen.",
+  groupsNote: "Die Person sieht und ändert nur die virtuellen Maschinen dieser Gruppen. Keine gewählt: alle Gruppen.",
   logsInBy: "Anmeldung mit",
   passwordOnly: "Passwort",
   passwordAndCode: "Passwort und Code",
@@ -199,7 +199,6 @@ export default {
   // Restore
   restoreTitle: "{vm} wiederherstellen",
   pointToUse: "Wiederherstellungspunkt",
-  newestGood: "neuester",
   where: "Wohin",
   asCopy: "Als neue virtuelle Maschine neben dem Original",
   inPlace: "An die Stelle des Originals",
@@ -388,4 +387,20 @@ export default {
   largest: "Was den Platz belegt",
   addedBytes: "Von ihren Sicherungen gespeichert",
   moves: "Zuletzt umgezogen",
+  // Outages and alerts
+  storageUnreadable: "Zurzeit lässt sich keine virtuelle Maschine wiederherstellen: Speicherknoten sind nicht erreichbar.",
+  noOtherAlarms: "Keine außer denen zu Sicherungen.",
+  receivers: "Empfänger von Benachrichtigungen",
+  noReceivers: "Niemand wird benachrichtigt. E-Mail oder Webhook werden unter `[alerts]` in `coordinator.toml` eingetragen.",
+  sendTest: "Testnachricht senden",
+  testSent: "Gesendet: {name}",
+  // Statistics
+  statistics: "Statistik der Sicherungen",
+  timeSpan: "Zeitraum",
+  anyTime: "Jeder Zeitraum",
+  year: "12 Monate",
+  ever: "Insgesamt",
+  byDay: "Pro Tag (UTC)",
+  byMonth: "Pro Monat",
+  throughput: "Durchsatz, Spitze {bytes}/s",
 };

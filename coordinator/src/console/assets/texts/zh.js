@@ -50,7 +50,7 @@ export default {
   factorRemoved: "第二因素已停用。",
   allGroups: "所有组",
   groupsOf: "{name} 的组",
-  groupsNote: "可以查看全部内容，但只能更改属于这些组的虚拟机的内容。未选择任何组：所有组。",
+  groupsNote: "此用户只能查看和更改这些组的虚拟机。未选择任何组：所有组。",
   logsInBy: "登录方式",
   passwordOnly: "密码",
   passwordAndCode: "密码和验证码",
@@ -196,7 +196,6 @@ export default {
   // Restore
   restoreTitle: "恢复 {vm}",
   pointToUse: "恢复点",
-  newestGood: "最新",
   where: "恢复到",
   asCopy: "作为新虚拟机，与原虚拟机并存",
   inPlace: "替换原虚拟机",
@@ -385,4 +384,20 @@ export default {
   largest: "空间占用",
   addedBytes: "其备份存储的数据",
   moves: "最近迁移",
+  // Outages and alerts
+  storageUnreadable: "存储节点离线，目前无法恢复任何虚拟机。",
+  noOtherAlarms: "除备份告警外没有其他告警。",
+  receivers: "告警接收方",
+  noReceivers: "不会通知任何人。请在 `coordinator.toml` 的 `[alerts]` 中添加邮件或 Webhook。",
+  sendTest: "发送测试消息",
+  testSent: "已发送：{name}",
+  // Statistics
+  statistics: "备份统计",
+  timeSpan: "时间段",
+  anyTime: "任意时间",
+  year: "12 个月",
+  ever: "全部",
+  byDay: "按天（UTC）",
+  byMonth: "按月",
+  throughput: "吞吐量，峰值 {bytes}/s",
 };

@@ -1,0 +1,177 @@
+//! Tests that each kind of failure leads to a message within five minutes, and that no VM counts as
+//! protected when it is not.
+//!
+//! Each case harms a healthy fabric. The real state machine, alarm rules and pace of messages
+//! decide, with a simulated clock and without processes. `tests/tests/monitoring.rs` has failures
+//! of real processes.
+
+mod scene;
+
+use crate::alarms::Code::{self, *};
+use crate::state::Change;
+use crate::state::groups::change::Paused;
+use crate::state::jobs::{Report, Work};
+use crate::state::proofs::tests::attempt;
+use crate::state::tests::sighting;
+use crate::state::vms::Sighting;
+use outrider_proto::error_code as error;
+use outrider_proto::ids::VmKey;
+use scene::{DAY, HOUR, Scene};
+
+type Harm = fn(&mut Scene);
+
+/// Failures after which the VM must not count as protected.
+#[rustfmt::skip]
+const OF_PROTECTION: &[(&str, Code, Harm)] = &[
+    ("no checkpoint can be made", BackupFailing, |s| s.fail(&error::CHECKPOINT_FAILED)),
+    ("the VM's volume is full", BackupFailing, |s| s.fail(&error::LOW_SPACE)),
+    ("a disk cannot be captured", BackupFailing, |s| s.fail(&error::DISK_UNSUPPORTED)),
+    ("the guest cannot be quiesced", BackupFailing, |s| s.fail(&error::CONSISTENCY_UNREACHABLE)),
+    ("the host cannot reach storage", BackupFailing, |s| s.fail(&error::STORAGE_UNREACHABLE)),
+    ("an agent reports success without a commit", BackupFailing, |s| {
+        let (job, epoch) = s.w.leased(&s.vm, "hv1");
+        s.w.finish(job, epoch, true, None);
+    }),
+    ("the host refuses to work on the VM", BackupFailing, |s| {
+        let seen = Sighting { held_back: "it has no UUID; give it one".into(), ..sighting(&s.vm, "vm1") };
+        s.w.apply(Change::VmSeen(Box::new(seen)));
+    }),
+    ("a whole group fails", BackupFailing, |s| {
+        for n in 1..=60 {
+            s.vm = s.w.vm(n, "hv1");
+            s.fail(&error::STORAGE_FULL);
+        }
+    }),
+    ("the schedule does not run", BackupLate, |s| s.w.now += 2 * DAY),
+    ("a backup waits for ever", BackupLate, |s| {
+        s.w.backup(&s.vm).expect("created");
+        s.w.now += 2 * DAY;
+    }),
+    ("a backup hangs", BackupLate, |s| {
+        s.w.leased(&s.vm, "hv1");
+        s.w.now += 2 * DAY;
+    }),
+    ("the day's backup is cancelled", BackupLate, |s| {
+        s.w.now += DAY;
+        let job = s.w.backup(&s.vm).expect("created");
+        s.w.apply(Change::Cancel { job, by: "ann".into() });
+        s.w.now += 7 * HOUR;
+    }),
+    ("the old host commits after a migration", BackupLate, |s| {
+        s.w.now += 2 * DAY;
+        let (job, epoch) = s.w.leased(&s.vm, "hv1");
+        s.w.place(&s.vm, "hv2");
+        s.w.commit(job, epoch);
+    }),
+    ("a wrong clock dated the newest point into the future", BackupLate, |s| {
+        s.w.now += 30 * DAY;
+        s.back_up();
+        s.w.now -= 28 * DAY;
+    }),
+    ("a new VM misses its first run", BackupMissing, |s| {
+        s.vm = s.w.vm(2, "hv1");
+        s.w.now += 2 * DAY;
+    }),
+    ("the VM leaves its group behind in another cluster", BackupMissing, |s| {
+        s.w.attach("far", "other");
+        s.w.apply(Change::VmGone { vm: s.vm.clone() });
+        s.vm = VmKey { realm: "other".into(), ..s.vm.clone() };
+        s.w.apply(Change::VmSeen(Box::new(sighting(&s.vm, "moved"))));
+        s.w.place(&s.vm, "far");
+    }),
+    ("the only point is damaged", PointDamaged, |s| s.damage(&[s.point])),
+    ("the newest point is damaged, and the one before is too old", PointDamaged, |s| {
+        s.w.now += 2 * DAY;
+        let newest = s.back_up();
+        s.damage(&[newest]);
+    }),
+    ("a chunk that many VMs share is lost", PointDamaged, |s| {
+        let points: Vec<_> = (2..=60).map(|n| { s.vm = s.w.vm(n, "hv1"); s.back_up() }).collect();
+        s.damage(&points);
+    }),
+    ("the VM is deleted during a backup", VmDeleted, |s| {
+        s.leave_checkpoint();
+        s.w.apply(Change::VmAbsent { vm: s.vm.clone() });
+    }),
+];
+
+/// Failures that leave the VM with a recent, undamaged recovery point.
+#[rustfmt::skip]
+const OF_THE_FABRIC: &[(&str, Code, Harm)] = &[
+    ("an older point is damaged", PointDamaged, |s| { s.back_up(); s.damage(&[s.point]); }),
+    ("a test restore cannot write its disks", ProofFailed, |s| s.fail_proof(&error::HOST_UNFIT, false)),
+    ("a test restore does not boot", ProofFailed, |s| s.fail_proof(&error::NOT_BOOTED, true)),
+    ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY; s.back_up(); }),
+    ("a cleanup fails", HostNotClean, |s| {
+        s.leave_checkpoint();
+        let job = s.w.create(&s.vm, Work::Cleanup { why: String::new() }).expect("created");
+        attempt(&mut s.w, job, Report::default(), None);
+    }),
+    ("another product forgets a checkpoint", CheckpointOld, |s| s.survey(1, Some(DAY), false)),
+    ("a checkpoint without a date stays", CheckpointOld, |s| { s.survey(1, Some(0), false); s.w.now += 25 * HOUR; }),
+    ("a merge does not end", MergeStuck, |s| { s.survey(1, None, true); s.w.now += 5 * HOUR; }),
+    ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
+    ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR; }),
+    ("a host is down", HostDown, |s| { s.w.apply(Change::HostDown { host: "hv2".into() }); }),
+    ("an agent is silent", HostSilent, |s| { s.live.attached.remove("hv1"); }),
+    ("a host's clock is ahead", ClockOff, |s| s.host_clock_ms = 9_000),
+    ("there is no layout", NoLayout, |s| s.w.state.storage.layout.pgs.clear()),
+    ("a storage node is offline", StorageOffline, |s| { s.storage.remove("s1"); }),
+    ("a storage node is full", StorageFull, |s| s.node().state = "full".into()),
+    ("a storage node cannot write", StorageReadOnly, |s| s.node().state = "read-only".into()),
+    ("a storage node is full in three days", StorageFills, |s| s.node().full_in_days = Some(3)),
+    ("a new storage node gets no data", StorageUnused, |s| { s.w.storage("s4", 1); s.storage.insert("s4".into(), None); }),
+    ("a coordinator stops answering", MemberUnreachable, |s| s.members[1].reachable = false),
+    ("a coordinator never starts", MemberUnreachable, |s| (s.members[1].reachable, s.members[1].heard) = (false, None)),
+    ("a configured coordinator is not a member", MemberUnknown, |s| s.members[1].member = false),
+    ("two coordinators have one id", MemberMixedUp, |s| s.member().id = 3),
+    ("a coordinator has lost its database", MemberEmpty, |s| s.member().takes_part = false),
+    ("a coordinator falls behind", MemberBehind, |s| s.member().applied = Some(1)),
+    ("a coordinator is downgraded", MemberOutdated, |s| s.member().level = 1),
+    ("a coordinator runs the first release", MemberOutdated, |s| s.members[1].facts = None),
+    ("a coordinator's disk fills", DiskSpace, |s| s.member().free_bytes = Some(0)),
+    ("a certificate is not renewed", CertificateEnds, |s| s.member().certificate_ends_soon = true),
+    ("a coordinator's clock is behind", ClockOff, |s| s.members[1].clock_offset_ms = -9_000),
+];
+
+#[test]
+fn fifty_kinds_of_failure_are_each_reported_within_five_minutes() {
+    let mut healthy = Scene::healthy();
+    assert_eq!((healthy.is_protected(), healthy.sent_within_five_minutes()), (true, vec![]));
+    assert!(OF_PROTECTION.len() + OF_THE_FABRIC.len() >= 50);
+    let mut wrong = Vec::new();
+    for (cases, protected) in [(OF_PROTECTION, false), (OF_THE_FABRIC, true)] {
+        for (name, code, harm) in cases {
+            let mut scene = Scene::healthy();
+            harm(&mut scene);
+            let (found, sent) = (scene.is_protected(), scene.sent_within_five_minutes());
+            let named = sent.iter().any(|alarm| alarm.code == *code && !alarm.next.is_empty());
+            if found != protected || !named {
+                wrong.push(format!("{name}: protected: {found}, sent: {sent:?}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn what_people_do_on_purpose_ends_the_protection_without_an_alarm() {
+    let cases: [(&str, Harm); 3] = [
+        ("the VM is deleted", |s| drop(s.w.apply(Change::VmGone { vm: s.vm.clone() }))),
+        ("the group is deleted", |s| s.w.state.groups.clear()),
+        ("the group is paused", |s| {
+            for group in s.w.state.groups.values_mut() {
+                group.paused = Some(Paused { by: "ann".into(), since_ms: 1 });
+            }
+        }),
+    ];
+    for (name, change) in cases {
+        let mut scene = Scene::healthy();
+        change(&mut scene);
+        assert_eq!(
+            (scene.is_protected(), scene.sent_within_five_minutes()),
+            (false, vec![]),
+            "{name}"
+        );
+    }
+}

@@ -1,0 +1,183 @@
+//! What a leader knows of a fabric, and ways to harm it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use outrider_proto::error_code::ErrorCode;
+use outrider_proto::ids::{GroupId, PointId, VmKey};
+use outrider_proto::rpc::StorageStatus;
+
+use crate::alarms::{self, Alarm};
+use crate::alerts::news::Standing;
+use crate::alerts::{LOOK, Pace};
+use crate::config::AlertsConfig;
+use crate::leader::Offset;
+use crate::leftovers::{Bounds, Chain, Checkpoint, Kind, VmLeftovers, Watch};
+use crate::raft::levels::LEVEL;
+use crate::raft::peers::{Facts, PeerView};
+use crate::schedule::Live;
+use crate::schedule::protection::{Condition, Overview};
+use crate::state::groups::{NewGroup, Policy};
+use crate::state::jobs::Report;
+use crate::state::proofs::ProofRule;
+use crate::state::proofs::tests::{attempt, backed_up, test_restore};
+use crate::state::tests::World;
+use crate::state::{Change, Outcome};
+
+pub(super) const HOUR: u64 = 3_600_000;
+pub(super) const DAY: u64 = 24 * HOUR;
+
+pub(super) struct Scene {
+    pub(super) w: World,
+    /// The VM that is harmed and judged.
+    pub(super) vm: VmKey,
+    /// The first recovery point of the first VM.
+    pub(super) point: PointId,
+    pub(super) live: Live,
+    pub(super) storage: BTreeMap<String, Option<StorageStatus>>,
+    pub(super) members: [PeerView; 3],
+    pub(super) host_clock_ms: i64,
+    watch: Watch,
+}
+
+impl Scene {
+    /// Three hosts, storage nodes and coordinators, and a VM whose daily backup has just run.
+    pub(super) fn healthy() -> Self {
+        let mut w = World::new();
+        w.now = 100 * DAY;
+        w.apply(Change::RaiseLevel { level: LEVEL });
+        let (host, folder) = Default::default();
+        let proof = ProofRule { every_ms: 30 * DAY, host, folder, boot: true, since_ms: w.now };
+        w.apply(Change::CreateGroup(Box::new(NewGroup {
+            id: GroupId::random(),
+            name: "daily".into(),
+            vms: [].into(),
+            patterns: vec!["vm*".into()],
+            policy: Policy { every_ms: DAY, proof: Some(proof), ..Policy::default() },
+            created_ms: w.now,
+        })));
+        let (vm, point) = backed_up(&mut w, 1, "hv1");
+        let attached = w.state.hosts.keys().map(|host| (host.clone(), 1)).collect();
+        let storage = w.state.storage.nodes.keys().map(|node| (node.clone(), None)).collect();
+        let members = [1, 2, 3].map(|id| PeerView {
+            id,
+            member: true,
+            reachable: true,
+            heard: Some(Duration::ZERO),
+            facts: Some(Facts {
+                id,
+                level: LEVEL,
+                takes_part: true,
+                applied: Some(10_000),
+                ..Facts::default()
+            }),
+            ..PeerView::default()
+        });
+        let live = Live { attached, ..Live::default() };
+        Self { w, vm, point, live, storage, members, host_clock_ms: 0, watch: Watch::default() }
+    }
+
+    pub(super) fn is_protected(&self) -> bool {
+        Overview::of(&self.w.state, self.w.now).vms[&self.vm].condition == Condition::Protected
+    }
+
+    /// The alarms in the first message to a receiver with the default settings.
+    pub(super) fn sent_within_five_minutes(&mut self) -> Vec<Alarm> {
+        let config = AlertsConfig::default();
+        let (mut standing, pace) =
+            (Standing::new(config.after), Pace::new(&config).expect("valid"));
+        for passed in (0..).map(|n| LOOK * n).take_while(|passed| passed.as_secs() < 300) {
+            standing.look(self.alarms(), passed);
+            if let Some(news) = standing.news_for(&BTreeMap::new(), |_| true)
+                && !pace.waits(false, self.w.now, None)
+            {
+                return news.began;
+            }
+            self.w.now += LOOK.as_secs() * 1000;
+        }
+        Vec::new()
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        let (state, now) = (&self.w.state, self.w.now);
+        let overview = Overview::of(state, now);
+        [
+            alarms::members::seen(&self.members, 1, LEVEL, true, |free| free == 0),
+            alarms::state::seen(state, &self.live, &self.storage, true),
+            alarms::backups::seen(state, &overview),
+            alarms::proofs::seen(state, &overview, now),
+            alarms::damage::seen(state),
+            self.watch.alarms(state, &Bounds { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
+            Vec::from_iter(Offset { ms: self.host_clock_ms, give_ms: 1 }.alarm("host/hv1")),
+        ]
+        .concat()
+    }
+
+    pub(super) fn back_up(&mut self) -> PointId {
+        let (job, epoch) = self.w.leased(&self.vm, "hv1");
+        let Outcome::Committed(point) = self.w.commit(job, epoch) else { panic!("not committed") };
+        self.w.finish(job, epoch, true, None);
+        point
+    }
+
+    pub(super) fn fail(&mut self, error: &ErrorCode) {
+        let job = self.w.backup(&self.vm).expect("created");
+        attempt(&mut self.w, job, report(error), None);
+    }
+
+    pub(super) fn fail_proof(&mut self, error: &ErrorCode, data_safe: bool) {
+        let job = self.w.create(&self.vm, test_restore(self.point, "hv1")).expect("created");
+        attempt(&mut self.w, job, Report { data_safe, ..report(error) }, None);
+    }
+
+    /// A backup commits and cannot remove its checkpoint.
+    pub(super) fn leave_checkpoint(&mut self) {
+        let (job, epoch) = self.w.leased(&self.vm, "hv1");
+        self.w.duty(job, epoch, "checkpoint");
+        self.w.commit(job, epoch);
+        self.w.finish(job, epoch, false, None);
+    }
+
+    pub(super) fn damage(&mut self, points: &[PointId]) {
+        let points = points.iter().map(|point| (*point, 1)).collect();
+        self.w.apply(Change::Damage { node: "s1".into(), points });
+    }
+
+    /// The host reports child files of the VM's disk, and when a checkpoint was made.
+    pub(super) fn survey(&mut self, children: usize, checkpoint_ms: Option<u64>, merging: bool) {
+        let checkpoint = checkpoint_ms.map(|created_ms| Checkpoint {
+            id: "1".into(),
+            name: String::new(),
+            kind: Kind::Recovery,
+            created_ms,
+            ours: false,
+        });
+        let files = (0..=children).map(|n| format!("{n}.avhdx")).collect();
+        let found = VmLeftovers {
+            vm: self.vm.clone(),
+            name: "vm1".into(),
+            checkpoints: Vec::from_iter(checkpoint),
+            points: Vec::new(),
+            chains: vec![Chain { slot: "0".into(), files, broken: String::new() }],
+            merging,
+        };
+        if let Some(vms) = self.watch.surveyed("hv1", vec![found], &self.w.state, self.w.now) {
+            self.w.apply(Change::Lasting { host: "hv1".into(), vms });
+        }
+    }
+
+    /// What a storage node reports about itself.
+    pub(super) fn node(&mut self) -> &mut StorageStatus {
+        self.storage.get_mut("s1").expect("attached").get_or_insert_default()
+    }
+
+    /// What another coordinator reports about itself.
+    pub(super) fn member(&mut self) -> &mut Facts {
+        self.members[1].facts.as_mut().expect("it answered")
+    }
+}
+
+fn report(error: &ErrorCode) -> Report {
+    let (error_code, message) = (error.code.to_owned(), error.meaning.to_owned());
+    Report { host_clean: true, error_code, message, ..Report::default() }
+}

@@ -1,0 +1,58 @@
+//! Reports restores that have ended, so that nobody has to watch a long one.
+
+use outrider_proto::{json, rpc};
+use serde_json::json;
+
+use super::news::{Message, NAMED};
+use super::{Alerts, Line, until};
+use crate::api::operator::job_view;
+use crate::state::State;
+use crate::state::jobs::{Stage, Work};
+
+/// The code by which a receiver's `only` selects these messages.
+const CODE: &str = "restore-ended";
+
+impl Alerts {
+    /// Sends one message about the restores that ended since the last one, or else since `began_ms`.
+    /// Test restores have alarms instead.
+    pub(super) async fn report_restores(&self, line: &mut Line, began_ms: u64) {
+        let waits = self.leader.member().clock().monotonic() < line.not_before;
+        if !self.config.restores || !line.receiver.wants(CODE) || waits {
+            return;
+        }
+        let record = format!("restores for {}", line.receiver.name());
+        let since = self.sent_until(&record).unwrap_or(began_ms);
+        let (outlook, state) =
+            (self.leader.outlook(), self.leader.member().replica().read(State::clone));
+        let ended = state.jobs.ended_since(&line.jobs).into_iter().filter(|job| {
+            matches!(&job.work, Work::Restore(restore) if restore.test.is_none())
+                && matches!(job.stage, Stage::Ended { at_ms, .. } if at_ms > since)
+        });
+        let ended: Vec<_> = ended.map(|job| job_view(&state, &outlook, job)).collect();
+        if let Some(last) = ended.iter().map(|job| job.ended_unix_ms).max() {
+            let message = message(&ended, &self.leader.settings().fabric.to_string());
+            if !self.deliver(line, &message, until(record, last)).await {
+                return;
+            }
+        }
+        line.jobs = state.jobs;
+    }
+}
+
+fn message(jobs: &[rpc::Job], fabric: &str) -> Message {
+    let subject = match jobs {
+        [job] => format!("Outrider: restore of {:?}: {}", job.vm_name, job.state),
+        _ => format!("Outrider: {} restores have ended", jobs.len()),
+    };
+    let lines = jobs.iter().take(NAMED).map(|job| {
+        let rpc::Job { vm_name, target_name, state, reason, job_id, .. } = job;
+        format!("{vm_name:?} as {target_name:?}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
+    });
+    let restores: Vec<_> = jobs.iter().map(json::job).collect();
+    Message::new(
+        subject,
+        lines.collect(),
+        fabric,
+        &json!({ "began": [], "ended": [], "restores": restores }),
+    )
+}

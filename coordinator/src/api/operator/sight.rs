@@ -1,0 +1,110 @@
+//! The fabric at one moment, as one caller may see it.
+//!
+//! The console reads VMs, groups, jobs and recovery points through a [`Sight`]. For a caller who is
+//! confined to groups, those of other groups do not exist: their names and ids are unknown.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::rpc;
+use tonic::{Request, Status};
+
+use super::refusals::{named, unknown_job};
+use super::{OperatorService, names, view};
+use crate::acting::scope;
+use crate::schedule::protection::{Condition, Overview, Protection};
+use crate::state::State;
+use crate::state::jobs::Job;
+use crate::state::points::Point;
+use crate::state::vms::Vm;
+
+/// What one caller may see.
+pub(crate) struct Sight {
+    pub(crate) state: State,
+    /// Covers all VMs, and may be slightly older than the state.
+    overview: Arc<Overview>,
+}
+
+impl OperatorService {
+    /// What the caller may see now.
+    ///
+    /// # Errors
+    /// This member does not lead.
+    pub(crate) async fn sight(&self, request: Request<()>) -> Result<Sight, Status> {
+        self.enter(&request).await?;
+        let overview = self.leader.protection();
+        Ok(Sight { state: scope().visible(self.read(State::clone)), overview })
+    }
+}
+
+impl Sight {
+    /// The VMs with their protection. It is `None` for a VM that has just appeared.
+    pub(crate) fn vms(&self) -> impl Iterator<Item = (&VmKey, &Vm, Option<&Protection>)> {
+        // Both maps have the same order, so one pass over each suffices.
+        let mut judged = self.overview.vms.iter().peekable();
+        self.state.vms.iter().map(move |(key, vm)| {
+            while judged.next_if(|(other, _)| *other < key).is_some() {}
+            (key, vm, judged.next_if(|(other, _)| *other == key).map(|(_, found)| found))
+        })
+    }
+
+    /// Number of VMs in each condition that occurs.
+    pub(crate) fn counts(&self) -> BTreeMap<Condition, usize> {
+        let mut counts = BTreeMap::new();
+        for protection in self.vms().filter_map(|(_, _, protection)| protection) {
+            *counts.entry(protection.condition).or_default() += 1;
+        }
+        counts
+    }
+
+    /// The first `most` VMs in the wanted conditions: the worst first, then by name.
+    pub(crate) fn worst(&self, wanted: fn(Condition) -> bool, most: usize) -> Vec<rpc::Vm> {
+        let all = self.vms().filter_map(|(key, vm, found)| Some((found?.condition, vm, key)));
+        let mut all: Vec<_> = all
+            .filter(|(condition, ..)| wanted(*condition))
+            .map(|(condition, vm, key)| (condition, vm.name.to_lowercase(), key))
+            .collect();
+        if all.len() > most {
+            all.select_nth_unstable(most);
+            all.truncate(most);
+        }
+        all.sort_unstable();
+        self.show_vms(all.into_iter().map(|(_, _, key)| key))
+    }
+
+    pub(crate) fn show_vms<'k>(&self, keys: impl IntoIterator<Item = &'k VmKey>) -> Vec<rpc::Vm> {
+        view::vms(&self.state, &self.overview, keys.into_iter().cloned().collect())
+    }
+
+    pub(crate) fn show_point(&self, point: &Point) -> rpc::Point {
+        view::point(&self.state, point)
+    }
+
+    /// The VM of this name or id, also if only its recovery points are left.
+    pub(crate) fn vm(&self, name: &str) -> Result<VmKey, Status> {
+        names::vm_with_points(&self.state, name).map_err(named)
+    }
+
+    /// Checks that a VM has this key or GUID.
+    pub(crate) fn knows_id(&self, id: &str) -> Result<(), Status> {
+        let is =
+            |key: &VmKey| key.to_string() == id || key.guid.to_string().eq_ignore_ascii_case(id);
+        let known = self.state.vms.keys().any(is);
+        if known { Ok(()) } else { Err(named(names::NameError::UnknownVm(id.to_owned()))) }
+    }
+
+    pub(crate) fn group(&self, name: &str) -> Result<GroupId, Status> {
+        super::group_named(&self.state, name)
+    }
+
+    pub(crate) fn job(&self, id: &str) -> Result<&Job, Status> {
+        let found = names::job(&self.state, id).map_err(named)?;
+        found.and_then(|id| self.state.jobs.get(id)).ok_or_else(|| unknown_job(&id))
+    }
+
+    /// The point of this id, or else the newest undamaged one of the VM.
+    pub(crate) fn point(&self, id: &str, vm: &str) -> Result<&Point, Status> {
+        names::point(&self.state, id, vm).map_err(named)
+    }
+}

@@ -1,0 +1,29 @@
+// The filters above a list. Their values are part of the address.
+
+import { h } from "./dom.js";
+import { t } from "./texts.js";
+
+/** Goes to the same page with other filters. */
+export function filter(changes) {
+  const [page, search] = location.hash.split("?");
+  const next = new URLSearchParams(search);
+  next.delete("offset");
+  for (const [name, value] of Object.entries(changes)) value ? next.set(name, value) : next.delete(name);
+  location.hash = `${page}${next.size ? `?${next}` : ""}`;
+}
+
+/** A filter with a list of values. `any` is the text for none of them. */
+export function choice(query, name, any, values, { text = (value) => value, label = t(name) } = {}) {
+  const chosen = query.get(name) ?? "";
+  const options = [["", any], ...values.map((value) => [value, text(value)])];
+  return h(
+    "select",
+    { name, "aria-label": label, onchange: (event) => filter({ [name]: event.target.value }) },
+    options.map(([value, shown]) => h("option", { value, selected: value === chosen }, shown)),
+  );
+}
+
+/** The form with a page's own filters, and those by group and host. A leader of an older release sends no names. */
+export function filterForm(query, { groups = [], hosts = [] } = {}, ...own) {
+  return h("form", { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() }, own, choice(query, "group", t("anyGroup"), groups), choice(query, "host", t("anyHost"), hosts));
+}
