@@ -5,9 +5,12 @@
 //! | `members` | the coordinator processes and their resource use |
 //! | `relay` | simulated network delay between them |
 //! | `fleet` | agents: inventories, migrations, and backups that store nothing |
+//! | `consoles`, `http` | open consoles and scrapes, and their connections |
 //! | `storage` | storage nodes that only sign receipts |
 
+mod consoles;
 mod fleet;
+mod http;
 mod members;
 mod relay;
 mod storage;
@@ -70,6 +73,9 @@ pub(crate) struct Args {
     /// How long VMs migrate
     #[arg(long, default_value = "20s", value_parser = crate::cli::duration, value_name = "TIME")]
     migrate_for: Duration,
+    /// Consoles that are open for as long again; 0: console and metrics are not measured
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u32).range(..=400))]
+    consoles: u32,
     /// Where the coordinators keep their data: on the disk to be measured
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -112,6 +118,10 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let (commits, commit) = fleet.back_up(&operator, args.backups.min(args.vms)).await?;
     let decisions = fleet.migrate(args.migrations_per_second, args.migrate_for).await?;
     let busy = members.memory();
+    let of_consoles = match args.consoles {
+        0 => Vec::new(),
+        _ => consoles::measure(&args, &members, &fleet, &operator).await?,
+    };
 
     let take_over = if count > 1 {
         let leader = operator.status().await?.leader_id;
@@ -155,6 +165,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         bytes(a_vm),
         json!({ "bytes": a_vm }),
     ));
+    measures.extend(of_consoles);
     Ok(measure::show(measures, args.check, json, NOTE))
 }
 

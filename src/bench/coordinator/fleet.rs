@@ -154,6 +154,28 @@ impl Fleet {
         Ok(times)
     }
 
+    /// Backs up one VM each second, and then migrates it.
+    pub(super) async fn keep_busy(
+        &self,
+        operator: &Operator,
+        length: Duration,
+    ) -> Result<(), Failure> {
+        let mut ticks = tokio::time::interval(Duration::from_secs(1));
+        ticks.tick().await;
+        let mut committed = self.committed.lock().await;
+        let vms = self.world.guids.iter().enumerate().cycle();
+        for (vm, guid) in vms.take(usize::try_from(length.as_secs().max(1))?) {
+            let run = rpc::RunBackupRequest { vm: format!("{REALM}/{guid}"), ..Default::default() };
+            operator.run_backup(run).await?;
+            let ended = tokio::time::timeout(PATIENCE, committed.recv()).await;
+            ended.map_err(|_| Failure::new(format!("a backup did not end within {PATIENCE:?}")))?;
+            let from = self.world.places[vm].load(Ordering::Relaxed) as usize;
+            self.agents[(from + 1) % self.agents.len()].take_over(vm, &self.agents[from]).await;
+            ticks.tick().await;
+        }
+        Ok(())
+    }
+
     /// Waits for a leader other than the one that was killed; returns the time of its first
     /// confirmed answer.
     pub(super) async fn next_leader(

@@ -27,6 +27,7 @@ pub(super) struct Members {
     /// waiting for a child closes its standard input.
     lifelines: Vec<ChildStdin>,
     addresses: BTreeMap<u64, SocketAddr>,
+    announced: BTreeMap<u64, Ready>,
     _relays: JoinSet<()>,
 }
 
@@ -78,6 +79,8 @@ impl Members {
                 ("kek_file", path(&fabric.kek_file())),
                 ("listen", text(address)),
                 ("advertise", text(address)),
+                ("observability", text("127.0.0.1:0")),
+                ("console", Value::Table(table([("listen", text("127.0.0.1:0"))]))),
                 ("members", Value::Array(known.clone())),
                 ("limits", Value::Table(table(limits))),
                 // The storage nodes of this benchmark store nothing, so backups would wait forever
@@ -103,7 +106,8 @@ impl Members {
             lifelines.extend(child.stdin.take());
             running.insert(id, child);
         }
-        let mut members = Self { running, lifelines, addresses, _relays: relays };
+        let mut members =
+            Self { running, lifelines, addresses, announced: BTreeMap::new(), _relays: relays };
         for id in 1..=count {
             members.serves(dir, id).await?;
         }
@@ -125,7 +129,10 @@ impl Members {
         };
         tokio::select! {
             served = Ready::wait(&ready, PATIENCE) => match served {
-                Some(_) => Ok(()),
+                Some(ready) => {
+                    self.announced.insert(id, ready);
+                    Ok(())
+                }
                 None => Err(Failure::new(format!("coordinator c{id} does not serve: {}", log()))),
             },
             status = gone => Err(Failure::new(format!("coordinator c{id} ended ({}): {}", status?, log()))),
@@ -135,6 +142,12 @@ impl Members {
     /// Addresses for agents and operators, without added delay.
     pub(super) fn addresses(&self) -> Vec<String> {
         self.addresses.values().map(ToString::to_string).collect()
+    }
+
+    /// The address of a service on each coordinator, by the coordinator's id.
+    pub(super) fn serving(&self, service: &str) -> BTreeMap<u64, SocketAddr> {
+        let all = self.announced.iter();
+        all.filter_map(|(id, ready)| Some((*id, *ready.addresses.get(service)?))).collect()
     }
 
     pub(super) fn memory(&self) -> Memory {

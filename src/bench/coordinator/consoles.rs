@@ -1,0 +1,164 @@
+//! What the console and the metrics cost: single requests, and many pages that stay open.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use outrider_process::identity::Identity;
+use serde_json::json;
+use tokio::sync::Notify;
+
+use super::http::{self, Connection};
+use super::{Args, Distribution, Fleet, Measure, Members};
+use crate::operator::Operator;
+use crate::report::Failure;
+
+/// Goals for 95% of the requests.
+const OVERVIEW: Duration = Duration::from_millis(50);
+const LIST: Duration = Duration::from_millis(300);
+const SCRAPE: Duration = Duration::from_millis(50);
+/// Goal for all open consoles together, percent of a core.
+const OPEN: f64 = 5.0;
+/// Number of timed requests of each kind, and the pause that spreads them over the leader's periodic
+/// work.
+const REQUESTS: usize = 60;
+const GAP: Duration = Duration::from_millis(50);
+/// The pages that consoles show, in turn.
+const PAGES: [&str; 3] = ["/api/v1/overview", "/api/v1/vms?limit=100", "/api/v1/jobs?limit=100"];
+/// Shortest time between two loads of a page, as in the console's `main.js`.
+const PAUSE: Duration = Duration::from_secs(3);
+
+pub(super) async fn measure(
+    args: &Args,
+    members: &Members,
+    fleet: &Fleet,
+    operator: &Operator,
+) -> Result<Vec<Measure>, Failure> {
+    // VMs with a calendar take longer to judge. Its run is half a day away.
+    let hour = (jiff::Timestamp::now().as_second() / 3600 + 12) % 24;
+    let schedule = json!({ "rules": [format!("daily at {hour:02}:00")], "zone": "UTC" });
+    let group = json!({ "name": "nightly", "name_patterns": ["*"], "schedule": schedule });
+    operator.http("POST", "/groups", Some(&group)).await?;
+    let token = json!({ "name": "bench", "role": "viewer", "valid_days": 1 });
+    let token = operator.http_json("POST", "/tokens", Some(&token)).await?;
+    let (token, identity) = (token["token"].as_str().unwrap_or_default(), operator.identity());
+
+    let leader = operator.status().await?.leader_id;
+    let of_leader = |service| {
+        let address = members.serving(service).remove(&leader);
+        address.ok_or_else(|| Failure::new(format!("coordinator c{leader} serves no {service}")))
+    };
+    let mut console = Connection::console(of_leader("console")?, identity, token).await?;
+    let mut measures = vec![
+        timed("console: overview", &mut console, PAGES[0], OVERVIEW).await?,
+        timed("console: list of VMs", &mut console, PAGES[1], LIST).await?,
+    ];
+    let mut metrics = Connection::plain(of_leader("metrics")?).await?;
+    measures.push(timed("one scrape of the leader", &mut metrics, "/metrics", SCRAPE).await?);
+
+    let busy = async || {
+        let (began, before) = (Instant::now(), cpu_seconds(members).await?);
+        fleet.keep_busy(operator, args.migrate_for).await?;
+        Ok::<_, Failure>(
+            (cpu_seconds(members).await? - before) / began.elapsed().as_secs_f64() * 100.0,
+        )
+    };
+    let without = busy().await?;
+    let loads = AtomicU64::new(0);
+    let addresses: Vec<SocketAddr> = members.serving("console").into_values().collect();
+    let pages = (0..args.consoles as usize).map(|n| {
+        let (address, page) =
+            (addresses[n % addresses.len()], PAGES[n / addresses.len() % PAGES.len()]);
+        stay_open(address, identity, token, page, &loads)
+    });
+    let with = tokio::select! {
+        with = busy() => with?,
+        Err(failure) = try_join_all(pages) => return Err(failure),
+    };
+    let (cost, loads) = (with - without, loads.into_inner());
+    let text =
+        format!("{cost:.1}% of a core ({with:.1}% with, {without:.1}% without), {loads} loads");
+    let facts = json!({ "consoles": args.consoles, "percent": cost, "without_percent": without, "loads": loads });
+    measures.push(
+        Measure::plain("open consoles: cost to all coordinators", text, facts)
+            .goal(format!("{OPEN}%"), cost < OPEN),
+    );
+    Ok(measures)
+}
+
+/// Times requests whose answers are computed anew, from sending to the last byte.
+async fn timed(
+    name: &'static str,
+    connection: &mut Connection,
+    path: &str,
+    goal: Duration,
+) -> Result<Measure, Failure> {
+    let mut times = Distribution::default();
+    for _ in 0..REQUESTS {
+        let began = Instant::now();
+        connection.get(path).await?;
+        times.add(began.elapsed());
+        tokio::time::sleep(GAP).await;
+    }
+    let measure = Measure::plain(name, times.text(), times.json());
+    Ok(measure.goal(format!("95% in {} ms", goal.as_millis()), times.share(0.95) < goal))
+}
+
+/// Follows the events and reloads a page after changes, as a browser does. Ends only with an error.
+async fn stay_open(
+    address: SocketAddr,
+    identity: &Identity,
+    token: &str,
+    page: &str,
+    loads: &AtomicU64,
+) -> Result<(), Failure> {
+    let connect = async || {
+        let mut connection = Connection::console(address, identity, token).await?;
+        connection.headers.push(("x-outrider-refresh", "1".to_owned()));
+        Ok::<_, Failure>(connection)
+    };
+    let changed = Notify::new();
+    let listen = async {
+        let mut connection = connect().await?;
+        let mut events = connection.open("/api/v1/events").await?;
+        while let Some(part) = http::next(&mut events).await? {
+            if String::from_utf8_lossy(&part).contains("event: changed") {
+                changed.notify_one();
+            }
+        }
+        Err(Failure::new("the events of a console ended, probably because the leader changed")
+            .hint("Run the benchmark again on a machine without other load."))
+    };
+    let reload = async {
+        let mut connection = connect().await?;
+        loop {
+            changed.notified().await;
+            if connection.is_closed() {
+                connection = connect().await?;
+            }
+            connection.get(page).await?;
+            loads.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    tokio::select! {
+        ended = listen => ended,
+        ended = reload => ended,
+    }
+}
+
+/// Processor time of all coordinators so far.
+async fn cpu_seconds(members: &Members) -> Result<f64, Failure> {
+    let mut sum = 0.0;
+    for address in members.serving("metrics").into_values() {
+        let text = String::from_utf8(Connection::plain(address).await?.get("/metrics").await?)?;
+        let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
+        let unknown = || {
+            Failure::new("coordinators report their processor time on Linux only")
+                .hint("Omit --consoles.")
+        };
+        sum += value.ok_or_else(unknown)?.parse::<f64>()?;
+    }
+    Ok(sum)
+}
