@@ -13,6 +13,7 @@ mod doctor;
 mod export;
 pub(crate) mod files;
 mod group;
+mod history;
 mod host;
 mod instant;
 pub(crate) mod job;
@@ -99,6 +100,8 @@ enum Command {
     Audit(audit::AuditArgs),
     /// Show which VMs were protected throughout a period, and proven restorable
     Report(audit::ReportArgs),
+    /// Count completed and failed backups and their bytes, by day or by month
+    Statistics(history::StatisticsArgs),
     /// Create a fabric and its identities
     #[command(subcommand)]
     Fabric(fabric::Command),
@@ -148,6 +151,7 @@ impl Cli {
             Command::Files(command) => files::run(command, json).await,
             Command::User(command) => user::run(command, json).await,
             Command::Audit(args) => audit::audit(args, json).await,
+            Command::Statistics(args) => history::statistics(args, json).await,
             Command::Report(args) => audit::report(args, json).await,
             Command::Fabric(command) => fabric::run(command, json).await,
             Command::Disk(command) => disk::run(command, json).await,

@@ -37,15 +37,18 @@ pub(super) struct ReportArgs {
     connection: Connection,
 }
 
-fn rows<const N: usize>(list: &Value, row: fn(&Value) -> [String; N]) -> Vec<[String; N]> {
+pub(super) fn rows<const N: usize>(
+    list: &Value,
+    row: fn(&Value) -> [String; N],
+) -> Vec<[String; N]> {
     list.as_array().into_iter().flatten().map(row).collect()
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-async fn print_csv(connection: &Connection, path: &str) -> Done {
+pub(super) async fn print_csv(connection: &Connection, path: &str) -> Done {
     let sheet = connection.open()?.http("GET", path, None).await?;
     std::io::stdout().lock().write_all(&sheet)?;
     Ok(ExitCode::SUCCESS)

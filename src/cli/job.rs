@@ -35,6 +35,8 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Print jobs as CSV, newest first
+    Export(super::history::JobsArgs),
     /// Follow jobs until they end; without ids all jobs, until Ctrl-C
     Watch {
         /// Job ids
@@ -105,6 +107,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             }
             Ok(ExitCode::SUCCESS)
         }
+        Command::Export(args) => super::history::export_jobs(args, json).await,
         Command::Watch { jobs, timeout, connection } => {
             follow(&connection.open()?, &jobs, &[], timeout, json).await
         }

@@ -23,7 +23,7 @@ pub(super) enum Command {
         /// Days after which the token ends
         #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..=366))]
         days: u64,
-        /// Let the script change only what belongs to the VMs of this group; may be given several times
+        /// Let the script see and change only the VMs of this group; may be given several times
         #[arg(long = "group", value_name = "GROUP")]
         groups: Vec<String>,
         #[command(flatten)]

@@ -54,7 +54,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let a user change only what belongs to the VMs of some groups
+    /// Let a user see and change only the VMs of some groups
     Groups {
         /// Name
         name: String,

@@ -26,6 +26,11 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// List the latest moves of VMs between hosts
+    Moves {
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Take a VM that is gone off the list; its recovery points are kept
     Forget {
         /// Name or id
@@ -71,6 +76,7 @@ pub(super) enum Command {
 pub(super) async fn run(command: Command, json: bool) -> Done {
     match command {
         Command::List { name, connection } => list(name, &connection, json).await,
+        Command::Moves { connection } => super::history::moves(&connection, json).await,
         Command::Forget { vm, connection } => {
             let forgotten = connection.open()?.forget_vm(&vm).await?;
             let (name, points) = (&forgotten.name, forgotten.points);
