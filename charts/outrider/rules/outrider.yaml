@@ -27,9 +27,9 @@ groups:
           summary: "Outrider: no coordinator leads"
           description: "No backup starts and none is completed. Start the coordinators that are down, and check the network between them."
           runbook: "docs/operations/alarms.md, row no-majority"
-      # A metric cannot say that the process which counts it is gone.
+      # A metric cannot say that the process which counts it is gone. After an upgrade, a day has two versions of one process.
       - alert: OutriderProcessAway
-        expr: up * on (instance) group_left (role, name) max_over_time(outrider_build_info[1d]) == 0
+        expr: max without (version) (max_over_time(outrider_build_info[1d])) and on (instance) up == 0
         for: 5m
         labels:
           severity: warning

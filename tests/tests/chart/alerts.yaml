@@ -40,8 +40,10 @@ tests:
         values: 1 0x19
       - series: up{instance="s1"}
         values: 1 1 0x18
-      - series: outrider_build_info{instance="s1",role="storage",name="s1"}
-        values: 1 1 _x18
+      - series: outrider_build_info{instance="s1",role="storage",name="s1",version="1"}
+        values: 1 _x19
+      - series: outrider_build_info{instance="s1",role="storage",name="s1",version="2"}
+        values: _ 1 _x18
     alert_rule_test:
       - alertname: OutriderWithoutLeader
         eval_time: 3m
