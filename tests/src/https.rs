@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
@@ -60,9 +60,7 @@ impl Client {
         client
     }
 
-    /// Sends one request; `body` is sent unchanged.
-    #[must_use]
-    pub fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
+    fn curl(&self, method: &str, path: &str) -> Command {
         let port = self.address.port();
         let mut curl = Command::new("curl");
         curl.args([
@@ -80,10 +78,26 @@ impl Client {
         for header in &self.headers {
             curl.args(["--header", header]);
         }
+        curl.arg(format!("https://{NAME}:{port}{path}"));
+        curl
+    }
+
+    /// Starts a request whose answer is read from the process as it arrives. `more` are options of curl.
+    #[must_use]
+    pub fn start(&self, method: &str, path: &str, more: &[&str]) -> Child {
+        let mut curl = self.curl(method, path);
+        curl.args(["--no-buffer", "--max-time", "90"]).args(more);
+        curl.stdout(Stdio::piped()).spawn().expect("curl runs")
+    }
+
+    /// Sends one request; `body` is sent unchanged.
+    #[must_use]
+    pub fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
+        let mut curl = self.curl(method, path);
         if let Some(body) = body {
             curl.args(["--header", "expect:", "--data-raw", body]);
         }
-        let output = curl.arg(format!("https://{NAME}:{port}{path}")).output().expect("curl runs");
+        let output = curl.output().expect("curl runs");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let status = text.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
         match status {

@@ -6,11 +6,17 @@ use std::sync::{Arc, Mutex};
 
 use outrider_tests::{Fabric, Plan, eventually};
 use ring::hmac;
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+const GREETING: &[u8] = b"220 mail.test\r\n";
 
 type Received = Arc<Mutex<Vec<String>>>;
 
 /// A local server that passes each connection to `talk`, which returns the received text.
-fn server(talk: fn(TcpStream) -> std::io::Result<String>) -> (SocketAddr, Received) {
+pub(crate) fn server(
+    talk: impl Fn(TcpStream) -> std::io::Result<String> + Send + 'static,
+) -> (SocketAddr, Received) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
     let received = Received::default();
@@ -27,9 +33,33 @@ fn server(talk: fn(TcpStream) -> std::io::Result<String>) -> (SocketAddr, Receiv
 
 /// The subset of SMTP that a sender needs.
 fn smtp(mut stream: TcpStream) -> std::io::Result<String> {
-    let mut lines = BufReader::new(stream.try_clone()?);
+    stream.write_all(GREETING)?;
+    after_greeting(stream)
+}
+
+/// SMTP over TLS, from the start or after STARTTLS.
+fn secure_smtp(
+    mut stream: TcpStream,
+    tls: &Arc<ServerConfig>,
+    starttls: bool,
+) -> std::io::Result<String> {
+    if starttls {
+        stream.write_all(GREETING)?;
+        for answer in ["250-mail.test\r\n250 STARTTLS\r\n", "220 ready\r\n"] {
+            BufReader::new(&stream).read_line(&mut String::new())?;
+            stream.write_all(answer.as_bytes())?;
+        }
+    }
+    let mut stream = StreamOwned::new(ServerConnection::new(Arc::clone(tls)).expect("TLS"), stream);
+    if !starttls {
+        stream.write_all(GREETING)?;
+    }
+    after_greeting(stream)
+}
+
+fn after_greeting(stream: impl Read + Write) -> std::io::Result<String> {
+    let mut lines = BufReader::new(stream);
     let mut mail = String::new();
-    stream.write_all(b"220 mail.test\r\n")?;
     loop {
         let mut line = String::new();
         if lines.read_line(&mut line)? == 0 {
@@ -37,25 +67,25 @@ fn smtp(mut stream: TcpStream) -> std::io::Result<String> {
         }
         let answer = match line.get(..4).unwrap_or_default() {
             "DATA" => {
-                stream.write_all(b"354 go on\r\n")?;
+                lines.get_mut().write_all(b"354 go on\r\n")?;
                 while !mail.ends_with("\r\n.\r\n") {
                     lines.read_line(&mut mail)?;
                 }
                 "250 taken\r\n"
             }
             "QUIT" => {
-                stream.write_all(b"221 bye\r\n")?;
+                lines.get_mut().write_all(b"221 bye\r\n")?;
                 // Long lines are folded (quoted-printable).
                 return Ok(mail.replace("=\r\n", ""));
             }
             _ => "250 fine\r\n",
         };
-        stream.write_all(answer.as_bytes())?;
+        lines.get_mut().write_all(answer.as_bytes())?;
     }
 }
 
 /// One HTTP request: its head, an empty line, its body.
-fn http(mut stream: TcpStream) -> std::io::Result<String> {
+pub(crate) fn http(mut stream: TcpStream) -> std::io::Result<String> {
     let mut lines = BufReader::new(stream.try_clone()?);
     let (mut head, mut length) = (String::new(), 0);
     while !head.ends_with("\r\n\r\n") {
@@ -71,7 +101,7 @@ fn http(mut stream: TcpStream) -> std::io::Result<String> {
     Ok(head + &String::from_utf8_lossy(&body))
 }
 
-async fn message(received: &Received, part: &str) -> String {
+pub(crate) async fn message(received: &Received, part: &str) -> String {
     eventually(&format!("a message says {part:?}"), async || {
         let all = received.lock().expect("no panic").clone();
         all.iter().find(|m| m.contains(part)).cloned().ok_or_else(|| format!("{all:?}"))
@@ -83,15 +113,24 @@ async fn message(received: &Received, part: &str) -> String {
 async fn a_storage_node_that_is_away_is_reported_by_mail_and_webhook_once_and_so_is_its_return() {
     let (mail_server, mails) = server(smtp);
     let (hook_server, calls) = server(http);
+    // Each form of a chat tool, and where its JSON has the message. All share one host name.
+    let chats =
+        [("text", "/text"), ("discord", "/content"), ("teams", "/attachments/0/content/body")]
+            .map(|(form, place)| (form, place, server(http)));
+    let more = chats
+        .each_ref()
+        .map(|(form, _, (at, _))| format!("{{ url = \"http://{at}/\", form = {form:?} }}"))
+        .join(", ");
     let folder = tempfile::tempdir().expect("a folder");
     let secret = folder.path().join("secret");
     std::fs::write(&secret, "a key\n").expect("written");
     let coordinator_settings = format!(
         "[alerts]\nafter = \"1s\"\n\
          mail = {{ server = \"{mail_server}\", encryption = \"none\", from = \"outrider@example.com\", to = [\"ann@example.com\"] }}\n\
-         webhooks = [{{ url = \"http://{hook_server}/hooks/x\", secret_file = {secret:?} }}]\n"
+         webhooks = [{{ url = \"http://{hook_server}/hooks/x\", secret_file = {secret:?} }}, {more}]\n"
     );
-    let plan = Plan { storage: 2, replicas: 2, coordinator_settings, ..Plan::default() };
+    let plan =
+        Plan { coordinators: 3, storage: 2, replicas: 2, coordinator_settings, ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;
 
     fabric.storage[1].kill();
@@ -109,22 +148,33 @@ async fn a_storage_node_that_is_away_is_reported_by_mail_and_webhook_once_and_so
     let json: serde_json::Value = serde_json::from_str(body).expect("JSON");
     assert_eq!(json["began"][0]["object"], "storage/s2", "{json}");
 
-    // After a restart, the coordinator still has its record of what was sent.
-    fabric.coordinators[0].restart();
-    fabric.coordinators[0].ready().await;
+    for (form, place, (_, received)) in &chats {
+        let call = message(received, "s2").await;
+        let (_, body) = call.split_once("\r\n\r\n").expect("a request");
+        let json: serde_json::Value = serde_json::from_str(body).expect("JSON");
+        let shown = json.pointer(place).map(ToString::to_string).unwrap_or_default();
+        assert!(
+            shown.contains("s2 is not connected") && shown.contains("What to do"),
+            "{form}: {json}"
+        );
+    }
+
+    // The next leader knows what was sent.
+    let leader = fabric.operator.status().await.expect("a status").leader_id;
+    fabric.coordinators[usize::try_from(leader).expect("small") - 1].kill();
     fabric.storage[1].restart();
     message(&mails, "Ended:").await;
     let ended = message(&calls, "\"ended\":[{").await;
     assert!(ended.contains("storage/s2"), "{ended}");
     let begun = |all: &Received| {
         let all = all.lock().expect("no panic");
-        all.iter().filter(|m| m.contains("What to do: ") && m.contains("s2")).count()
+        all.iter().filter(|m| m.contains("storage remove s2")).count()
     };
     assert_eq!((begun(&mails), begun(&calls)), (1, 1), "{mails:?}");
 }
 
-#[test]
-fn a_test_message_says_which_receiver_does_not_take_it() {
+#[tokio::test]
+async fn a_test_message_says_which_receiver_does_not_take_it() {
     let (hook_server, calls) = server(http);
     let closed = TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port");
     let folder = tempfile::tempdir().expect("a folder");
@@ -141,7 +191,31 @@ fn a_test_message_says_which_receiver_does_not_take_it() {
     };
     let (code, said) = run(&format!("webhooks = [{{ url = \"http://{hook_server}/\" }}]"));
     assert_eq!((code, said.contains("127.0.0.1: sent")), (Some(0), true), "{said}");
-    assert!(calls.lock().expect("no panic")[0].contains("This is a test"));
+    message(&calls, "This is a test").await;
+
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("made");
+    let ca_file = folder.path().join("ca.pem");
+    std::fs::write(&ca_file, own.cert.pem()).expect("written");
+    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+    let tls =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|tls| {
+                tls.with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key.into())
+            });
+    let tls = Arc::new(tls.expect("a certificate"));
+    for encryption in ["tls", "starttls"] {
+        let tls = Arc::clone(&tls);
+        let (at, mails) = server(move |stream| secure_smtp(stream, &tls, encryption == "starttls"));
+        let mail =
+            format!("server = '{at}', encryption = '{encryption}', from = 'a@b.c', to = ['d@e.f']");
+        let (code, said) = run(&format!("mail = {{ {mail} }}"));
+        assert_eq!((code, said.contains("certificate")), (Some(1), true), "not trusted: {said}");
+        let (code, said) = run(&format!("mail = {{ {mail}, ca_file = {ca_file:?} }}"));
+        assert_eq!(code, Some(0), "{said}");
+        message(&mails, "This is a test").await;
+    }
+
     let (code, said) = run(&format!(
         "mail = {{ server = \"{closed}\", encryption = \"none\", from = \"a@b.c\", to = [\"d@e.f\"] }}"
     ));

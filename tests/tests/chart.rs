@@ -330,7 +330,7 @@ fn the_chart_makes_no_new_keys_beside_an_earlier_fabric() {
 }
 
 /// Every query of the dashboards, with Grafana's variables filled in, and of the alert rules.
-fn queries() -> Vec<String> {
+pub(crate) fn queries() -> Vec<String> {
     let mut shown = Vec::new();
     let folder = std::fs::read_dir(root().join("charts/outrider/dashboards"));
     for file in folder.expect("dashboards") {

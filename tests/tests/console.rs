@@ -43,7 +43,7 @@ pub(crate) fn logged_in(client: &Client, name: &str, password: &str) -> Client {
 }
 
 /// The API calls listed in the manual: method, path and role.
-fn documented() -> Vec<(String, String, String)> {
+pub(crate) fn documented() -> Vec<(String, String, String)> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/console.md");
     let page = std::fs::read_to_string(page).expect("the manual");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
@@ -68,6 +68,12 @@ async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
     let viewer = logged_in(&stranger, "Ann <b>", &user(&fabric, "Ann <b>", "viewer").await);
     let admin = logged_in(&stranger, "root", &user(&fabric, "root", "admin").await);
+    // A body that never arrives in full. The answer is read at the end.
+    let slow = admin.start(
+        "POST",
+        "/api/v1/backups",
+        &["--header", "content-length: 9", "--data-raw", "{"],
+    );
     let calls = documented();
     assert!(calls.len() > 20, "{calls:?}");
     for (method, path, role) in &calls {
@@ -110,6 +116,9 @@ async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
         ("/api/v1/vms?limit=many", 400),
         ("/api/v1/vms?unknown=1", 400),
         ("/api/v1/vms/nobody", 404),
+        ("/api/v1/jobs?days=-1", 400),
+        ("/api/v1/jobs?format=xls", 400),
+        ("/api/v1/statistics?vm=a&group=b", 400),
         ("/api/v1/jobs/%00", 404),
         ("/api/v2/vms", 404),
         ("/assets/../../etc/passwd", 404),
@@ -134,6 +143,9 @@ async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
     assert_eq!(viewer.ask("GET", "/api/v1/status", None).status, 401);
     assert_eq!(admin.call("DELETE", "/api/v1/session", &json!({})), json!({}));
     assert_eq!(admin.ask("GET", "/api/v1/status", None).status, 401);
+
+    let slow = String::from_utf8(slow.wait_with_output().expect("curl ends").stdout).expect("text");
+    assert!(slow.starts_with("HTTP/1.1 408") && slow.contains("did not arrive"), "{slow}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually};
 
+use crate::alerts::{http, message, server};
 use crate::console::{console, logged_in, user};
 
 /// Markup in a name must be displayed, not executed.
@@ -33,6 +34,27 @@ pub(crate) fn is_open_to_all(browser: &Browser, page: &str) {
     assert_eq!(browser.barriers().unwrap_or_default(), Vec::<String>::new(), "{page}");
 }
 
+/// Finds `/etc/fstab` in the newest recovery point of a VM, and returns its download.
+pub(crate) async fn find_fstab(
+    place: std::net::SocketAddr,
+    name: &str,
+    password: &str,
+    vm: &str,
+) -> serde_json::Value {
+    let browser = Browser::open(1024, 768, false);
+    log_in(&browser, place, name, password).await;
+    browser.press(vm).await;
+    browser.press("Files").await;
+    browser.fill("search", "fstab").await;
+    browser.reach("Find").await;
+    browser.shows("/etc/fstab").await;
+    picture(&browser, "files");
+    is_open_to_all(&browser, "files");
+    let download =
+        "return fetch(document.querySelector('td a[download]').href).then((file) => file.text())";
+    browser.script(download).expect("a download")
+}
+
 /// Saves a screenshot if `OUTRIDER_PICTURES` names a folder.
 pub(crate) fn picture(browser: &Browser, name: &str) {
     if let Some(folder) = std::env::var_os("OUTRIDER_PICTURES") {
@@ -45,11 +67,15 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     if !browser::is_there() {
         return;
     }
-    let mut fabric = Fabric::start(Plan::default()).await;
+    let (hook, calls) = server(http);
+    let coordinator_settings =
+        format!("[alerts]\nrestores = true\nwebhooks = [{{ url = 'http://{hook}/' }}]");
+    let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
-    fabric.operator.group("servers", &[VM], rpc::Policy::default()).await;
+    let daily = rpc::Policy { every_ms: 86_400_000, ..rpc::Policy::default() };
+    fabric.operator.group("servers", &[VM], daily).await;
     let place = console(&mut fabric, 0).await;
-    let password = user(&fabric, "Ann", "restore-operator").await;
+    let password = user(&fabric, "Ann", "admin").await;
     let browser = Browser::open(1440, 900, false);
     log_in(&browser, place, "Ann", &password).await;
 
@@ -64,7 +90,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     .await;
 
     // The page updates without a reload.
-    browser.shows("Restore").await;
+    browser.shows("The virtual machine can be restored").await;
     picture(&browser, "overview");
     browser.press("Restore").await;
     browser.shows("restored on alpha").await;
@@ -78,6 +104,23 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     let copy = fabric.seen(&format!("{VM} restored")).await;
     assert_eq!(copy.host, "alpha");
     fabric.assert_disks_are(&copy, &point).await;
+    assert!(message(&calls, "Outrider: restore of").await.contains(&point.point_id));
+
+    // The search keeps the focus while its results change.
+    browser.press("Virtual machines").await;
+    browser.fill("search", "no such name").await;
+    browser.shows("No virtual machine matches").await;
+    assert_eq!(browser.script("return document.activeElement.name").expect("a field"), "search");
+
+    browser.press("Alarms").await;
+    browser.press("Send a test message").await;
+    browser.shows("Sent: webhook 127.0.0.1").await;
+    message(&calls, "This is a test").await;
+    picture(&browser, "alarms");
+    is_open_to_all(&browser, "alarms");
+    let restores =
+        calls.lock().expect("no panic").iter().filter(|m| m.contains("restore of")).count();
+    assert_eq!(restores, 1);
     assert_ne!(browser.script("return document.title").expect("a title"), "run");
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
@@ -99,7 +142,7 @@ async fn a_viewer_on_a_phone_sees_everything_and_is_offered_no_changes() {
     for (page, shown) in [
         ("", "mail"),
         ("vms", "mail"),
-        ("vms/mail", "Recovery points by day"),
+        ("vms/mail", "Backup statistics"),
         ("jobs", "completed"),
         ("groups", "servers"),
         ("storage", "s1"),

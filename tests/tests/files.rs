@@ -28,6 +28,10 @@ async fn from_the_console(fabric: &Fabric, address: SocketAddr, point: &str, fst
     let password = user(fabric, "ann", "restore-operator").await;
     let ann = Client::new(address, &fabric.identity(Role::Operator, "op"));
     let ann = logged_in(&ann, "ann", &password);
+    #[cfg(target_os = "linux")]
+    if outrider_tests::browser::is_there() {
+        assert_eq!(crate::console_pages::find_fstab(address, "ann", &password, "web").await, fstab);
+    }
     let get = |path: &str| ann.ask("GET", &format!("/api/v1/files{path}"), None);
     let volumes = get("?vm=web").json();
     assert_eq!(

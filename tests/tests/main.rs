@@ -10,6 +10,7 @@ mod bandwidth;
 mod chart;
 mod checkpoint_trees;
 mod commands;
+mod confined;
 mod console;
 #[cfg(target_os = "linux")]
 mod console_pages;
@@ -38,6 +39,7 @@ mod logins;
 mod losses;
 mod members;
 mod migration;
+mod monitoring;
 mod own_keys;
 mod page_files;
 mod portable_copies;
