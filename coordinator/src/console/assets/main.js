@@ -98,6 +98,9 @@ async function logOut() {
 
 /** Shows the page that the address names. */
 async function go() {
+  // A reload that the previous page asked for would reset the forms of this one.
+  clearTimeout(due);
+  due = null;
   const { entry, parameters, query } = place();
   const moved = current?.hash !== location.hash;
   // A change of the filters keeps the form, so that typing in it is not interrupted.
