@@ -28,6 +28,7 @@ mod storage;
 mod token;
 mod user;
 mod vm;
+mod which;
 mod without_coordinators;
 
 use std::process::ExitCode;

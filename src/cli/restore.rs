@@ -16,6 +16,7 @@ use outrider_proto::rpc;
 use serde_json::json;
 
 use super::connect::Connection;
+use super::which::Which;
 use super::without_coordinators::Offline;
 use super::{Done, job, view};
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
@@ -27,7 +28,10 @@ use crate::roles::What as Part;
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
     #[command(flatten)]
-    what: What,
+    which: Which,
+    /// The VMs that a file names (CSV or TOML), with the host, folder, name, switch and order of each
+    #[arg(long, value_name = "FILE", group = "which")]
+    map: Option<PathBuf>,
     /// The newest recovery point that was taken before this time: 2026-12-24T18:00, 2026-12-24, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "point")]
     before: Option<u64>,
@@ -107,23 +111,6 @@ pub(super) struct Args {
     connection: Connection,
 }
 
-#[derive(Debug, ClapArgs)]
-#[group(required = true, multiple = false)]
-struct What {
-    /// A recovery point
-    #[arg(long)]
-    point: Option<String>,
-    /// The latest point of a VM (name or id); may be given several times
-    #[arg(long)]
-    vm: Vec<String>,
-    /// The latest points of all VMs of a protection group
-    #[arg(long)]
-    group: Option<String>,
-    /// The VMs that a file names (CSV or TOML), with the host, folder, name, switch and order of each
-    #[arg(long, value_name = "FILE")]
-    map: Option<PathBuf>,
-}
-
 /// What a test restore checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Check {
@@ -155,16 +142,15 @@ fn past(text: &str) -> Result<u64, String> {
 impl Args {
     /// Whether the request is about more than the newest point of one VM, or one point.
     fn is_for_many(&self) -> bool {
-        let What { vm, group, map, .. } = &self.what;
-        let several = vm.len() > 1 || group.is_some() || map.is_some() || self.to_host.len() > 1;
+        let several = self.which.is_several() || self.map.is_some() || self.to_host.len() > 1;
         several || self.before.is_some() || self.test.is_some()
     }
 
     /// The restore of one VM.
     fn request(self) -> rpc::RestoreRequest {
-        let first = |texts: &[String]| texts.first().cloned().unwrap_or_default();
-        let (point_id, vm) = (self.what.point.clone().unwrap_or_default(), first(&self.what.vm));
-        rpc::RestoreRequest { point_id, vm, to_host: first(&self.to_host), ..self.options() }
+        let (point_id, vm) = self.which.first();
+        let to_host = self.to_host.first().cloned().unwrap_or_default();
+        rpc::RestoreRequest { point_id, vm, to_host, ..self.options() }
     }
 
     /// The options without the VM and its host.
@@ -235,8 +221,7 @@ async fn to_dir(args: Args, json: bool) -> Done {
     let Some(fabric) = args.offline.open().await? else {
         return Err(Failure::usage("--offline needs --kit FILE"));
     };
-    let vm = args.what.vm.into_iter().next().unwrap_or_default();
-    let point = args.what.point.unwrap_or_default();
+    let (point, vm) = args.which.first();
     let files = fabric.export(&point, &vm, what, to).await?;
     if json {
         output::json(&json!({ "ok": true, "files": files }));

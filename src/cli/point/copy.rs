@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
+use crate::cli::which::Which;
 use crate::operator::Operator;
 use crate::output::{self, bytes};
 use crate::portable::{Copied, Portable};
@@ -19,7 +20,7 @@ use crate::roles::Reading;
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[command(flatten)]
-    what: What,
+    which: Which,
     /// The folder; what it has already is not copied again
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
@@ -30,26 +31,15 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-#[derive(Debug, ClapArgs)]
-#[group(required = true, multiple = false)]
-struct What {
-    /// A recovery point; may be given several times
-    #[arg(long)]
-    point: Vec<String>,
-    /// The latest point of a VM (name or id); may be given several times
-    #[arg(long)]
-    vm: Vec<String>,
-    /// The latest points of all VMs of a protection group
-    #[arg(long)]
-    group: Option<String>,
-}
-
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let operator = args.connection.open()?;
-    let (wanted, missing) = chosen(&operator, args.what).await?;
+    let (wanted, missing) = args.which.resolve(&operator).await?;
+    for vm in &missing {
+        eprintln!("{} has no recovery point to copy", output::plain(vm));
+    }
     let fabric = operator.identity().peer().fabric.parse()?;
     let folder = Portable::open(&args.to, fabric)?;
-    let (mut done, mut failed) = (Vec::new(), missing);
+    let (mut done, mut failed) = (Vec::new(), missing.len());
     for id in wanted {
         let copied = Copied::default();
         let result = copy(&operator, &folder, &id, args.check, &copied).await;
@@ -97,31 +87,4 @@ async fn copy(
     let result = folder.copy(&access, &*reading.store(), &reading.sealer, check, copied).await;
     reading.close().await;
     result.map(|()| access.point.unwrap_or_default())
-}
-
-/// The ids of the points, and the number of VMs that have none.
-async fn chosen(operator: &Operator, what: What) -> Result<(Vec<String>, usize), Failure> {
-    if !what.point.is_empty() {
-        return Ok((what.point, 0));
-    }
-    let vm = |vm| rpc::WantedVm { vm, ..rpc::WantedVm::default() };
-    let request = rpc::RestoresRequest {
-        group: what.group.unwrap_or_default(),
-        vms: what.vm.into_iter().map(vm).collect(),
-        options: Some(rpc::RestoreRequest::default()),
-        ..rpc::RestoresRequest::default()
-    };
-    // The plan of a restore knows which points are whole.
-    let plan = operator.plan_restores(request).await?;
-    let (mut ids, mut missing) = (Vec::new(), 0);
-    for restore in plan.restores {
-        match restore.point {
-            Some(point) => ids.push(point.point_id),
-            None => {
-                missing += 1;
-                eprintln!("{} has no recovery point to copy", output::plain(&restore.vm_name));
-            }
-        }
-    }
-    Ok((ids, missing))
 }

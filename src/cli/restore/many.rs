@@ -17,16 +17,8 @@ const NAMED: usize = 3;
 
 /// Restores or tests the VMs, or shows the plan.
 pub(super) async fn run(args: Args, json: bool) -> Done {
-    let mut vms: Vec<rpc::WantedVm> = args
-        .what
-        .vm
-        .iter()
-        .map(|vm| rpc::WantedVm { vm: vm.clone(), ..rpc::WantedVm::default() })
-        .collect();
-    if let Some(point_id) = args.what.point.clone() {
-        vms.push(rpc::WantedVm { point_id, ..rpc::WantedVm::default() });
-    }
-    if let Some(path) = &args.what.map {
+    let rpc::RestoresRequest { group, mut vms, .. } = args.which.request();
+    if let Some(path) = &args.map {
         let map = map::read(path)?;
         if !map.unused.is_empty() {
             eprintln!("warning: these columns of the map are not used: {}", map.unused.join(", "));
@@ -36,7 +28,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let (plan, wait) = (args.plan, args.wait);
     let operator = args.connection.open()?;
     let request = rpc::RestoresRequest {
-        group: args.what.group.clone().unwrap_or_default(),
+        group,
         vms,
         hosts: args.to_host.clone(),
         before_unix_ms: args.before.unwrap_or_default(),
