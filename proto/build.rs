@@ -13,6 +13,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "console",
         "layout",
         "restores",
+        "imports",
+        "verification",
     ]
     .map(|f| format!("proto/{f}.proto"));
     for file in &files {

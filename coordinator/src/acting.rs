@@ -115,6 +115,10 @@ pub(crate) fn describe(state: &State, change: &Change) -> (String, String) {
             ("confirm recovery", String::new())
         }
         Change::People(change) => return person(change),
+        Change::Import(change) => change.describe(),
+        Change::Verified { point, level, .. } => {
+            ("verify recovery point", format!("{point} ({})", level.name()))
+        }
         Change::Keep(change) => return change.describe(state),
         Change::Layout(change) => return change.describe(),
         Change::Revocation(change) => return change.describe(),

@@ -135,7 +135,7 @@ pub(crate) async fn fold(
 }
 
 /// Checks signatures outside of the runtime's threads.
-async fn judge<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn judge<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let _turn = JUDGES.acquire().await.expect("this semaphore is never closed");
     match tokio::task::spawn_blocking(work).await {
         Ok(judged) => judged,
@@ -157,7 +157,7 @@ fn settled(state: &State, job: JobId, epoch: LeaseEpoch) -> Option<rpc::CommitRe
     (known && job.current(epoch).is_none()).then(|| superseded(job.superseded(epoch)))
 }
 
-fn claims(
+pub(crate) fn claims(
     leader: &Leader,
     job: JobId,
     windows: &[rpc::WindowClaim],
@@ -216,7 +216,7 @@ fn proposal(
     })
 }
 
-fn committed(point: PointId) -> rpc::CommitReply {
+pub(crate) fn committed(point: PointId) -> rpc::CommitReply {
     rpc::CommitReply {
         outcome: rpc::CommitOutcome::Committed.into(),
         point_id: point.to_string(),
@@ -224,7 +224,7 @@ fn committed(point: PointId) -> rpc::CommitReply {
     }
 }
 
-fn superseded(reason: String) -> rpc::CommitReply {
+pub(crate) fn superseded(reason: String) -> rpc::CommitReply {
     rpc::CommitReply {
         outcome: rpc::CommitOutcome::Superseded.into(),
         reason,
@@ -232,7 +232,7 @@ fn superseded(reason: String) -> rpc::CommitReply {
     }
 }
 
-fn receipts_lacking(lacking: &Lacking) -> rpc::CommitReply {
+pub(crate) fn receipts_lacking(lacking: &Lacking) -> rpc::CommitReply {
     let pgs: &[PgId] = match lacking {
         Lacking::Pgs(pgs) => pgs,
         Lacking::NoLayout | Lacking::Root { .. } => &[],

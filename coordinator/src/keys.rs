@@ -180,6 +180,14 @@ impl KeyRing {
         ticket.sign(&self.ticket)
     }
 
+    /// Returns the text of a report and its signature. Tickets and receipts begin with the byte 1,
+    /// which JSON never does, so the signature cannot pass for theirs.
+    pub(crate) fn sign_report(&self, report: &serde_json::Value) -> (String, Vec<u8>) {
+        let text = format!("{report:#}\n");
+        let signature = self.ticket.sign(text.as_bytes()).as_ref().to_vec();
+        (text, signature)
+    }
+
     /// Signs a folded receipt. Any leader of the fabric can verify it.
     pub(crate) fn sign_folded(&self, receipt: &FoldedReceipt) -> Vec<u8> {
         receipt.sign(&self.ticket)

@@ -2,7 +2,7 @@
 //! without any coordinator.
 
 pub(crate) mod nodes;
-mod points;
+pub(crate) mod points;
 mod rebuild;
 mod returning;
 pub(crate) mod seal;

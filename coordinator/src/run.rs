@@ -455,6 +455,11 @@ fn serve(
         .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
         .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
         .add_service(ByCertificate(OperatorService::restores(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::imports(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::verifications(
+            Arc::clone(leader),
+            tasks.clone(),
+        )))
         .add_service(PassingService::server(site.clone(), tasks.clone()))
         .add_service(ByCertificate(OperatorService::retention(Arc::clone(leader), tasks.clone())))
         .add_service(ByCertificate(OperatorService::layout(Arc::clone(leader), tasks.clone())))

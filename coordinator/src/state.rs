@@ -22,6 +22,7 @@ pub(crate) mod facts;
 mod forget;
 pub(crate) mod groups;
 pub(crate) mod hosts;
+pub(crate) mod imports;
 mod inheriting;
 pub(crate) mod jobs;
 pub(crate) mod keeping;
@@ -38,6 +39,7 @@ pub(crate) mod pruning;
 pub(crate) mod recovery;
 pub(crate) mod revocation;
 pub(crate) mod tallies;
+pub(crate) mod verified;
 pub(crate) mod vms;
 pub(crate) mod wishes;
 
@@ -47,7 +49,7 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
-use outrider_proto::ids::{DutyId, GroupId, VmKey};
+use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use change::{Change, Command, Outcome, Refusal};
@@ -128,6 +130,12 @@ pub(crate) struct State {
     /// Results of the last test restores.
     #[serde(with = "pairs", skip_serializing_if = "OrdMap::is_empty")]
     pub(crate) proofs: OrdMap<VmKey, Proof>,
+    /// Results of verifications, and measured restore times.
+    #[serde(skip_serializing_if = "verified::Verified::is_empty")]
+    pub(crate) verified: verified::Verified,
+    /// Open imports, by the id that the point has in its folder.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) imports: BTreeMap<PointId, imports::Import>,
     /// Retention rules, holds, locks, and deleted points.
     pub(crate) keeping: Keeping,
     /// Storage nodes and the layout.
@@ -218,6 +226,8 @@ impl State {
             Change::Layout(change) => self.change_layout(*change),
             Change::Prune(prune) => self.prune(*prune),
             Change::Recovery(change) => self.change_recovery(*change),
+            Change::Import(change) => self.change_import(*change, now),
+            Change::Verified { point, level, check } => self.note_check(point, level, check),
             Change::RaiseLevel { level } => self.raise_level(level),
             Change::KnowMembers { ids } => self.know_members(ids),
             Change::Keep(change) => self.keep(*change, now),

@@ -105,7 +105,14 @@ pub fn point(p: &rpc::Point) -> Value {
         "reasons": p.reasons, "incarnation": p.incarnation, "checkpoint_id": p.checkpoint_id,
         "tracking_unproven": p.tracking_unproven, "disks": disks(&p.disks), "hosts": p.hosts,
         "parent_point_id": p.parent_point_id, "missing": missing(p), "damage": p.damage, "remedy": p.remedy,
-        "proof": p.proof.as_ref().map(proof),
+        "proof": p.proof.as_ref().map(proof), "verified": p.verified.iter().map(verification).collect::<Vec<_>>(),
+    })
+}
+
+/// Result of a recovery point's verification at one level.
+pub fn verification(v: &rpc::Verification) -> Value {
+    json!({
+        "level": v.level, "ok": v.failure.is_empty(), "failure": v.failure, "unix_ms": v.unix_ms, "took_ms": v.took_ms, "by": v.by,
     })
 }
 

@@ -156,6 +156,15 @@ impl Manifest {
         Links::Manifest(config.chain(trees).filter(|l| !l.id.is_hole()).collect())
     }
 
+    /// The ids of [`Self::links`] with their levels, and holes, for a copy under other keys.
+    pub fn links_mut(&mut self) -> impl Iterator<Item = (u8, &mut ChunkId)> {
+        let of_checkpoints = self.tree.checkpoints.iter_mut().flat_map(|c| &mut c.config);
+        let config = self.config.iter_mut().chain(of_checkpoints).flat_map(|f| &mut f.chunks);
+        let former = self.tree.former.iter_mut().map(|f| &mut f.disk);
+        let layers = self.disks.iter_mut().chain(former).flat_map(|d| &mut d.layers);
+        config.map(|id| (0, id)).chain(layers.map(|l| (l.root_level, &mut l.root)))
+    }
+
     /// Seals the manifest. The record's id is the manifest's id.
     ///
     /// # Errors

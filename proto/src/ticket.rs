@@ -15,6 +15,8 @@ use crate::wire::{DecodeError, Put, Reader};
 
 /// Validity of a ticket that is renewed together with its job's lease.
 pub const LIFE: Duration = Duration::from_secs(12 * 3600);
+/// Offset of the job id in an encoded ticket.
+const JOB: usize = 24;
 /// Offset of the expiry time in an encoded ticket.
 const NOT_AFTER: usize = 80;
 
@@ -37,6 +39,12 @@ pub fn replaces(new: &[u8], old: &[u8]) -> bool {
         (Some(new), Some(old)) => new >= old.saturating_add(share_of_life(4)),
         (new, _) => new.is_some(),
     }
+}
+
+/// The job that an encoded ticket names, for its holder. The signature is not checked.
+#[must_use]
+pub fn job_of(ticket: &[u8]) -> Option<JobId> {
+    Some(JobId::from_bytes(*ticket.get(JOB..)?.first_chunk()?))
 }
 
 fn share_of_life(parts: u64) -> u64 {

@@ -27,8 +27,9 @@ use crate::alarms::{Alarm, Code};
 use crate::capacity::added_per_day;
 use crate::config::RetentionConfig;
 use crate::raft::{ProposeError, levels};
-use crate::state::State;
+use crate::state::imports::ImportChange;
 use crate::state::jobs::{Job, Work};
+use crate::state::{Change, State};
 
 /// Why collection waits while data moves: it must not miss a copy in transit and remove the old
 /// one. The wait ends by itself.
@@ -340,6 +341,10 @@ impl Leader {
             Next::Ask => {
                 // Only a proven leader knows all backups that started before this moment.
                 if self.member.prove().await? == term {
+                    // Imports may have heard that condemned data is present, and must ask again.
+                    if self.member.replica().read(|state| !state.imports.is_empty()) {
+                        self.propose(Change::Import(Box::new(ImportChange::Fence))).await?;
+                    }
                     let attempts: BTreeSet<Attempt> =
                         self.member.replica().read(|state| under_way(state).collect());
                     tracing::info!(

@@ -51,6 +51,10 @@ pub(crate) const REVOCATION: u32 = 7;
 pub(crate) const PLACES: u32 = 7;
 /// Since this level, a restore that is given up ends only when its host has removed what it wrote.
 pub(crate) const UNDONE: u32 = 7;
+/// Since this level, recovery points can be imported from folders.
+pub(crate) const IMPORTS: u32 = 7;
+/// Since this level, the state records verifications of recovery points and restore times.
+pub(crate) const VERIFIED: u32 = 7;
 /// Since this level, the state records moves of VMs, and which failed runs a user has seen.
 pub(crate) const MOVES: u32 = 7;
 /// Since this level, backups stay in the statistics when their jobs are removed.
@@ -134,6 +138,8 @@ pub(crate) fn level_of(change: &Change) -> u32 {
             KeepingChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => GROUPS,
             _ => KEEPING,
         },
+        Change::Import(_) => IMPORTS,
+        Change::Verified { .. } => VERIFIED,
         Change::Layout(_) => LAYOUT,
         Change::Damage { .. } => DAMAGE,
         Change::AlertSent(_) => ALERTS,

@@ -95,19 +95,34 @@ pub(crate) async fn from_root(
     keys: &RootKeys<'_>,
     record: &Record,
 ) -> Result<Point, NotAPoint> {
-    let domain = record.header().domain;
-    let sealer = keys.sealer(domain)?;
-    sealer.open(record)?;
+    keys.sealer(record.header().domain)?.open(record)?;
     let root = Root::decode(record.clear())?;
     durable(store, &[root.manifest]).await?;
     let manifest = store.get(&[root.manifest]).await?.remove(0);
     let links = Links::decode(manifest.clear())?;
-    let manifest = Manifest::open(&sealer, &manifest)?;
-    if manifest.point != root.point {
-        return Err(NotAPoint::Other(manifest.point));
-    }
+    let reason = "taken in from its root record on the storage nodes: the coordinators had lost it";
+    let point = from_records(keys, record, &manifest, reason.to_owned())?;
     whole(store, links.children().collect()).await?;
-    Ok(Point { domain: keys.own(domain), ..point(root, manifest) })
+    Ok(point)
+}
+
+/// The point that a root record and its manifest describe, with the `reason` why it is listed.
+pub(crate) fn from_records(
+    keys: &RootKeys<'_>,
+    root: &Record,
+    manifest: &Record,
+    reason: String,
+) -> Result<Point, NotAPoint> {
+    let domain = root.header().domain;
+    let sealer = keys.sealer(domain)?;
+    sealer.open(root)?;
+    let root = Root::decode(root.clear())?;
+    let mut opened = Manifest::open(&sealer, manifest)?;
+    if opened.point != root.point || manifest.id() != root.manifest {
+        return Err(NotAPoint::Other(opened.point));
+    }
+    opened.reasons.push(reason);
+    Ok(Point { domain: keys.own(domain), ..point(root, opened) })
 }
 
 /// Checks that everything below these links is durable. Pages that disks and layers share are
@@ -157,11 +172,6 @@ fn point(root: Root, manifest: Manifest) -> Point {
         "OFF" => Consistency::Off,
         _ => Consistency::Crash,
     };
-    let mut reasons = manifest.reasons;
-    reasons.push(
-        "taken in from its root record on the storage nodes: the coordinators had lost it"
-            .to_owned(),
-    );
     let disk_bytes = manifest.disks.iter().map(|d| d.size).sum();
     Point {
         id: root.point,
@@ -176,7 +186,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         consistency,
         kind: BackupKind::Incremental,
         stats: Stats { disk_bytes, ..Stats::default() },
-        reasons: reasons.into(),
+        reasons: manifest.reasons.into(),
         checkpoint: manifest.checkpoint.to_string(),
         tracking_unproven: manifest.tracking_unproven,
         disks: manifest

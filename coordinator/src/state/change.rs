@@ -19,6 +19,7 @@ use super::enrolment::{Authority, Enrol, NewToken};
 use super::groups::change::GroupChange;
 use super::groups::{NewGroup, Policy};
 use super::hosts::Attached;
+use super::imports::ImportChange;
 use super::jobs::{NewJob, Report};
 use super::keeping::KeepingChange;
 use super::lasting::Lasting;
@@ -28,6 +29,7 @@ use super::points::Proposal;
 use super::pruning::Prune;
 use super::recovery::RecoveryChange;
 use super::revocation::Revocation;
+use super::verified::{Check, Level};
 use super::vms::Sighting;
 use super::wishes::{LayoutChange, LayoutRefusal};
 
@@ -140,6 +142,10 @@ pub(crate) enum Change {
     Prune(Box<Prune>),
     /// Returns lost points, or confirms a recovery.
     Recovery(Box<RecoveryChange>),
+    /// A step in the import of a recovery point from a folder.
+    Import(Box<ImportChange>),
+    /// Records a verification that an operator's machine has run.
+    Verified { point: PointId, level: Level, check: Check },
     /// All members understand commands up to this level (`raft::levels`).
     RaiseLevel { level: u32 },
     /// Records numbers of coordinators. They are never given to another one.

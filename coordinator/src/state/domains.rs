@@ -60,7 +60,7 @@ impl State {
     }
 
     /// The domain in which a VM is backed up. `None`: the shared one.
-    pub(super) fn domain_of(&self, vm: &VmKey) -> Option<DomainId> {
+    pub(crate) fn domain_of(&self, vm: &VmKey) -> Option<DomainId> {
         self.group_of(vm).and_then(|(_, group)| group.domain)
     }
 }

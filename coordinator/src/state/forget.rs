@@ -113,6 +113,7 @@ impl State {
         self.cleanups.remove(key);
         self.lasting.remove(key);
         self.proofs.remove(key);
+        self.verified.restores.remove(key);
     }
 
     /// The first incarnation of a VM. It is higher than those of the points that the VM left when

@@ -369,6 +369,7 @@ impl State {
                     self.keeping.removing.remove(&id);
                     self.keeping.deleted.remove(&id);
                     self.keeping.holds.remove(&id);
+                    self.verified.points.remove(&id);
                     self.keeping.locks.remove(&id);
                 }
                 Outcome::Done

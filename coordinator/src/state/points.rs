@@ -1,4 +1,4 @@
-//! Recovery points, and the only function that commits one.
+//! Recovery points, and the commit of a backup.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::facts::{BackupKind, Consistency, Disk, Stats};
 use super::jobs::Work;
+use super::verified::Level;
 use super::{Outcome, Refusal, State};
 
 /// A complete, restorable state of a VM.
@@ -50,7 +51,7 @@ impl Point {
     }
 
     /// Makes the point a part of another VM's history.
-    pub(super) fn pass_to(&mut self, heir: &VmKey) {
+    pub(crate) fn pass_to(&mut self, heir: &VmKey) {
         let origin = self.origin().clone();
         self.vm = heir.clone();
         self.taken_of = Some(origin).filter(|origin| origin != heir);
@@ -91,7 +92,7 @@ impl State {
         let Some(lease) = job.current(p.epoch) else {
             return Outcome::Superseded(job.superseded(p.epoch));
         };
-        let Work::Backup { point, .. } = &job.work else {
+        let Work::Backup { point, kind, .. } = &job.work else {
             return Refusal::WrongKind { job: p.job, expected: "backup".to_owned() }.into();
         };
         if *point != p.point {
@@ -106,13 +107,11 @@ impl State {
         if vm.incarnation != lease.incarnation {
             return Outcome::Superseded("the VM's disks were replaced meanwhile".to_owned());
         }
-        let storage = &self.storage;
-        let fresh = |(name, incarnation): &(String, NodeIncarnation)| {
-            storage.nodes.get(name).is_some_and(|node| node.incarnation == *incarnation)
-        };
-        if storage.layout.epoch != p.layout || !p.witnesses.iter().all(fresh) {
+        if !self.receipts_hold(p.layout, &p.witnesses) {
             return Outcome::ReceiptsVoid;
         }
+        // Only the ticket of such a job makes storage nodes read what they confirm.
+        let compared = *kind == BackupKind::ConsistencyCheck && p.kind == *kind;
         let hosts = job.hosts().into();
         // The duration covers all attempts, not only that of the host that committed.
         let began = job.attempts.first().map_or(now, |a| a.started_ms);
@@ -148,6 +147,21 @@ impl State {
             job.data_safe = true;
             job.stats = stats;
         }
+        if compared {
+            self.note_job_check(p.job, p.point, Level::Source, String::new(), now);
+        }
         Outcome::Committed(p.point)
+    }
+
+    /// Whether the layout and the nodes that receipts were checked against are still current.
+    pub(super) fn receipts_hold(
+        &self,
+        layout: LayoutEpoch,
+        witnesses: &[(String, NodeIncarnation)],
+    ) -> bool {
+        let fresh = |(name, incarnation): &(String, NodeIncarnation)| {
+            self.storage.nodes.get(name).is_some_and(|node| node.incarnation == *incarnation)
+        };
+        self.storage.layout.epoch == layout && witnesses.iter().all(fresh)
     }
 }

@@ -9,6 +9,7 @@ use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use serde::{Deserialize, Serialize};
 
 use super::jobs::{End, Job, Report, Restore, Work};
+use super::verified::Level;
 use super::{Outcome, Refusal, State};
 
 /// Names of the VMs of test restores begin with this, followed by the start of the job's id.
@@ -137,6 +138,13 @@ impl State {
                     self.jobs.release(id, &format!("failed: {why}"), at, now);
                     self.jobs.close(id, epoch);
                     return Outcome::Done;
+                }
+                if let Some(restore) = job.test_restore().filter(|_| !good) {
+                    let level =
+                        if restore.boot_check.is_some() { Level::Boot } else { Level::Restore };
+                    let (point, failure) =
+                        (restore.point, format!("the test restore failed: {why}"));
+                    self.note_job_check(id, point, level, failure, now);
                 }
                 let result = if good { ProofResult::Proven } else { ProofResult::Failed(why) };
                 self.note_proof(id, result, now);

@@ -10,6 +10,7 @@ use outrider_proto::ids::{DutyId, JobId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use super::duties::Duty;
+use super::imports::job_of;
 use super::jobs::End;
 use super::points::Point;
 use super::{Outcome, State};
@@ -48,6 +49,7 @@ impl State {
     pub(crate) fn recover(&mut self, generation: u64, state_ms: u64, now: u64) {
         let voided: BTreeSet<_> = self.jobs.unfinished().map(|job| job.id).collect();
         self.generation = generation;
+        self.imports.clear();
         self.recovery =
             Some(Recovery { at_ms: now, state_ms, voided: voided.clone(), confirmed_by: None });
         for id in voided {
@@ -113,12 +115,18 @@ impl State {
         if self.recovery.is_some() && !self.bases.contains_key(&point.vm) {
             self.unbased.insert(point.vm.clone(), UNBASED.to_owned());
         }
+        if point.job == job_of(point.id) {
+            self.hold_imported(point.id, point.committed_ms);
+        }
         self.points.insert(point.id, point);
     }
 
     /// Whether a root record of this job, taken at `taken_ms`, may belong to a committed point. A
     /// running job will report its commit itself. Of a pruned job, only the commit is recorded.
     pub(crate) fn may_be_of(&self, job: JobId, point: PointId, taken_ms: u64) -> bool {
+        if job == job_of(point) {
+            return self.imports.values().all(|import| import.point != point);
+        }
         if let Some(committed) = self.jobs.committed(job) {
             return committed == point;
         }

@@ -7,6 +7,7 @@ use outrider_proto::rpc::{self, Claim, CollectionStep};
 
 use crate::capacity::Groups;
 use crate::state::State;
+use crate::state::imports::job_of;
 use crate::state::points::Point;
 
 #[derive(Debug, Default)]
@@ -37,13 +38,15 @@ pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
         _ if state.points.contains_key(&point.id) => Claim::Kept,
         _ => Claim::Deleted,
     };
+    let imports = || state.imports.values().map(|import| (job_of(import.point), import.created_ms));
+    let open = || state.jobs.unfinished().map(|job| (job.id, job.created_ms)).chain(imports());
     Payload {
         claims: points().map(|point| claim(point).into()).collect(),
         manifests: points().flat_map(|point| point.manifest.0).collect(),
         groups,
         numbers: numbers.into_iter().map(|(_, group)| group).collect(),
-        open_jobs: state.jobs.unfinished().flat_map(|job| job.id.to_bytes()).collect(),
-        open_since_ms: state.jobs.unfinished().map(|job| job.created_ms).min().unwrap_or(0),
+        open_jobs: open().flat_map(|(job, _)| job.to_bytes()).collect(),
+        open_since_ms: open().map(|(_, created_ms)| created_ms).min().unwrap_or(0),
     }
 }
 

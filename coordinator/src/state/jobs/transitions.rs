@@ -191,6 +191,8 @@ impl State {
                 Outcome::Superseded(job.superseded(epoch))
             };
         }
+        self.note_restored(id, &report, now);
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
         if job.test_restore().is_some() {
             return self.finish_test_restore(id, epoch, report, retry_at_ms, now);
         }
