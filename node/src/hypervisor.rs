@@ -21,6 +21,8 @@ mod foreign_image;
 #[path = "hypervisor/foreign_image_windows.rs"]
 mod foreign_image;
 mod frozen;
+#[cfg(windows)]
+mod gateway_windows;
 pub mod hyperv;
 mod inventory;
 pub mod leftovers;
@@ -40,6 +42,8 @@ pub use capture::{
 pub use error::{HypervisorError, Retry};
 pub(crate) use frozen::read_exact;
 pub use frozen::{FrozenSource, open_chain};
+#[cfg(windows)]
+pub use gateway_windows::Gateway;
 pub use inventory::{
     Change, DiskSeen, FILLING, Found, HeldBack, HostView, Inventory, Power, ReplicaRole, VmSeen,
     VmState,
@@ -49,6 +53,8 @@ pub use loan::{LentDisk, Loan};
 pub use names::{CHECKPOINT_PREFIX, is_outrider_name};
 pub use new_disk::{ImageKind, NewDisk, image_extension, new_child, new_image};
 pub use new_vm::{Defined, DiskAside, HostFacts, Networks, NewVm, RestoredCheckpoint, SetAside};
+#[cfg(unix)]
+pub use qemu::Gateway;
 
 /// The hypervisor of this host.
 pub trait Hypervisor: Capture + Lifecycle {}

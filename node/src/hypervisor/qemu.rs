@@ -12,6 +12,7 @@
 //! | `freeze` | freezing guests, and guaranteeing that they are thawed |
 //! | `nbd`, `frozen` | reading the exported disks |
 //! | `lending`, `nbd_server` | VMs that run from their recovery point while their disks are filled |
+//! | `gateway` | the disks of a recovery point as writable exports for any NBD client |
 //! | `definition`, `apart`, `network`, `process`, `new_disk` | defining VMs from recovery points |
 //! | `old_disk` | reading the disk of a VM that is replaced |
 //! | `boot`, `console`, `screen` | detecting whether they boot |
@@ -30,6 +31,7 @@ mod error;
 mod fleet;
 mod freeze;
 mod frozen;
+mod gateway;
 mod guest;
 mod images;
 mod leftovers;
@@ -68,6 +70,7 @@ use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
 pub use error::QemuError;
+pub use gateway::Gateway;
 pub use qmp::{QmpError, Version};
 
 use self::checkpoint::{Broken, Checkpoints, Open, OpenDisk};

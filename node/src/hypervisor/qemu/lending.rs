@@ -30,7 +30,7 @@ const JOB: &str = "outrider-fill-";
 /// How long reads of a VM wait for an agent that restarts, in seconds.
 const RECONNECT: u32 = 3600;
 /// Longest path of a Unix socket, in bytes.
-const LONGEST_SOCKET: usize = 107;
+pub(super) const LONGEST_SOCKET: usize = 107;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 impl Qemu {
@@ -222,7 +222,7 @@ async fn flush(machine: &Machine, disk: &Disk) -> Result<(), QmpError> {
 }
 
 /// Creates an image over an export.
-async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
+pub(super) async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
     let below = json!({
         "driver": "raw",
         "file": {
