@@ -27,6 +27,7 @@ mod status;
 mod storage;
 mod token;
 mod user;
+mod verify;
 mod vm;
 mod which;
 mod without_coordinators;
@@ -91,6 +92,9 @@ enum Command {
     Instant(instant::Command),
     /// Write the disks of a recovery point as files on this machine: VHDX, VHD, raw, qcow2 or VMDK
     Export(export::Args),
+    /// Prove that recovery points can be restored, and report the results
+    #[command(subcommand)]
+    Verify(verify::Command),
     /// Files in a recovery point, without restoring its disks
     #[command(subcommand)]
     Files(files::Command),
@@ -149,6 +153,7 @@ impl Cli {
             Command::Restore(args) => restore::run(args, json).await,
             Command::Instant(command) => instant::run(command, json).await,
             Command::Export(args) => export::run(args, json).await,
+            Command::Verify(command) => Box::pin(verify::run(command, json)).await,
             Command::Files(command) => files::run(command, json).await,
             Command::User(command) => user::run(command, json).await,
             Command::Audit(args) => audit::audit(args, json).await,

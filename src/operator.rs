@@ -12,12 +12,14 @@ use outrider_process::identity::{Identity, unix_now};
 use outrider_process::leader::LeaderClient;
 use outrider_process::renewal::renew;
 use outrider_proto::rpc::groups_client::GroupsClient;
+use outrider_proto::rpc::imports_client::ImportsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::plans_client::PlansClient;
 use outrider_proto::rpc::restores_client::RestoresClient;
 use outrider_proto::rpc::retention_client::RetentionClient;
 use outrider_proto::rpc::revocations_client::RevocationsClient;
 use outrider_proto::rpc::storage_layout_client::StorageLayoutClient;
+use outrider_proto::rpc::verifications_client::VerificationsClient;
 use outrider_proto::{rpc, status};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -410,6 +412,34 @@ impl Operator {
         request: rpc::RestoresRequest,
     ) -> Result<rpc::RestoresPlan, Status> {
         ask!(self, RestoresClient, start_restores, request)
+    }
+
+    pub(crate) async fn begin_import(
+        &self,
+        request: rpc::BeginImportRequest,
+    ) -> Result<rpc::ImportAccess, Status> {
+        ask!(self, ImportsClient, begin_import, request)
+    }
+
+    pub(crate) async fn commit_import(
+        &self,
+        request: rpc::CommitImportRequest,
+    ) -> Result<rpc::CommitReply, Status> {
+        ask!(self, ImportsClient, commit_import, request)
+    }
+
+    pub(crate) async fn record_verification(
+        &self,
+        request: rpc::RecordVerificationRequest,
+    ) -> Result<rpc::RecordVerificationReply, Status> {
+        ask!(self, VerificationsClient, record_verification, request)
+    }
+
+    pub(crate) async fn verification_report(
+        &self,
+        request: rpc::VerificationReportRequest,
+    ) -> Result<rpc::SignedReport, Status> {
+        ask!(self, VerificationsClient, verification_report, request)
     }
 
     pub(crate) async fn read_access(&self, point_id: &str) -> Result<rpc::ReadAccessReply, Status> {

@@ -10,9 +10,13 @@
 //! | --- | --- |
 //! | `copying` | copies a recovery point into the folder |
 //! | `folder_store` | the folder in the place of storage nodes |
+//! | `importing` | takes a recovery point into a fabric: attempts, root record, commit |
+//! | `sending` | sends its trees to the storage nodes, under other keys if necessary |
 
 mod copying;
 mod folder_store;
+mod importing;
+mod sending;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use copying::Copied;
 pub(crate) use folder_store::FolderStore;
+pub(crate) use importing::Importer;
 
 use crate::report::Failure;
 
@@ -69,10 +74,15 @@ impl Portable {
     /// Opens a folder that exists.
     pub(crate) fn read(dir: &Path, fabric: FabricId) -> Result<Self, Failure> {
         if !dir.join(POINTS).is_dir() {
-            return Err(Failure::refused(format!("{} holds no recovery points", dir.display()))
-                .hint("Name the folder that `outrider point copy --to` was given."));
+            return Err(no_points(dir));
         }
         Self::open(dir, fabric)
+    }
+
+    /// Opens a folder that exists, whichever fabric made it.
+    pub(crate) fn read_any(dir: &Path) -> Result<Self, Failure> {
+        let first = if dir.join(POINTS).is_dir() { Self::entries_in(dir)?.pop() } else { None };
+        Self::open(dir, first.ok_or_else(|| no_points(dir))?.fabric)
     }
 
     /// Opens a folder, or makes one.
@@ -95,8 +105,12 @@ impl Portable {
 
     /// The recovery points, oldest first.
     fn entries(&self) -> Result<Vec<Entry>, Failure> {
+        Self::entries_in(&self.dir)
+    }
+
+    fn entries_in(dir: &Path) -> Result<Vec<Entry>, Failure> {
         let mut entries = Vec::new();
-        for file in std::fs::read_dir(self.dir.join(POINTS))? {
+        for file in std::fs::read_dir(dir.join(POINTS))? {
             let path = file?.path();
             // Also skips what a crash left of a file that was being written.
             if path.extension().is_none_or(|extension| extension != "json") {
@@ -154,6 +168,11 @@ impl Portable {
     pub(crate) fn store(&self) -> FolderStore {
         FolderStore::new(Arc::clone(&self.store))
     }
+}
+
+fn no_points(dir: &Path) -> Failure {
+    Failure::refused(format!("{} holds no recovery points", dir.display()))
+        .hint("Name the folder that `outrider point copy --to` was given.")
 }
 
 impl Entry {

@@ -7,6 +7,7 @@
 mod export;
 mod guest_files;
 mod parent;
+pub(crate) mod presence;
 #[cfg(windows)]
 pub(crate) mod service;
 
@@ -22,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use export::{Reading, What, export_disks, export_from};
-pub(crate) use guest_files::{OfConsole, with_volumes};
+pub(crate) use guest_files::{OfConsole, point_disks, with_volumes};
 
 use crate::cli::Done;
 use crate::config::{Role, load};

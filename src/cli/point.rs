@@ -1,7 +1,9 @@
 //! `outrider point`
 
 mod copy;
+mod import;
 mod keeping;
+mod serve;
 
 use std::process::ExitCode;
 
@@ -41,6 +43,10 @@ pub(super) enum Command {
     /// Copy recovery points into a folder, for example on a removable disk, or go on with a copy. They stay encrypted, and
     /// are read with `--offline --kit FILE --from DIR`
     Copy(copy::Args),
+    /// Take recovery points from such a folder into this fabric, or continue an import
+    Import(import::Args),
+    /// Serve the disks of a recovery point to NBD clients; what they write goes into a folder (Linux)
+    Serve(serve::Args),
     #[command(flatten)]
     Keeping(keeping::Keeping),
 }
@@ -50,6 +56,8 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::List { vm, deleted, offline, connection } => (vm, deleted, offline, connection),
         Command::Show { point, connection } => return show(&point, connection, json).await,
         Command::Copy(args) => return Box::pin(copy::run(args, json)).await,
+        Command::Import(args) => return Box::pin(import::run(args, json)).await,
+        Command::Serve(args) => return Box::pin(serve::run(args, json)).await,
         Command::Keeping(command) => return keeping::run(command, json).await,
     };
     let vm = vm.unwrap_or_default();
@@ -85,9 +93,21 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             bytes(stats.read_bytes),
             bytes(stats.sent_bytes),
             p.hosts.join(" -> "),
+            last_verified(p),
         ]
     });
-    let headers = ["point", "vm", "taken", "kind", "consistency", "disks", "read", "sent", "hosts"];
+    let headers = [
+        "point",
+        "vm",
+        "taken",
+        "kind",
+        "consistency",
+        "disks",
+        "read",
+        "sent",
+        "hosts",
+        "verified",
+    ];
     println!("{}", output::right(output::table(headers, rows.collect()), &[5, 6, 7]));
     Ok(ExitCode::SUCCESS)
 }
@@ -108,6 +128,15 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
         disks => text.push_str(&format!(", {disks} disks missing")),
     }
     text
+}
+
+/// Level and age of the last verification. A level that has failed comes before those that passed.
+fn last_verified(p: &rpc::Point) -> String {
+    match p.verified.iter().max_by_key(|v| (!v.failure.is_empty(), v.unix_ms)) {
+        Some(v) if v.failure.is_empty() => format!("{}, {}", v.level, output::ago(v.unix_ms)),
+        Some(v) => format!("FAILED {}, {}", v.level, output::ago(v.unix_ms)),
+        None => "-".to_owned(),
+    }
 }
 
 /// The result of a test restore of the point.
@@ -147,6 +176,10 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     }
     if let Some(proof) = &p.proof {
         println!("proven      {}", proven(proof));
+    }
+    for v in &p.verified {
+        let (age, result) = (output::ago(v.unix_ms), super::verify::verdict(&v.failure));
+        println!("verified    {}, {age} by {}: {result}", v.level, v.by);
     }
     println!("consistency {}", view::consistency(p.consistency()));
     println!("hosts       {}", p.hosts.join(" -> "));

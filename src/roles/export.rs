@@ -13,11 +13,11 @@ use outrider_node::store::ChunkStore;
 use outrider_process::identity::{Identity, Role};
 use outrider_process::kit::RecoveryKit;
 use outrider_proto::error_code;
-use outrider_proto::ids::{ChunkId, FabricId, JobId, LeaseEpoch, WriterId};
+use outrider_proto::ids::{ChunkId, FabricId, LeaseEpoch, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::model;
-use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_proto::{rpc, ticket};
 use outrider_storage_client::{ClientRole, JobAccess, JobStore, Limits, StoreClient};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -167,9 +167,9 @@ impl Reading {
         };
         let client = StoreClient::new(identity, fabric, seen, role, limits)?;
         let store = client.open_job(JobAccess {
-            // Reads do not belong to a window, so any id works. The ticket defines what they may
-            // do.
-            job: JobId::random(),
+            // Storage nodes answer questions about presence only for the job of the ticket.
+            job: ticket::job_of(&access.ticket)
+                .ok_or_else(|| Failure::new("the coordinator sent a malformed ticket"))?,
             ticket: access.ticket.clone().into(),
             lease_epoch: LeaseEpoch(0),
         });

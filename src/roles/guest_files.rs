@@ -13,7 +13,9 @@ use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
 use outrider_files::walk::{Step, walk};
-use outrider_files::{Cause, Choice, GuestSource, Place, RecordSource, Volumes, transfer};
+use outrider_files::{
+    Cause, Choice, GuestSource, Place, PointDisk, RecordSource, Volumes, transfer,
+};
 use outrider_node::store::{ChunkStore, StoreError};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::Manifest;
@@ -55,11 +57,24 @@ pub(crate) async fn with_volumes<T: Send + 'static>(
 }
 
 async fn disks(reading: &Reading, memory: usize) -> Result<Vec<GuestSource>, Failure> {
-    let (store, sealer, id) = (reading.store(), reading.sealer.clone(), reading.manifest);
+    let (source, manifest) = opened(reading).await?;
+    Ok(outrider_files::sources(source, reading.sealer.clone(), &manifest, memory))
+}
+
+/// The disks of a point in the order of their slots, with a cache of `memory` bytes.
+pub(crate) async fn point_disks(
+    reading: &Reading,
+    memory: usize,
+) -> Result<Vec<PointDisk>, Failure> {
+    let (source, manifest) = opened(reading).await?;
+    Ok(outrider_files::disks(source, reading.sealer.clone(), &manifest, memory))
+}
+
+async fn opened(reading: &Reading) -> Result<(Arc<Records>, Manifest), Failure> {
+    let (store, id) = (reading.store(), reading.manifest);
     let record = store.get(&[id]).await?.pop().ok_or(StoreError::Missing { id })?;
-    let manifest = Manifest::open(&sealer, &record)?;
-    let source = Arc::new(Records { store, runtime: Handle::current() });
-    Ok(outrider_files::sources(source, sealer, &manifest, memory))
+    let manifest = Manifest::open(&reading.sealer, &record)?;
+    Ok((Arc::new(Records { store, runtime: Handle::current() }), manifest))
 }
 
 /// Reads records from threads that may block.

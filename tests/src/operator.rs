@@ -59,6 +59,11 @@ impl Operator {
         }
     }
 
+    /// A connection to the leader, for clients of other services.
+    pub async fn channel(&self) -> Channel {
+        self.leader.channel().await.expect("a coordinator")
+    }
+
     async fn call<R, F>(&self, f: F) -> Result<R, Status>
     where
         F: AsyncFn(OperatorClient<Channel>) -> Result<Response<R>, Status>,

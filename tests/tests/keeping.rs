@@ -19,24 +19,24 @@ use crate::migration::quiet;
 const VM: &str = "books";
 
 /// Uses seconds instead of days for the delays.
-fn quick(delay: &str) -> Plan {
+pub(crate) fn quick(delay: &str) -> Plan {
     let settings = format!(
         "retention = {{ delete_delay = \"{delay}\", collect_every = \"1s\", read_time = \"1s\" }}\n"
     );
     Plan { coordinator_settings: settings, ..Plan::default() }
 }
 
-fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
+pub(crate) fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
     tokio::task::block_in_place(|| fabric.operator.cli(args))
 }
 
-fn done(fabric: &Fabric, args: &[&str]) -> Value {
+pub(crate) fn done(fabric: &Fabric, args: &[&str]) -> Value {
     let outcome = cli(fabric, &[args, &["--json"]].concat());
     assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
     outcome.json()
 }
 
-fn refused(fabric: &Fabric, args: &[&str], word: &str) {
+pub(crate) fn refused(fabric: &Fabric, args: &[&str], word: &str) {
     let outcome = cli(fabric, args);
     assert!(outcome.code != Some(0) && outcome.stderr.contains(word), "{args:?}: {outcome:?}");
 }
@@ -49,7 +49,7 @@ fn stored(fabric: &Fabric, place: usize) -> u64 {
 }
 
 /// Waits until deleted points are removed everywhere and their space is reclaimed.
-async fn collected(fabric: &Fabric) -> Value {
+pub(crate) async fn collected(fabric: &Fabric) -> Value {
     eventually("deleted points are removed", async || {
         let left = done(fabric, &["point", "list", "--deleted"])["points"].clone();
         if left.as_array().is_some_and(Vec::is_empty) { Ok(()) } else { Err(left.to_string()) }

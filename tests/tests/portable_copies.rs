@@ -12,7 +12,7 @@ use outrider_tests::{Fabric, Plan};
 
 const VM: &str = "ledger";
 
-fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("temporary folders have Unicode names")
 }
 
@@ -22,7 +22,7 @@ fn good(outcome: Outcome) -> Outcome {
 }
 
 /// Damages a record in the middle of the largest segment.
-fn damage(dir: &Path) {
+pub(crate) fn damage(dir: &Path) {
     let segments = std::fs::read_dir(dir.join("data/segments")).expect("segments").flatten();
     let size = |path: &PathBuf| path.metadata().map_or(0, |m| m.len());
     let segment = segments.map(|entry| entry.path()).max_by_key(size).expect("one");

@@ -11,7 +11,9 @@ use uuid::Uuid;
 
 use crate::cli::connect::Connection;
 use crate::cli::{Done, view};
+use crate::operator::Operator;
 use crate::output::{self, bytes};
+use crate::report::Failure;
 
 /// Polling interval while the verification runs.
 const LOOK: Duration = Duration::from_millis(250);
@@ -30,11 +32,30 @@ pub(crate) struct Verify {
 
 pub(crate) async fn run(args: Verify, json: bool) -> Done {
     let operator = args.connection.open()?;
-    let request = rpc::VerifyStorageRequest {
-        id: Uuid::new_v4().to_string(),
-        point_id: args.point.unwrap_or_default(),
-        node: args.node.unwrap_or_default(),
-    };
+    let (point, node) = (args.point.unwrap_or_default(), args.node.unwrap_or_default());
+    let reply = read_all(&operator, point, node, json).await?;
+    let all_read = !reply.nodes.is_empty() && reply.nodes.iter().all(|node| node.state == "done");
+    let whole = all_read && reply.damaged.is_empty();
+    if json {
+        output::json(&json!({
+            "ok": whole,
+            "nodes": reply.nodes.iter().map(node_json).collect::<Vec<_>>(),
+            "damaged_points": reply.damaged.iter().map(view::point).collect::<Vec<_>>(),
+        }));
+    } else {
+        show(&reply, all_read);
+    }
+    Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Lets storage nodes read a point, and waits for them. Empty texts stand for all points and nodes.
+pub(crate) async fn read_all(
+    operator: &Operator,
+    point_id: String,
+    node: String,
+    json: bool,
+) -> Result<rpc::VerifyStorageReply, Failure> {
+    let request = rpc::VerifyStorageRequest { id: Uuid::new_v4().to_string(), point_id, node };
     let shows = !json && std::io::stderr().is_terminal();
     let mut reported = String::new();
     let reply = loop {
@@ -52,18 +73,7 @@ pub(crate) async fn run(args: Verify, json: bool) -> Done {
     if shows && !reported.is_empty() {
         eprintln!();
     }
-    let all_read = !reply.nodes.is_empty() && reply.nodes.iter().all(|node| node.state == "done");
-    let whole = all_read && reply.damaged.is_empty();
-    if json {
-        output::json(&json!({
-            "ok": whole,
-            "nodes": reply.nodes.iter().map(node_json).collect::<Vec<_>>(),
-            "damaged_points": reply.damaged.iter().map(view::point).collect::<Vec<_>>(),
-        }));
-    } else {
-        show(&reply, all_read);
-    }
-    Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(reply)
 }
 
 fn is_over(node: &rpc::NodeVerify) -> bool {

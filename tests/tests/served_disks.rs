@@ -1,0 +1,111 @@
+//! A recovery point as a writable disk for NBD clients.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use outrider_process::identity::Role;
+use outrider_proto::rpc::BackupKind;
+use outrider_tests::binary::outrider;
+use outrider_tests::fabric::MIB;
+use outrider_tests::wait::DEADLINE;
+use outrider_tests::{Fabric, Plan, eventually};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+
+use crate::keeping::{done, refused};
+use crate::portable_copies::text;
+
+fn start(command: &mut Command) -> Child {
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("started")
+}
+
+/// Waits for a line with this text.
+async fn prints(child: &mut Child, wanted: &str) {
+    let mut lines = BufReader::new(child.stdout.as_mut().expect("piped")).lines();
+    loop {
+        let line = tokio::time::timeout(DEADLINE, lines.next_line()).await.expect(wanted);
+        if line.expect("text").expect(wanted).contains(wanted) {
+            return;
+        }
+    }
+}
+
+async fn gateway(fabric: &Fabric, args: &[&str]) -> Child {
+    let mut command = Command::new(outrider());
+    command.args(args).args(["--coordinators", &fabric.addresses[0], "--identity"]);
+    let mut gateway = start(command.arg(fabric.identity(Role::Operator, "op")));
+    prints(&mut gateway, "disk1.sock").await;
+    gateway
+}
+
+async fn write(client: &mut Child, offset: usize, expected: &mut [u8]) {
+    let line = format!("write -P 7 {offset} 1000\n");
+    client.stdin.as_mut().expect("piped").write_all(line.as_bytes()).await.expect("sent");
+    prints(client, "wrote 1000/1000").await;
+    expected[offset..offset + 1000].fill(7);
+}
+
+async fn closed(socket: &Path) {
+    eventually("qemu-nbd has ended", async || {
+        match tokio::net::UnixStream::connect(socket).await {
+            Ok(_) => Err("it listens".to_owned()),
+            Err(_) => Ok(()),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_killed() {
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("web", "alpha", 8 * MIB).await;
+    let point = fabric.operator.backed_up("web", BackupKind::Full).await;
+    let other = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    let raw = fabric.dir().join("raw");
+    let exported = done(
+        &fabric,
+        &["export", "--format", "raw", "--point", &point.point_id, "--to", text(&raw)],
+    );
+    let file = exported["files"][0].as_str().expect("a file");
+    let mut expected = std::fs::read(file).expect("exported");
+    let dir = tempfile::tempdir().expect("a short path");
+    let socket = dir.path().join("disk1.sock");
+    let url = format!("nbd+unix:///?socket={}", socket.display());
+    let serve = |point, dir| ["point", "serve", "--point", point, "--overlay", text(dir)];
+    let args = serve(&point.point_id, dir.path());
+
+    let mut served = gateway(&fabric, &args).await;
+    refused(&fabric, &args, "cannot serve");
+    let mut stranger = tokio::net::UnixStream::connect(&socket).await.expect("it listens");
+    stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("sent");
+    drop(stranger);
+    let mut client = start(Command::new("qemu-io").args(["-f", "raw", &url]));
+    write(&mut client, 70_000, &mut expected).await;
+    served.kill().await.expect("killed");
+    served = gateway(&fabric, &args).await;
+    // The same connection. The rest of this block is read from the point.
+    write(&mut client, 3_000_000, &mut expected).await;
+    assert!(client.wait().await.expect("it ends with its input").success());
+    served.kill().await.expect("killed");
+    closed(&socket).await;
+
+    refused(&fabric, &serve(&other.point_id, dir.path()), "holds writes to recovery point");
+    served = gateway(&fabric, &args).await;
+    std::fs::write(file, expected).expect("written");
+    let compared = Command::new("qemu-img")
+        .args(["compare", "-f", "raw", "-F", "raw", &url, file])
+        .output()
+        .await;
+    assert!(compared.as_ref().is_ok_and(|out| out.status.success()), "{compared:?}");
+    let pid = served.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
+    rustix::process::kill_process(pid.expect("it runs"), rustix::process::Signal::TERM)
+        .expect("signalled");
+    assert!(served.wait().await.expect("it ends").success());
+    closed(&socket).await;
+    fabric.assert_exports_exactly(&point).await;
+}
