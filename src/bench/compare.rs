@@ -179,7 +179,7 @@ impl Host {
         opened.close().await;
         for (n, path) in self.disks.paths.iter().enumerate() {
             if let Some(at) =
-                compare::first_difference(&*open_disk(path)?, &*open_disk(&target(n))?)?
+                compare::first_difference(&*open_disk(path)?, &*open_disk(target(n))?)?
             {
                 return Err(Failure::new(format!(
                     "the restored {} differs at byte {at}",

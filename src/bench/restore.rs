@@ -146,7 +146,7 @@ impl World {
             let source = self.dir.join("source");
             if !source.exists() {
                 std::fs::create_dir(&source)?;
-                outrider_disk::export::to_raw(&*open_disk(&path)?, &source.join("disk.raw"))?;
+                outrider_disk::export::to_raw(&*open_disk(&path)?, source.join("disk.raw"))?;
             }
             let mut repository = peers::Repository::create(*peer, &self.dir)?;
             repository.back_up(&source)?;

@@ -192,64 +192,66 @@ impl Registry {
         let mut harm = self.scrubbing.harm.clone();
         loop {
             tokio::select! {
-                            message = down.message() => {
-                                let Some(message) = message? else { return Ok(()) };
-                                pauses.reset();
-                                if let Some(rpc::storage_down::What::Clock(question)) = &message.what {
-                                    let unix_ms = SystemClock::new().unix_millis();
-                                    let answer = rpc::ClockAnswer { number: question.number, unix_ms };
-                                    self.send(&up, rpc::storage_up::What::Clock(answer)).await?;
-                                    continue;
-                                }
-                                match message.what {
-                                    Some(rpc::storage_down::What::Collection(order)) => {
-                                        self.collecting.orders.send_replace(read_order(&order)?);
-                                    }
-                                    Some(rpc::storage_down::What::Remove(remove)) => {
-                                        let records = remove.records.into_iter().map(Into::into).collect();
-                                        let removed = self.collecting.remover.remove(records).await;
-                                        self.send(&up, rpc::storage_up::What::Removed(removed)).await?;
-                                    }
-                                    Some(rpc::storage_down::What::Locks(locks)) => {
-                                        self.take_locks(locks).await?;
-                                        self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
-                                    }
-                                    Some(rpc::storage_down::What::Verify(orders)) => {
-                                        self.scrubbing.asked.send_replace(wire::orders(orders)?);
-                                    }
-                                    Some(rpc::storage_down::What::Doubted(doubted)) => {
-                                        self.store.losses().doubt_as_reported(wire::ids(&doubted.ids)?);
-                                    }
-            Some(rpc::storage_down::What::Catalogue(points)) => {
-            self.scrubbing.early.take_stock(wire::catalogue(&points)?);
-            }
-            Some(rpc::storage_down::What::Sample(manifest)) => {
-            wire::ids(&manifest)?.into_iter().for_each(|id| self.scrubbing.early.sample(id));
-            }
-                                    _ => self.take(message)?,
-                                }
-                            }
-                            Ok(()) = harm.changed() => {
-                                harm.mark_unchanged();
-                                self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
-                            }
-                            Ok(()) = progress.changed() => {
-                                // Report immediately, because the leader waits for each step.
-                                let reached = progress.borrow_and_update().reached;
-                                if reached != said {
-                                    said = reached;
-                                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
-                                }
-                            }
-                            // Report immediately, because the next step of the layout change waits for this
-                            // node.
-                            Ok(()) = followed.changed() => {
-                                self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
-                            }
-                            _ = reports.tick() => {
-                                self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                message = down.message() => {
+                    let Some(message) = message? else { return Ok(()) };
+                    pauses.reset();
+                    if let Some(rpc::storage_down::What::Clock(question)) = &message.what {
+                        let unix_ms = SystemClock::new().unix_millis();
+                        let answer = rpc::ClockAnswer { number: question.number, unix_ms };
+                        self.send(&up, rpc::storage_up::What::Clock(answer)).await?;
+                        continue;
+                    }
+                    match message.what {
+                        Some(rpc::storage_down::What::Collection(order)) => {
+                            self.collecting.orders.send_replace(read_order(&order)?);
+                        }
+                        Some(rpc::storage_down::What::Remove(remove)) => {
+                            let records = remove.records.into_iter().map(Into::into).collect();
+                            let removed = self.collecting.remover.remove(records).await;
+                            self.send(&up, rpc::storage_up::What::Removed(removed)).await?;
+                        }
+                        Some(rpc::storage_down::What::Locks(locks)) => {
+                            self.take_locks(locks).await?;
+                            self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                        }
+                        Some(rpc::storage_down::What::Verify(orders)) => {
+                            self.scrubbing.asked.send_replace(wire::orders(orders)?);
+                        }
+                        Some(rpc::storage_down::What::Doubted(doubted)) => {
+                            self.store.losses().doubt_as_reported(wire::ids(&doubted.ids)?);
+                        }
+                        Some(rpc::storage_down::What::Catalogue(points)) => {
+                            self.scrubbing.early.take_stock(wire::catalogue(&points)?);
+                        }
+                        Some(rpc::storage_down::What::Sample(manifests)) => {
+                            for manifest in wire::ids(&manifests)? {
+                                self.scrubbing.early.sample(manifest);
                             }
                         }
+                        _ => self.take(message)?,
+                    }
+                }
+                Ok(()) = harm.changed() => {
+                    harm.mark_unchanged();
+                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                }
+                Ok(()) = progress.changed() => {
+                    // Report immediately, because the leader waits for each step.
+                    let reached = progress.borrow_and_update().reached;
+                    if reached != said {
+                        said = reached;
+                        self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                    }
+                }
+                // Report immediately, because the next step of the layout change waits for this
+                // node.
+                Ok(()) = followed.changed() => {
+                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                }
+                _ = reports.tick() => {
+                    self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                }
+            }
         }
     }
 
