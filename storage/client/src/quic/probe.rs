@@ -8,7 +8,7 @@ use outrider_process::network::Network;
 use outrider_proto::frame::close;
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
-use quinn::Connection;
+use quinn::{Connection, MtuDiscoveryConfig};
 use tokio::time::Instant;
 
 use super::{QuicTransport, tuning};
@@ -26,6 +26,8 @@ const LONGEST: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);
 /// Maximum UDP payload on an Ethernet without jumbo frames, given the headers of IPv6 and UDP.
 const ETHERNET: u16 = 1452;
+/// A probe tries larger packets than transfers use, so that it shows whether jumbo frames pass.
+const LARGEST: u16 = 16_336;
 
 /// The properties of a working path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +65,9 @@ impl Prober {
     ) -> Result<Self, TransportError> {
         let limits = Limits::default();
         let mut config = tuning::client(&limits);
-        config.keep_alive_interval(Some(BEAT));
+        let mut search = MtuDiscoveryConfig::default();
+        search.upper_bound(LARGEST);
+        config.keep_alive_interval(Some(BEAT)).mtu_discovery_config(Some(search));
         Ok(Self(QuicTransport::with(identity, fabric, role, &limits, config)?.over(network)))
     }
 
