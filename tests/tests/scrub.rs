@@ -162,6 +162,8 @@ async fn an_incremental_backup_brings_unnoticed_rot_to_light_and_a_full_one_heal
     damaged(&fabric, &next).await;
     let job = fabric.operator.cli(&["job", "show", &next.job_id]).stdout;
     assert!(job.contains("data DAMAGED") && !job.contains("data safe"), "{job}");
+    let waited = fabric.operator.cli(&["job", "watch", &next.job_id]);
+    assert!(waited.code == Some(1) && waited.stdout.contains("DAMAGED"), "{waited:?}");
     fabric.operator.backed_up(VM, BackupKind::Full).await;
     whole(&fabric, &next).await;
     fabric.assert_restores_exactly(&next, "beta").await;

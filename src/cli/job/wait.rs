@@ -39,7 +39,9 @@ pub(in crate::cli) async fn follow(
     }
     let skipped = &[skipped, &gone].concat();
     let failed: Vec<_> = seen.iter().filter(|job| has_ended(job) && !has_succeeded(job)).collect();
-    let ok = stopped.is_none() && failed.is_empty();
+    let ok = stopped.is_none()
+        && failed.is_empty()
+        && seen.iter().all(|job| job.point_damage.is_empty());
     if json {
         output::json(&summary(ok, &seen, skipped));
     } else {
