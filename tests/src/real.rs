@@ -252,8 +252,11 @@ impl RealFabric {
         // path is tested.
         self.forget(&sound, host);
         let machine = self.restored(point, host, true).await;
+        let console = self.cluster.places(host).expect("a host").console(&machine.name);
         let vm = self.cluster.adopt(machine.clone(), host).await.expect("it runs");
-        let ready = vm.guest.ready().await.expect("it boots");
+        let ready = vm.guest.ready().await.unwrap_or_else(|error| {
+            panic!("{error}; its console shows {:?}", std::fs::read_to_string(console))
+        });
         let verdict = vm.guest.verified().await.expect("it checks its journal");
         self.cluster.kill(&machine.name).expect("it runs");
         self.forget(&machine, host);

@@ -122,8 +122,9 @@ async fn killed_at_each_arrow(meanwhile: Meanwhile) {
         let job = fabric.operator.backup(VM, BackupKind::Incremental).await;
         held.reached(&fabric).await;
         fabric.agent(&host).kill();
-        held.release(&fabric).await;
+        // A call that is released before the cluster notices the death would still take effect.
         nobody_connected(&fabric, &host).await;
+        held.release(&fabric).await;
 
         let refused = match meanwhile {
             Meanwhile::Nothing => false,

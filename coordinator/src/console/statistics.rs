@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(last(&before.days), Some(("1971-05-16".to_owned(), 0, 1)));
         assert_eq!(last(&before.months), Some(("1971-05".to_owned(), 1, 1)));
 
-        let prune = outdated(&w.state, w.now + 1 - DAYS * DAY_MS);
+        let prune = outdated(&w.state, w.now - (DAYS - 1) * DAY_MS);
         for _ in 0..2 {
             w.apply(Change::Prune(Box::new(prune.clone())));
         }
