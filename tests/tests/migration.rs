@@ -86,9 +86,11 @@ async fn a_stale_agent_that_wakes_up_neither_commits_nor_calls_the_hypervisor() 
     let vm = "contested";
     fabric.vm(vm, "alpha", 48 * MIB).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await;
-    fabric.write(vm, 8 * MIB, 3).await;
+    fabric.write(vm, 12 * MIB, 3).await;
 
-    let gate = gate(&fabric, vm, "alpha", 4 * MIB).await;
+    // Beyond the random sample of up to 4 MiB. Before that the job has no journal, so the new host
+    // would need another checkpoint, and wait for the merge that the suspended agent blocks.
+    let gate = gate(&fabric, vm, "alpha", 8 * MIB).await;
     let job = fabric.operator.backup(vm, BackupKind::Incremental).await;
     blocked(&fabric, gate).await;
     fabric.agent("alpha").pause();
