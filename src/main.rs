@@ -38,6 +38,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    keep_freed_memory();
     let cli = cli::Cli::parse_from(cli::connect::shared_last(std::env::args_os()));
     let json = cli.wants_json();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
@@ -50,5 +52,17 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => code,
         Err(failure) => report::tell(&failure, json),
+    }
+}
+
+/// By default glibc returns the memory of each chunk to the kernel, which zeroes it for the next one.
+/// That costs about a fifth of the rate at which storage is read.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[expect(unsafe_code, reason = "calls of the C library")]
+fn keep_freed_memory() {
+    // SAFETY: the calls take plain numbers, and no other thread exists yet.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 8 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 32 << 20);
     }
 }

@@ -43,8 +43,8 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             in_flight: 32 << 20,
-            batch: 4 << 20,
-            lanes: 4,
+            batch: 2 << 20,
+            lanes: 32,
             connection_window: 64 << 20,
             ids_per_have: 8192,
             ids_per_get: 32,

@@ -1,6 +1,7 @@
 //! Implements [`ChunkTransport`] over QUIC: mutual TLS, one connection per session, and one
 //! bidirectional stream per request.
 
+mod congestion;
 pub mod probe;
 mod session;
 mod socket;

@@ -15,6 +15,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// other networks, the search ends earlier. quinn passes ten packets to the system in one call, and
 /// they are dropped without an error if together they exceed the 65,507 bytes of a UDP datagram.
 const LARGEST_PACKET: u16 = 6_550;
+const _: () = assert!(10 * LARGEST_PACKET as usize <= 65_507);
 /// Size of a socket's buffers, bytes. They hold the packets that arrive while the process waits for
 /// a processor.
 pub(super) const SOCKET_BUFFER: usize = 8 << 20;
@@ -53,7 +54,7 @@ fn base(window: u32) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(LARGEST_PACKET);
     config.mtu_discovery_config(Some(mtu));
-    config.congestion_controller_factory(Arc::new(quinn::congestion::CubicConfig::default()));
+    config.congestion_controller_factory(Arc::new(super::congestion::Factory));
     config
 }
 
