@@ -6,6 +6,7 @@
 //! | `pool` | worker threads and the budget of bytes in flight, shared by all jobs of the host |
 //! | `buffers` | read buffers that are used again |
 //! | `uploads`, `downloads` | a chunk that several jobs of the host need at once is transferred once |
+//! | `effort` | how thoroughly chunks are compressed (pure) |
 //! | `plan` | which leaf pages and chunks have to be read (pure) |
 //! | `leaf` | one leaf page (128 chunks): the unit of work |
 //! | `run` | several leaves in flight, barriers, the journal, and repeating lost work |
@@ -19,6 +20,7 @@
 mod adopt;
 mod buffers;
 mod downloads;
+mod effort;
 mod leaf;
 pub mod plan;
 mod pool;
@@ -180,6 +182,7 @@ struct State {
     /// Ids that a barrier reported as lost, with the number of that report.
     lost: HashMap<ChunkId, u64>,
     losses: u64,
+    effort: effort::Effort,
     /// Uploads of this job that wait for their barrier.
     uploads: Vec<uploads::Upload>,
     /// Chunks that another job is sending, and that storage has not been asked for since.

@@ -22,6 +22,8 @@ use crate::record::{
 /// zstd level for chunks. Compression is the slowest stage, and higher levels gain little space for
 /// the time they cost.
 pub const ZSTD_LEVEL: i32 = 1;
+/// zstd level for chunks that would otherwise wait for the network.
+const THOROUGH_LEVEL: i32 = 3;
 /// Minimum length for sampling. Shorter data is always compressed, because a sample would be too
 /// small to be reliable.
 const SAMPLE_FROM: usize = 16 << 10;
@@ -108,6 +110,7 @@ pub enum SealError {
 pub struct Sealer {
     keys: Arc<DomainKeys>,
     writer: WriterId,
+    level: i32,
 }
 
 thread_local! {
@@ -121,7 +124,13 @@ impl Sealer {
     /// Creates a sealer that uses `keys` and marks records as written by `writer`.
     #[must_use]
     pub fn new(keys: Arc<DomainKeys>, writer: WriterId) -> Self {
-        Self { keys, writer }
+        Self { keys, writer, level: ZSTD_LEVEL }
+    }
+
+    /// A sealer that takes more time to make smaller records.
+    #[must_use]
+    pub fn thorough(&self) -> Self {
+        Self { level: THOROUGH_LEVEL, ..self.clone() }
     }
 
     /// The domain.
@@ -186,7 +195,7 @@ impl Sealer {
         let assemble = |body: &[u8]| [&[0; HEADER_LEN], clear, body, &[0; TAG_LEN]].concat();
         let (codec, mut out) = COMPRESSED.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(plain.len()), 0);
-            match compress_into(plain, buffer) {
+            match compress_at(self.level, plain, buffer) {
                 Some(len) => (Codec::Zstd, assemble(&buffer[..len])),
                 None => (Codec::Stored, assemble(plain)),
             }
@@ -284,6 +293,10 @@ fn associated(header: &[u8], clear: &[u8]) -> Vec<u8> {
 /// sample indicates so.
 #[must_use]
 pub fn compress_into(plain: &[u8], out: &mut [u8]) -> Option<usize> {
+    compress_at(ZSTD_LEVEL, plain, out)
+}
+
+fn compress_at(level: i32, plain: &[u8], out: &mut [u8]) -> Option<usize> {
     if plain.is_empty() || looks_random(plain) {
         return None;
     }
@@ -293,6 +306,8 @@ pub fn compress_into(plain: &[u8], out: &mut [u8]) -> Option<usize> {
         if slot.is_none() {
             *slot = zstd::bulk::Compressor::new(ZSTD_LEVEL).ok();
         }
+        // `set_compression_level` would fail after a chunk that did not fit.
+        slot.as_mut()?.set_parameter(zstd::zstd_safe::CParameter::CompressionLevel(level)).ok()?;
         // The limited buffer makes zstd fail if the result would not be small enough.
         slot.as_mut()?.compress_to_buffer(plain, &mut out[..limit]).ok()
     })
@@ -361,6 +376,22 @@ mod tests {
         let mut out = vec![0; len];
         blake3::Hasher::new().update(b"noise").finalize_xof().fill(&mut out);
         out
+    }
+
+    #[test]
+    fn both_levels_compress_also_after_data_that_did_not_shrink() {
+        let word = |n: &u8| format!("{:x} ", u32::from(*n).wrapping_mul(0x9e37_79b9) >> (n % 16));
+        let text: String = noise(30_000).iter().map(word).collect();
+        let size = |s: &Sealer, plain: &[u8]| {
+            let record = s.seal(Kind::Data, s.chunk_id(plain), &[], plain).expect("sealed");
+            assert_eq!(sealer().open(&record).expect("opened"), plain);
+            record.bytes().len()
+        };
+        let [fast, thorough] = [sealer(), sealer().thorough()].map(|s| {
+            assert!(size(&s, &noise(4000)) > 4000);
+            size(&s, text.as_bytes())
+        });
+        assert!(fast != thorough && fast.max(thorough) < text.len() / 2, "{fast}, {thorough}");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -155,7 +156,10 @@ impl Pipeline {
         if missing.is_empty() {
             return Ok(());
         }
-        for record in self.seal_all(missing).await? {
+        let began = Instant::now();
+        let records = self.seal_all(missing).await?;
+        let sealed = Instant::now();
+        for record in records {
             let (id, length) = (record.id(), record.bytes().len() as u64);
             self.put(record).await?;
             Stats::add(&self.stats.chunks_new, 1);
@@ -163,16 +167,25 @@ impl Pipeline {
                 Stats::add(&self.stats.resent_bytes, length);
             }
         }
-        self.state().uploads.push(upload);
+        let mut state = self.state();
+        state.effort.note(sealed - began, sealed.elapsed());
+        state.uploads.push(upload);
         Ok(())
     }
 
     async fn seal_all(&self, chunks: Vec<(ChunkId, Bytes)>) -> Result<Vec<Record>, PipelineError> {
+        let sealer = if self.state().effort.has_time() {
+            self.sealer.thorough()
+        } else {
+            self.sealer.clone()
+        };
         let mut parts = Vec::new();
         for part in chunks.chunks((SEAL_PART / self.chunk_size as usize).max(1)) {
-            let (part, sealer) = (part.to_vec(), self.sealer.clone());
+            let (part, sealer) = (part.to_vec(), sealer.clone());
             let seal = move |(id, bytes): (_, Bytes)| sealer.seal(Kind::Data, id, &[], &bytes);
-            parts.push(self.pool.run(move || part.into_iter().map(seal).collect::<Vec<_>>()));
+            parts.push(
+                self.pool.run_in_background(move || part.into_iter().map(seal).collect::<Vec<_>>()),
+            );
         }
         Ok(try_join_all(parts).await?.into_iter().flatten().collect::<Result<_, SealError>>()?)
     }

@@ -156,15 +156,26 @@ impl Pool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
+        tokio::task::spawn_blocking(self.as_worker(work).await).await.map_err(|_| PoolError)
+    }
+
+    /// Like [`Pool::run`], but the work gives way to other processes.
+    pub(super) async fn run_in_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, PoolError> {
+        outrider_process::background::spawn(self.as_worker(work).await).await.map_err(|_| PoolError)
+    }
+
+    /// Waits for a free worker, which the returned work occupies until it ends.
+    async fn as_worker<T, F: FnOnce() -> T>(&self, work: F) -> impl FnOnce() -> T + use<T, F> {
         let worker =
             self.workers.clone().acquire_owned().await.expect("the semaphore is never closed");
         let span = tracing::Span::current();
-        tokio::task::spawn_blocking(move || {
+        move || {
             let _worker = worker;
             span.in_scope(work)
-        })
-        .await
-        .map_err(|_| PoolError)
+        }
     }
 }
 

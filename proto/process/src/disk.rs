@@ -49,6 +49,10 @@ pub trait DiskFile: Send {
     /// another attempt.
     fn sync(&mut self) -> io::Result<()>;
 
+    /// Lets the system begin to write the file, and drop from its cache what it has written. This
+    /// makes nothing durable.
+    fn write_back(&mut self) {}
+
     /// Truncates or extends the file.
     ///
     /// # Errors
@@ -107,6 +111,10 @@ impl DiskFile for SystemFile {
 
     fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    fn write_back(&mut self) {
+        fs::forget_cached(&self.file, 0, 0);
     }
 
     fn set_len(&mut self, len: u64) -> io::Result<()> {

@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`tasks`], [`signals`] | every task has a name, an owner that joins it and a way to stop |
+//! | [`background`] | threads that give way to the other work of a machine |
 //! | [`identity`] | mutual TLS 1.3 inside one fabric; a certificate names a role and a host |
 //! | [`join`], [`renewal`] | a machine joins the fabric with a token, and its certificate is renewed |
 //! | [`leader`] | calls reach the leading coordinator, wherever it is |
@@ -25,6 +26,7 @@
 //! Code that only some processes need belongs to those processes. This crate does not depend on
 //! chunks, jobs or Raft.
 
+pub mod background;
 pub mod backoff;
 pub mod causes;
 pub mod clock;

@@ -14,6 +14,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+pub use self::process::cpu_seconds;
+
 /// The metrics of one process.
 #[derive(Debug)]
 pub struct Metrics {

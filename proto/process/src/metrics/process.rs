@@ -44,6 +44,12 @@ impl Collector for ProcessCollector {
     }
 }
 
+/// Processor time that this process has used, seconds, if the system reports it.
+#[must_use]
+pub fn cpu_seconds() -> Option<f64> {
+    Stat::read().map(|stat| stat.cpu_seconds)
+}
+
 fn resident_bytes() -> Option<f64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
