@@ -18,8 +18,6 @@ mod host;
 mod instant;
 pub(crate) mod job;
 pub(crate) mod node;
-mod offline;
-pub(crate) use offline::StorageCommand;
 mod point;
 mod recover;
 mod restore;
@@ -37,6 +35,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 pub(crate) use outrider_proto::json as view;
 
+pub(crate) use self::storage::StorageCommand;
 #[cfg(feature = "demo")]
 use crate::demo;
 use crate::report::Failure;
@@ -170,7 +169,7 @@ impl Cli {
             Command::Coordinator(_) => Err(Failure::usage("neither a configuration nor a command")
                 .hint("outrider coordinator --config FILE, or outrider coordinator list")),
             Command::Storage(StorageArgs { command: Some(command), .. }) => {
-                offline::run(command, json).await
+                storage::run(command, json).await
             }
             Command::Storage(StorageArgs { role: Some(role), .. }) => {
                 crate::roles::storage(role).await

@@ -470,6 +470,13 @@ impl Operator {
         ask!(self, RevocationsClient, revoke, request)
     }
 
+    pub(crate) async fn distrust_host(
+        &self,
+        request: rpc::DistrustHostRequest,
+    ) -> Result<rpc::DistrustHostReply, Status> {
+        ask!(self, RevocationsClient, distrust_host, request)
+    }
+
     pub(crate) async fn revoked(&self) -> Result<Vec<rpc::RevokedCertificate>, Status> {
         let request = rpc::ListRevokedRequest {};
         Ok(ask!(self, RevocationsClient, list_revoked, request)?.revoked)

@@ -115,6 +115,7 @@ pub(crate) fn describe(state: &State, change: &Change) -> (String, String) {
             ("confirm recovery", String::new())
         }
         Change::People(change) => return person(change),
+        Change::Distrust(new) => ("distrust host", new.host.clone()),
         Change::Import(change) => change.describe(),
         Change::Verified { point, level, .. } => {
             ("verify recovery point", format!("{point} ({})", level.name()))

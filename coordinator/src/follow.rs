@@ -423,11 +423,11 @@ impl Follow {
 
     /// VMs outside of clusters that run on several hosts, with these hosts.
     pub(crate) fn twice(&self) -> Vec<(VmKey, Vec<String>)> {
-        let all = self.vms.keys().filter(|key| is_placed(key));
-        let twice = all.filter_map(|key| {
+        // Nearly all VMs run once, and the leader asks at each of its steps.
+        let all = self.vms.iter().filter(|(key, reports)| reports.by.len() > 1 && is_placed(key));
+        let twice = all.filter_map(|(key, _)| {
             let claims = self.claims(key).filter(|(_, report)| !report.clustered);
             let mut heard = claims.map(|(host, _)| host).filter(|host| self.heard.contains(*host));
-            // Nearly all VMs run once, and the leader asks at each of its steps.
             let (first, second) = (heard.next()?, heard.next()?);
             let hosts = [first, second].into_iter().chain(heard).map(str::to_owned);
             Some((key.clone(), hosts.collect()))

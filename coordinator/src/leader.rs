@@ -576,8 +576,8 @@ impl Leader {
     fn count(&self) {
         let m = &self.metrics;
         self.member.replica().read(|state| {
-            let running = state.jobs.unfinished().filter(|job| job.lease().is_some()).count();
-            let pending = state.jobs.unfinished().count() - running;
+            let running = state.jobs.running().count();
+            let pending = state.jobs.pending();
             m.jobs_running.set(gauge(running));
             m.jobs_pending.set(gauge(pending));
             m.vms.set(gauge(state.vms.len()));

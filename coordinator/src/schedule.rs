@@ -168,12 +168,13 @@ fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
     let unclean = |vm: &VmKey| state.open_duties(vm).next().is_some();
     let waits =
         |vm: &VmKey| state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some());
+    let mut members = None;
     due.map(|(group, Due { kind, next_run_ms })| {
-        let (vms, others): (Vec<_>, Vec<_>) = state
-            .members(group)
+        let (vms, others): (Vec<_>, Vec<_>) = members
+            .get_or_insert_with(|| workable_members(state))
+            .remove(&group)
+            .unwrap_or_default()
             .into_iter()
-            .filter(|vm| state.vms.get(vm).is_some_and(Vm::is_workable))
-            .filter(|vm| !on_leaving_host(state, vm))
             .filter(|vm| !waits(vm))
             .filter(|vm| !(unclean(vm) && gates.defers(group, vm, now_ms)))
             .partition(|vm| !runs(state, vm));
@@ -184,10 +185,17 @@ fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
     .collect()
 }
 
-/// A host that is being drained would only cancel the VM's new job again.
-fn on_leaving_host(state: &State, vm: &VmKey) -> bool {
-    let host = state.vms.get(vm).and_then(|vm| vm.host.as_deref());
-    host.is_some_and(|host| state.is_leaving(host))
+/// The VMs of each group that can be backed up. One pass serves all groups, which are often due together.
+fn workable_members(state: &State) -> BTreeMap<GroupId, Vec<VmKey>> {
+    let (roster, mut members) = (Roster::of(state), BTreeMap::<_, Vec<_>>::new());
+    // A host that is being drained would only cancel the VM's new job again.
+    let stays = |vm: &Vm| !vm.host.as_deref().is_some_and(|host| state.is_leaving(host));
+    for (key, vm) in state.vms.iter().filter(|(_, vm)| vm.is_workable() && stays(vm)) {
+        if let Some((group, _)) = roster.group_of(key, vm) {
+            members.entry(group).or_default().push(key.clone());
+        }
+    }
+    members
 }
 
 /// How the reason begins for which the fabric cancels the backup of a VM that is off or gone.
@@ -288,6 +296,9 @@ fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec
 
 fn leases(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
     let mut load = Load::of(state);
+    if load.is_full(limits) {
+        return Vec::new();
+    }
     let gates = Gates::new(state);
     let mut queue = Queue::of(state, &load);
     let mut decisions = Vec::new();

@@ -8,17 +8,21 @@ use std::time::{Duration, Instant};
 use jiff::tz::TimeZone;
 
 use outrider_proto::ids::{
-    ChunkId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
+    ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
 
 use crate::config::RetentionConfig;
+use crate::leader::backup;
 use crate::leader::collecting::interval;
 use crate::retention::{Candidate, Rule, Verdict, judge};
-use crate::schedule::{self, Limits, Live};
-use crate::state::State;
+use crate::schedule::{self, Decision, Limits, Live};
 use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
+use crate::state::groups::{NewGroup, Policy};
 use crate::state::points::Point;
 use crate::state::vms::{Traits, Vm};
+use crate::state::{Change, Command, State};
+
+const DAY_MS: u64 = 86_400_000;
 
 /// A generated state.
 pub struct MadeUp(State);
@@ -34,10 +38,15 @@ pub struct Costs {
     pub copy: Duration,
     /// Time to decide what is due, which the leader does after each change.
     pub decide: Duration,
+    /// The same when all groups are due at once.
+    pub decide_due: Duration,
+    /// The same while a job of each VM waits.
+    pub decide_queued: Duration,
 }
 
 impl MadeUp {
-    /// Generates a state with VMs on hosts. Each VM has two disks and `points` recovery points.
+    /// Generates a state with VMs on hosts, in daily groups of a thousand. Each VM has two disks and
+    /// `points` recovery points.
     #[must_use]
     pub fn new(vms: u32, hosts: u32, points: u32) -> Self {
         let mut state = State::default();
@@ -70,6 +79,17 @@ impl MadeUp {
             };
             state.vms.insert(key, vm);
         }
+        for n in 0..vms.div_ceil(1000) {
+            let group = NewGroup {
+                id: GroupId::random(),
+                name: format!("group-{n}"),
+                vms: std::collections::BTreeSet::new(),
+                patterns: vec![format!("vm-{n:03}*")],
+                policy: Policy { every_ms: DAY_MS, ..Policy::default() },
+                created_ms: 0,
+            };
+            state.apply(Command { at_ms: 0, change: Change::CreateGroup(Box::new(group)) });
+        }
         Self(state)
     }
 
@@ -77,16 +97,31 @@ impl MadeUp {
     #[must_use]
     pub fn costs(&self) -> Costs {
         let began = Instant::now();
-        let copy = std::hint::black_box(self.0.clone());
+        let mut copy = std::hint::black_box(self.0.clone());
         let copied = began.elapsed();
         let began = Instant::now();
         let mut counted = Counted(0);
         serde_json::to_writer(&mut counted, &copy)
             .expect("the state has text keys, and counting never fails");
         let encode = began.elapsed();
-        let began = Instant::now();
-        std::hint::black_box(schedule::decide(&self.0, &Live::default(), &Limits::default(), 1));
-        Costs { snapshot_bytes: counted.0, encode, copy: copied, decide: began.elapsed() }
+        let tick = |state: &State, now_ms| {
+            let began = Instant::now();
+            let decisions = schedule::decide(state, &Live::default(), &Limits::default(), now_ms);
+            (began.elapsed(), decisions)
+        };
+        let ((decide, _), (decide_due, runs)) = (tick(&copy, 1), tick(&copy, DAY_MS));
+        for run in runs {
+            if let Decision::RunGroup { group, kind, vms, skipped, next_run_ms, .. } = run {
+                let jobs =
+                    vms.into_iter().map(|vm| backup(vm, Some(group), kind, "scheduled")).collect();
+                copy.apply(Command {
+                    at_ms: DAY_MS,
+                    change: Change::RunGroup { group, jobs, skipped, next_run_ms },
+                });
+            }
+        }
+        let (decide_queued, _) = tick(&copy, DAY_MS);
+        Costs { snapshot_bytes: counted.0, encode, copy: copied, decide, decide_due, decide_queued }
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod catalogue;
 pub(crate) mod change;
 pub(crate) mod damage;
 pub(crate) mod departures;
+pub(crate) mod distrust;
 pub(crate) mod domains;
 pub(crate) mod duties;
 pub(crate) mod enrolment;
@@ -49,7 +50,7 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
-use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
+use outrider_proto::ids::{DomainId, DutyId, GroupId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use change::{Change, Command, Outcome, Refusal};
@@ -87,6 +88,12 @@ pub(crate) struct State {
     pub(crate) recovery: Option<Recovery>,
     /// Wrapped keys. `None` until the first leader creates them.
     pub(crate) keys: Option<Keys>,
+    /// The domain of groups without keys of their own. `None`: the fabric's first one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shared_domain: Option<DomainId>,
+    /// Hosts that were compromised.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) incidents: Vec<distrust::Incident>,
     /// Addresses where agents and operators reach members, by member number. Each member records
     /// its own when it leads.
     pub(crate) advertised: BTreeMap<u64, String>,
@@ -182,6 +189,7 @@ impl State {
             Change::ReleaseBase { vm, duty } => self.release_base(&vm, duty),
             Change::ReleaseTracking { vm, duty } => self.release_tracking(&vm, duty),
             Change::ForgetHost { host, by, force } => self.forget_host(&host, &by, force, now),
+            Change::Distrust(new) => self.distrust(*new, now),
             Change::VmSeen(sighting) => self.vm_seen(*sighting, now),
             Change::VmPlaced { vm, host } => self.vm_placed(&vm, &host, now),
             Change::VmDuplicate { vm, duplicate } => self.vm_duplicate(&vm, duplicate),

@@ -104,7 +104,7 @@ pub fn point(p: &rpc::Point) -> Value {
         "consistency": consistency(p.consistency()), "kind": kind(p.kind()), "stats": stats(p.stats.as_ref()),
         "reasons": p.reasons, "incarnation": p.incarnation, "checkpoint_id": p.checkpoint_id,
         "tracking_unproven": p.tracking_unproven, "disks": disks(&p.disks), "hosts": p.hosts,
-        "parent_point_id": p.parent_point_id, "missing": missing(p), "damage": p.damage, "remedy": p.remedy,
+        "parent_point_id": p.parent_point_id, "missing": missing(p), "damage": p.damage, "remedy": p.remedy, "suspicion": p.suspicion,
         "proof": p.proof.as_ref().map(proof), "verified": p.verified.iter().map(verification).collect::<Vec<_>>(),
     })
 }

@@ -1,5 +1,85 @@
-//! Commands about stored data.
+//! `outrider storage`: storage nodes and their data.
 
-pub(super) mod fsck;
-pub(super) mod stats;
+mod distrust;
+mod fsck;
+mod gc;
+mod inspect;
+mod layout;
+mod probe;
+mod scale;
+mod stats;
 pub(super) mod verify;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use super::Done;
+use super::connect::Connection;
+use super::doctor::{self, Doctor};
+use crate::config::Role;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum StorageCommand {
+    /// Which records a segment file holds, and whether each is whole
+    Inspect {
+        /// The file
+        segment: PathBuf,
+    },
+    /// All storage nodes: what they keep, what is on its way, and what to do next
+    List(Connection),
+    /// Which storage node keeps what, and how that changes
+    #[command(subcommand)]
+    Layout(layout::Layout),
+    /// Move all copies of a storage node to the others, so that it can leave
+    Drain(layout::Drain),
+    /// Remove a storage node that keeps nothing any more, or whose machine is gone
+    Remove(layout::Remove),
+    /// Let a new storage node take the place of another one, dead or alive
+    Replace(layout::Replace),
+    /// Say how much a storage node may keep, instead of its configuration
+    SetCapacity(layout::SetCapacity),
+    /// Say where a storage node stands, instead of its configuration: no zone gets two copies while there are zones enough
+    SetZone(layout::SetZone),
+    /// Fit the layout to a numbered set of storage nodes; the Helm chart runs this
+    #[command(subcommand)]
+    Scale(scale::Scale),
+    /// Remove a compromised host, replace the encryption keys, and mark the recovery points that it could have forged
+    Distrust(distrust::Args),
+    /// The space of removed recovery points
+    #[command(subcommand)]
+    Gc(gc::Gc),
+    /// Read everything again now, or what one recovery point needs; good copies replace damaged ones. Exits with 1 when something is
+    /// lost, or not all storage nodes took part
+    Verify(verify::Verify),
+    /// Where the space goes, by protection group; when storage will be full, and what new VMs will need
+    Stats(stats::Args),
+    /// Check the files of a stopped storage node, without a fabric. Exits with 1 when records are damaged
+    Fsck(fsck::Fsck),
+    /// Whether this machine reaches the storage nodes over UDP, how fast, and how large packets may be. Exits with 1 when one
+    /// cannot be reached
+    Probe(Connection),
+    /// Look for what would keep the storage node of this machine from running; changes nothing. Exits with 1 if there is something
+    Doctor(Doctor),
+}
+
+pub(super) async fn run(command: StorageCommand, json: bool) -> Done {
+    match command {
+        StorageCommand::Inspect { segment } => inspect::run(&segment, json),
+        StorageCommand::List(connection) => layout::list(&connection, json).await,
+        StorageCommand::Layout(command) => layout::layout(command, json).await,
+        StorageCommand::Drain(args) => layout::drain(args, json).await,
+        StorageCommand::Remove(args) => layout::remove(args, json).await,
+        StorageCommand::Replace(args) => layout::replace(args, json).await,
+        StorageCommand::SetCapacity(args) => layout::set_capacity(args, json).await,
+        StorageCommand::SetZone(args) => layout::set_zone(args, json).await,
+        StorageCommand::Scale(command) => scale::run(command, json).await,
+        StorageCommand::Distrust(args) => distrust::run(args, json).await,
+        StorageCommand::Gc(command) => gc::run(command, json).await,
+        StorageCommand::Verify(args) => verify::run(args, json).await,
+        StorageCommand::Stats(args) => stats::run(&args, json).await,
+        StorageCommand::Fsck(args) => fsck::run(&args, json),
+        StorageCommand::Probe(connection) => probe::run(&connection, json).await,
+        StorageCommand::Doctor(options) => doctor::run(Role::Storage, options, json).await,
+    }
+}

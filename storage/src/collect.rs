@@ -27,7 +27,7 @@ mod walk;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use outrider_format::segment::SegmentNumber;
 use outrider_process::causes::with_causes;
@@ -112,6 +112,8 @@ pub struct Progress {
     pub reached: Step,
     /// The current activity, as text for the operator.
     pub phase: &'static str,
+    /// When this phase began.
+    pub began: Option<Instant>,
     /// Number of items processed in this phase.
     pub done: u64,
     /// Number of items known in this phase.
@@ -130,6 +132,15 @@ pub struct Progress {
     pub worst_permille: u32,
     /// Why the collection makes no progress; empty: no problem.
     pub problem: String,
+}
+
+impl Progress {
+    /// How long this phase will take at its rate so far.
+    #[must_use]
+    pub fn time_left(&self) -> Option<Duration> {
+        let share = self.total.saturating_sub(self.done) as f64 / self.done as f64;
+        Duration::try_from_secs_f64(self.began?.elapsed().as_secs_f64() * share).ok()
+    }
 }
 
 /// Why a step has to be retried.
@@ -414,7 +425,7 @@ impl Collector {
             })
             .await?;
         }
-        let freed = compact::compact(&self.store, &live, self.rate).await?;
+        let freed = compact::compact(&self.store, &live, self.rate, self).await?;
         *work = Work { roots: std::mem::take(&mut work.roots), ..Work::default() };
         self.progress.send_modify(|now| {
             now.freed_bytes = freed;
@@ -462,7 +473,7 @@ impl Collector {
         let total = self.store.status().chunks;
         self.progress.send_modify(|now| {
             now.phase = phase;
-            (now.done, now.total) = (0, total);
+            (now.began, now.done, now.total) = (Some(Instant::now()), 0, total);
         });
     }
 

@@ -48,6 +48,12 @@ pub struct Config {
     /// The node accepts no new data when it has stored this much. Absent: only the disk limits it.
     #[serde(default)]
     pub quota: Option<ByteSize>,
+    /// The node serves reads, but neither stores nor removes records.
+    #[serde(default)]
+    pub read_only: bool,
+    /// `/readyz` waits until the node has fetched what it missed while it was stopped.
+    #[serde(default)]
+    pub ready_after_catch_up: bool,
     /// Segments are sealed at this size.
     #[serde(default = "segment")]
     pub segment_size: ByteSize,
@@ -77,6 +83,8 @@ pub struct Limits {
     pub min_free: ByteSize,
     /// Cache size of the tables.
     pub table_cache: ByteSize,
+    /// Memory for answering which chunks are stored without reading the index.
+    pub index_memory: ByteSize,
     /// Memory for garbage collection. With less than two bytes per chunk, some garbage remains
     /// until a later collection.
     pub collect_memory: ByteSize,
@@ -116,6 +124,7 @@ impl Default for Limits {
             sync_bytes: ByteSize::mib(16),
             min_free: ByteSize::mib(256),
             table_cache: ByteSize::mib(32),
+            index_memory: ByteSize::mib(256),
             collect_memory: ByteSize::mib(192),
             compact_rate: ByteSize::mib(100),
             scrub_rate: ByteSize::mib(100),

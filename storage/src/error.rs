@@ -73,6 +73,14 @@ pub enum StoreError {
         /// The first error.
         why: String,
     },
+    /// The configuration forbids writes.
+    #[error(
+        "storage node {node} is read-only; remove `read_only` from its configuration, and restart it"
+    )]
+    ReadOnly {
+        /// Name of the storage node.
+        node: String,
+    },
     /// A newer fence has been seen.
     #[error("a newer lease has written here (fence {seen}, this write has {given})")]
     Fenced {

@@ -6,12 +6,12 @@
 
 mod lsm;
 mod rows;
+mod summary;
 mod table;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use outrider_format::segment::SegmentNumber;
 use outrider_proto::digest::{Digest, IdRange};
@@ -19,6 +19,7 @@ use outrider_proto::ids::ChunkId;
 
 pub use self::lsm::LsmTable;
 use self::rows::{COUNT_KEY, chunk_key, list_key, read_key, read_number, read_place, through_key};
+use self::summary::{BYTES_PER_ID, Summary};
 pub use self::table::{Batch, MemoryTable, Row, SledTable, Table};
 
 /// The position of an entry.
@@ -36,7 +37,7 @@ pub struct Location {
 pub const WHOLE: u64 = u64::MAX;
 /// The indexed length of a sealed segment of named records, which have a table of their own.
 pub const NAMES: u64 = u64::MAX - 1;
-/// Number of entries that are read at once to compute digests.
+/// Number of entries that are read at once for a summary.
 const PAGE: usize = 4096;
 
 /// An index operation failed. The store can only continue after a restart, which rebuilds the
@@ -49,23 +50,44 @@ pub struct IndexError(pub String);
 pub struct ChunkIndex {
     table: Box<dyn Table>,
     count: AtomicU64,
-    /// Locked while the table is changed.
-    digests: Mutex<Digests>,
+    /// By the first byte of the ids. Each is made when its digests are first needed, and kept up to
+    /// date from then on.
+    summaries: Vec<RwLock<Option<Summary>>>,
+    /// Memory for the ids in the summaries, bytes.
+    memory: u64,
+    /// Held while the table is changed or summarised.
+    changing: Mutex<()>,
 }
-
-/// Digests by the first and second byte of their ids. Those of a first byte are computed when they
-/// are first needed, and kept up to date from then on.
-type Digests = BTreeMap<u8, Vec<Digest>>;
 
 impl ChunkIndex {
     /// The index in a table.
     pub fn open(table: impl Table) -> Result<Self, IndexError> {
         let count = table.get(COUNT_KEY)?.map_or(Ok(0), |value| read_number(&value))?;
-        Ok(Self { table: Box::new(table), count: count.into(), digests: Mutex::default() })
+        Ok(Self {
+            table: Box::new(table),
+            count: count.into(),
+            summaries: (0..256).map(|_| RwLock::default()).collect(),
+            memory: u64::MAX,
+            changing: Mutex::default(),
+        })
+    }
+
+    /// Limits the memory for ids, bytes.
+    #[must_use]
+    pub fn with_memory(self, memory: u64) -> Self {
+        Self { memory, ..self }
+    }
+
+    /// Whether a chunk is indexed. It reads the table only for ids that are not in memory.
+    pub fn contains(&self, id: &ChunkId) -> Result<bool, IndexError> {
+        self.in_memory(id).map_or_else(|| Ok(self.get(id)?.is_some()), Ok)
     }
 
     /// The position of a chunk; `None` if it is not indexed.
     pub fn get(&self, id: &ChunkId) -> Result<Option<Location>, IndexError> {
+        if self.in_memory(id) == Some(false) {
+            return Ok(None);
+        }
         self.table.get(&chunk_key(id))?.map(|value| read_place(&value)).transpose()
     }
 
@@ -97,11 +119,22 @@ impl ChunkIndex {
 
     /// Removes an id if it is indexed at this position. Returns whether it was.
     pub fn remove(&self, id: &ChunkId, at: &Location) -> Result<bool, IndexError> {
-        let here = self.get(id)? == Some(*at);
-        if here {
-            self.change(Batch::new(), &[], &[*id])?;
+        Ok(self.remove_all([&(*id, *at)])? > 0)
+    }
+
+    /// The same for distinct ids, in one atomic step. Returns how many were removed.
+    pub fn remove_all<'a>(
+        &self,
+        entries: impl IntoIterator<Item = &'a (ChunkId, Location)>,
+    ) -> Result<u64, IndexError> {
+        let mut here = Vec::new();
+        for (id, at) in entries {
+            if self.get(id)? == Some(*at) {
+                here.push(*id);
+            }
         }
-        Ok(here)
+        self.change(Batch::new(), &[], &here)?;
+        Ok(here.len() as u64)
     }
 
     /// Removes all ids that are indexed in `from..to` of a segment.
@@ -165,14 +198,12 @@ impl ChunkIndex {
         let ([first, from], [last, to]) = (range.first.to_be_bytes(), range.last.to_be_bytes());
         let mut sum = Digest::default();
         for byte in first..=last {
-            let mut digests = self.digests();
-            let known = match digests.entry(byte) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(place) => place.insert(self.compute_digests(byte)?),
-            };
+            self.summarise(byte)?;
             let from = if byte == first { from.into() } else { 0 };
             let to = if byte == last { to.into() } else { 255 };
-            sum = known.get(from..=to).unwrap_or_default().iter().fold(sum, Digest::union);
+            let summary = self.summary(byte);
+            let digests = summary.as_ref().and_then(|summary| summary.digests.get(from..=to));
+            sum = digests.unwrap_or_default().iter().fold(sum, Digest::union);
         }
         Ok(sum)
     }
@@ -199,38 +230,55 @@ impl ChunkIndex {
         added: &[ChunkId],
         removed: &[ChunkId],
     ) -> Result<(), IndexError> {
-        let mut digests = self.digests();
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let count = self.count() + added.len() as u64 - removed.len() as u64;
         batch.extend(removed.iter().map(|id| (chunk_key(id).into(), None)));
         batch.insert(COUNT_KEY.into(), Some(count.to_le_bytes().into()));
         self.table.apply(batch)?;
         self.count.store(count, Ordering::Relaxed);
-        let mut update = |ids: &[ChunkId], how: fn(&mut Digest, &ChunkId)| {
+        let update = |ids: &[ChunkId], how: fn(&mut Summary, &ChunkId)| {
             for id in ids {
-                if let Some(known) = digests.get_mut(&id.0[0]) {
-                    how(&mut known[usize::from(id.0[1])], id);
+                if let Some(summary) = self.summary_mut(id.0[0]).as_mut() {
+                    if !self.has_room(id.0[0]) {
+                        summary.drop_ids();
+                    }
+                    how(summary, id);
                 }
             }
         };
-        update(added, Digest::add);
-        update(removed, Digest::remove);
+        update(added, Summary::add);
+        update(removed, Summary::remove);
         Ok(())
     }
 
-    fn compute_digests(&self, byte: u8) -> Result<Vec<Digest>, IndexError> {
+    fn summarise(&self, byte: u8) -> Result<(), IndexError> {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.summary(byte).is_some() {
+            return Ok(());
+        }
         let first = u16::from(byte) << 8;
         let (mut after, last) = IdRange { first, last: first + 255 }.bounds();
-        let mut digests = vec![Digest::default(); 256];
+        let mut summary = Summary::new(self.has_room(byte));
         loop {
             let entries = self.entries(after, last, PAGE)?;
             for (id, _) in &entries {
-                digests[usize::from(id.0[1])].add(id);
+                summary.add(id);
                 after = *id;
             }
             if entries.len() < PAGE {
-                return Ok(digests);
+                *self.summary_mut(byte) = Some(summary);
+                return Ok(());
             }
         }
+    }
+
+    /// Whether the memory suffices for the ids up to this first byte. Ids are spread evenly.
+    fn has_room(&self, byte: u8) -> bool {
+        self.count() * BYTES_PER_ID * (u64::from(byte) + 1) / 256 <= self.memory
+    }
+
+    fn in_memory(&self, id: &ChunkId) -> Option<bool> {
+        self.summary(id.0[0]).as_ref()?.contains(id)
     }
 
     fn lists(&self, segment: SegmentNumber) -> Result<Vec<Row>, IndexError> {
@@ -238,8 +286,12 @@ impl ChunkIndex {
         self.table.range(&first, &last, usize::MAX)
     }
 
-    fn digests(&self) -> MutexGuard<'_, Digests> {
-        self.digests.lock().unwrap_or_else(PoisonError::into_inner)
+    fn summary(&self, byte: u8) -> RwLockReadGuard<'_, Option<Summary>> {
+        self.summaries[usize::from(byte)].read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn summary_mut(&self, byte: u8) -> RwLockWriteGuard<'_, Option<Summary>> {
+        self.summaries[usize::from(byte)].write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -168,6 +168,8 @@ impl StorageServer {
             queue_bytes: bytes(limits.write_queue),
             min_free: limits.min_free.as_u64(),
             quota: config.quota.map_or(u64::MAX, |quota| quota.as_u64()),
+            read_only: config.read_only,
+            index_memory: limits.index_memory.as_u64(),
             table_cache: limits.table_cache.as_u64(),
             ..StoreConfig::new(config.fabric, config.name.clone())
         };
@@ -176,6 +178,7 @@ impl StorageServer {
             .await
             .map_err(|_| StorageError::Ended { name: config.name.clone() })??;
         let store = Arc::new(store);
+        tasks.spawn("load-index", Arc::clone(&store).load_index(tasks.token()));
         let generation = Arc::new(Generation::open(&config.data_dir)?);
         let copies = Arc::new(StateCopies::open(&config.data_dir, generation)?);
         let locks = Arc::new(Locks::open(&config.data_dir, Arc::new(SystemClock::new()))?);
@@ -297,7 +300,9 @@ impl StorageServer {
             rate: limits.catch_up_rate.as_u64(),
             every: limits.catch_up_every,
         };
-        tasks.spawn("catch-up", catch_up.run(tasks.token()));
+        if !config.read_only {
+            tasks.spawn("catch-up", catch_up.run(tasks.token()));
+        }
         let advertised = if config.advertise.is_empty() {
             vec![address.to_string()]
         } else {
@@ -408,18 +413,13 @@ pub async fn run(
         every: config.limits.status_every,
     };
     tasks.spawn_critical("registry", registry.run(tasks.token()));
-    let mut layout = server.layout.subscribe();
+    let catching_up =
+        (config.ready_after_catch_up && !config.read_only).then(|| server.incomplete.clone());
+    let report =
+        report_readiness(readiness, config.name.clone(), server.layout.subscribe(), catching_up);
     let watched = tasks.token();
     tasks.spawn("readiness", async move {
-        let known = layout.wait_for(|l| l.epoch.0 > 0);
-        tokio::select! {
-            _ = known => {
-                readiness.send_replace(Readiness::Ready);
-            }
-            () = watched.cancelled() => return,
-        }
-        // The sender must live as long as the observability server reads from it.
-        watched.cancelled().await;
+        watched.run_until_cancelled(report).await;
     });
     // The caller may not wait for the addresses.
     let _ = ready.send(reported);
@@ -433,4 +433,24 @@ pub async fn run(
     tracing::info!(%report, "storage node stops");
     server.shutdown().await;
     if asked { Ok(()) } else { Err(StorageError::Ended { name }) }
+}
+
+/// Reports the node as ready once it has a layout, and `catching_up` has been false. It then stays
+/// ready, also while other nodes restart.
+async fn report_readiness(
+    readiness: watch::Sender<Readiness>,
+    name: String,
+    mut layout: watch::Receiver<Layout>,
+    catching_up: Option<watch::Receiver<bool>>,
+) {
+    drop(layout.wait_for(|layout| layout.epoch.0 > 0).await);
+    if let Some(mut catching_up) = catching_up {
+        let why = "catching up with the other storage nodes, which must all be running";
+        readiness.send_replace(Readiness::NotReady(why.to_owned()));
+        tokio::select! {
+            _ = catching_up.wait_for(|catching_up| !catching_up) => {}
+            _ = layout.wait_for(|layout| layout.node(&name).is_none()) => {}
+        }
+    }
+    readiness.send_replace(Readiness::Ready);
 }

@@ -407,6 +407,7 @@ fn write_progress(progress: Progress) -> rpc::CollectionProgress {
     rpc::CollectionProgress {
         collection: progress.collection,
         reached: reached.into(),
+        left_ms: progress.time_left().map_or(0, |left| left.as_millis() as u64),
         done: progress.done,
         total: progress.total,
         reclaimable_bytes: progress.reclaimable_bytes,

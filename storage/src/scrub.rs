@@ -35,6 +35,7 @@ use crate::losses::Fate;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::store::Store;
+use crate::store::collecting::SegmentFile;
 
 use self::pace::Pace;
 use self::place::Place;
@@ -78,10 +79,10 @@ impl Scrub {
     /// Verifies records until cancelled.
     pub(crate) async fn run(mut self, token: CancellationToken) {
         let mut place = Place::load(&self.dir);
-        let mut kept = Instant::now();
+        let (mut kept, mut files) = (Instant::now(), Vec::new());
         loop {
             let work = async {
-                let rest = match self.step(&mut place).await {
+                let rest = match self.step(&mut place, &mut files).await {
                     Ok(rest) => rest,
                     Err(error) => {
                         tracing::warn!(%error, "the scrub does not get on; it is tried again");
@@ -114,7 +115,11 @@ impl Scrub {
     }
 
     /// Processes a request, or reads the next part. Returns the pause before the next step.
-    async fn step(&self, place: &mut Place) -> Result<Duration, ScrubError> {
+    async fn step(
+        &self,
+        place: &mut Place,
+        files: &mut Vec<SegmentFile>,
+    ) -> Result<Duration, ScrubError> {
         let asked = self.asked.borrow().clone();
         self.progress.send_if_modified(|progress| progress.forget_all_but(&asked));
         let next = asked.iter().find(|asked| !self.progress.borrow().has_done(asked));
@@ -129,26 +134,34 @@ impl Scrub {
             }
             _ => {}
         }
-        self.part(place, next.map(|asked| asked.id.as_str())).await
+        self.part(place, files, next.map(|asked| asked.id.as_str())).await
     }
 
     /// Reads a part of a segment.
-    async fn part(&self, place: &mut Place, asked: Option<&str>) -> Result<Duration, ScrubError> {
+    async fn part(
+        &self,
+        place: &mut Place,
+        files: &mut Vec<SegmentFile>,
+        asked: Option<&str>,
+    ) -> Result<Duration, ScrubError> {
         let now = self.clock.unix_millis();
         if place.began_ms == 0 || place.began_ms > now {
             // This is the first pass, or the clock was set back.
             place.began_ms = now;
         }
-        let files = self.store.segment_files()?;
+        // A large store has hundreds of thousands of files, so they are not listed for each part.
+        if place.done == 0 || place.next(files).is_none_or(|(file, _)| !file.sealed) {
+            *files = self.store.segment_files()?;
+        }
         let total: u64 = files.iter().map(|file| file.len).sum();
         let elapsed = Duration::from_millis(now - place.began_ms);
         let pace = Pace { interval: self.interval, rate: self.rate };
-        let Some((file, from)) = place.next(&files) else {
+        let Some((file, from)) = place.next(files) else {
             let rest = pace.rest(elapsed, total, total, 0, asked.is_some());
             if !rest.is_zero() {
                 return Ok(rest);
             }
-            let bad = part::without_file(&self.store, &files).await?;
+            let bad = part::without_file(&self.store, files).await?;
             self.found(asked, 0, 0, bad + self.absent().await?);
             place.ended_ms = now;
             self.metrics.scrubbed_at.set(i64::try_from(now / 1000).unwrap_or(i64::MAX));

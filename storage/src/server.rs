@@ -100,7 +100,9 @@ impl From<StoreError> for Ending {
     fn from(error: StoreError) -> Self {
         let refusal = match &error {
             StoreError::Full { .. } => Refusal::Full,
-            StoreError::Failed { .. } | StoreError::Tables { .. } => Refusal::Io,
+            StoreError::Failed { .. } | StoreError::ReadOnly { .. } | StoreError::Tables { .. } => {
+                Refusal::Io
+            }
             StoreError::Fenced { .. } => Refusal::Fenced,
             StoreError::Closed { .. } => Refusal::Unavailable,
         };

@@ -23,6 +23,7 @@ use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, FabricId, NodeIncarnation};
 use outrider_proto::record::Record;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
 use crate::error::{OpenError, StoreError};
 use crate::index::{ChunkIndex, IndexError, Location};
@@ -66,6 +67,10 @@ pub struct StoreConfig {
     pub index: IndexKind,
     /// Cache size of the tables, bytes.
     pub table_cache: u64,
+    /// Memory for the ids of the chunk index, bytes.
+    pub index_memory: u64,
+    /// The store neither adds nor removes records.
+    pub read_only: bool,
 }
 
 impl StoreConfig {
@@ -82,6 +87,8 @@ impl StoreConfig {
             quota: u64::MAX,
             index: IndexKind::Disk,
             table_cache: 32 << 20,
+            index_memory: 256 << 20,
+            read_only: false,
         }
     }
 }
@@ -286,8 +293,15 @@ impl Store {
     /// # Errors
     /// [`StoreError::Tables`].
     pub fn contains(&self, id: &ChunkId) -> Result<bool, StoreError> {
-        let place = self.shared.index.get(id).map_err(|e| self.shared.tables(&e))?;
-        Ok(place.is_some_and(|at| !self.shared.is_condemned(id, &at)))
+        // Held across the lookup, so that no collection removes the chunk and ends in between.
+        let condemned = self.shared.condemned.read().unwrap_or_else(PoisonError::into_inner);
+        let found = match condemned.as_ref().filter(|condemned| condemned.is_unwanted(id)) {
+            Some(condemned) => {
+                self.shared.index.get(id).map(|at| at.is_some_and(|at| !condemned.holds(id, &at)))
+            }
+            None => self.shared.index.contains(id),
+        };
+        found.map_err(|e| self.shared.tables(&e))
     }
 
     /// Reads a durable chunk; `None` if it is missing or unreadable. Damaged records are counted
@@ -348,6 +362,16 @@ impl Store {
             ranges.into_iter().map(of).collect::<Option<Result<_, _>>>()
         });
         all.await.ok().flatten().unwrap_or_else(|| Err(self.closed()))
+    }
+
+    /// Reads the ids of the index into memory. Until then, lookups read its files.
+    pub(crate) async fn load_index(self: Arc<Self>, token: CancellationToken) {
+        // One part at a time, because writes wait for it.
+        for first in (0..=u16::MAX).step_by(256).take_while(|_| !token.is_cancelled()) {
+            if let Err(error) = self.digests(vec![IdRange { first, last: first }]).await {
+                return tracing::warn!(%error, "the index was not loaded into memory");
+            }
+        }
     }
 
     /// The named records whose key starts with `prefix`, in key order, without their content.
@@ -417,7 +441,11 @@ impl Store {
             segments: s.segments.load(Ordering::Relaxed),
             damaged: s.damaged.load(Ordering::Relaxed),
             commits: s.commits.load(Ordering::Relaxed),
-            failed: s.failed.get().cloned(),
+            failed: s
+                .failed
+                .get()
+                .cloned()
+                .or_else(|| s.config.read_only.then(|| "`read_only` is set".to_owned())),
             full: s.full.load(Ordering::Relaxed),
         }
     }
@@ -486,7 +514,13 @@ impl Store {
     ) -> Result<T, StoreError> {
         let (done, answer) = oneshot::channel();
         let Some(commands) = &self.commands else { return Err(self.closed()) };
-        commands.send(command(done)).await.map_err(|_| self.closed())?;
+        let command = command(done);
+        if self.shared.config.read_only
+            && !matches!(command, Command::Sync { .. } | Command::Damaged { .. })
+        {
+            return Err(StoreError::ReadOnly { node: self.shared.config.node.clone() });
+        }
+        commands.send(command).await.map_err(|_| self.closed())?;
         answer.await.map_err(|_| self.closed())?
     }
 

@@ -9,9 +9,12 @@ use outrider_proto::layout::pg_of;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
+use outrider_tests::http::ask;
 use outrider_tests::operator::Outcome;
+use outrider_tests::process::Process;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
+use rand::prelude::*;
 use serde_json::Value;
 
 const VM: &str = "ledger";
@@ -232,4 +235,107 @@ async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
     for point in [&first, &second, &third] {
         fabric.assert_restores_exactly(point, "beta").await;
     }
+}
+
+/// Restarts a storage node with another line in its configuration.
+async fn restart_with(fabric: &mut Fabric, place: usize, setting: &str) {
+    let node = &mut fabric.storage[place];
+    let config = std::fs::read_to_string(node.log().with_extension("toml")).expect("its file");
+    node.stop().await;
+    node.restart_with(&format!("{setting}\n{}", config.replace("read_only = true", "")));
+    node.ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_only_node_stores_nothing_and_is_ready_again_only_when_it_has_caught_up() {
+    let plan = Plan { storage: 3, replicas: 3, min_durable: 2, ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
+    fabric.vm(VM, "alpha", 16 * MIB).await;
+    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    restart_with(&mut fabric, 0, "read_only = true").await;
+    layout(&fabric, "it says so", |now| node(now, "s1")["state"] == "read-only").await;
+    let before = sabotage::ids(&fabric.storage_dir(0));
+    fabric.assert_next_incremental_is_exact(VM, 2).await;
+    assert_eq!(sabotage::ids(&fabric.storage_dir(0)), before);
+
+    fabric.storage[1].stop().await;
+    restart_with(&mut fabric, 0, "ready_after_catch_up = true").await;
+    let address = fabric.storage[0].observability().await;
+    let says = async |words: &str| {
+        let (_, body) = ask(address, "/readyz");
+        if body.starts_with(words) { Ok(()) } else { Err(body) }
+    };
+    eventually("it waits for s2", async || says("not ready: catching up").await).await;
+    fabric.storage[1].restart();
+    eventually("it is ready", async || says("ready").await).await;
+    let [s1, s2, s3] = [0, 1, 2].map(|place| sabotage::ids(&fabric.storage_dir(place)));
+    assert!(s1.is_superset(&s2) && s1.is_superset(&s3));
+}
+
+/// Nodes are added and drained. In each round one of them fails meanwhile, in a random way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "minutes; see docs/testing.md"]
+async fn random_faults_while_the_layout_changes_cost_no_point_and_no_copy() {
+    let seed =
+        std::env::var("OUTRIDER_SOAK_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    let mut random = StdRng::seed_from_u64(seed);
+    let plan = Plan { storage: 3, replicas: 3, min_durable: 2, coordinators: 3, ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
+    fabric.vm(VM, "alpha", 32 * MIB).await;
+    let mut points = vec![fabric.operator.backed_up(VM, BackupKind::Full).await];
+    let mut faults = ["power cut", "rot", "full", "cut off"];
+    faults.shuffle(&mut random);
+    for (oldest, fault) in faults.into_iter().enumerate() {
+        let (old, new) = (fabric.storage[oldest].name().to_owned(), fabric.add_storage().await);
+        // The lab remembers the contents of four checkpoints of each VM.
+        let vm = format!("vm-{oldest}");
+        fabric.vm(&vm, "alpha", 32 * MIB).await;
+        fabric.write(&vm, 8 * MIB, random.random()).await;
+        let job = fabric.operator.backup(&vm, BackupKind::Full).await;
+        done(&fabric, &["storage", "replace", &old, &new]);
+        let place = random.random_range(oldest..fabric.storage.len());
+        eprintln!("{new} replaces {old}; {}: {fault}", fabric.storage[place].name());
+        let folder = fabric.storage_dir(place);
+        let config = std::fs::read_to_string(fabric.storage[place].log().with_extension("toml"))
+            .expect("its file");
+        match fault {
+            "power cut" => {
+                fabric.storage[place].kill();
+                sabotage::power_cut(&folder);
+            }
+            "rot" => drop(sabotage::ruin_data(&folder)),
+            "full" => restart_with(&mut fabric, place, "quota = \"1 KiB\"").await,
+            _ => fabric.storage[place].pause(),
+        }
+        let coordinator = &mut fabric.coordinators[random.random_range(0..3)];
+        coordinator.kill();
+        coordinator.restart();
+        let job = fabric.operator.done(&job.job_id).await;
+        points.push(fabric.operator.point(&vm, &job.point_id).await);
+        if fault == "cut off" {
+            fabric.storage[place].resume();
+        } else {
+            fabric.storage[place].kill();
+            fabric.storage[place].restart_with(&config);
+        }
+        layout(&fabric, "the new node has taken over", |now| {
+            let serves = |process: &Process| node(now, process.name())["state"] == "serving";
+            node(now, &old)["state"] == "ready" && fabric.storage[oldest + 1..].iter().all(serves)
+        })
+        .await;
+        done(&fabric, &["storage", "verify"]);
+    }
+    fabric.storage[..4].iter_mut().for_each(Process::kill);
+    for point in &points {
+        fabric.assert_restores_exactly(point, "beta").await;
+    }
+    eventually("three nodes have a good copy of everything", async || {
+        let [a, b, c] = [4, 5, 6].map(|place| sabotage::good_records(&fabric.storage_dir(place)));
+        if a == b && b == c {
+            Ok(())
+        } else {
+            Err(format!("{}, {}, {}", a.len(), b.len(), c.len()))
+        }
+    })
+    .await;
 }

@@ -17,6 +17,7 @@ mod console_pages;
 mod deleted;
 mod demo;
 mod disk_commands;
+mod distrust;
 mod doctor;
 mod documents;
 mod edges;

@@ -32,7 +32,9 @@ pub(crate) fn seen(
     for name in state.storage.nodes.values().map(|node| &node.name) {
         let object = || format!("storage/{name}");
         let status = storage.get(name);
-        if status.is_none() && settled {
+        let is_drained =
+            state.storage.wishes.of(name).leaving && state.storage.layout.place(name).is_none();
+        if status.is_none() && settled && !is_drained {
             alarms.push(Alarm::new(
                 Code::StorageOffline,
                 object(),
@@ -61,7 +63,7 @@ pub(crate) fn seen(
                 Code::StorageReadOnly,
                 object(),
                 format!("storage node {name} cannot write and serves reads only"),
-                "look into its log and at its disk, then restart it",
+                "remove `read_only` from its configuration if it is set, or else look into its log and at its disk; then restart it",
             )),
             _ => alarms.extend(fills(name, status.and_then(Option::as_ref))),
         }

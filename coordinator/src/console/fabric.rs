@@ -60,7 +60,7 @@ fn confined(mut whole: rpc::StatusReply, sight: &Sight) -> rpc::StatusReply {
         vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
         conditions: conditions.collect(),
         unprotected: sight.worst(is_at_risk, NAMED),
-        jobs_running: count(state.jobs.unfinished().filter(|job| job.lease().is_some()).count()),
+        jobs_running: count(state.jobs.running().count()),
         points: state.points.len() as u64,
         open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
         ..whole
@@ -205,7 +205,7 @@ pub(super) async fn overview(call: Call) -> Answer {
     let counts = BTreeMap::from(Condition::ALL.map(|c| (c.as_str(), count(c))));
     let newest = sight.vms().filter_map(|(_, _, protection)| protection?.newest_ms).max();
     let list = |vms: Vec<rpc::Vm>| vms.iter().map(json::vm).collect::<Vec<_>>();
-    let running = state.jobs.unfinished().filter(|job| job.lease().is_some());
+    let running = state.jobs.running().map(|(job, _)| job);
     let running = jobs::newest_first(&call.console, running).take(RUNNING);
     let shown = json::status(&status);
     Ok(json_of(json!({

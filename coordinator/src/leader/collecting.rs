@@ -555,6 +555,7 @@ fn node_view(name: &str, node: &Node) -> rpc::NodeCollection {
         freed_bytes: progress.freed_bytes,
         locked_bytes: progress.locked_bytes,
         waiting_bytes: progress.waiting_bytes,
+        left_ms: progress.left_ms,
         done: progress.done,
         total: progress.total,
         problem: progress.problem.clone(),

@@ -40,8 +40,7 @@ pub(super) struct Sent {
 
 /// The newest recovery points, including deleted ones that can be brought back.
 fn catalogue(state: &State) -> rpc::Catalogue {
-    let deleted = state.keeping.deleted.values().map(|deleted| &deleted.point);
-    let mut points: Vec<_> = state.points.values().chain(deleted).collect();
+    let mut points: Vec<_> = state.stored_points().collect();
     if points.len() > CATALOGUE {
         points.select_nth_unstable_by_key(CATALOGUE, |point| std::cmp::Reverse(point.number));
         points.truncate(CATALOGUE);

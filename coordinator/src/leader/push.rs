@@ -84,8 +84,7 @@ impl Leader {
             send(What::Layout(layout.clone()))?;
         }
         sent.layout = layout.cloned();
-        for job in state.jobs.unfinished() {
-            let Some(lease) = job.lease().filter(|lease| lease.host == host) else { continue };
+        for (job, lease) in state.jobs.running().filter(|(_, lease)| lease.host == host) {
             let held = (job.id, lease.epoch);
             if sent.leases.contains_key(&held) || lease.boot_id != boot_id {
                 continue;

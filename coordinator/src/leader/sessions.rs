@@ -386,7 +386,7 @@ impl Leader {
 
     fn leases_of(&self, host: &str) -> Vec<(Held, u64)> {
         self.member.replica().read(|state| {
-            let leased = state.jobs.unfinished().filter_map(|job| Some((job.id, job.lease()?)));
+            let leased = state.jobs.running().map(|(job, lease)| (job.id, lease));
             leased
                 .filter(|(_, lease)| lease.host == host)
                 .map(|(id, lease)| ((id, lease.epoch), lease.boot_id))

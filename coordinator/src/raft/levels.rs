@@ -143,7 +143,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         Change::Layout(_) => LAYOUT,
         Change::Damage { .. } => DAMAGE,
         Change::AlertSent(_) => ALERTS,
-        Change::Revocation(_) => REVOCATION,
+        Change::Revocation(_) | Change::Distrust(_) => REVOCATION,
         Change::ReleaseTracking { .. } => PLACES,
         Change::InheritVm { .. } => INHERITING,
         Change::VmCopied { .. } => COPIES,

@@ -38,10 +38,8 @@ impl<'s> Load<'s> {
             storage: 0,
             groups: BTreeMap::new(),
         };
-        for job in state.jobs.unfinished() {
-            if let Some(lease) = job.lease() {
-                load.add(job, &lease.host);
-            }
+        for (job, lease) in state.jobs.running() {
+            load.add(job, &lease.host);
         }
         load
     }

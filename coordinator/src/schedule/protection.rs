@@ -54,6 +54,8 @@ pub(crate) struct Protection {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Overview {
     pub(crate) vms: BTreeMap<VmKey, Protection>,
+    /// The VMs in each condition, by name.
+    by_condition: BTreeMap<Condition, Vec<VmKey>>,
 }
 
 impl Overview {
@@ -61,16 +63,27 @@ impl Overview {
     pub(crate) fn of(state: &State, now_ms: u64) -> Self {
         let look = Look { state, now_ms, roster: Roster::of(state), gates: Gates::new(state) };
         let vms = state.vms.iter().map(|(key, vm)| (key.clone(), look.at(key, vm)));
-        Self { vms: vms.collect() }
+        let vms: BTreeMap<_, _> = vms.collect();
+        let mut by_name: Vec<_> = state.vms.values().zip(&vms).collect();
+        by_name.sort_by_cached_key(|(vm, _)| vm.name.to_lowercase());
+        let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (_, (key, vm)) in by_name {
+            by_condition.entry(vm.condition).or_default().push(key.clone());
+        }
+        Self { vms, by_condition }
+    }
+
+    /// The VMs in the wanted conditions: the worst first, then by name.
+    pub(crate) fn worst(&self, wanted: fn(Condition) -> bool) -> impl Iterator<Item = &VmKey> {
+        self.by_condition
+            .iter()
+            .filter(move |(condition, _)| wanted(**condition))
+            .flat_map(|(_, vms)| vms)
     }
 
     /// Number of VMs in each condition that occurs, the worst first.
     pub(crate) fn counts(&self) -> BTreeMap<Condition, usize> {
-        let mut counts = BTreeMap::new();
-        for vm in self.vms.values() {
-            *counts.entry(vm.condition).or_default() += 1;
-        }
-        counts
+        self.by_condition.iter().map(|(condition, vms)| (*condition, vms.len())).collect()
     }
 
     /// For each group, when the newest point of its worst member was taken, Unix milliseconds. No
@@ -101,10 +114,12 @@ impl Look<'_> {
         let history = self.state.history(key);
         let times = order::taken_by(&history);
         let (mut newest_ms, mut damaged_ms, mut undated) = (None, None, false);
-        let mut left_out = 0;
+        let (mut left_out, mut distrusted) = (0, None);
         for (point, taken) in history.iter().zip(times).rev() {
             if self.state.missing(&point.id) > 0 {
                 damaged_ms = damaged_ms.or(Some(taken));
+            } else if let Some(incident) = self.state.incident_of(point) {
+                distrusted = Some(incident.host.as_str());
             } else if taken > self.now_ms + AHEAD_MS {
                 undated = true;
             } else {
@@ -114,8 +129,15 @@ impl Look<'_> {
             }
         }
         let undated = undated && newest_ms.is_none();
-        let found =
-            Found { key, vm, newest_ms, undated, damaged_ms, group: group.map(|(_, group)| group) };
+        let found = Found {
+            key,
+            vm,
+            newest_ms,
+            undated,
+            damaged_ms,
+            distrusted,
+            group: group.map(|(_, group)| group),
+        };
         let (condition, mut why, next, alarm) = self.judge(&found);
         if left_out > 0 && matches!(condition, Condition::Protected | Condition::OnDemand) {
             let rest = if why.is_empty() { why } else { format!(", and {why}") };
@@ -129,6 +151,9 @@ impl Look<'_> {
         let name = &vm.name;
         let newest = match (newest_ms, found.damaged_ms) {
             (None, Some(_)) => "none of its recovery points is whole".to_owned(),
+            (None, None) if found.distrusted.is_some() => {
+                "all its recovery points are suspect".to_owned()
+            }
             _ => self.newest(newest_ms),
         };
         if let Some(since) = vm.gone_since_ms {
@@ -224,6 +249,11 @@ impl Look<'_> {
                 }
             );
             return (Condition::Damaged, why, self.state.remedy(key, None), None);
+        }
+        if let Some(host) = found.distrusted.filter(|_| newest_ms.is_none() || missed.is_some()) {
+            let why =
+                format!("has no recent recovery point that is safe from distrusted host {host}");
+            return (Condition::Late, why, self.look_at(key, name), Some(Code::BackupLate));
         }
         if found.undated {
             let why =
@@ -359,6 +389,8 @@ struct Found<'f> {
     damaged_ms: Option<u64>,
     /// Whether all recovery points of the VM were taken by a clock that was ahead.
     undated: bool,
+    /// The host that could have forged the newest points.
+    distrusted: Option<&'f str>,
     group: Option<&'f Group>,
 }
 

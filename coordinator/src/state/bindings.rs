@@ -19,7 +19,7 @@ pub(crate) struct Base {
     /// Since when the change tracking is in doubt, Unix milliseconds. Set by the first host crash.
     #[serde(default)]
     pub(crate) unproven_since_ms: Option<u64>,
-    /// The dedup domain of the point. `None`: the shared one.
+    /// The dedup domain of the point. `None`: the fabric's first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) domain: Option<DomainId>,
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::alerts::Sent;
 use super::audit::Act;
+use super::distrust::Distrust;
 use super::domains::Keys;
 use super::duties::{DutyStep, NewDuty};
 use super::enrolment::{Authority, Enrol, NewToken};
@@ -144,6 +145,8 @@ pub(crate) enum Change {
     Recovery(Box<RecoveryChange>),
     /// A step in the import of a recovery point from a folder.
     Import(Box<ImportChange>),
+    /// Removes a compromised host, and replaces the encryption keys.
+    Distrust(Box<Distrust>),
     /// Records a verification that an operator's machine has run.
     Verified { point: PointId, level: Level, check: Check },
     /// All members understand commands up to this level (`raft::levels`).
@@ -273,6 +276,8 @@ pub(crate) enum Refusal {
         "host {0:?} is not leaving; begin with `outrider host retire`, or say --force if the machine is gone"
     )]
     NotLeaving(String),
+    #[error("encryption keys have changed in the meantime; run the command again")]
+    KeysChanged,
     #[error("host {host:?} is not clean yet: {waits}")]
     NotClean { host: String, waits: String },
     #[error("there are {0} join tokens already; wait until old ones expire")]
@@ -332,7 +337,9 @@ impl Refusal {
             Self::People(PeopleRefusal::OutOfScope(_)) => &error_code::ROLE_TOO_LOW,
             Self::People(_) => &error_code::USER_REFUSED,
             Self::Revoked { .. } | Self::CertificateRevoked { .. } => &error_code::REVOKED,
-            Self::NotRevoked(_) | Self::TooManyRevocations(_) => &error_code::NOT_REVOKED,
+            Self::NotRevoked(_) | Self::TooManyRevocations(_) | Self::KeysChanged => {
+                &error_code::NOT_REVOKED
+            }
             Self::NotLeaving(_) | Self::NotClean { .. } => &error_code::HOST_NOT_LEFT,
             Self::PointKept { .. }
             | Self::LastPoint { .. }

@@ -47,7 +47,9 @@ impl State {
 
     /// Whether the point is complete beyond doubt.
     pub(crate) fn is_good(&self, point: &Point) -> bool {
-        !point.tracking_unproven && self.missing(&point.id) == 0
+        !point.tracking_unproven
+            && self.missing(&point.id) == 0
+            && self.incident_of(point).is_none()
     }
 
     /// VMs with damaged points, and the number of those points.

@@ -27,7 +27,7 @@ pub(crate) struct Keys {
     pub(crate) ticket_public: Vec<u8>,
     /// Dedup domains.
     pub(crate) domains: BTreeMap<DomainId, Domain>,
-    /// The domain of groups that do not name one.
+    /// The first domain, which points and jobs need not name.
     pub(crate) default_domain: DomainId,
 }
 
@@ -59,8 +59,8 @@ impl State {
         Some(id)
     }
 
-    /// The domain in which a VM is backed up. `None`: the shared one.
+    /// The domain in which a VM is backed up. `None`: the fabric's first one.
     pub(crate) fn domain_of(&self, vm: &VmKey) -> Option<DomainId> {
-        self.group_of(vm).and_then(|(_, group)| group.domain)
+        self.group_of(vm).and_then(|(_, group)| group.domain).or(self.shared_domain)
     }
 }

@@ -6,6 +6,7 @@ use outrider_proto::ids::{GroupId, VmKey};
 
 use super::State;
 use super::groups::roster::Roster;
+use super::verified::Verified;
 
 impl State {
     /// A state with these groups and their VMs only, to answer people who may see no others. It is
@@ -32,6 +33,10 @@ impl State {
             hosts: self.hosts.clone(),
             storage: self.storage.clone(),
             damage: self.damage.clone(),
+            // These are consulted only for the points above.
+            keys: self.keys.clone(),
+            incidents: self.incidents.clone(),
+            verified: Verified { points: self.verified.points.clone(), ..Verified::default() },
             ..Self::default()
         };
         for (key, vm) in members {

@@ -89,7 +89,7 @@ pub(crate) struct Job {
     /// Whether the job keeps to the hours of its group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) scheduled: bool,
-    /// The dedup domain whose keys the job works with. `None`: the shared one.
+    /// The dedup domain whose keys the job works with. `None`: the fabric's first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) domain: Option<DomainId>,
 }
@@ -430,6 +430,16 @@ impl Jobs {
         self.unfinished.iter().filter_map(|id| self.get(*id))
     }
 
+    /// The jobs that have a lease. Waiting ones cost nothing here, however many there are.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (&Job, &Lease)> {
+        self.open().filter_map(|(job, attempt)| Some((job, job.current(attempt.epoch)?)))
+    }
+
+    /// Number of jobs that wait for a lease.
+    pub(crate) fn pending(&self) -> usize {
+        self.unfinished.len().saturating_sub(self.running().count())
+    }
+
     /// The job that occupies a VM.
     pub(crate) fn active(&self, vm: &VmKey) -> Option<&Job> {
         self.active.get(vm).and_then(|id| self.get(*id))
@@ -454,10 +464,9 @@ impl Jobs {
     }
 
     pub(super) fn leased_to(&self, host: &str) -> Vec<(JobId, LeaseEpoch)> {
-        self.unfinished()
-            .filter_map(|job| job.lease().map(|lease| (job.id, lease)))
+        self.running()
             .filter(|(_, lease)| lease.host == host)
-            .map(|(id, lease)| (id, lease.epoch))
+            .map(|(job, lease)| (job.id, lease.epoch))
             .collect()
     }
 

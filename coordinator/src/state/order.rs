@@ -22,8 +22,9 @@ impl State {
         let mut history = self.history(vm);
         // The times grow with the history.
         history.truncate(taken_by(&history).partition_point(|taken_ms| *taken_ms < before_ms));
-        let whole = history.iter().rev().find(|point| self.missing(&point.id) == 0);
-        whole.or(history.last()).copied()
+        let whole = || history.iter().rev().filter(|point| self.missing(&point.id) == 0);
+        let trusted = whole().find(|point| self.incident_of(point).is_none());
+        trusted.or_else(|| whole().next()).or(history.last()).copied()
     }
 }
 

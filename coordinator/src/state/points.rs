@@ -39,7 +39,7 @@ pub(crate) struct Point {
     /// The VM that was backed up, if its history went over to `vm` afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) taken_of: Option<VmKey>,
-    /// The dedup domain whose keys open the point. `None`: the shared one.
+    /// The dedup domain whose keys open the point. `None`: the fabric's first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) domain: Option<DomainId>,
 }
@@ -82,6 +82,11 @@ pub(crate) struct Proposal {
 }
 
 impl State {
+    /// All recovery points, including deleted ones that can be brought back.
+    pub(crate) fn stored_points(&self) -> impl Iterator<Item = &Point> {
+        self.points.values().chain(self.keeping.deleted.values().map(|deleted| &deleted.point))
+    }
+
     pub(super) fn commit(&mut self, p: Proposal, now: u64) -> Outcome {
         // This answer is kept forever: a caller that repeats the request, however late, gets the
         // point that this job committed.

@@ -187,7 +187,7 @@ pub(crate) async fn set_zone(args: SetZone, json: bool) -> Done {
     stage(&args.connection, request, json).await
 }
 
-fn of(action: LayoutAction, node: String) -> rpc::ChangeLayoutRequest {
+pub(super) fn of(action: LayoutAction, node: String) -> rpc::ChangeLayoutRequest {
     rpc::ChangeLayoutRequest { action: action.into(), node, ..rpc::ChangeLayoutRequest::default() }
 }
 
@@ -209,20 +209,21 @@ async fn change(
     let operator = connection.open()?;
     let mut now = operator.change_layout(request).await?;
     if wait {
-        now = settled(&operator, now, json).await?;
+        now = wait_until(&operator, now, json, |now| now.moving_pgs == 0).await?;
     }
     show(&now, json);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until no data moves. Prints the reasons for waiting whenever they change.
-async fn settled(
+/// Waits for a state of the layout. Prints the reasons for waiting whenever they change.
+pub(super) async fn wait_until(
     operator: &Operator,
     mut now: rpc::LayoutReply,
     json: bool,
+    is_reached: impl Fn(&rpc::LayoutReply) -> bool,
 ) -> Result<rpc::LayoutReply, crate::report::Failure> {
     let mut said = Vec::new();
-    while now.moving_pgs > 0 {
+    while !is_reached(&now) {
         if !json && now.waits != said {
             now.waits.iter().for_each(|why| eprintln!("waiting: {why}"));
             said.clone_from(&now.waits);
@@ -233,7 +234,7 @@ async fn settled(
     Ok(now)
 }
 
-fn show(now: &rpc::LayoutReply, json: bool) {
+pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
     if json {
         output::json(&view(now));
         return;

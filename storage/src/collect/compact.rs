@@ -16,6 +16,7 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_proto::frame::Space;
 
+use super::walk::Watcher;
 use crate::error::StoreError;
 use crate::index::Location;
 use crate::segment::reader::SegmentReader;
@@ -45,6 +46,7 @@ pub(super) async fn compact(
     store: &Arc<Store>,
     live: &BTreeMap<SegmentNumber, u64>,
     rate: u64,
+    watcher: &impl Watcher,
 ) -> io::Result<u64> {
     let live = |file: &SegmentFile| live.get(&file.number).copied().unwrap_or(0);
     for file in store.segment_files()?.iter().filter(|file| !file.sealed) {
@@ -54,8 +56,11 @@ pub(super) async fn compact(
         }
     }
     let files = store.segment_files()?.into_iter().filter(|file| file.sealed);
-    let mut freed = 0;
-    for file in worthwhile(files.map(|file| (file, live(&file))).collect()) {
+    let chosen = worthwhile(files.map(|file| (file, live(&file))).collect());
+    let (mut freed, mut done, total) = (0, 0, chosen.iter().map(live).sum());
+    for file in chosen {
+        watcher.seen(done, total);
+        done += live(&file);
         match one(store, file, rate).await {
             Ok(written) => freed += file.len.saturating_sub(written),
             Err(error) => {
@@ -98,7 +103,7 @@ async fn one(store: &Arc<Store>, file: SegmentFile, rate: u64) -> io::Result<u64
     let mut written = 0;
     let mut rest = places.as_slice();
     while !rest.is_empty() {
-        let mut bytes = 0;
+        let (mut bytes, began) = (0, tokio::time::Instant::now());
         let count = rest.iter().take_while(|at| {
             let fits = bytes == 0 || bytes + u64::from(at.len) <= BATCH;
             bytes += u64::from(at.len);
@@ -117,7 +122,10 @@ async fn one(store: &Arc<Store>, file: SegmentFile, rate: u64) -> io::Result<u64
         store.relocate(moves).await.map_err(io::Error::other)?;
         written += bytes;
         // Limits the rate, because backups and restores use the same disk.
-        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64)).await;
+        tokio::time::sleep_until(
+            began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64),
+        )
+        .await;
     }
     if store.remove_segment(number, contents).await.map_err(io::Error::other)? {
         Ok(written)

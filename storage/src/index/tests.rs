@@ -78,10 +78,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     #[test]
-    fn digests_and_count_follow_every_change(
+    fn answers_digests_and_count_follow_every_change_with_any_memory(
+        memory in 0u64..4,
         steps in prop::collection::vec((0u8..6, 1u8..12, 1u64..4, 0u16..3200, 0u16..3200), 1..60),
     ) {
-        let index = ChunkIndex::open(MemoryTable::default()).expect("opened");
+        let index = ChunkIndex::open(MemoryTable::default()).expect("opened").with_memory(memory);
+        // Several ids share a list in memory.
+        let id = |n: u8| ChunkId(std::array::from_fn(|at| if at < 2 { n / 4 * 4 } else { n }));
         let mut model = BTreeMap::new();
         for (offset, (what, n, segment, first, last)) in (0..).zip(steps) {
             let here = at(segment, offset);
@@ -101,6 +104,10 @@ proptest! {
             model.keys().filter(inside).for_each(|id| expected.add(id));
             prop_assert_eq!(index.digest(IdRange { first, last })?, expected);
             prop_assert_eq!(index.count(), model.len() as u64);
+            for id in (1..12).map(id) {
+                prop_assert_eq!(index.contains(&id)?, model.contains_key(&id));
+                prop_assert_eq!(index.get(&id)?, model.get(&id).copied());
+            }
         }
     }
 }

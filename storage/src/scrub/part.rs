@@ -72,7 +72,7 @@ pub(super) async fn without_file(
 ) -> Result<u64, ScrubError> {
     let mut bad = 0;
     for number in store.indexed_segments()? {
-        let listed = files.iter().any(|file| file.number == number);
+        let listed = files.binary_search_by_key(&number, |file| file.number).is_ok();
         if !listed && !exists(&store.segments_dir(), number) {
             bad += store.examine(number, 0..u64::MAX).await?;
         }

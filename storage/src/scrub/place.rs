@@ -49,7 +49,7 @@ impl Place {
     /// sorted by number. Segments that have been removed are skipped, because their remaining
     /// records are in later segments.
     pub(crate) fn next(&self, files: &[SegmentFile]) -> Option<(SegmentFile, u64)> {
-        let file = files.iter().find(|file| file.number.0 >= self.segment)?;
+        let file = files.get(files.partition_point(|file| file.number.0 < self.segment))?;
         let here = file.number == SegmentNumber(self.segment);
         Some((*file, if here { self.offset.max(HEADER_LEN) } else { HEADER_LEN }))
     }

@@ -18,6 +18,10 @@ use crate::index::Location;
 
 use outrider_process::disk::{Disk, DiskFile};
 
+/// Bytes of data after which the disk is set to work. A sync then has little left to wait for, and
+/// data does not displace the index and the pages from the system's cache.
+const WRITE_BACK: u64 = 8 << 20;
+
 /// Location and owner of the segments.
 #[derive(Clone)]
 pub struct SegmentPlace {
@@ -158,6 +162,9 @@ impl SegmentSet {
         open.lines.push(FooterLine { id, offset, len, pg });
         open.len += grown;
         open.dirty = true;
+        if kind == SegmentKind::Data && open.len % WRITE_BACK < grown {
+            open.file.write_back();
+        }
         Ok(location)
     }
 

@@ -63,13 +63,17 @@ pub(crate) struct Condemned {
 
 impl Condemned {
     pub(crate) fn holds(&self, id: &ChunkId, at: &Location) -> bool {
+        self.is_unwanted(id) && self.boundary.covers(at)
+    }
+
+    /// Whether a record is condemned if it lies before the boundary.
+    pub(super) fn is_unwanted(&self, id: &ChunkId) -> bool {
         let group = pg_of(id, self.groups.len()).map(|pg| self.groups[usize::from(pg.0)]);
-        let unwanted = match group {
+        match group {
             Some(Share::Kept) => !self.marks.contains(id),
             Some(Share::Elsewhere) => true,
             Some(Share::Unsure) | None => false,
-        };
-        unwanted && self.boundary.covers(at)
+        }
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) fn open(
         IndexKind::Memory => ChunkIndex::open(MemoryTable::default()),
         IndexKind::Disk => ChunkIndex::open(LsmTable::open(dir, cache)?),
     })?;
-    Ok((index, named, db))
+    Ok((index.with_memory(config.index_memory), named, db))
 }
 
 fn open_or_replace<T>(
@@ -39,8 +39,8 @@ fn open_or_replace<T>(
 ) -> Result<T, OpenError> {
     open(dir).or_else(|error| {
         tracing::warn!(%error, path = %dir.display(), "the tables do not open; they are rebuilt from the segments");
-remove(dir)?;
-open(dir).map_err(|source| OpenError::Tables { path: dir.to_owned(), source })
+        remove(dir)?;
+        open(dir).map_err(|source| OpenError::Tables { path: dir.to_owned(), source })
     })
 }
 

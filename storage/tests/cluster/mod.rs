@@ -97,6 +97,8 @@ impl Cluster {
 
     pub fn config(&self, name: &str) -> Config {
         Config {
+            read_only: false,
+            ready_after_catch_up: false,
             name: name.to_owned(),
             identity_dir: self.dir.path().join(format!("storage-{name}")),
             observability: None,

@@ -192,6 +192,7 @@ impl Shown<'_> {
             pgs: count(now),
             pgs_to_be: count(to_be),
             left_bytes: place.map_or(0, |place| self.left(place, &said)),
+            in_layout: place.is_some(),
             next,
         })
     }

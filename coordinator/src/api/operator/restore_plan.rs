@@ -55,7 +55,10 @@ pub(super) fn plan(
     };
     let in_the_way = in_the_way(state, point, &restore);
     let disk_bytes = size(point);
-    let harm = state.harm(point).map(|(what, next)| format!("{what}; {next}"));
+    let harm = state
+        .harm(point)
+        .map(|(what, next)| format!("{what}; {next}"))
+        .or_else(|| state.suspicion(point));
     Ok(rpc::RestorePlan {
         point: Some(view::point(state, point)),
         obstacles: obstacles(state, live, point, &restore, in_the_way),

@@ -1,4 +1,4 @@
-//! Revokes certificates of operators and coordinators, for operators.
+//! Revokes certificates of operators and coordinators, and the trust in hosts.
 
 use std::sync::Arc;
 
@@ -10,13 +10,15 @@ use outrider_proto::rpc::revocations_server::{Revocations, RevocationsServer};
 use outrider_proto::status::status;
 use tonic::{Request, Response, Status};
 
-use super::OperatorService;
+use super::{OperatorService, no_keys};
 use crate::api::guard::Shown;
+use crate::api::refused;
 use crate::leader::Leader;
 use crate::raft::PeerView;
+use crate::state::distrust::Distrust;
 use crate::state::enrolment::member_key;
 use crate::state::revocation::{Certificates, Revocation, Revoked};
-use crate::state::{Change, State};
+use crate::state::{Change, Command, Outcome, State};
 
 impl OperatorService {
     pub(crate) fn revocations(leader: Arc<Leader>, tasks: TaskSpawner) -> RevocationsServer<Self> {
@@ -59,6 +61,53 @@ impl Revocations for OperatorService {
         self.enter(&request).await?;
         let revoked = self.read(|state| state.enrolment.revoked.iter().map(view).collect());
         Ok(Response::new(rpc::ListRevokedReply { revoked }))
+    }
+
+    async fn distrust_host(
+        &self,
+        request: Request<rpc::DistrustHostRequest>,
+    ) -> Result<Response<rpc::DistrustHostReply>, Status> {
+        let by = self.enter(&request).await?.name;
+        let rpc::DistrustHostRequest { host, since_unix_ms: since_ms, dry_run } =
+            request.into_inner();
+        let at_ms = self.leader.member().clock().unix_millis();
+        if since_ms > at_ms {
+            return Err(Status::invalid_argument(
+                "this time is in the future; name the last time at which the host was surely safe",
+            ));
+        }
+        let ring = self.leader.keys().ok_or_else(no_keys)?;
+        let mut state = self.read(State::clone);
+        let keys = state.domains_in_use().into_iter().map(|old| (old, ring.new_domain())).collect();
+        let change =
+            Change::Distrust(Box::new(Distrust { host: host.clone(), since_ms, by, keys }));
+        if let Outcome::Refused(refusal) = state.apply(Command { at_ms, change: change.clone() }) {
+            return Err(refused(&refusal));
+        }
+        if !dry_run {
+            self.propose(change).await?;
+            self.leader.forget_host(&host).await;
+            tracing::warn!(host, since_ms, "a host is distrusted");
+        }
+        Ok(Response::new(consequences(&state, &host)))
+    }
+}
+
+/// What the distrust of a host means in this state.
+fn consequences(state: &State, host: &str) -> rpc::DistrustHostReply {
+    let incident = state.incidents.iter().rfind(|incident| incident.host == host);
+    let vms = incident.into_iter().flat_map(|incident| &incident.vms);
+    let outdated = state.bases.iter().filter(|(vm, base)| base.domain != state.domain_of(vm));
+    let sizes: Vec<u64> =
+        outdated.map(|(_, base)| base.binding.disks.iter().map(|disk| disk.size).sum()).collect();
+    rpc::DistrustHostReply {
+        suspect_points: state.points.values().filter_map(|point| state.incident_of(point)).count()
+            as u64,
+        vms: vms
+            .map(|key| state.vms.get(key).map_or_else(|| key.to_string(), |vm| vm.name.clone()))
+            .collect(),
+        full_backups: sizes.len() as u64,
+        disk_bytes: sizes.iter().sum(),
     }
 }
 

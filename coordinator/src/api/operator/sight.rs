@@ -60,17 +60,8 @@ impl Sight {
 
     /// The first `most` VMs in the wanted conditions: the worst first, then by name.
     pub(crate) fn worst(&self, wanted: fn(Condition) -> bool, most: usize) -> Vec<rpc::Vm> {
-        let all = self.vms().filter_map(|(key, vm, found)| Some((found?.condition, vm, key)));
-        let mut all: Vec<_> = all
-            .filter(|(condition, ..)| wanted(*condition))
-            .map(|(condition, vm, key)| (condition, vm.name.to_lowercase(), key))
-            .collect();
-        if all.len() > most {
-            all.select_nth_unstable(most);
-            all.truncate(most);
-        }
-        all.sort_unstable();
-        self.show_vms(all.into_iter().map(|(_, _, key)| key))
+        let visible = self.overview.worst(wanted).filter(|key| self.state.vms.contains_key(*key));
+        self.show_vms(visible.take(most))
     }
 
     pub(crate) fn show_vms<'k>(&self, keys: impl IntoIterator<Item = &'k VmKey>) -> Vec<rpc::Vm> {

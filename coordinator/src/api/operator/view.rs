@@ -28,7 +28,7 @@ pub(super) fn hosts(state: &State, live: &Live, heard: &BTreeMap<String, u64>) -
         *vms.entry(host).or_default() += 1;
     }
     let mut jobs: BTreeMap<&str, u32> = BTreeMap::new();
-    for lease in state.jobs.unfinished().filter_map(Job::lease) {
+    for (_, lease) in state.jobs.running() {
         *jobs.entry(lease.host.as_str()).or_default() += 1;
     }
     state
@@ -332,6 +332,7 @@ pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
         proof: last.map(proof),
         verified: super::verification::of_point(state, point),
         missing_places: state.missing(&point.id),
+        suspicion: state.suspicion(point).unwrap_or_default(),
         damage,
         remedy,
         point_id: point.id.to_string(),
@@ -417,10 +418,10 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
                     .filter(|vm| vm.condition == Condition::Protected && !vm.why.is_empty())
                     .count(),
             ),
-            jobs_running: count(state.jobs.unfinished().filter(|j| j.lease().is_some()).count()),
+            jobs_running: count(state.jobs.running().count()),
             points: state.points.len() as u64,
             damaged_points: state.damaged_vms().values().sum::<usize>() as u64,
-            jobs_pending: count(state.jobs.unfinished().filter(|j| j.lease().is_none()).count()),
+            jobs_pending: count(state.jobs.pending()),
             open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
             alarms: alarms.iter().map(ToString::to_string).collect(),
             alarm_list: alarms.iter().map(Into::into).collect(),
@@ -434,18 +435,17 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
                     vms: count(*vms),
                 })
                 .collect(),
-            unprotected: vms(state, &overview, unprotected(state, &overview)),
+            unprotected: vms(
+                state,
+                &overview,
+                overview
+                    .worst(|condition| condition < Condition::Copy)
+                    .take(UNPROTECTED)
+                    .cloned()
+                    .collect(),
+            ),
         }
     })
-}
-
-/// VMs that cannot be restored to a recent enough state: the worst first, then by name.
-fn unprotected(state: &State, overview: &Overview) -> Vec<VmKey> {
-    let found = overview.vms.iter().filter(|(_, vm)| vm.condition < Condition::Copy);
-    let mut found: Vec<_> =
-        found.map(|(key, vm)| (vm.condition, state.vms.get(key).map(|vm| &vm.name), key)).collect();
-    found.sort_unstable();
-    found.into_iter().take(UNPROTECTED).map(|(_, _, key)| key.clone()).collect()
 }
 
 /// The members of the fabric, as last seen by this one.

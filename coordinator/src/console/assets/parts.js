@@ -90,14 +90,15 @@ export function vmName(vm, name) {
   return h("a", { href: vmPage(vm), class: "name" }, name);
 }
 
-/** The newest recovery point that is not damaged, or else the newest. */
+/** The newest recovery point that is neither damaged nor suspect, or else the best there is. */
 export function newestGood(points) {
-  return points.find((point) => !point.damage) ?? points[0];
+  const whole = points.filter((point) => !point.damage);
+  return whole.find((point) => !point.suspicion) ?? whole[0] ?? points[0];
 }
 
 /** A recovery point in a list to choose from. */
 export function pointOption(point, chosen) {
-  const parts = [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged")];
+  const parts = [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged"), point.suspicion && t("suspect")];
   return h("option", { value: point.point_id, selected: point.point_id === chosen }, parts.filter(Boolean).join(" · "));
 }
 

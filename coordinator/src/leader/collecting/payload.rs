@@ -22,8 +22,7 @@ pub(super) struct Payload {
 }
 
 pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
-    let deleted = || state.keeping.deleted.values().map(|deleted| &deleted.point);
-    let points = || state.points.values().chain(deleted());
+    let points = || state.stored_points();
     let mut found = Groups::of(state);
     let mut numbers: BTreeMap<Option<GroupId>, u32> = BTreeMap::new();
     let groups = points().map(|point| {

@@ -35,14 +35,8 @@ impl Committer {
     }
 
     pub(super) fn sweep(&self, entries: &[(ChunkId, Location)]) -> Result<u64, StoreError> {
-        let mut removed = 0;
-        for (id, at) in entries {
-            if self.shared.is_condemned(id, at) {
-                let gone = self.shared.index.remove(id, at).map_err(|e| self.shared.tables(&e))?;
-                removed += u64::from(gone);
-            }
-        }
-        Ok(removed)
+        let condemned = entries.iter().filter(|(id, at)| self.shared.is_condemned(id, at));
+        self.shared.index.remove_all(condemned).map_err(|e| self.shared.tables(&e))
     }
 
     pub(super) fn forget_names(&self, space: u8, names: &[NamedEntry]) -> Result<(), StoreError> {

@@ -4,7 +4,7 @@ import { ask, query as toQuery } from "../api.js";
 import { statistics, throughput, withStatistics } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filter, filterForm } from "../filters.js";
-import { bytes, day, duration, moment } from "../format.js";
+import { bytes, day, duration, moment, relative } from "../format.js";
 import { backUp, badge, condition, empty, filesLink, id, isOpen, jobProgress, jobState, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
 import { language, t, word } from "../texts.js";
 
@@ -101,8 +101,12 @@ function calendar(points, chosen, choose, back) {
 
 export function remarks(point) {
   const left = point.stats?.excluded_bytes ?? 0;
-  const notes = [point.tracking_unproven && t("unproven"), left > 0 && t("excluded", { bytes: bytes(left) })].filter(Boolean);
-  return [point.kind, point.damage && h("span", { class: "next" }, badge("bad", point.damage)), notes.length > 0 && h("span", { class: "quiet next" }, notes.join("; "))];
+  const checks = point.verified ?? [];
+  const passed = checks.filter((check) => check.ok).map((check) => t("verifiedAt", { level: check.level, time: relative(check.unix_ms) }));
+  const failed = checks.filter((check) => !check.ok).map((check) => `${check.level}: ${check.failure}`);
+  const faults = [point.damage, point.suspicion, ...failed].filter(Boolean);
+  const notes = [point.tracking_unproven && t("unproven"), left > 0 && t("excluded", { bytes: bytes(left) }), ...passed].filter(Boolean);
+  return [point.kind, ...faults.map((fault) => h("span", { class: "next" }, badge("bad", fault))), notes.length > 0 && h("span", { class: "quiet next" }, notes.join("; "))];
 }
 
 /** When the VM was last proven restorable, and why the last test restore failed. */

@@ -133,6 +133,8 @@ export default {
   sent: "Gesendet",
   noPoints: "Noch kein Wiederherstellungspunkt",
   noPointsNext: "Sichern Sie sie jetzt, oder nehmen Sie sie in eine Schutzgruppe auf.",
+  verifiedAt: "{time} geprüft ({level})",
+  suspect: "Verdächtig",
   unproven: "nach einem Absturz des Hosts entstanden, noch nicht als Ganzes verglichen",
   excluded: "{bytes} Auslagerungsdateien ausgelassen",
   latestJobs: "Letzte Aufträge",

@@ -133,6 +133,8 @@ export default {
   sent: "Sent",
   noPoints: "No recovery point yet",
   noPointsNext: "Back it up now, or put it into a protection group.",
+  verifiedAt: "verified ({level}) {time}",
+  suspect: "Suspect",
   unproven: "made after a host crash, not yet compared as a whole",
   excluded: "{bytes} of page files left out",
   latestJobs: "Latest jobs",

@@ -130,6 +130,8 @@ export default {
   sent: "发送",
   noPoints: "还没有恢复点",
   noPointsNext: "请立即备份，或将其加入保护组。",
+  verifiedAt: "{time}已验证（{level}）",
+  suspect: "可疑",
   unproven: "在主机崩溃后创建，尚未完整比对",
   excluded: "略过 {bytes} 的页面文件",
   latestJobs: "最近的任务",

@@ -68,7 +68,7 @@ fn show(now: &rpc::CollectionReply, json: bool) {
                     "node": n.node, "phase": n.phase, "stored_bytes": n.stored_bytes,
                     "reclaimable_bytes": n.reclaimable_bytes, "freed_bytes": n.freed_bytes,
                     "locked_bytes": n.locked_bytes, "waiting_bytes": n.waiting_bytes,
-                    "done": n.done, "total": n.total, "problem": n.problem,
+                    "done": n.done, "total": n.total, "left_ms": n.left_ms, "problem": n.problem,
                 })
             })
             .collect();
@@ -98,6 +98,9 @@ fn show(now: &rpc::CollectionReply, json: bool) {
     let rows = now.nodes.iter().map(|n| {
         let progress = match n.total {
             0 => "-".to_owned(),
+            total if n.left_ms >= 1000 => {
+                format!("{}%, {} left", n.done.min(total) * 100 / total, output::millis(n.left_ms))
+            }
             total => format!("{}%", n.done.min(total) * 100 / total),
         };
         [

@@ -1,0 +1,121 @@
+//! Hosts that were compromised, and the recovery points that they could have forged.
+//!
+//! Such a host can store wrong content under the id of a right chunk, which storage nodes cannot
+//! detect. So all keys are replaced: later backups compute other ids, and share nothing with what the
+//! host has stored. No record is removed or overwritten, because that would let a stolen operator's
+//! identity destroy locked points.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::{DomainId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use super::domains::{Domain, KeysOfGroup};
+use super::points::Point;
+use super::verified::Level;
+use super::{Outcome, Refusal, State};
+
+/// An operator's decision to distrust a host.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Distrust {
+    pub(crate) host: String,
+    pub(crate) since_ms: u64,
+    pub(crate) by: String,
+    /// The successor of each domain in use.
+    pub(crate) keys: BTreeMap<DomainId, (DomainId, Domain)>,
+}
+
+/// A period in which a host was not to be trusted.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Incident {
+    pub(crate) host: String,
+    since_ms: u64,
+    until_ms: u64,
+    /// The domains whose keys it may know.
+    domains: BTreeSet<DomainId>,
+    /// The VMs that it has backed up. Their later incremental backups inherit what it stored.
+    pub(crate) vms: BTreeSet<VmKey>,
+}
+
+impl State {
+    /// The domains in which new backups are stored.
+    pub(crate) fn domains_in_use(&self) -> BTreeSet<DomainId> {
+        let own = self.groups.values().filter_map(|group| group.domain);
+        own.chain(self.shared_domain.or(self.first_domain())).collect()
+    }
+
+    fn first_domain(&self) -> Option<DomainId> {
+        self.keys.as_ref().map(|keys| keys.default_domain)
+    }
+
+    pub(super) fn distrust(&mut self, new: Distrust, now: u64) -> Outcome {
+        let Distrust { host, since_ms, by, keys } = new;
+        if !self.domains_in_use().iter().all(|domain| keys.contains_key(domain)) {
+            return Refusal::KeysChanged.into();
+        }
+        let vms = self.worked_on(&host, since_ms);
+        let was_member = self.forget_host(&host, &by, true, now) == Outcome::Done;
+        if !was_member {
+            // A repeated command can widen the period, and needs no further keys.
+            if let Some(known) = self.incidents.iter_mut().rev().find(|known| known.host == host) {
+                known.since_ms = known.since_ms.min(since_ms);
+                known.vms.extend(vms);
+                return Outcome::Done;
+            }
+            if self.worked_on(&host, 0).is_empty() {
+                return Refusal::UnknownHost(host).into();
+            }
+        }
+        let domains = self.keys.iter().flat_map(|keys| keys.domains.keys().copied()).collect();
+        self.incidents.push(Incident { host, since_ms, until_ms: now, domains, vms });
+        let successor = |old: Option<DomainId>| Some(keys.get(&old?)?.0);
+        self.shared_domain = successor(self.shared_domain.or(self.first_domain()));
+        for group in self.groups.values_mut() {
+            group.domain = successor(group.domain);
+        }
+        for (id, domain) in keys.into_values() {
+            self.add_domain(KeysOfGroup::Own(id, Box::new(domain)));
+        }
+        Outcome::Done
+    }
+
+    /// The VMs for which a host has made a recovery point or run a job since this time.
+    fn worked_on(&self, host: &str, since_ms: u64) -> BTreeSet<VmKey> {
+        let points = self.stored_points().filter(|point| {
+            point.committed_ms >= since_ms && point.hosts.iter().any(|name| name == host)
+        });
+        let jobs = self.jobs.iter().filter(|job| {
+            let mut attempts = job.attempts.iter().filter(|attempt| attempt.host == host);
+            attempts.any(|attempt| attempt.ended_ms == 0 || attempt.ended_ms >= since_ms)
+        });
+        points.map(Point::origin).chain(jobs.map(|job| &job.vm)).cloned().collect()
+    }
+
+    /// The incident that makes a point suspect. A restore checks each chunk against its id, so it
+    /// clears a point whose ids a trusted host has computed.
+    pub(crate) fn incident_of(&self, point: &Point) -> Option<&Incident> {
+        self.incidents.iter().find(|incident| {
+            let domain = point.domain.or(self.first_domain());
+            let restored = self.verified.points.get(&point.id).and_then(|v| v.get(&Level::Restore));
+            let is_cleared = !incident.vms.contains(point.origin())
+                && restored.is_some_and(|c| c.failure.is_empty() && c.at_ms > incident.until_ms);
+            point.committed_ms >= incident.since_ms
+                && domain.is_some_and(|domain| incident.domains.contains(&domain))
+                && !is_cleared
+        })
+    }
+
+    /// Why a point may be forged, and what to do.
+    pub(crate) fn suspicion(&self, point: &Point) -> Option<String> {
+        let Incident { host, vms, .. } = self.incident_of(point)?;
+        Some(match vms.contains(point.origin()) {
+            true => format!(
+                "distrusted host {host} has worked on this VM and may have forged its content; restore an older point, or inspect the restored VM"
+            ),
+            false => format!(
+                "it may share chunks that distrusted host {host} has stored; check it with `outrider verify restore --point {}`",
+                point.id
+            ),
+        })
+    }
+}
