@@ -1,5 +1,6 @@
 //! `outrider bench`: measures how fast this machine runs each stage of the pipeline.
 
+mod collect;
 mod compare;
 mod coordinator;
 mod disk;
@@ -40,6 +41,8 @@ pub(crate) enum Command {
     Storage(storage::Args),
     /// The chunk index of a storage node: memory, disk space, lookups, and time to open
     Index(index::Args),
+    /// One collection of space in a store with millions of tiny chunks: time and memory
+    Collect(collect::Args),
     /// A year of backups, retention and collections of space, on a real store
     Year(year::Args),
 }
@@ -53,6 +56,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
         Command::Disk(args) => disk::run(&args, json),
         Command::Coordinator(args) => Box::pin(coordinator::run(args, json)).await,
         Command::Storage(args) => Box::pin(storage::run(args, json)).await,
+        Command::Collect(args) => Box::pin(collect::run(args, json)).await,
         Command::Year(args) => Box::pin(year::run(args, json)).await,
     }
 }

@@ -13,8 +13,9 @@ use futures::future::try_join_all;
 use outrider_disk::{RangeSet, ReadDisk, compare, open_disk};
 use outrider_node::pipeline::{DiskPlan, Pool, TreeRoot};
 use outrider_node::restore::{Reader, export_disk};
-use outrider_process::identity::{Identity, Role};
+use outrider_process::identity::Identity;
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::page::Link;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 use serde_json::json;
@@ -23,10 +24,9 @@ use self::disks::Disks;
 use self::limits::Limits;
 use super::peers::{Peer, Repository};
 use super::sample::CHUNK;
-use super::tier::{IN_FLIGHT, Tier};
+use super::tier::{IN_FLIGHT, Members, Tier};
 use super::{files, restore, stages, whole};
 use crate::cli::Done;
-use crate::fabric::Fabric;
 use crate::output::{self, bytes};
 use crate::report::Failure;
 
@@ -51,17 +51,38 @@ pub(crate) struct Args {
 struct Row {
     work: &'static str,
     seconds: f64,
+    /// Processors that were busy on average, if the system says.
+    busy_cores: Option<f64>,
     /// Hashing, compression and encryption alone.
     processor_seconds: Option<f64>,
+    /// Copying the disks from memory and sending one copy over QUIC, on all processors.
+    transfer_seconds: Option<f64>,
     /// Writing the same number of bytes alone.
     disk_seconds: f64,
     peers: Vec<(&'static str, f64)>,
+}
+
+/// The start of a piece of work, by the clock and in processor time.
+struct Stopwatch(Instant, Option<f64>);
+
+impl Stopwatch {
+    fn start() -> Self {
+        Self(Instant::now(), outrider_process::metrics::cpu_seconds())
+    }
+
+    fn row(&self) -> Row {
+        let seconds = self.0.elapsed().as_secs_f64();
+        let busy = Self::start().1.zip(self.1).map(|(now, then)| now - then);
+        Row { seconds, busy_cores: busy.map(|busy| busy / seconds), ..Row::default() }
+    }
 }
 
 struct Report {
     rows: Vec<Row>,
     data_bytes: u64,
     stored_bytes: Vec<(&'static str, u64)>,
+    /// After the earlier days were removed.
+    left_bytes: Vec<(&'static str, u64)>,
 }
 
 /// A host with its VMs.
@@ -82,48 +103,65 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 async fn measure(args: &Args, dir: &Path) -> Result<Report, Failure> {
     let peers = args.beside.iter().map(|peer| Repository::create(*peer, dir));
     let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
-    let fabric = Fabric::create(&dir.join("fabric"))?;
-    let identity = |role, name| -> Result<Identity, Failure> {
-        Ok(Identity::load(&fabric.issue(role, name, Duration::from_secs(86_400))?)?)
-    };
-    let nodes =
-        ["s1", "s2", "s3"].into_iter().map(|name| identity(Role::Storage, name).map(Arc::new));
-    let (nodes, id) = (nodes.collect::<Result<Vec<_>, _>>()?, fabric.id().parse()?);
+    let Members { id, agent, nodes } = Members::create(dir)?;
     let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
     let (source, sealer) = (dir.join("disks"), stages::sealer(id, "bench"));
     let disks = Disks::create(&source, args.size.as_u64(), &args.from)?;
-    let limits = Limits::measure(&disks, &sealer, workers, dir)?;
-    let (agent, pool) = (identity(Role::Node, "bench")?, Pool::new(workers, IN_FLIGHT));
+    let limits = Limits::measure(&disks, &sealer, (&nodes[0], &agent), workers, dir).await?;
+    let pool = Pool::new(workers, IN_FLIGHT);
     let host = Host { disks, agent, sealer, pool, limits };
     let back_up = |peer: &mut Repository| peer.back_up(&source);
 
+    let (all, single) =
+        (&host.disks.paths[..], Tier::start(&dir.join("single"), id, &nodes[..1]).await?);
+    let (alone, _) = host.back_up(&single, &all[..1], None).await?;
+    single.stop().await?;
+    std::fs::remove_dir_all(dir.join("single"))?;
     let three = Tier::start(&dir.join("three"), id, &nodes).await?;
-    let (mut copies, _) = host.back_up(&three, None).await?;
+    let (mut copies, _) = host.back_up(&three, all, None).await?;
     three.stop().await?;
+    std::fs::remove_dir_all(dir.join("three"))?;
     copies.disk_seconds *= nodes.len() as f64;
     let one = Tier::start(&dir.join("one"), id, &nodes[..1]).await?;
-    let (full, mut roots) = host.back_up(&one, None).await?;
+    let (full, mut roots) = host.back_up(&one, all, None).await?;
     let first = times(&mut peers, back_up)?;
     let mut rows = vec![
         Row { work: "first backup", peers: first.clone(), ..full },
         Row { work: "first backup, three copies", peers: first, ..copies },
+        Row { work: "first backup, one VM alone", ..alone },
     ];
     for (day, work) in (2..).zip(["day 2", "day 3", "day 4"]) {
         let changed = host.disks.change(day)?;
-        let (row, next) = host.back_up(&one, Some((&roots, &changed))).await?;
+        let (row, next) = host.back_up(&one, all, Some((&roots, &changed))).await?;
         rows.push(Row { work, peers: times(&mut peers, back_up)?, ..row });
         roots = next;
     }
+    // Backups are rarely in memory when they are needed.
+    files::forget(dir)?;
     let restored = host.restore(&one, &roots, dir).await?;
-    one.stop().await?;
     rows.push(Row {
         work: "restore",
         peers: times(&mut peers, |peer| peer.restore())?,
         ..restored
     });
-    let mut stored_bytes = vec![("outrider", files::size_of(&dir.join("one/s1/segments")))];
-    stored_bytes.extend(peers.iter().map(|r| (r.peer.name(), files::size_of(&r.path()))));
-    Ok(Report { rows, data_bytes: host.disks.bytes(), stored_bytes })
+    let sizes = |peers: &[Repository]| {
+        let others = peers.iter().map(|r| (r.peer.name(), files::size_of(&r.path())));
+        [("outrider", files::size_of(&dir.join("one/s1/segments")))]
+            .into_iter()
+            .chain(others)
+            .collect()
+    };
+    let (stored_bytes, watch) = (sizes(&peers), Stopwatch::start());
+    let newest = roots.iter().map(|root| Link { level: root.level, id: root.id }).collect();
+    one.keep_only(&host.agent, &host.sealer, newest).await?;
+    let pruned = watch.row();
+    one.stop().await?;
+    rows.push(Row {
+        work: "removing days 1 to 3",
+        peers: times(&mut peers, |peer| peer.prune())?,
+        ..pruned
+    });
+    Ok(Report { rows, data_bytes: host.disks.bytes(), stored_bytes, left_bytes: sizes(&peers) })
 }
 
 fn times(
@@ -134,14 +172,15 @@ fn times(
 }
 
 impl Host {
-    /// Backs all disks up at once: what has changed since these roots, or everything.
+    /// Backs these disks up at once: what has changed since these roots, or everything.
     async fn back_up(
         &self,
         tier: &Tier,
+        paths: &[PathBuf],
         since: Option<(&[TreeRoot], &RangeSet)>,
     ) -> Result<(Row, Vec<TreeRoot>), Failure> {
-        let began = Instant::now();
-        let jobs = self.disks.paths.iter().enumerate().map(async |(n, path)| {
+        let watch = Stopwatch::start();
+        let jobs = paths.iter().enumerate().map(async |(n, path)| {
             let source: Arc<dyn ReadDisk> = Arc::from(open_disk(path)?);
             let (size, chunk) = (source.info().size, CHUNK as u32);
             let plan = match since {
@@ -152,11 +191,14 @@ impl Host {
                 .await
         });
         let jobs = try_join_all(jobs).await?;
-        let mut row = Row { seconds: began.elapsed().as_secs_f64(), ..Row::default() };
+        let mut row = watch.row();
         for stats in jobs.iter().map(|job| &job.stats) {
             let hashed = (stats.read_bytes - stats.zero_bytes) as f64;
             *row.processor_seconds.get_or_insert_default() +=
                 hashed * self.limits.hash + (hashed - stats.known_bytes as f64) * self.limits.seal;
+            *row.transfer_seconds.get_or_insert_default() += stats.read_bytes as f64
+                * self.limits.read
+                + stats.sent_bytes as f64 * self.limits.quic;
             row.disk_seconds += stats.sent_bytes as f64 * self.limits.disk;
         }
         Ok((row, jobs.iter().map(|job| job.root).collect()))
@@ -168,14 +210,14 @@ impl Host {
         let (store, sealer) = (Arc::new(opened.store.clone()), self.sealer.clone());
         let reader = Reader { store, sealer, pool: self.pool.clone(), stats: Arc::default() };
         let target = |n: usize| dir.join(format!("restored-{n}.vhdx"));
-        let began = Instant::now();
+        let watch = Stopwatch::start();
         let jobs = self.disks.paths.iter().enumerate().map(async |(n, path)| {
             let disk = restore::described(open_disk(path)?.info(), roots[n]);
             let disk = DiskManifest { block_size: 32 << 20, ..disk };
             Ok::<_, Failure>(export_disk(&reader, &disk, CHUNK as u32, &target(n)).await?)
         });
         let written: u64 = try_join_all(jobs).await?.iter().sum();
-        let seconds = began.elapsed().as_secs_f64();
+        let row = watch.row();
         opened.close().await;
         for (n, path) in self.disks.paths.iter().enumerate() {
             if let Some(at) =
@@ -188,17 +230,17 @@ impl Host {
             }
             std::fs::remove_file(target(n))?;
         }
-        Ok(Row { seconds, disk_seconds: written as f64 * self.limits.disk, ..Row::default() })
+        Ok(Row { disk_seconds: limits::write_file(dir, written)?, ..row })
     }
 }
 
-fn show(Report { rows, data_bytes, stored_bytes }: &Report, json: bool) {
+fn show(Report { rows, data_bytes, stored_bytes, left_bytes }: &Report, json: bool) {
     if json {
         return output::json(
-            &json!({ "ok": true, "rows": rows, "data_bytes": data_bytes, "stored_bytes": stored_bytes }),
+            &json!({ "ok": true, "rows": rows, "data_bytes": data_bytes, "stored_bytes": stored_bytes, "left_bytes": left_bytes }),
         );
     }
-    let time = |seconds: f64| format!("{seconds:.1} s");
+    let time = |seconds: f64| format!("{seconds:.2} s");
     let rows = rows.iter().map(|row| {
         let best = row.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);
         let peers: Vec<_> =
@@ -206,17 +248,31 @@ fn show(Report { rows, data_bytes, stored_bytes }: &Report, json: bool) {
         [
             row.work.to_owned(),
             time(row.seconds),
+            row.busy_cores.map(|busy| format!("{busy:.1}")).unwrap_or_default(),
             row.processor_seconds.map(time).unwrap_or_default(),
-            time(row.disk_seconds),
+            row.transfer_seconds.map(time).unwrap_or_default(),
+            if row.disk_seconds > 0.0 { time(row.disk_seconds) } else { String::new() },
             peers.join(", "),
             best.map(|best| format!("{:.2}", best / row.seconds)).unwrap_or_default(),
         ]
     });
-    let head = ["work", "outrider", "cpu alone", "disk alone", "others", "times as fast"];
+    let head = [
+        "work",
+        "outrider",
+        "busy cores",
+        "cpu alone",
+        "copy and quic",
+        "disk alone",
+        "others",
+        "times as fast",
+    ];
     println!("{}", output::table(head, rows.collect()));
-    let stored: Vec<_> =
-        stored_bytes.iter().map(|(name, n)| format!("{name} {}", bytes(*n))).collect();
-    println!("\n{} of disks; stored after day 4: {}", bytes(*data_bytes), stored.join(", "));
+    println!("\n{} of disks", bytes(*data_bytes));
+    for (when, sizes) in [("day 4", stored_bytes), ("the removal", left_bytes)] {
+        let sizes: Vec<_> =
+            sizes.iter().map(|(name, n)| format!("{name} {} MiB", n >> 20)).collect();
+        println!("stored after {when}: {}", sizes.join(", "));
+    }
     eprintln!("all times are until the data is durable; the other programs write one copy");
 }
 
@@ -232,7 +288,7 @@ mod tests {
         assert!(Box::pin(measure(&args, folder().path())).await.is_err());
         std::fs::write(from.path().join("file"), "outrider ".repeat(3 << 20)).expect("written");
         let report = Box::pin(measure(&args, folder().path())).await.expect("exact disks");
-        assert_eq!((report.rows.len(), report.data_bytes), (6, 60 << 20));
+        assert_eq!((report.rows.len(), report.data_bytes), (8, 60 << 20));
         assert!((1..report.data_bytes / 2).contains(&report.stored_bytes[0].1));
     }
 }

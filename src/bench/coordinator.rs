@@ -190,6 +190,8 @@ fn made_up(args: &Args) -> Vec<Measure> {
         Measure::time("made-up state: copy for a snapshot", costs.copy, None),
         Measure::time("made-up state: writing the snapshot", costs.encode, None),
         Measure::time("made-up state: a look at what is due", costs.decide, None),
+        Measure::time("made-up state: the same when all groups are due", costs.decide_due, None),
+        Measure::time("made-up state: the same while all VMs wait", costs.decide_queued, None),
     ]
 }
 

@@ -33,3 +33,11 @@ pub(super) fn below(folder: &Path) -> Box<dyn Iterator<Item = PathBuf>> {
 pub(super) fn size_of(folder: &Path) -> u64 {
     below(folder).filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
 }
+
+/// Drops the files of a folder and its subfolders from the page cache.
+pub(super) fn forget(dir: &Path) -> Result<(), Failure> {
+    for path in below(dir) {
+        fs::forget_cached(&std::fs::File::open(path)?, 0, 0);
+    }
+    Ok(())
+}

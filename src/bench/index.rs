@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use outrider_format::segment::SegmentNumber;
 use outrider_proto::digest::IdRange;
 use outrider_proto::ids::{ChunkId, FabricId};
+use outrider_proto::seal::Sealer;
 use outrider_storage::index::{ChunkIndex, IndexError, Location, LsmTable, SledTable, WHOLE};
 use serde_json::json;
 
@@ -20,6 +21,8 @@ const SEGMENT: u64 = 2048;
 const RECORD: u32 = 128 << 10;
 /// The index's part of the default `table_cache`.
 const CACHE: u64 = 16 << 20;
+/// Ids that are added in random order.
+const RANDOM: u64 = 2_000_000;
 /// Lookups on each thread.
 const LOOKUPS: u64 = 200_000;
 /// Goals: bytes of memory for each chunk, lookups per second, and time to open.
@@ -32,6 +35,9 @@ pub(crate) struct Args {
     /// Number of chunks; 4 million are 1 TiB before compression
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..1 << 40))]
     chunks: u64,
+    /// Memory for ids, as `limits.index_memory`; without it, as much as they need
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<bytesize::ByteSize>,
     /// Keep the index in sled, for comparison
     #[arg(long)]
     sled: bool,
@@ -45,7 +51,7 @@ pub(crate) struct Args {
 
 pub(super) fn run(args: &Args, json: bool) -> Done {
     let scratch = files::scratch(args.dir.as_deref())?;
-    let note = "lookups use all processors; they read the disk if the index exceeds the page cache";
+    let note = "lookups use all processors; beyond the memory for ids and the page cache, they read the disk";
     Ok(measure::show(measure(args, scratch.path())?, args.check, json, note))
 }
 
@@ -55,23 +61,29 @@ fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, Failure> {
         false => ChunkIndex::open(LsmTable::open(dir, CACHE)?),
     };
     let (sealer, chunks) = (stages::sealer(FabricId::random(), "bench"), args.chunks);
-    let id = |n: u64| sealer.chunk_id(&n.to_le_bytes());
+    // The last ids arrive in random order, as those of backups do.
+    let ordered = chunks - RANDOM.min(chunks.div_ceil(2));
+    let id = |n| made_up_id(&sealer, n, ordered);
     let before = memory::start_peak();
-    let (took, ()) = timed(|| fill(&open()?, chunks, id))?;
-    let mut all = vec![per_second("adding", chunks as f64 / took.as_secs_f64())];
+    fill(&open()?, 0..ordered, id)?;
     let (took, index) = timed(open)?;
-    all.push(Measure::time("opening", took, Some(OPEN)));
-    for (name, first, known) in
-        [("looking up known ids", 0, true), ("looking up new ids", chunks, false)]
-    {
-        let rate =
-            look_up(&index, LOOKUPS.min(chunks), known, &|n| id(first + n * 7_919 % chunks))?;
-        all.push(per_second(name, rate).goal(format!("{RATE:.0}/s"), rate >= RATE));
-    }
-    for name in ["digests for a replica, after a start", "digests for a replica, from then on"] {
+    let index = index.with_memory(args.memory.map_or(u64::MAX, |memory| memory.as_u64()));
+    let mut all = vec![Measure::time("opening", took, Some(OPEN))];
+    for name in ["loading ids and digests, while the node serves", "digests for a replica"] {
         let (took, _) = timed(|| index.digest(IdRange { first: 0, last: u16::MAX }))?;
         all.push(Measure::time(name, took, None));
     }
+    let (took, ()) = timed(|| fill(&index, ordered..chunks, id))?;
+    all.push(per_second("adding", (chunks - ordered) as f64 / took.as_secs_f64()));
+    let (each, any) = (LOOKUPS.min(chunks), |n| n * 1_000_003 % chunks);
+    for (name, first, known) in
+        [("looking up known ids", 0, true), ("looking up new ids", chunks, false)]
+    {
+        let rate = look_up(each, &|n| index.contains(&id(first + any(n))) == Ok(known))?;
+        all.push(per_second(name, rate).goal(format!("{RATE:.0}/s"), rate >= RATE));
+    }
+    let rate = look_up(each.div_ceil(4), &|n| index.get(&id(any(n))).is_ok_and(|at| at.is_some()))?;
+    all.push(per_second("finding chunks to read", rate));
     let size = |name, total: u64| {
         let value = format!("{}, {:.1} bytes a chunk", bytes(total), total as f64 / chunks as f64);
         Measure::plain(name, value, json!({ "bytes": total }))
@@ -86,26 +98,34 @@ fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, Failure> {
     Ok(all)
 }
 
-fn fill(index: &ChunkIndex, chunks: u64, id: impl Fn(u64) -> ChunkId) -> Result<(), IndexError> {
-    for first in (0..chunks).step_by(SEGMENT as usize) {
+/// The id of a made-up chunk. Those numbered below `ordered` ascend, which saves the index hours of
+/// merging.
+pub(super) fn made_up_id(sealer: &Sealer, n: u64, ordered: u64) -> ChunkId {
+    let mut id = sealer.chunk_id(&n.to_le_bytes());
+    if n < ordered {
+        id.0[..4].copy_from_slice(&(u64::MAX / ordered * n).to_be_bytes()[..4]);
+    }
+    id
+}
+
+fn fill(
+    index: &ChunkIndex,
+    chunks: std::ops::Range<u64>,
+    id: impl Fn(u64) -> ChunkId,
+) -> Result<(), IndexError> {
+    for first in chunks.clone().step_by(SEGMENT as usize) {
         let segment = SegmentNumber(first / SEGMENT);
         let entry =
             |n| (id(n), Location { segment, offset: (n - first) * u64::from(RECORD), len: RECORD });
-        let entries: Vec<_> = (first..chunks.min(first + SEGMENT)).map(entry).collect();
+        let entries: Vec<_> = (first..chunks.end.min(first + SEGMENT)).map(entry).collect();
         index.insert(&entries, &[(segment, WHOLE)])?;
     }
     index.flush()
 }
 
 /// Looks up `each` ids on every processor and checks the answers. Returns lookups per second.
-fn look_up(
-    index: &ChunkIndex,
-    each: u64,
-    known: bool,
-    id: &(dyn Fn(u64) -> ChunkId + Sync),
-) -> Result<f64, Failure> {
+fn look_up(each: u64, is_right: &(dyn Fn(u64) -> bool + Sync)) -> Result<f64, Failure> {
     let threads = std::thread::available_parallelism().map_or(2, std::num::NonZero::get) as u64;
-    let is_right = &|n| index.get(&id(n)).is_ok_and(|at| at.is_some() == known);
     let began = Instant::now();
     let right = std::thread::scope(|scope| {
         let start = |t| scope.spawn(move || (t * each..(t + 1) * each).all(is_right));
@@ -134,7 +154,7 @@ mod tests {
     #[test]
     fn every_lookup_is_right_after_the_index_is_opened_again() {
         let dir = tempfile::tempdir().expect("a folder");
-        let args = Args { chunks: 3000, sled: false, dir: None, check: false };
+        let args = Args { chunks: 3000, memory: None, sled: false, dir: None, check: false };
         measure(&args, dir.path()).expect("no wrong answer");
     }
 }

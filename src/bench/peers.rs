@@ -76,6 +76,18 @@ impl Repository {
         self.run(&arguments, target.path(), target.path())
     }
 
+    /// Removes all backups but the latest. Returns the time until their space is free.
+    pub(super) fn prune(&self) -> Result<Duration, Failure> {
+        let steps: &[&str] = match self.peer {
+            Peer::Restic => &["forget --keep-last 1 --prune"],
+            Peer::Borg => &["prune --keep-last 1", "compact"],
+            Peer::Rustic => &[
+                "forget --keep-last 1 --prune --instant-delete --fast-repack --max-repack unlimited",
+            ],
+        };
+        steps.iter().map(|step| self.run(step, self.dir.path(), &self.path())).sum()
+    }
+
     pub(super) fn path(&self) -> PathBuf {
         self.dir.path().join("repository")
     }

@@ -12,9 +12,9 @@ use outrider_disk::{DiskInfo, RangeSet, ReadDisk, compare, open_disk};
 use outrider_files::{Cause, PointDisk, RecordSource};
 use outrider_node::pipeline::{DiskPlan, Pool, TreeRoot};
 use outrider_node::restore::{Reader, export_disk};
-use outrider_process::identity::{Identity, Role};
+use outrider_process::identity::Identity;
 use outrider_proto::ids::{
-    CheckpointId, ChunkId, DiskId, FabricId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
+    CheckpointId, ChunkId, DiskId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
 use outrider_proto::manifest::{DiskManifest, ImageFormat, Layer, Machine, Manifest, Tree};
 use outrider_proto::record::Record;
@@ -26,10 +26,9 @@ use tokio::runtime::Handle;
 
 use super::measure::{self, Measure};
 use super::sample::{CHUNK, fill, synthesize};
-use super::tier::{IN_FLIGHT, Tier};
+use super::tier::{IN_FLIGHT, Members, Tier};
 use super::{peers, stages, whole};
 use crate::cli::Done;
-use crate::fabric::Fabric;
 use crate::output::bytes;
 use crate::report::Failure;
 
@@ -86,16 +85,12 @@ struct World {
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
-    let fabric = Fabric::create(&scratch.path().join("fabric"))?;
-    let day = Duration::from_secs(86_400);
-    let server = Arc::new(Identity::load(&fabric.issue(Role::Storage, "bench", day)?)?);
-    let agent = Identity::load(&fabric.issue(Role::Node, "bench", day)?)?;
-    let id: FabricId = fabric.id().parse()?;
+    let Members { id, agent, nodes } = Members::create(scratch.path())?;
     let workers = args
         .workers
         .unwrap_or_else(|| std::thread::available_parallelism().map_or(2, std::num::NonZero::get));
     let world = World {
-        tier: Tier::start(&scratch.path().join("store"), id, &[server]).await?,
+        tier: Tier::start(&scratch.path().join("store"), id, &nodes[..1]).await?,
         agent,
         sealer: stages::sealer(id, "bench"),
         workers,

@@ -5,28 +5,29 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
-use outrider_process::fs;
-use outrider_process::identity::{Identity, Role};
-use outrider_proto::ids::{ChunkId, FabricId};
+use outrider_process::identity::Identity;
+use outrider_proto::ids::ChunkId;
+use outrider_proto::page::{self, FANOUT, Links};
 use outrider_proto::record::Record;
+use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
 
 use super::link::{self, Link};
 use super::sample::{CHUNK, Sample};
-use super::tier::Tier;
+use super::tier::{self, Members, Tier};
 use super::{files, memory, network, stages};
 use crate::cli::Done;
-use crate::fabric::Fabric;
 use crate::output::{self, bytes};
 use crate::report::Failure;
 
-const DAY: Duration = Duration::from_secs(86_400);
+/// Backups that age a store, and the percentage of the chunks that each replaces.
+const POINTS: usize = 30;
+const CHURN: usize = 3;
 /// Bytes between two syncs of a storage node (`limits.sync_bytes`), and the size of its files.
 const SYNC: usize = 16 << 20;
 const SEGMENT: usize = 256 << 20;
@@ -84,14 +85,7 @@ impl Measure {
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let scratch = files::scratch(args.dir.as_deref())?;
-    let fabric = Fabric::create(&scratch.path().join("fabric"))?;
-    let id: FabricId = fabric.id().parse()?;
-    let identity = |role, name: &str| -> Result<Arc<Identity>, Failure> {
-        Ok(Arc::new(Identity::load(&fabric.issue(role, name, DAY)?)?))
-    };
-    let agent = identity(Role::Node, "bench")?;
-    let nodes = ["s1", "s2", "s3"].map(|name| identity(Role::Storage, name));
-    let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let Members { id, agent, nodes } = Members::create(scratch.path())?;
     let sealer = stages::sealer(id, "bench");
     let records = noise(args.size.as_u64(), &sealer)?;
     let total: usize = records.iter().map(|record| record.bytes().len()).sum();
@@ -107,14 +101,16 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let run = Run { agent: &agent, records: &records, domain };
     let one = Tier::start(&scratch.path().join("one"), id, &nodes[..1]).await?;
     let put = rate(run.put(&one).await?);
-    forget(&scratch.path().join("one"))?;
+    files::forget(&scratch.path().join("one"))?;
     let get = rate(run.get(&one).await?);
-    one.stop().await?;
-    std::fs::remove_dir_all(scratch.path().join("one"))?;
     let three = Tier::start(&scratch.path().join("three"), id, &nodes).await?;
     let put_three = rate(run.put(&three).await?);
     three.stop().await?;
     let memory = before.and_then(memory::peak_above);
+    let newest = run.age(&one, &sealer).await?;
+    files::forget(&scratch.path().join("one"))?;
+    let get_aged = rate(Run { records: &newest, ..run }.get(&one).await?);
+    one.stop().await?;
 
     let (of, slower) = if disk < quic { ("the disk", disk) } else { ("QUIC", quic) };
     let mut measures = vec![
@@ -136,6 +132,11 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
             rate: get,
             share: Some(Share { of: "the disk", whole: read, goal: 0.8 }),
         },
+        Measure {
+            name: "the same after 30 backups and two compactions",
+            rate: get_aged,
+            share: Some(Share { of: "the disk", whole: read, goal: 0.5 }),
+        },
     ];
     let links = [
         ("write over 1 Gbit/s with 150 ms", 0.0, 0.8),
@@ -144,7 +145,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     for (name, loss, goal) in links.into_iter().filter(|_| args.far) {
         let tier =
             Tier::start(&scratch.path().join(format!("far-{loss}")), id, &nodes[..1]).await?;
-        let link = Link::to(tier.address(), loss).await?;
+        let link = Link::to(tier.first().address, loss).await?;
         tier.reach_at(link.address);
         let rate = run.steady_rate(&tier).await?;
         tier.stop().await?;
@@ -205,7 +206,7 @@ fn show(args: &Args, measures: &[Measure], memory: Option<u64>, json: bool) -> E
 }
 
 /// Sealed records with content that cannot be compressed.
-fn noise(size: u64, sealer: &outrider_proto::seal::Sealer) -> Result<Vec<Record>, Failure> {
+fn noise(size: u64, sealer: &Sealer) -> Result<Vec<Record>, Failure> {
     let random = SystemRandom::new();
     let count = usize::try_from(size)?.div_ceil(CHUNK).max(1);
     let chunk = |_| {
@@ -246,7 +247,7 @@ pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Fa
 
 /// Reads all files of a folder from the disk.
 fn read_alone(dir: &Path) -> Result<Duration, Failure> {
-    forget(dir)?;
+    files::forget(dir)?;
     let began = Instant::now();
     let mut buffer = vec![0; 4 << 20];
     for entry in std::fs::read_dir(dir)? {
@@ -254,14 +255,6 @@ fn read_alone(dir: &Path) -> Result<Duration, Failure> {
         while file.read(&mut buffer)? > 0 {}
     }
     Ok(began.elapsed())
-}
-
-/// Drops the files of a folder and its subfolders from the page cache.
-fn forget(dir: &Path) -> Result<(), Failure> {
-    for path in files::below(dir) {
-        fs::forget_cached(&File::open(path)?, 0, 0);
-    }
-    Ok(())
 }
 
 /// What a client does with storage nodes.
@@ -283,6 +276,33 @@ impl Run<'_> {
         let took = began.elapsed();
         opened.close().await;
         Ok(took)
+    }
+
+    /// Replaces scattered records as daily backups do, and collects the old ones twice. Returns the
+    /// newest records in the order of their disk.
+    async fn age(&self, tier: &Tier, sealer: &Sealer) -> Result<Vec<Record>, Failure> {
+        let mut disk = self.records.to_vec();
+        for point in 1..=POINTS {
+            let mut new = noise((disk.len() * CHUNK * CHURN / 100) as u64, sealer)?;
+            for record in &new {
+                let [a, b, c, d, ..] = record.id().0;
+                disk[u32::from_le_bytes([a, b, c, d]) as usize % self.records.len()] =
+                    record.clone();
+            }
+            let mut trees = Vec::new();
+            for leaf in disk.chunks(FANOUT) {
+                let children = leaf.iter().map(Record::id).collect();
+                let leaf = tier::page(sealer, &Links::Page { level: 1, children })?;
+                trees.push(page::Link { level: 1, id: leaf.id() });
+                new.push(leaf);
+            }
+            Run { records: &new, ..*self }.put(tier).await?;
+            if point % (POINTS / 2) == 0 {
+                let freed = tier.keep_only(self.agent, sealer, trees).await?;
+                eprintln!("compaction after {point} backups has freed {}", bytes(freed));
+            }
+        }
+        Ok(disk)
     }
 
     /// Writes records for a limited time. Returns the bytes per second that the nodes took after

@@ -6,23 +6,52 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::config;
-use outrider_process::identity::{Identity, SigningKey};
+use outrider_process::identity::{Identity, Role, SigningKey};
 use outrider_process::metrics::Metrics;
 use outrider_process::tasks::TaskGroup;
-use outrider_proto::ids::{DomainId, FabricId, JobId, LayoutEpoch, LeaseEpoch, VmGuid};
+use outrider_proto::ids::{ChunkId, DomainId, FabricId, JobId, LayoutEpoch, LeaseEpoch, VmGuid};
 use outrider_proto::layout::Layout;
+use outrider_proto::page::{Link, Links};
+use outrider_proto::record::{Kind, Record};
+use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage::StorageServer;
+use outrider_storage::collect::{Order, Progress, Step};
 use outrider_storage_client::{ClientRole, JobAccess, JobStore, Limits, StoreClient};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use tokio::sync::watch;
 
+use crate::fabric::Fabric;
 use crate::report::Failure;
 
 /// Maximum number of bytes that a client sends before they are confirmed.
 pub(super) const IN_FLIGHT: usize = 32 << 20;
 const GRACE: Duration = Duration::from_secs(5);
 const PGS: u16 = 64;
+
+/// The identities of a new fabric.
+pub(super) struct Members {
+    pub(super) id: FabricId,
+    pub(super) agent: Identity,
+    /// Three storage nodes.
+    pub(super) nodes: Vec<Arc<Identity>>,
+}
+
+impl Members {
+    pub(super) fn create(dir: &Path) -> Result<Self, Failure> {
+        let fabric = Fabric::create(&dir.join("fabric"))?;
+        let identity = |role, name| -> Result<Identity, Failure> {
+            Ok(Identity::load(&fabric.issue(role, name, Duration::from_secs(86_400))?)?)
+        };
+        let nodes =
+            ["s1", "s2", "s3"].into_iter().map(|name| identity(Role::Storage, name).map(Arc::new));
+        Ok(Self {
+            id: fabric.id().parse()?,
+            agent: identity(Role::Node, "bench")?,
+            nodes: nodes.collect::<Result<_, _>>()?,
+        })
+    }
+}
 
 /// Running storage nodes. Each keeps a copy of everything.
 pub(super) struct Tier {
@@ -54,6 +83,16 @@ impl Tier {
         fabric: FabricId,
         nodes: &[Arc<Identity>],
     ) -> Result<Self, Failure> {
+        Self::start_with(dir, fabric, nodes, |_| ()).await
+    }
+
+    /// The same with other settings.
+    pub(super) async fn start_with(
+        dir: &Path,
+        fabric: FabricId,
+        nodes: &[Arc<Identity>],
+        adjust: fn(&mut outrider_storage::Config),
+    ) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir)?;
         let tasks = TaskGroup::new("bench");
         let signer = Ed25519KeyPair::from_pkcs8(SigningKey::generate_pkcs8().expose())
@@ -62,7 +101,10 @@ impl Tier {
         let mut servers = Vec::new();
         for identity in nodes {
             let name = &identity.peer().name;
-            let config = storage_config(identity, fabric, &dir.join(name))?;
+            let mut config = storage_config(identity, fabric, &dir.join(name))?;
+            // No backups wait for the disk meanwhile.
+            config.limits.compact_rate = config::ByteSize::tib(1);
+            adjust(&mut config);
             let (mut metrics, tasks) = (Metrics::new("storage", name), tasks.child(name));
             let server = StorageServer::start(&config, Arc::clone(identity), &mut metrics, tasks);
             let server = Box::pin(server).await?;
@@ -85,9 +127,9 @@ impl Tier {
         Ok(Self { fabric, servers, layout: watch::channel(layout).0, signer, tasks })
     }
 
-    /// The address of the first node.
-    pub(super) fn address(&self) -> SocketAddr {
-        self.servers[0].address
+    /// The first node.
+    pub(super) fn first(&self) -> &StorageServer {
+        &self.servers[0]
     }
 
     /// Makes clients reach the first node at another address.
@@ -121,6 +163,25 @@ impl Tier {
         Ok(Opened { client, job, store })
     }
 
+    /// Collects everything but these trees. Returns the bytes that were freed on the first node.
+    pub(super) async fn keep_only(
+        &self,
+        agent: &Identity,
+        sealer: &Sealer,
+        trees: Vec<Link>,
+    ) -> Result<u64, Failure> {
+        let manifest = page(sealer, &Links::Manifest(trees))?;
+        let opened = self.open(agent, sealer.domain(), Operations::BACKUP)?;
+        opened.store.put(manifest.clone()).await?;
+        opened.store.barrier().await?;
+        opened.close().await;
+        let mut freed = 0;
+        for step in [Step::Mark, Step::Condemn, Step::Sweep] {
+            freed = collect(self.first(), step, [manifest.id()].into()).await?.freed_bytes;
+        }
+        Ok(freed)
+    }
+
     /// Stops all nodes.
     pub(super) async fn stop(self) -> Result<(), Failure> {
         for server in self.servers {
@@ -131,8 +192,42 @@ impl Tier {
     }
 }
 
+/// Seals a page or a manifest.
+pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, Failure> {
+    let clear = links.encode();
+    Ok(sealer.seal(Kind::Page, sealer.id_of(Kind::Page, &clear, &[]), &clear, &[])?)
+}
+
+/// Lets a node take one step of a collection, and waits for it. The first step begins a new
+/// collection.
+pub(super) async fn collect(
+    server: &StorageServer,
+    step: Step,
+    manifests: Arc<[ChunkId]>,
+) -> Result<Progress, Failure> {
+    let collection = server.orders.borrow().collection + u64::from(step == Step::Mark);
+    server.orders.send_replace(Order {
+        collection,
+        step,
+        manifests,
+        layout: LayoutEpoch(1),
+        ..Order::default()
+    });
+    let mut progress = server.progress.clone();
+    let ended = progress.wait_for(|now| {
+        now.collection == collection && (now.reached >= step || !now.problem.is_empty())
+    });
+    let now = ended.await?.clone();
+    match now.problem.is_empty() {
+        true => Ok(now),
+        false => {
+            Err(Failure::new("the collection of space makes no progress").because(now.problem))
+        }
+    }
+}
+
 /// The configuration of a storage node that serves this process alone.
-pub(super) fn storage_config(
+fn storage_config(
     identity: &Identity,
     fabric: FabricId,
     data: &Path,

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_coordinator::sizing::{Keep, collection_interval, expired};
-use outrider_process::identity::{Identity, Role};
 use outrider_storage::collect::Step;
 use serde_json::json;
 
@@ -28,8 +27,8 @@ use self::spent::Spent;
 use self::storage::{Backup, Point, Storage};
 use super::measure::{self, Measure};
 use super::memory;
+use super::tier::Members;
 use crate::cli::Done;
-use crate::fabric::Fabric;
 use crate::output::bytes;
 use crate::report::Failure;
 
@@ -129,11 +128,9 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 async fn simulate(args: &Args) -> Result<Vec<Measure>, Failure> {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
-    let fabric = Fabric::create(&scratch.path().join("fabric"))?;
-    let day = Duration::from_secs(86_400);
-    let identity = Arc::new(Identity::load(&fabric.issue(Role::Storage, "bench", day)?)?);
+    let Members { id, nodes, .. } = Members::create(scratch.path())?;
     let data = scratch.path().join("store");
-    let storage = Storage::start(&data, fabric.id().parse()?, identity).await?;
+    let storage = Storage::start(&data, id, Arc::clone(&nodes[0])).await?;
     let began = Instant::now();
     let mut year = Year::new(args, storage);
     let mut quarters = [Quarter::default(); 4];

@@ -1,13 +1,18 @@
 //! The time that the processors and the disk of this machine need at least for a backup or a restore.
 
+use std::io::Write;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use outrider_disk::block_file::{BlockFile, ByteSource};
+use outrider_process::fs::forget_cached;
+use outrider_process::identity::Identity;
 use outrider_proto::seal::Sealer;
 
+use super::Stopwatch;
 use super::disks::Disks;
-use crate::bench::sample::{CHUNK, Sample};
-use crate::bench::{stages, storage};
+use crate::bench::sample::{CHUNK, Sample, fill};
+use crate::bench::{network, stages, storage};
 use crate::report::Failure;
 
 /// Seconds per byte of each stage when it has the machine to itself.
@@ -16,26 +21,32 @@ pub(super) struct Limits {
     pub(super) hash: f64,
     /// zstd and AES.
     pub(super) seal: f64,
+    /// Reading from the page cache.
+    pub(super) read: f64,
+    /// Both ends of QUIC.
+    pub(super) quic: f64,
     /// Durable writes.
     pub(super) disk: f64,
 }
 
 impl Limits {
     /// Measures with every third chunk of the disks that have nothing in common.
-    pub(super) fn measure(
+    pub(super) async fn measure(
         disks: &Disks,
         sealer: &Sealer,
+        (server, client): (&Identity, &Identity),
         workers: usize,
         dir: &Path,
     ) -> Result<Self, Failure> {
         let files = disks.paths[2..].iter().map(|path| BlockFile::open(path));
         let files = files.collect::<Result<Vec<_>, _>>()?;
         let offsets = (0..files[0].size()?.min(1 << 30)).step_by(CHUNK);
-        let mut chunks = Vec::new();
+        let (mut chunks, mut chunk, mut read) = (Vec::new(), vec![0; CHUNK], Duration::ZERO);
         for (offset, file) in offsets.zip(files.iter().cycle()) {
-            let mut chunk = vec![0; CHUNK];
+            let began = Instant::now();
             file.read_exact_at(offset, &mut chunk)?;
-            chunks.push(chunk);
+            read += began.elapsed();
+            chunks.push(chunk.clone());
         }
         let bytes = (chunks.len() * CHUNK) as u64;
         let sample = Sample { chunks, bytes, allocated: bytes };
@@ -45,10 +56,30 @@ impl Limits {
         let records = stages::records(&sample, workers, sealer)?;
         let sealed: usize = records.iter().map(|record| record.bytes().len()).sum();
         let disk = storage::write_alone(&dir.join("alone"), &records)?;
+        let watch = Stopwatch::start();
+        network::quic(server, client, &records).await?;
+        let quic = watch.row();
         Ok(Self {
+            read: read.as_secs_f64() / workers as f64 / bytes as f64,
+            quic: quic.seconds * quic.busy_cores.unwrap_or(1.0)
+                / workers as f64
+                / sealed.max(1) as f64,
             hash: hash.as_secs_f64() / bytes as f64,
             seal: seal.as_secs_f64() / bytes as f64,
             disk: disk.as_secs_f64() / sealed.max(1) as f64,
         })
     }
+}
+
+/// The seconds that it takes to write one durable file of this size, as a restore does.
+pub(super) fn write_file(dir: &Path, bytes: u64) -> Result<f64, Failure> {
+    let (mut file, mut part) = (tempfile::tempfile_in(dir)?, vec![0; 16 << 20]);
+    fill(1, &mut part);
+    let began = Instant::now();
+    for _ in 0..bytes.div_ceil(part.len() as u64) {
+        file.write_all(&part)?;
+        forget_cached(&file, 0, 0);
+    }
+    file.sync_data()?;
+    Ok(began.elapsed().as_secs_f64())
 }

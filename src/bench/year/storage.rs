@@ -4,40 +4,35 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use outrider_format::entry::{NAME_LEN, Name, PREFIX_LEN, Provenance, padded};
 use outrider_format::footer::LINE_LEN;
 use outrider_process::config::ByteSize;
 use outrider_process::identity::Identity;
-use outrider_process::metrics::Metrics;
-use outrider_process::tasks::TaskGroup;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{
     ChunkId, FabricId, JobId, LayoutEpoch, LeaseEpoch, PgId, PointId, VmGuid, VmIncarnation,
 };
-use outrider_proto::layout::Layout;
 use outrider_proto::page::{FANOUT, Link, Links};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::removal::Removal;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
+use outrider_storage::collect::Step;
 use outrider_storage::collect::removal::Remover;
-use outrider_storage::collect::{Order, Step};
-use outrider_storage::{Append, StorageServer, Store};
+use outrider_storage::{Append, Store};
 
 use super::guest::{CHUNKS, ZEROS};
 use super::spent::{Meter, Spent};
 use crate::bench::sample;
 use crate::bench::stages::sealer;
-use crate::bench::tier::storage_config;
+use crate::bench::tier::{self, Tier};
 use crate::report::Failure;
 
 /// Chunk size, the smallest of a dedup domain.
 const CHUNK: usize = 64 << 10;
 /// Size of a segment. The store is small, so its segments are, too.
 const SEGMENT: u64 = 8;
-const GRACE: Duration = Duration::from_secs(10);
 
 /// A recovery point, with the disk as it was.
 #[derive(Debug)]
@@ -70,10 +65,9 @@ impl Backup {
 }
 
 pub(super) struct Storage {
-    server: StorageServer,
+    tier: Tier,
     remover: Remover,
     sealer: Sealer,
-    tasks: TaskGroup,
     segments: PathBuf,
     /// The chunk of each content that was ever stored.
     chunks: Vec<ChunkId>,
@@ -81,7 +75,6 @@ pub(super) struct Storage {
     sizes: HashMap<ChunkId, u64>,
     /// Chunks whose bytes were compared since they were stored.
     compared: HashSet<ChunkId>,
-    collection: u64,
     /// What backups have added, bytes.
     pub(super) added: u64,
     /// What the collections have cost.
@@ -94,22 +87,12 @@ impl Storage {
         fabric: FabricId,
         identity: Arc<Identity>,
     ) -> Result<Self, Failure> {
-        let tasks = TaskGroup::new("bench");
-        let mut config = storage_config(&identity, fabric, dir)?;
-        config.segment_size = ByteSize::mib(SEGMENT);
-        // The days follow each other without a pause.
-        config.limits.compact_rate = ByteSize::tib(1);
-        let mut metrics = Metrics::new("storage", &config.name);
-        let server =
-            StorageServer::start(&config, identity, &mut metrics, tasks.child("storage")).await?;
-        server.layout.send_replace(Layout {
-            epoch: LayoutEpoch(1),
-            replicas: 1,
-            min_durable: 1,
-            nodes: vec![server.described.clone()],
-            pgs: vec![vec![0]; 64],
-            ..Layout::default()
-        });
+        let segments = dir.join(&identity.peer().name).join("segments");
+        let tier = Tier::start_with(dir, fabric, &[identity], |config| {
+            config.segment_size = ByteSize::mib(SEGMENT);
+        })
+        .await?;
+        let server = tier.first();
         let remover = Remover {
             store: Arc::clone(&server.store),
             locks: Arc::clone(&server.locks),
@@ -117,29 +100,25 @@ impl Storage {
             progress: server.progress.clone(),
         };
         Ok(Self {
-            segments: dir.join("segments"),
+            segments,
             sealer: sealer(fabric, "bench"),
             chunks: vec![ChunkId::HOLE],
             sizes: HashMap::new(),
             compared: HashSet::new(),
-            collection: 0,
             added: 0,
             spent: Spent::default(),
-            server,
             remover,
-            tasks,
+            tier,
         })
     }
 
     pub(super) async fn stop(self) -> Result<(), Failure> {
         drop(self.remover);
-        self.server.shutdown().await;
-        let report = self.tasks.shutdown(GRACE).await;
-        if report.is_clean() { Ok(()) } else { Err(Failure::new(report.to_string())) }
+        self.tier.stop().await
     }
 
     fn store(&self) -> &Arc<Store> {
-        &self.server.store
+        &self.tier.first().store
     }
 
     fn provenance(&self) -> Provenance {
@@ -260,34 +239,16 @@ impl Storage {
         }
     }
 
-    /// Lets the node take one step of a collection, and waits for it. The first step begins a new
-    /// collection. Returns the bytes that no point refers to.
+    /// Takes one step of a collection. Returns the bytes that no point refers to.
     pub(super) async fn collect<'a>(
         &mut self,
         step: Step,
         points: impl Iterator<Item = &'a Arc<Point>>,
     ) -> Result<u64, Failure> {
-        self.collection += u64::from(step == Step::Mark);
-        let collection = self.collection;
-        let order = Order {
-            collection,
-            step,
-            manifests: points.map(|point| point.manifest).collect(),
-            layout: LayoutEpoch(1),
-            ..Order::default()
-        };
-        let meter = Meter::start();
-        self.server.orders.send_replace(order);
-        let mut progress = self.server.progress.clone();
-        let ended = progress.wait_for(|now| {
-            now.collection == collection && (now.reached >= step || !now.problem.is_empty())
-        });
-        let now = ended.await?.clone();
+        let (manifests, meter) = (points.map(|point| point.manifest).collect(), Meter::start());
+        let progress = tier::collect(self.tier.first(), step, manifests).await?;
         self.spent += meter.read();
-        if now.problem.is_empty() {
-            return Ok(now.reclaimable_bytes);
-        }
-        Err(Failure::new("the collection of space makes no progress").because(now.problem))
+        Ok(progress.reclaimable_bytes)
     }
 
     /// Bytes of all segment files.

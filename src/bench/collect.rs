@@ -1,0 +1,127 @@
+//! `outrider bench collect`: one collection of space in a real store whose chunks are empty. What
+//! grows with a store is the number of its chunks and pages, not their size.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use outrider_format::entry::Provenance;
+use outrider_process::config::ByteSize;
+use outrider_proto::ids::{JobId, LayoutEpoch, PgId};
+use outrider_proto::page::{FANOUT, Link, Links};
+use outrider_proto::record::{Kind, Record};
+use outrider_storage::{Append, Store};
+use serde_json::json;
+
+use super::index::made_up_id;
+use super::measure::{self, Measure};
+use super::tier::{self, Members, Tier};
+use super::{files, memory, stages};
+use crate::cli::Done;
+use crate::output::bytes;
+use crate::report::Failure;
+
+/// Chunks below a page of the second level.
+const SUBTREE: usize = FANOUT * FANOUT;
+/// Goals.
+const TIME: Duration = Duration::from_secs(600);
+const MEMORY: u64 = 256 << 20;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of chunks that stay; a hundredth as many are garbage
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(100..=500_000_000))]
+    chunks: u64,
+    /// Where the store is written: about 400 bytes for each chunk
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Fail when a goal is missed
+    #[arg(long)]
+    check: bool,
+}
+
+pub(super) async fn run(args: Args, json: bool) -> Done {
+    let scratch = files::scratch(args.dir.as_deref())?;
+    let note = "with real chunks, add the time to rewrite segments at `limits.compact_rate`";
+    Ok(measure::show(measure(args.chunks, scratch.path()).await?, args.check, json, note))
+}
+
+async fn measure(chunks: u64, dir: &Path) -> Result<Vec<Measure>, Failure> {
+    let Members { id, agent, nodes } = Members::create(dir)?;
+    let tier =
+        Tier::start_with(dir, id, &nodes[..1], |config| config.segment_size = ByteSize::mib(4))
+            .await?;
+    let (store, sealer, garbage) = (&tier.first().store, stages::sealer(id, "bench"), chunks / 100);
+    let id = |n| made_up_id(&sealer, n, chunks);
+    for part in parts(0..chunks + garbage, SUBTREE) {
+        append(
+            store,
+            part.map(|n| sealer.seal(Kind::Data, id(n), &[], &[])).collect::<Result<_, _>>()?,
+        )
+        .await?;
+    }
+    let mut trees = Vec::new();
+    for part in parts(0..chunks, SUBTREE) {
+        let leaves = parts(part, FANOUT)
+            .map(|leaf| Links::Page { level: 1, children: leaf.map(id).collect() });
+        let mut pages =
+            leaves.map(|leaf| tier::page(&sealer, &leaf)).collect::<Result<Vec<_>, _>>()?;
+        let top = tier::page(
+            &sealer,
+            &Links::Page { level: 2, children: pages.iter().map(Record::id).collect() },
+        )?;
+        trees.push(Link { level: 2, id: top.id() });
+        pages.push(top);
+        append(store, pages).await?;
+    }
+    store.sync().await?;
+
+    let (stored, before, began) = (store.status().chunks, memory::start_peak(), Instant::now());
+    let freed = tier.keep_only(&agent, &sealer, trees).await?;
+    let mut all = vec![Measure::time("until the space is back", began.elapsed(), Some(TIME))];
+    if let Some(peak) = before.and_then(memory::peak_above) {
+        all.push(
+            Measure::plain("additional memory", bytes(peak), json!({ "bytes": peak }))
+                .goal(bytes(MEMORY), peak <= MEMORY),
+        );
+    }
+    let removed =
+        (chunks..chunks + garbage).filter(|n| store.contains(&id(*n)) == Ok(false)).count() as u64;
+    // The collection has added its manifest.
+    if store.status().chunks + removed != stored + 1 {
+        return Err(Failure::new("the collection has removed chunks that are in use"));
+    }
+    let value = format!("{removed} of {garbage}, {}", bytes(freed));
+    all.push(
+        Measure::plain("garbage removed", value, json!({ "chunks": removed, "bytes": freed }))
+            .goal("99%", removed * 100 >= garbage * 99),
+    );
+    tier.stop().await?;
+    Ok(all)
+}
+
+fn parts(all: Range<u64>, size: usize) -> impl Iterator<Item = Range<u64>> {
+    all.clone().step_by(size).map(move |first| first..all.end.min(first + size as u64))
+}
+
+async fn append(store: &Store, records: Vec<Record>) -> Result<(), Failure> {
+    let provenance = Provenance {
+        layout_epoch: LayoutEpoch(1),
+        incarnation: store.incarnation(),
+        job: JobId::random(),
+        pg: PgId(0),
+    };
+    Ok(store
+        .append(records.into_iter().map(|record| Append { provenance, record }).collect())
+        .await?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_garbage_goes_and_nothing_else() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let all = super::measure(2000, dir.path()).await.expect("nothing in use is removed");
+        assert_eq!(all.last().expect("the garbage").facts["chunks"], 20);
+    }
+}
