@@ -49,6 +49,11 @@ coordinator:
 storage:
   # Storage nodes. At least layout.replicas; more nodes hold more.
   replicas: 3
+  # An upgrade that changes `replicas` first drains the pods that go, or gives new ones their share.
+  scaling:
+    enabled: true
+    # A Secret with an operator's identity; empty: the one that the chart has made.
+    operatorSecret: ""
   identitySecretPrefix: ""
   # How agents outside this Kubernetes cluster reach each storage node. QUIC needs every pod to
   # have an address of its own, so each pod gets a Service of its own.

@@ -44,11 +44,7 @@ fn axe() -> Option<PathBuf> {
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/tools");
     let fetched =
         Command::new(tools).arg("axe").stdout(Stdio::null()).stderr(Stdio::null()).status();
-    let cache = std::env::var_os("OUTRIDER_TOOLS").map(PathBuf::from).or_else(|| {
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-        let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache"));
-        cache.or_else(home).map(|cache| cache.join("outrider-tools"))
-    });
+    let cache = outrider_qemulab::install::tools();
     let file = cache?.join("axe/axe.min.js");
     if fetched.is_ok_and(|status| status.success()) && file.exists() {
         return Some(file);

@@ -30,11 +30,7 @@ fn root() -> PathBuf {
 /// The folder in which `.ci/tools chart` installs its programs; `None` if they are not available.
 fn tools() -> Option<PathBuf> {
     let made = Command::new(root().join(".ci/tools")).arg("chart").stderr(Stdio::null()).status();
-    let cache = std::env::var_os("OUTRIDER_TOOLS").map(PathBuf::from).or_else(|| {
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-        let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache"));
-        cache.or_else(home).map(|cache| cache.join("outrider-tools"))
-    });
+    let cache = outrider_qemulab::install::tools();
     let tools = cache.filter(|tools| {
         made.is_ok_and(|status| status.success()) && tools.join("bin/helm").exists()
     });
@@ -56,7 +52,7 @@ fn output(command: &mut Command) -> String {
 fn render(tools: &Path, values: &Path, set: &[&str]) -> (String, Vec<Value>) {
     let mut helm = Command::new(tools.join("bin/helm"));
     helm.arg("template").arg(RELEASE).arg(root().join("charts/outrider"));
-    helm.args(["--namespace", "backup", "-f"]).arg(values);
+    helm.args(["--is-upgrade", "--namespace", "backup", "-f"]).arg(values);
     for setting in set {
         helm.args(["--set", setting]);
     }
@@ -253,7 +249,7 @@ fn make_fabric(objects: &[Value], api: &ApiServer) -> std::process::Output {
 }
 
 #[test]
-fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready() {
+fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready_and_scale() {
     let Some(tools) = tools() else { return };
     let binary = outrider();
     let values = root().join("charts/outrider/ci/default-values.yaml");
@@ -297,12 +293,46 @@ fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready() {
     let admin = dir.path().join("admin");
     api.mount("fab-outrider-operator", &admin);
     let coordinator = format!("127.0.0.1:{}", pods[0].fabric);
-    let status = output(
-        Command::new(binary)
-            .args(["status", "--coordinators", &coordinator, "--identity"])
-            .arg(admin),
-    );
+    let operate = |args: &[&str]| {
+        output(
+            Command::new(binary)
+                .args(args)
+                .args(["--coordinators", &coordinator, "--identity"])
+                .arg(&admin),
+        )
+    };
+    let status = operate(&["status"]);
     assert!(status.contains("fab-outrider-storage-2"), "{status}");
+
+    let scale = |way: &str, set: &[&str]| {
+        let (_, objects) = render(&tools, &values, set);
+        let job = object(&objects, "Job", &format!("fab-outrider-scale-{way}"));
+        let args =
+            job["spec"]["template"]["spec"]["containers"][0]["args"].as_array().expect("args");
+        let here = |arg: &Value| {
+            let arg = arg
+                .as_str()
+                .expect("text")
+                .replace("/etc/outrider/operator", &admin.to_string_lossy());
+            addresses
+                .iter()
+                .fold(arg, |arg, (inside, port)| arg.replace(inside, &format!("127.0.0.1:{port}")))
+        };
+        let ran =
+            Command::new(binary).args(args.iter().map(here)).arg("--json").output().expect("run");
+        (ran.status.code(), serde_json::from_slice::<Value>(&ran.stdout).expect("JSON"))
+    };
+    let two = ["storage.replicas=2", "layout.replicas=2"];
+    let (code, said) = scale("in", &two);
+    assert!(code == Some(3) && said.to_string().contains("would remain for 3 copies"), "{said}");
+    operate(&["storage", "layout", "apply", "--copies", "2", "--wait"]);
+    let (code, said) = scale("in", &two);
+    assert!(code == Some(0) && said["nodes"][2]["standing"] == "drained", "{said}");
+    processes.pop();
+    // The pod returns with its old volume and identity.
+    processes.push(start(&pods[5]));
+    let (code, said) = scale("out", &[]);
+    assert!(code == Some(0) && said["nodes"][2]["standing"] == "keeps copies", "{said}");
 }
 
 #[test]

@@ -22,11 +22,7 @@ struct Machine {
 
 impl Machine {
     fn new(dir: &Path, program: PathBuf) -> Self {
-        let tools = std::env::var_os("OUTRIDER_TOOLS").map(PathBuf::from).unwrap_or_else(|| {
-            let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-            let home = || PathBuf::from(std::env::var_os("HOME").expect("a home"));
-            cache.unwrap_or_else(|| home().join(".cache")).join("outrider-tools")
-        });
+        let tools = outrider_qemulab::install::tools().expect("a cache");
         let prefix = dir.join("windows");
         let copied = Command::new("cp")
             .args([OsStr::new("-a"), OsStr::new("--reflink=auto")])

@@ -119,5 +119,6 @@ zone = "{{ include "outrider.set" . }}-{{ $ordinal }}"
 {{- end }}
 capacity = {{ $root.Values.storage.capacity | quote }}
 segment_size = {{ $root.Values.storage.segmentSize | quote }}
+ready_after_catch_up = true
 {{- include "outrider.config.sections" . }}
 {{- end -}}

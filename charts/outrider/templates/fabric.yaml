@@ -72,23 +72,10 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      enableServiceLinks: false
-      restartPolicy: Never
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "outrider.job.pod" . | nindent 6 }}
       containers:
         - name: fabric
-          image: "{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "outrider.job.container" . | nindent 10 }}
           args:
             - fabric
             - kubernetes
@@ -102,15 +89,6 @@ spec:
             {{- /* With HostPort the address is known only when the pod runs. */}}
             - --storage={{ include "outrider.set" (list $ "storage") }}-{{ $i }}{{ if ne $.Values.storage.expose.type "HostPort" }}={{ include "outrider.advertised" (list $ "storage" $i) }}{{ end }}
             {{- end }}
-          resources:
-            requests: {cpu: 50m, memory: 64Mi}
-            limits: {memory: 128Mi}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - name: keys
               mountPath: /tmp

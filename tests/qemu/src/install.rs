@@ -81,7 +81,8 @@ pub fn program(name: &str) -> Option<PathBuf> {
 }
 
 /// The tool cache that `.ci/tools` fills.
-fn tools() -> Option<PathBuf> {
+#[must_use]
+pub fn tools() -> Option<PathBuf> {
     let named = std::env::var_os("OUTRIDER_TOOLS").map(PathBuf::from);
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = std::env::var_os("HOME").map(|h| PathBuf::from(h).join(".cache"));
