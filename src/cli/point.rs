@@ -2,6 +2,7 @@
 
 mod copy;
 mod import;
+mod iscsi;
 mod keeping;
 mod serve;
 
@@ -45,7 +46,7 @@ pub(super) enum Command {
     Copy(copy::Args),
     /// Take recovery points from such a folder into this fabric, or continue an import
     Import(import::Args),
-    /// Serve the disks of a recovery point to NBD clients; what they write goes into a folder (Linux)
+    /// Serve the disks of a recovery point to NBD or iSCSI clients; what they write goes into a folder (Linux)
     Serve(serve::Args),
     #[command(flatten)]
     Keeping(keeping::Keeping),
@@ -115,6 +116,9 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
 /// The kind of the point, with the remarks that matter most.
 fn remarks(kind: &str, p: &rpc::Point) -> String {
     let mut text = if p.damage.is_empty() { kind.to_owned() } else { format!("DAMAGED, {kind}") };
+    if !p.suspicion.is_empty() {
+        text.insert_str(0, "SUSPECT, ");
+    }
     if p.tracking_unproven {
         text.push_str(", tracking unproven");
     }
@@ -173,6 +177,9 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     if !p.damage.is_empty() {
         println!("damaged     {}", p.damage);
         println!("to do       {}", p.remedy);
+    }
+    if !p.suspicion.is_empty() {
+        println!("suspect     {}", p.suspicion);
     }
     if let Some(proof) = &p.proof {
         println!("proven      {}", proven(proof));

@@ -1,12 +1,12 @@
-//! A recovery point as a writable disk for NBD clients.
+//! A recovery point as a writable disk for NBD and iSCSI clients.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use outrider_process::identity::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
-use outrider_tests::fabric::MIB;
+use outrider_tests::fabric::{MIB, free_ports};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -37,6 +37,8 @@ async fn prints(child: &mut Child, wanted: &str) {
 
 async fn gateway(fabric: &Fabric, args: &[&str]) -> Child {
     let mut command = Command::new(outrider());
+    let path = std::env::var("PATH").expect("a path");
+    command.env("PATH", format!("{}:{path}", tgt().display()));
     command.args(args).args(["--coordinators", &fabric.addresses[0], "--identity"]);
     let mut gateway = start(command.arg(fabric.identity(Role::Operator, "op")));
     prints(&mut gateway, "disk1.sock").await;
@@ -60,19 +62,42 @@ async fn closed(socket: &Path) {
     .await;
 }
 
+async fn stop(mut served: Child) {
+    let pid = served.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
+    rustix::process::kill_process(pid.expect("it runs"), rustix::process::Signal::TERM)
+        .expect("signalled");
+    assert!(served.wait().await.expect("it ends").success());
+}
+
+fn content(fabric: &Fabric, point: &str) -> Vec<u8> {
+    let raw = fabric.dir().join("raw");
+    let exported =
+        done(fabric, &["export", "--format", "raw", "--point", point, "--to", text(&raw)]);
+    std::fs::read(exported["files"][0].as_str().expect("a file")).expect("exported")
+}
+
+async fn assert_holds(fabric: &Fabric, url: &str, expected: &[u8]) {
+    let file = fabric.dir().join("expected.raw");
+    std::fs::write(&file, expected).expect("written");
+    let compared = Command::new("qemu-img")
+        .args(["compare", "-f", "raw", "-F", "raw", url, text(&file)])
+        .output()
+        .await;
+    assert!(compared.as_ref().is_ok_and(|out| out.status.success()), "{compared:?}");
+}
+
+/// Where `.ci/tools iscsi` unpacks tgt.
+fn tgt() -> PathBuf {
+    outrider_qemulab::install::tools().expect("a cache").join("tgt/usr/sbin")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_killed() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
     let point = fabric.operator.backed_up("web", BackupKind::Full).await;
     let other = fabric.operator.backed_up("web", BackupKind::Incremental).await;
-    let raw = fabric.dir().join("raw");
-    let exported = done(
-        &fabric,
-        &["export", "--format", "raw", "--point", &point.point_id, "--to", text(&raw)],
-    );
-    let file = exported["files"][0].as_str().expect("a file");
-    let mut expected = std::fs::read(file).expect("exported");
+    let mut expected = content(&fabric, &point.point_id);
     let dir = tempfile::tempdir().expect("a short path");
     let socket = dir.path().join("disk1.sock");
     let url = format!("nbd+unix:///?socket={}", socket.display());
@@ -96,16 +121,53 @@ async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_kille
 
     refused(&fabric, &serve(&other.point_id, dir.path()), "holds writes to recovery point");
     served = gateway(&fabric, &args).await;
-    std::fs::write(file, expected).expect("written");
-    let compared = Command::new("qemu-img")
-        .args(["compare", "-f", "raw", "-F", "raw", &url, file])
-        .output()
-        .await;
-    assert!(compared.as_ref().is_ok_and(|out| out.status.success()), "{compared:?}");
-    let pid = served.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
-    rustix::process::kill_process(pid.expect("it runs"), rustix::process::Signal::TERM)
-        .expect("signalled");
-    assert!(served.wait().await.expect("it ends").success());
+    assert_holds(&fabric, &url, &expected).await;
+    stop(served).await;
     closed(&socket).await;
     fabric.assert_exports_exactly(&point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
+    if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
+        return eprintln!("SKIPPED: an iSCSI target needs root and FUSE");
+    }
+    if !tgt().exists() && std::env::var_os("OUTRIDER_CI").is_none() {
+        return eprintln!("SKIPPED: run .ci/tools iscsi");
+    }
+    let fabric = Fabric::start(Plan::default()).await;
+    fabric.vm("web", "alpha", 8 * MIB).await;
+    let point = fabric.operator.backed_up("web", BackupKind::Full).await.point_id;
+    let mut expected = content(&fabric, &point);
+    let dir = tempfile::Builder::new().prefix("a, b").tempdir().expect("a short path");
+    let serve =
+        |at| ["point", "serve", "--point", &point, "--overlay", text(dir.path()), "--iscsi", at];
+    refused(&fabric, &serve(&fabric.addresses[0]), "cannot offer an iSCSI target");
+
+    let portal = free_ports(1).remove(0);
+    let mut served = gateway(&fabric, &serve(&portal)).await;
+    let secret = std::fs::read_to_string(dir.path().join("chap-secret")).expect("made");
+    let disk = format!("{portal}/iqn.2026-12.invalid.outrider:{point}/1");
+    let stranger =
+        Command::new("qemu-img").args(["info", &format!("iscsi://{disk}")]).output().await;
+    assert!(
+        String::from_utf8_lossy(&stranger.expect("run").stderr).contains("Authentication failure")
+    );
+    let url = format!("iscsi://outrider%{secret}@{disk}");
+    let mut client = start(Command::new("qemu-io").args(["-f", "raw", &url]));
+    write(&mut client, 70_000, &mut expected).await;
+    served.kill().await.expect("killed");
+    // Neither that nor Ctrl-C cuts an initiator off.
+    stop(gateway(&fabric, &serve(&portal)).await).await;
+    served = gateway(&fabric, &serve(&portal)).await;
+    write(&mut client, 3_000_000, &mut expected).await;
+    assert!(client.wait().await.expect("it ends with its input").success());
+    assert_holds(&fabric, &url, &expected).await;
+    stop(served).await;
+    closed(&dir.path().join("disk1.sock")).await;
+
+    served = gateway(&fabric, &serve(&portal)).await;
+    assert_holds(&fabric, &url, &expected).await;
+    stop(served).await;
+    closed(&dir.path().join("disk1.sock")).await;
 }

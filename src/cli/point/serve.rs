@@ -1,15 +1,19 @@
 //! `outrider point serve`
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
+use futures::FutureExt;
+use outrider_disk::ReadDisk;
 use outrider_node::hypervisor::Gateway;
 use outrider_process::signals;
 use serde_json::json;
 
+use super::iscsi::{Target, USER};
 use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
@@ -31,6 +35,9 @@ pub(crate) struct Args {
     /// A folder for the sockets and for what clients write; give it again to continue with these writes
     #[arg(long, value_name = "DIR")]
     overlay: PathBuf,
+    /// Also offer the disks as an iSCSI target at this address, for example to a Hyper-V host: 10.0.0.5:3260
+    #[arg(long, value_name = "IP:PORT")]
+    iscsi: Option<SocketAddr>,
     #[command(flatten)]
     offline: Offline,
     #[command(flatten)]
@@ -49,23 +56,59 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     };
     let point = &reading.point;
     let disks = point_disks(&reading, MEMORY).await?;
+    let sectors: Vec<u32> = disks.iter().map(|disk| disk.info().logical_sector).collect();
     let gateway = Gateway::start(&args.overlay, point, disks).await.map_err(|error| {
         let dir = args.overlay.display();
         Failure::from(error).during(format!("cannot serve recovery point {point} in {dir}"))
     })?;
     let sockets = gateway.sockets();
+    // Signals are caught from the first poll on. The target must not be left half made.
+    let mut signal = std::pin::pin!(signals::wait_for_shutdown());
+    if let Some(signal) = signal.as_mut().now_or_never() {
+        return Ok(signal.map(|_| ExitCode::SUCCESS)?);
+    }
+    let target = match args.iscsi {
+        Some(address) => Some(
+            Target::start(
+                &args.overlay,
+                point,
+                address,
+                sockets.iter().cloned().zip(sectors).collect(),
+            )
+            .await?,
+        ),
+        None => None,
+    };
     if json {
-        output::json(&json!({ "ok": true, "point_id": point, "sockets": sockets }));
+        let iscsi = target.as_ref().map(|target| {
+            json!({ "portal": target.address, "target": target.name(), "user": USER, "secret_file": target.secret_file() })
+        });
+        output::json(&json!({ "ok": true, "point_id": point, "sockets": sockets, "iscsi": iscsi }));
     } else {
         for socket in sockets {
             println!("{}", socket.display());
         }
+        if let Some(target) = &target {
+            let (name, secret) = (target.name(), target.secret_file());
+            eprintln!(
+                "iSCSI target {name} at {}; CHAP name {USER}, secret in {}",
+                target.address,
+                secret.display()
+            );
+        }
         eprintln!("serving one disk on each socket; disconnect the clients, then press Ctrl-C");
     }
     tokio::select! {
-        signal = signals::wait_for_shutdown() => signal?,
+        signal = signal => signal?,
         never = keep(operator.as_ref(), point) => match never {},
     };
+    if let Some(target) = target
+        && !target.stop().await
+    {
+        eprintln!(
+            "warning: initiators are still connected, so the iSCSI target stays; their reads wait until you run this command again"
+        );
+    }
     gateway.stop().await;
     reading.close().await;
     Ok(ExitCode::SUCCESS)
