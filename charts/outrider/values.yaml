@@ -107,7 +107,7 @@ layout:
 observability:
   # OTLP receiver (gRPC, plain text, inside the cluster), such as http://otel-collector:4317.
   otlpEndpoint: ""
-  # For the Prometheus operator.
+  # For the Prometheus operator. metrics.serviceMonitor, as other charts call it, is accepted too.
   serviceMonitor:
     enabled: false
     interval: 30s

@@ -204,6 +204,24 @@ impl Pod {
         std::fs::write(self.args.last().expect("--config FILE"), text).expect("written");
     }
 
+    /// Runs the init container; returns whether it succeeded.
+    fn init(&self, objects: &[Value], dir: &Path) -> bool {
+        let template = &object(objects, "StatefulSet", &self.set())["spec"]["template"]["spec"];
+        let words = template["initContainers"][0]["command"].as_array().expect("a command");
+        let mut words = words
+            .iter()
+            .filter_map(Value::as_str)
+            .map(|word| word.trim_start_matches('/').replace("$(OUTRIDER_NAME)", &self.name));
+        let mut command = Command::new(words.next().expect("a program"));
+        command
+            .args(words)
+            .current_dir(dir.join(&self.name))
+            .output()
+            .expect("run")
+            .status
+            .success()
+    }
+
     fn volume(&self, dir: &Path, mount: &str) -> PathBuf {
         dir.join(&self.name).join(mount)
     }
@@ -270,7 +288,9 @@ fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready_and_scale() {
     let addresses: Vec<_> = pods.iter().map(|pod| (pod.inside(), pod.fabric)).collect();
     for pod in &mut pods {
         pod.unpack(&objects, dir.path(), &addresses);
-        api.mount(&pod.name, &pod.volume(dir.path(), "etc/outrider/identity"));
+        assert!(!pod.init(&objects, dir.path()), "it waits for its Secret");
+        api.mount(&pod.name, &pod.volume(dir.path(), "etc/outrider/identities").join(&pod.name));
+        assert!(pod.init(&objects, dir.path()));
         if pod.role == Role::Coordinator {
             api.mount("outrider-kek", &pod.volume(dir.path(), "etc/outrider/kek"));
         }

@@ -15,7 +15,7 @@ securityContext:
     type: RuntimeDefault
 {{- end -}}
 
-{{/* The same for their containers. */}}
+{{/* The same for their containers, and for init containers. */}}
 {{- define "outrider.job.container" -}}
 image: "{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -1,3 +1,4 @@
+{{- $monitor := mergeOverwrite (deepCopy .Values.observability.serviceMonitor) (dig "serviceMonitor" dict (default dict .Values.metrics)) }}
 {{- if .Values.observability.dashboard.enabled }}
 ---
 apiVersion: v1
@@ -16,7 +17,7 @@ data:
     {{- $.Files.Get $path | nindent 4 }}
   {{- end }}
 {{- end }}
-{{- if .Values.observability.serviceMonitor.enabled }}
+{{- if $monitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -25,7 +26,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "outrider.labels" (list . "monitoring") | nindent 4 }}
-    {{- with .Values.observability.serviceMonitor.labels }}
+    {{- with $monitor.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
@@ -37,7 +38,7 @@ spec:
   endpoints:
     - port: observability
       path: /metrics
-      interval: {{ .Values.observability.serviceMonitor.interval }}
+      interval: {{ $monitor.interval }}
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
           targetLabel: role
@@ -57,7 +58,7 @@ metadata:
 data:
   outrider.yaml: |
     {{- .Files.Get "rules/outrider.yaml" | nindent 4 }}
-{{- if .Values.observability.serviceMonitor.enabled }}
+{{- if $monitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -66,7 +67,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "outrider.labels" (list . "monitoring") | nindent 4 }}
-    {{- with .Values.observability.serviceMonitor.labels }}
+    {{- with $monitor.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:

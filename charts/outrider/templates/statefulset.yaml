@@ -72,6 +72,23 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+      # All members share one template, but each is to see its own identity only. A mount with subPath would never
+      # show a Secret that comes late, and would lose its files when the Secret of another pod is added.
+      initContainers:
+        - name: identity
+          {{- include "outrider.job.container" $ | nindent 10 }}
+          command: [cp, -RLf, /etc/outrider/identities/$(OUTRIDER_NAME)/., /etc/outrider/identity]
+          env:
+            - name: OUTRIDER_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+          volumeMounts:
+            - name: identities
+              mountPath: /etc/outrider/identities
+              readOnly: true
+            - name: identity
+              mountPath: /etc/outrider/identity
       containers:
         - name: {{ $role }}
           image: "{{ $.Values.image.repository }}:{{ default $.Chart.AppVersion $.Values.image.tag }}"
@@ -140,10 +157,8 @@ spec:
             - name: config
               mountPath: /etc/outrider/config
               readOnly: true
-            # A pod sees its own identity only, though all members share one template.
-            - name: identities
+            - name: identity
               mountPath: /etc/outrider/identity
-              subPathExpr: $(OUTRIDER_NAME)
               readOnly: true
             {{- if eq $role "coordinator" }}
             - name: kek
@@ -156,6 +171,8 @@ spec:
         - name: config
           configMap:
             name: {{ $set }}
+        - name: identity
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: identities
           projected:
             defaultMode: 0440
