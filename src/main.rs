@@ -60,8 +60,11 @@ fn main() -> ExitCode {
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[expect(unsafe_code, reason = "calls of the C library")]
 fn keep_freed_memory() {
+    // Each arena keeps freed memory of its own, and the default is eight for each processor.
+    let arenas = std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8));
     // SAFETY: the calls take plain numbers, and no other thread exists yet.
     unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, arenas as i32);
         libc::mallopt(libc::M_MMAP_THRESHOLD, 8 << 20);
         libc::mallopt(libc::M_TRIM_THRESHOLD, 32 << 20);
     }
