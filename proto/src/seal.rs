@@ -238,19 +238,7 @@ impl Sealer {
     /// [`SealError`]. Retrying with the same replica does not help, but another replica may have a
     /// good copy.
     pub fn open(&self, record: &Record) -> Result<Vec<u8>, SealError> {
-        let header = record.header();
-        let id = header.id;
-        if header.domain != self.keys.domain {
-            return Err(SealError::Domain { id, found: header.domain, expected: self.keys.domain });
-        }
-        let key = self.record_key(id, header.key_epoch)?;
-        let aad = associated(record.aad_header(), record.clear());
-        let mut body = record.sealed().to_vec();
-        let opened = key
-            .open_in_place(Nonce::assume_unique_for_key(header.nonce), Aad::from(&aad), &mut body)
-            .map_err(|_| SealError::Forged { id })?
-            .len();
-        body.truncate(opened);
+        let (header, id, body) = (record.header(), record.id(), self.decrypt(record)?);
         let plain = match header.codec {
             Codec::Stored => body,
             Codec::Zstd => decompress(&body, header.plain_len as usize)
@@ -265,6 +253,29 @@ impl Sealer {
             return Err(SealError::WrongContent { id });
         }
         Ok(plain)
+    }
+
+    /// Whether a holder of these keys has sealed the record. This costs much less than opening it.
+    #[must_use]
+    pub fn is_authentic(&self, record: &Record) -> bool {
+        self.decrypt(record).is_ok()
+    }
+
+    fn decrypt(&self, record: &Record) -> Result<Vec<u8>, SealError> {
+        let header = record.header();
+        let id = header.id;
+        if header.domain != self.keys.domain {
+            return Err(SealError::Domain { id, found: header.domain, expected: self.keys.domain });
+        }
+        let key = self.record_key(id, header.key_epoch)?;
+        let aad = associated(record.aad_header(), record.clear());
+        let mut body = record.sealed().to_vec();
+        let opened = key
+            .open_in_place(Nonce::assume_unique_for_key(header.nonce), Aad::from(&aad), &mut body)
+            .map_err(|_| SealError::Forged { id })?
+            .len();
+        body.truncate(opened);
+        Ok(body)
     }
 
     fn record_key(&self, id: ChunkId, epoch: KeyEpoch) -> Result<LessSafeKey, SealError> {

@@ -174,7 +174,7 @@ impl Reading {
             lease_epoch: LeaseEpoch(0),
         });
         let sealer = Sealer::new(keys, WriterId::of(fabric, &peer.name));
-        let from = Origin::Nodes(client, store);
+        let from = Origin::Nodes(client, store.with_keys(sealer.clone()));
         Ok(Self { from, sealer, manifest, point: point.point_id.clone() })
     }
 

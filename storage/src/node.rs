@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::clock::SystemClock;
+use outrider_process::disk::{Disk, SystemDisk};
 use outrider_process::generation::{Generation, GenerationError};
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::leader::LeaderClient;
@@ -148,6 +149,20 @@ impl StorageServer {
         metrics: &mut Metrics,
         tasks: TaskGroup,
     ) -> Result<Self, StorageError> {
+        Self::start_on(Arc::new(SystemDisk), config, identity, metrics, tasks).await
+    }
+
+    /// As [`StorageServer::start`], on another disk.
+    ///
+    /// # Errors
+    /// [`StorageError`].
+    pub async fn start_on(
+        disk: Arc<dyn Disk>,
+        config: &Config,
+        identity: Arc<Identity>,
+        metrics: &mut Metrics,
+        tasks: TaskGroup,
+    ) -> Result<Self, StorageError> {
         let peer = identity.peer();
         if peer.name != config.name || peer.fabric != config.fabric.to_string() {
             return Err(StorageError::OtherIdentity {
@@ -174,7 +189,7 @@ impl StorageServer {
             ..StoreConfig::new(config.fabric, config.name.clone())
         };
         let dir = config.data_dir.clone();
-        let store = tokio::task::spawn_blocking(move || Store::open(&dir, store_config))
+        let store = tokio::task::spawn_blocking(move || Store::open_on(&dir, store_config, disk))
             .await
             .map_err(|_| StorageError::Ended { name: config.name.clone() })??;
         let store = Arc::new(store);

@@ -1,5 +1,7 @@
 //! Tests storage nodes and clients over real QUIC: receipts, losses, refusals.
 
+#[path = "fabric/bad_replicas.rs"]
+mod bad_replicas;
 mod cluster;
 
 use std::collections::BTreeMap;

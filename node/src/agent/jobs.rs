@@ -309,10 +309,10 @@ fn context(
 ) -> Result<JobContext, outrider_proto::model::FieldError> {
     let keys = outrider_proto::model::required("JobLease", "keys", message.keys.as_ref())?;
     let keys = DomainKeys::try_from(keys)?;
-    let writer = WriterId::of(agent.fabric, &agent.config.name);
+    let sealer = Sealer::new(Arc::new(keys), WriterId::of(agent.fabric, &agent.config.name));
     let coordinator = agent.coordinator.clone();
     let folds = LeaderFolds { coordinator, job: lease.job(), epoch: lease.epoch() };
-    let store = agent.storage.open_long_job(access, Arc::new(folds));
+    let store = agent.storage.open_long_job(access, Arc::new(folds)).with_keys(sealer.clone());
     let patience = agent.config.jobs.storage_patience;
     let store = RetryingStore::new(Arc::new(store), patience, lease.clone());
     // A VM that runs from its recovery point must not wait for the end of a pause.
@@ -326,7 +326,7 @@ fn context(
         hypervisor: agent.hypervisor.clone(),
         coordinator: agent.coordinator.clone(),
         store: Arc::new(store),
-        sealer: Sealer::new(Arc::new(keys), writer),
+        sealer,
         lease: lease.clone(),
         sources: sources.clone(),
         pool: if restores { agent.restore_pool.clone() } else { agent.pool.clone() },

@@ -18,6 +18,7 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
+use outrider_proto::seal::Sealer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -64,6 +65,7 @@ pub struct Stats {
 #[derive(Clone)]
 pub struct JobStore {
     inner: Arc<Inner>,
+    keys: Option<Sealer>,
 }
 
 struct Inner {
@@ -113,7 +115,7 @@ impl JobStore {
             state: Mutex::new(state),
             barrier: Semaphore::new(1),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), keys: None }
     }
 
     /// The credentials that the job presents to storage nodes.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::config::ByteSize;
+use outrider_process::disk::{Disk, SystemDisk};
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::{Identity, Role};
 use outrider_process::metrics::Metrics;
@@ -125,14 +126,18 @@ impl Cluster {
     }
 
     pub async fn start_node(&mut self, name: &str) {
-        let config = self.config(name);
+        self.start_node_on(Arc::new(SystemDisk), self.config(name)).await;
+    }
+
+    pub async fn start_node_on(&mut self, disk: Arc<dyn Disk>, config: Config) {
+        let name = config.name.as_str();
         if !config.identity_dir.exists() {
             issue(&self.ca, self.dir.path(), Role::Storage, name);
         }
         let identity = Arc::new(Identity::load(&config.identity_dir).expect("loaded"));
         let mut metrics = Metrics::new("storage", name);
         let tasks = TaskGroup::new(name);
-        let server = StorageServer::start(&config, identity, &mut metrics, tasks).await;
+        let server = StorageServer::start_on(disk, &config, identity, &mut metrics, tasks).await;
         let server = server.expect("started");
         server.ticket_key.send_replace(Some(self.tickets.signing_key().public_key()));
         self.metrics.insert(name.to_owned(), metrics);

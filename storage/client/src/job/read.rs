@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::Record;
+use outrider_proto::seal::Sealer;
 
 use crate::error::StoreError;
 
@@ -15,6 +16,13 @@ use super::JobStore;
 use super::sessions::NodeSession;
 
 impl JobStore {
+    /// Lets reads pass over a replica that has changed a record and its checksums. Without keys, such a
+    /// record is returned, and fails when it is opened.
+    #[must_use]
+    pub fn with_keys(self, keys: Sealer) -> Self {
+        Self { keys: Some(keys), ..self }
+    }
+
     /// Reads records and returns them in the order of `ids`. Each record is verified without a key:
     /// header, lengths, payload hash, id.
     ///
@@ -22,6 +30,8 @@ impl JobStore {
     /// [`StoreError::Missing`] if no replica has a readable copy.
     pub async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
         let layout = self.inner.layout()?;
+        // With one copy, there is no other one to ask for.
+        let keys = self.keys.as_ref().filter(|_| layout.replicas > 1);
         let mut records: Vec<Option<Record>> = vec![None; ids.len()];
         let mut tried: HashMap<PgId, Vec<String>> = HashMap::new();
         let mut open: Vec<usize> = (0..ids.len()).collect();
@@ -64,7 +74,7 @@ impl JobStore {
                 let mut given = given.into_iter();
                 for index in part {
                     match given.next().flatten() {
-                        Some(record) if is_good(&record, ids[index], session.node()) => {
+                        Some(record) if is_good(&record, ids[index], keys, session.node()) => {
                             records[index] = Some(record);
                         }
                         _ => {
@@ -88,8 +98,10 @@ impl JobStore {
     }
 }
 
-fn is_good(record: &Record, asked: ChunkId, node: &str) -> bool {
-    let good = record.id() == asked && record.verify().is_ok();
+fn is_good(record: &Record, asked: ChunkId, keys: Option<&Sealer>, node: &str) -> bool {
+    let good = record.id() == asked
+        && record.verify().is_ok()
+        && keys.is_none_or(|keys| keys.is_authentic(record));
     if !good {
         tracing::warn!(node, id = ?asked, "a storage node gave wrong bytes for this record; another replica is asked");
     }
