@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use fjall::compaction::Leveled;
 use fjall::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy, RestartIntervalPolicy};
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use super::IndexError;
 use super::table::{Batch, Row, Table};
@@ -95,10 +95,33 @@ impl Table for LsmTable {
                 None => all.remove(&self.rows, key),
             }
         }
-        all.commit().map_err(|e| self.failed(&e))
+        all.commit().map_err(|e| self.failed(&e))?;
+        // fjall 3.1 leaves this to its worker, and asks again with each write. During a long merge these
+        // requests fill the worker's queue, on which it then blocks for ever while memory grows.
+        if self.rows.tree.active_memtable().size() > FILE_SIZE {
+            self.rows.rotate_memtable().map_err(|e| self.failed(&e))?;
+        }
+        Ok(())
     }
 
     fn flush(&self) -> Result<(), IndexError> {
         self.db.persist(PersistMode::SyncAll).map_err(|e| self.failed(&e))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_in_memory_stay_bounded_without_the_worker() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open().expect("opened");
+        let rows = db.keyspace("chunks", options).expect("created");
+        let table = LsmTable { rows, db, dir: dir.path().to_owned() };
+        for n in 0..20 {
+            table.apply([(vec![n], Some(vec![n; 1 << 20]))].into()).expect("applied");
+            assert!(table.rows.tree.active_memtable().size() <= FILE_SIZE);
+        }
     }
 }
