@@ -142,7 +142,7 @@ pub(crate) struct Reading {
 /// Where the chunks of a point are read.
 enum Origin {
     /// Storage nodes, with a ticket for reading.
-    Nodes(StoreClient, JobStore),
+    Nodes(Box<StoreClient>, JobStore),
     /// A folder with copies of recovery points.
     Folder(FolderStore),
 }
@@ -174,7 +174,7 @@ impl Reading {
             lease_epoch: LeaseEpoch(0),
         });
         let sealer = Sealer::new(keys, WriterId::of(fabric, &peer.name));
-        let from = Origin::Nodes(client, store.with_keys(sealer.clone()));
+        let from = Origin::Nodes(Box::new(client), store.with_keys(sealer.clone()));
         Ok(Self { from, sealer, manifest, point: point.point_id.clone() })
     }
 

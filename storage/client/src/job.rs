@@ -65,7 +65,7 @@ pub struct Stats {
 #[derive(Clone)]
 pub struct JobStore {
     inner: Arc<Inner>,
-    keys: Option<Sealer>,
+    keys: Option<Arc<Sealer>>,
 }
 
 struct Inner {

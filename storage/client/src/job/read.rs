@@ -20,7 +20,7 @@ impl JobStore {
     /// record is returned, and fails when it is opened.
     #[must_use]
     pub fn with_keys(self, keys: Sealer) -> Self {
-        Self { keys: Some(keys), ..self }
+        Self { keys: Some(Arc::new(keys)), ..self }
     }
 
     /// Reads records and returns them in the order of `ids`. Each record is verified without a key:
@@ -31,7 +31,7 @@ impl JobStore {
     pub async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
         let layout = self.inner.layout()?;
         // With one copy, there is no other one to ask for.
-        let keys = self.keys.as_ref().filter(|_| layout.replicas > 1);
+        let keys = self.keys.as_deref().filter(|_| layout.replicas > 1);
         let mut records: Vec<Option<Record>> = vec![None; ids.len()];
         let mut tried: HashMap<PgId, Vec<String>> = HashMap::new();
         let mut open: Vec<usize> = (0..ids.len()).collect();
