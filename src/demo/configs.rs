@@ -1,7 +1,7 @@
 //! The configuration files of the demo's processes. They are like an operator's, but with short
 //! leases.
 
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -115,12 +115,12 @@ impl Hosts {
 /// Creates the fabric and writes a configuration file for every process below `dir`.
 pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Failure> {
     let fabric = Fabric::create(&dir.join("fabric"))?;
-    let mut ports = Ports::new();
+    let unused = || outrider_process::ports::unused([127, 0, 0, 1].into());
     let mut watch = Vec::new();
     let conf = dir.join("conf");
     std::fs::create_dir_all(&conf)?;
 
-    let lab_address = ports.next()?;
+    let lab_address = unused()?;
     let lab = LabConfig {
         listen: lab_address,
         address_file: None,
@@ -135,15 +135,15 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
     let lab = spec(&conf, "lab".into(), "lab", &lab)?;
 
     let coordinators: Vec<String> =
-        (1..=3).map(|_| Ok(ports.next()?.to_string())).collect::<Result<_, Failure>>()?;
+        (1..=3).map(|_| Ok(unused()?.to_string())).collect::<Result<_, Failure>>()?;
     let site = Site { fabric: fabric.id(), coordinators: &coordinators };
     let mut coordinator_specs = Vec::new();
     let mut console = None;
     for id in 1..=coordinators.len() {
         let name = coordinator_name(id);
-        let metrics = ports.next()?;
+        let metrics = unused()?;
         watch.push((name.clone(), metrics));
-        let people = ports.next()?;
+        let people = unused()?;
         console.get_or_insert(people);
         let identity = fabric.issue(Role::Coordinator, &name, VALID)?;
         let data = data(dir, &name)?;
@@ -172,7 +172,7 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
     let mut storage_specs = Vec::new();
     for node in STORAGE {
         let name = storage_name(node);
-        let metrics = ports.next()?;
+        let metrics = unused()?;
         watch.push((name.clone(), metrics));
         let identity = fabric.issue(Role::Storage, node, VALID)?;
         let data = data(dir, &name)?;
@@ -180,14 +180,14 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
             Member { name: node, identity: &identity, data: &data, observability: metrics };
         // Short intervals, because the demo waits until a restarted node has caught up.
         let more = toml! { limits = { catch_up_every = "2s", status_every = "1s" } };
-        let config = site.storage(&member, ports.next()?, &format!("zone-{node}"), more);
+        let config = site.storage(&member, unused()?, &format!("zone-{node}"), more);
         storage_specs.push(spec(&conf, name, "storage", &config)?);
     }
 
     let mut node_specs = Vec::new();
     for host in HOSTS {
         let name = format!("node-{host}");
-        let metrics = ports.next()?;
+        let metrics = unused()?;
         watch.push((name.clone(), metrics));
         let identity = fabric.issue(Role::Node, host, VALID)?;
         let data = data(dir, &name)?;
@@ -230,32 +230,4 @@ fn data(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 fn table<const N: usize, V: Into<Value>>(entries: [(&str, V); N]) -> Table {
     entries.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
-}
-
-/// Free loopback ports below the range that systems assign automatically. So a restarted process
-/// finds its port still free.
-struct Ports {
-    next: u16,
-}
-
-impl Ports {
-    const RANGE: std::ops::Range<u16> = 20_000..30_000;
-
-    fn new() -> Self {
-        // Two demos that run at the same time start at different ports.
-        let spread = u16::try_from(std::process::id().wrapping_mul(37) % 9_900).unwrap_or(0);
-        Self { next: Self::RANGE.start + spread }
-    }
-
-    fn next(&mut self) -> Result<SocketAddr, Failure> {
-        for _ in Self::RANGE {
-            let address = SocketAddr::from(([127, 0, 0, 1], self.next));
-            self.next =
-                if self.next + 1 < Self::RANGE.end { self.next + 1 } else { Self::RANGE.start };
-            if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
-                return Ok(address);
-            }
-        }
-        Err(Failure::new("no port between 20000 and 29999 of 127.0.0.1 is free"))
-    }
 }

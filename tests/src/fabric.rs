@@ -1,12 +1,13 @@
 //! A complete fabric of real processes in a temporary folder.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, LabControl, VmState};
 use outrider_process::identity::Role;
 use outrider_process::identity::ca::FabricCa;
+use outrider_process::ports;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use tempfile::TempDir;
 
@@ -448,7 +449,8 @@ async fn take_part(coordinators: &mut [Process]) {
 async fn start_coordinators(plan: &Plan, fabric: &str, dir: &Path) -> (Vec<Process>, Vec<String>) {
     let mut reason = String::new();
     for _ in 0..5 {
-        let addresses = free_ports_at(plan.address, plan.coordinators);
+        let unused = |_| ports::unused(plan.address).expect("a port").to_string();
+        let addresses: Vec<String> = (0..plan.coordinators).map(unused).collect();
         let ground = Ground { plan, fabric, dir, coordinators: &addresses, realm: REALM };
         let mut started: Vec<Process> = (0..plan.coordinators)
             .map(|place| {
@@ -477,14 +479,8 @@ async fn start_coordinators(plan: &Plan, fabric: &str, dir: &Path) -> (Vec<Proce
     panic!("no free ports for coordinators: {reason}")
 }
 
-/// Loopback addresses with ports that are currently free.
+/// A loopback address for a process that is about to start.
 #[must_use]
-pub fn free_ports(count: usize) -> Vec<String> {
-    free_ports_at(Ipv4Addr::LOCALHOST.into(), count)
-}
-
-fn free_ports_at(address: IpAddr, count: usize) -> Vec<String> {
-    let held: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind((address, 0)).expect("a port")).collect();
-    held.iter().map(|l| l.local_addr().expect("bound").to_string()).collect()
+pub fn free_address() -> SocketAddr {
+    ports::unused(Ipv4Addr::LOCALHOST.into()).expect("a port")
 }

@@ -125,7 +125,7 @@ pub fn ruin(folder: &Path, kind: SegmentKind, least: u64) -> usize {
             let at = offset + len / 2;
             let mut byte = [0];
             file.read_exact_at(&mut byte, at).expect("readable");
-            file.write_all_at(&[byte[0] ^ 0x40], at).expect("writable");
+            file.write_all_at(&[byte[0].wrapping_add(0x41)], at).expect("writable");
             ruined += 1;
         }
     }

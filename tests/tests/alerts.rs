@@ -176,7 +176,7 @@ async fn a_storage_node_that_is_away_is_reported_by_mail_and_webhook_once_and_so
 #[tokio::test]
 async fn a_test_message_says_which_receiver_does_not_take_it() {
     let (hook_server, calls) = server(http);
-    let closed = TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port");
+    let closed = outrider_tests::fabric::free_address();
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("coordinator.toml");
     let start = "name = \"c1\"\nid = 1\nfabric = \"5c2b3f86-6f0e-4b0e-9a5c-0f6a6c1d2e3f\"\nidentity_dir = \"/id\"\n\

@@ -6,13 +6,13 @@
 
 mod api;
 
-use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use outrider_process::identity::Role;
 use outrider_tests::binary::outrider;
+use outrider_tests::fabric::free_address;
 use serde_json::Value;
 
 use api::ApiServer;
@@ -126,16 +126,6 @@ impl Drop for Process {
     }
 }
 
-fn free_tcp() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.local_addr().expect("bound").port()
-}
-
-fn free_udp() -> u16 {
-    let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    socket.local_addr().expect("bound").port()
-}
-
 /// A pod that runs on this machine: its arguments and its file, with local paths and ports.
 struct Pod {
     role: Role,
@@ -148,9 +138,9 @@ struct Pod {
 impl Pod {
     /// Reserves the pod's ports; [`Pod::unpack`] does the rest.
     fn new(role: Role, ordinal: u64) -> Self {
-        let fabric = if role == Role::Storage { free_udp() } else { free_tcp() };
+        let fabric = free_address().port();
         let name = format!("{RELEASE}-outrider-{role}-{ordinal}");
-        Self { role, name, args: Vec::new(), fabric, observability: free_tcp() }
+        Self { role, name, args: Vec::new(), fabric, observability: free_address().port() }
     }
 
     fn set(&self) -> String {

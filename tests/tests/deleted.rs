@@ -116,7 +116,9 @@ async fn a_vm_deleted_in_mid_backup_leaves_no_open_duty_and_is_owed_all_when_it_
     assert_eq!(describe(&fabric, "doomed").await, (0, 0), "it is not deleted");
     open_duties(&fabric, 0).await;
     let jobs = fabric.operator.jobs("doomed").await;
-    assert!(jobs.iter().any(|j| j.kind == "cleanup" && j.host_clean), "fulfilled: {jobs:?}");
+    let cleanup = jobs.iter().find(|job| job.kind == "cleanup").expect("a job fulfils the duty");
+    let cleanup = fabric.operator.ended(&cleanup.job_id).await;
+    assert!(cleanup.host_clean, "{cleanup:?}");
     let next = fabric.operator.backed_up("doomed", BackupKind::Incremental).await;
     assert_eq!(next.kind(), BackupKind::Full, "its base is given up: {next:?}");
     fabric.assert_restores_exactly(&next, "alpha").await;

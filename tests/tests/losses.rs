@@ -143,8 +143,12 @@ async fn lost_storage_nodes_and_rotten_copies_do_not_touch_a_restore() {
     fabric.assert_restores_exactly(&full, "alpha").await;
 
     // With only bad copies left, a restore fails with a reason. It never returns wrong bytes, and
-    // leaves nothing behind.
+    // leaves nothing behind. The node may have healed its copies, so they are corrupted again.
     fabric.storage[2].kill();
+    fabric.storage[1].kill();
+    sabotage::ruin_data(&fabric.storage_dir(1));
+    fabric.storage[1].restart();
+    fabric.storage[1].ready().await;
     let vms = fabric.lab.state().await.expect("the lab").vms.len();
     let request = rpc::RestoreRequest {
         point_id: full.point_id.clone(),

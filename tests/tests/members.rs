@@ -9,7 +9,7 @@ use outrider_process::identity::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::Program;
 use outrider_tests::config::{Ground, REALM};
-use outrider_tests::fabric::{DAY, MIB, free_ports};
+use outrider_tests::fabric::{DAY, MIB, free_address};
 use outrider_tests::process::Process;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -22,7 +22,7 @@ async fn add(fabric: &mut Fabric) {
     let name = format!("c{}", place + 1);
     let identity = fabric.identity(Role::Coordinator, &name);
     fabric.ca.issue(Role::Coordinator, &name, DAY).expect("issued").save(&identity).expect("saved");
-    fabric.addresses.extend(free_ports(1));
+    fabric.addresses.push(free_address().to_string());
     let ground = Ground {
         plan: &fabric.plan,
         fabric: fabric.ca.fabric(),

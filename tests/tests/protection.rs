@@ -73,7 +73,7 @@ async fn a_vm_whose_runs_fail_is_an_alarm_until_one_succeeds_and_what_its_point_
     let points = good(&fabric, &["point", "list", "--vm", "sql"]);
     assert!(points.stdout.contains("1 disk missing"), "{points:?}");
     let points = good(&fabric, &["point", "list", "--vm", "sql", "--json"]).json();
-    let point = &points["points"][0];
+    let point = points["points"].as_array().and_then(|all| all.last()).expect("the newest");
     assert_eq!(point["missing"].as_array().map(Vec::len), Some(1), "{point}");
     let shown = good(&fabric, &["point", "show", point["point_id"].as_str().expect("an id")]);
     assert!(shown.stdout.lines().any(|line| line.starts_with("missing     disk")), "{shown:?}");

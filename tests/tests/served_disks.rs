@@ -6,7 +6,7 @@ use std::process::Stdio;
 use outrider_process::identity::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
-use outrider_tests::fabric::{MIB, free_ports};
+use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -144,7 +144,7 @@ async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
         |at| ["point", "serve", "--point", &point, "--overlay", text(dir.path()), "--iscsi", at];
     refused(&fabric, &serve(&fabric.addresses[0]), "cannot offer an iSCSI target");
 
-    let portal = free_ports(1).remove(0);
+    let portal = free_address().to_string();
     let mut served = gateway(&fabric, &serve(&portal)).await;
     let secret = std::fs::read_to_string(dir.path().join("chap-secret")).expect("made");
     let disk = format!("{portal}/iqn.2026-12.invalid.outrider:{point}/1");

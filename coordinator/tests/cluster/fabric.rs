@@ -79,13 +79,7 @@ impl Fabric {
         let kek = KeyEncryptionKey::generate();
         std::fs::write(dir.path().join("kek"), kek.to_text().expose()).expect("written");
         // All ports must be known before the first coordinator starts.
-        let sockets: Vec<_> = (0..count)
-            .map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("bound"))
-            .collect();
-        let addresses = (1..)
-            .zip(sockets.iter().map(|s| s.local_addr().expect("bound")))
-            .collect::<BTreeMap<u64, _>>();
-        drop(sockets);
+        let addresses: BTreeMap<u64, _> = (1..=count).map(|id| (id, free_address())).collect();
         let mut relays = BTreeMap::new();
         if let Some(distance) = distance {
             for (id, address) in &addresses {
@@ -415,8 +409,7 @@ impl Fabric {
 }
 
 fn free_address() -> SocketAddr {
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
-    socket.local_addr().expect("bound")
+    outrider_process::ports::unused([127, 0, 0, 1].into()).expect("a port")
 }
 
 fn copy(from: &Path, to: &Path) {

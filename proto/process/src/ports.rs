@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -88,6 +89,26 @@ pub fn bind_udp(address: SocketAddr, setting: &str) -> Result<UdpSocket, BindErr
         Ok(socket)
     });
     bound.map_err(|e| BindError::from_io(address, setting, e))
+}
+
+/// An address for a process that is about to start, free for TCP and UDP. Each call returns another
+/// port, from below the range that systems assign by themselves. So no outgoing connection takes it
+/// before the process listens, or while it restarts.
+///
+/// # Errors
+/// No port is free.
+pub fn unused(ip: IpAddr) -> io::Result<SocketAddr> {
+    const FIRST: u16 = 20_000;
+    const COUNT: u32 = 10_000;
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    // Programs that run at the same time start at different ports.
+    let start = std::process::id().wrapping_mul(3_821);
+    let next = |_| start.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed)) % COUNT;
+    (0..COUNT)
+        .map(next)
+        .filter_map(|offset| Some(SocketAddr::new(ip, FIRST + u16::try_from(offset).ok()?)))
+        .find(|at| std::net::TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok())
+        .ok_or_else(|| io::Error::other(format!("no port between 20000 and 29999 of {ip} is free")))
 }
 
 /// The content of the file that a process started with `--ready-file PATH` writes once it serves

@@ -54,8 +54,7 @@ impl Members {
         let mut addresses = BTreeMap::new();
         let mut known = Vec::new();
         for id in 1..=count {
-            // The port was free just now, and the system is unlikely to reuse it soon.
-            let address = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+            let address = outrider_process::ports::unused([127, 0, 0, 1].into())?;
             let mut reached = address;
             if !rtt.is_zero() {
                 let near = TcpListener::bind("127.0.0.1:0").await?;

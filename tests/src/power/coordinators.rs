@@ -17,7 +17,7 @@ use super::backups::Hands;
 use super::campaign::{Log, Subject};
 use super::machine::{PATIENCE, Port};
 use super::site::{DISK, FileSystem, Folders, Service, Site};
-use crate::fabric::free_ports;
+use crate::fabric::free_address;
 use crate::wait::DEADLINE;
 
 /// Number of operators that make changes at the same time.
@@ -57,8 +57,7 @@ impl Coordinators {
     /// Creates one coordinator on each of these file systems.
     #[must_use]
     pub fn new(on: &[FileSystem], changes: usize, backups: usize) -> Self {
-        let port = |address: String| address.rsplit(':').next().and_then(|p| p.parse().ok());
-        let ports = free_ports(on.len()).into_iter().map(|a| port(a).expect("a port"));
+        let ports = std::iter::repeat_with(|| free_address().port());
         let members = on.iter().copied().zip(ports).collect();
         Self { members, changes, backups, vm: VmGuid::random() }
     }

@@ -47,11 +47,7 @@ impl StorageNodes {
     /// Creates one node on each of these file systems.
     #[must_use]
     pub fn new(on: &[FileSystem], barriers: u32) -> Self {
-        let held: Vec<std::net::UdpSocket> = on
-            .iter()
-            .map(|_| std::net::UdpSocket::bind(("127.0.0.1", 0)).expect("a port"))
-            .collect();
-        let ports = held.iter().map(|socket| socket.local_addr().expect("bound").port());
+        let ports = std::iter::repeat_with(|| crate::fabric::free_address().port());
         Self { nodes: on.iter().copied().zip(ports).collect(), barriers }
     }
 
