@@ -22,7 +22,7 @@ use crate::state::facts::BackupKind;
 use crate::state::jobs::{Job, NewJob, Work};
 use crate::state::{Change, Outcome, Refusal};
 
-/// How long a restore in place waits for a cleanup, and the pause between two looks at it.
+/// How long a new job waits for a cleanup, and the pause between two looks at it.
 const CLEANUP: Duration = Duration::from_secs(15);
 const CLEANUP_LOOK: Duration = Duration::from_millis(50);
 /// Number of a group's jobs that are created at the same time. Each waits for the disks of a majority,
@@ -146,7 +146,7 @@ impl OperatorService {
                 // A cleanup takes seconds, after which the operator would have to ask again.
                 Outcome::Refused(refusal) => {
                     let wait = tokio::time::timeout_at(until, self.cleanup_ended(&refusal));
-                    if !restores_in_place || !wait.await.unwrap_or(false) {
+                    if !wait.await.unwrap_or(false) {
                         return Err(refused(&refusal));
                     }
                 }
