@@ -14,6 +14,7 @@ pub(crate) mod collecting;
 mod damage;
 mod keeping;
 mod layout;
+mod level;
 mod proofs;
 mod protection;
 mod pruning;
@@ -47,7 +48,7 @@ use crate::leftovers::{Bounds, Watch};
 use crate::metrics::{Metrics, gauge};
 use crate::raft::{Member, ProposeError, assert_not_reading, levels};
 use crate::schedule::calendar::Schedule;
-use crate::schedule::{self, Decision, Limits, Live};
+use crate::schedule::{Decision, Limits, Live, Planner};
 use crate::state::enrolment::Authority;
 use crate::state::facts::{BackupKind, Stats};
 use crate::state::jobs::{NewJob, Work};
@@ -109,6 +110,8 @@ pub(crate) struct Leader {
     copies: Copies,
     /// Result of the last check of how VMs are protected.
     looked: protection::Looked,
+    /// The last term in which the other members were asked for their levels.
+    level_settled: tokio::sync::Mutex<Option<u64>>,
 }
 
 /// What this member knows only while it leads.
@@ -117,6 +120,7 @@ struct LeaderTerm {
     /// Start of the term, by the member's monotonic clock.
     began: Duration,
     follow: Follow,
+    planner: Planner,
     holds: Holds,
     agents: BTreeMap<String, sessions::Agent>,
     storage: BTreeMap<String, sessions::Storage>,
@@ -183,6 +187,7 @@ impl Leader {
             metrics,
             board,
             copies: Copies::default(),
+            level_settled: tokio::sync::Mutex::default(),
             looked: protection::Looked::default(),
         };
         (Arc::new(leader), queue)
@@ -350,6 +355,7 @@ impl Leader {
             if !matches!(self.member.prove().await, Ok(proven) if proven == term) {
                 return;
             }
+            self.settle_level(term).await;
             self.begin(term);
         }
         if let Err(error) = self.work(term).await {
@@ -366,6 +372,7 @@ impl Leader {
             began: self.member.clock().monotonic(),
             twice: BTreeMap::new(),
             follow: Follow::new(self.settings.absent_after),
+            planner: Planner::default(),
             holds: Holds::new(self.settings.lease.duration),
             agents: BTreeMap::new(),
             storage: BTreeMap::new(),
@@ -391,18 +398,7 @@ impl Leader {
 
     /// Proposes the changes that are due.
     async fn work(&self, term: u64) -> Result<(), ProposeError> {
-        if self.member.replica().read(|state| state.members.level) < levels::LEVEL {
-            match self.propose(Change::RaiseLevel { level: levels::LEVEL }).await {
-                // Agents attach again and report what the state did not take in below this level.
-                Ok(_) => {
-                    self.with_term(|leader_term| leader_term.agents.clear());
-                }
-                // Some member runs an older release. The rest of the work does not depend on the
-                // new level.
-                Err(ProposeError::Behind(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
+        self.raise_level().await?;
         let (member, address) = (self.settings.id, &self.settings.address);
         if self.member.replica().read(|state| state.advertised.get(&member) != Some(address)) {
             self.propose(Change::Advertise { member, address: address.clone() }).await?;
@@ -432,11 +428,12 @@ impl Leader {
         }
         let now = self.member.clock().unix_millis();
         let live = self.live();
-        let decisions = self
-            .member
-            .replica()
-            .read(|state| schedule::decide(state, &live, &self.settings.limits, now));
-        for decision in decisions {
+        let decisions = self.with_term(|LeaderTerm { planner, .. }| {
+            self.member
+                .replica()
+                .read(|state| planner.tick(state, &live, &self.settings.limits, now))
+        });
+        for decision in decisions.unwrap_or_default() {
             self.carry_out(decision).await?;
         }
         self.start_test_restores(&live).await

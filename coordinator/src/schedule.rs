@@ -1,8 +1,10 @@
-//! Decides what to start now. A pure function of the state, the attached agents, and the time.
+//! Decides what to start now. It depends on the state, the attached agents and the time, and does
+//! no I/O.
 
 pub(crate) mod calendar;
 pub(crate) mod churn;
 pub(crate) mod crash_check;
+mod futile;
 pub(crate) mod hours;
 mod load;
 pub(crate) mod proofs;
@@ -11,7 +13,6 @@ mod queue;
 pub(crate) mod timing;
 mod turns;
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
@@ -21,9 +22,11 @@ use crate::state::facts::BackupKind;
 use crate::state::groups::roster::Roster;
 use crate::state::jobs::{Job, Stage, Work};
 use crate::state::vms::Vm;
+use futile::Futile;
+pub(crate) use futile::NOT_THERE;
 use hours::{Closed, Gates};
 use load::Load;
-use queue::Queue;
+use queue::{Passed, Queue};
 use timing::Due;
 
 /// Limits on concurrent jobs, retries, and history.
@@ -149,15 +152,74 @@ const HOUR_MS: u64 = 3_600_000;
 /// A VM that disappeared from all hosts more recently than this may be moving to another host.
 pub(crate) const TRAVELS_MS: u64 = 30_000;
 
-/// All decisions that are due.
-pub(crate) fn decide(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
-    let mut decisions = due_groups(state, now_ms);
-    decisions.extend(departures(state));
-    decisions.extend(vain(state, now_ms));
-    decisions.extend(unwanted(state, now_ms));
-    decisions.extend(due_cleanups(state, live, limits, now_ms));
-    decisions.extend(leases(state, live, limits, now_ms));
-    decisions
+/// Number of waiting jobs that one tick tries to start, and number that it checks.
+const PER_TICK: usize = 4096;
+
+/// Decides in ticks of bounded cost. If more jobs wait than a tick looks at, the next one continues
+/// behind them.
+#[derive(Debug, Default)]
+pub(crate) struct Planner {
+    passed: Passed,
+    /// The next job to check for being futile.
+    unchecked: Option<JobId>,
+}
+
+impl Planner {
+    /// The decisions that are due.
+    pub(crate) fn tick(
+        &mut self,
+        state: &State,
+        live: &Live,
+        limits: &Limits,
+        now_ms: u64,
+    ) -> Vec<Decision> {
+        let mut decisions = due_groups(state, now_ms);
+        decisions.extend(departures(state));
+        decisions.extend(self.skips(state, now_ms));
+        decisions.extend(due_cleanups(state, live, limits, now_ms));
+        decisions.extend(self.leases(state, live, limits, now_ms));
+        decisions
+    }
+
+    fn skips(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
+        let futile = Futile::new(state, now_ms);
+        let mut jobs =
+            state.jobs.unfinished_from(self.unchecked.unwrap_or(JobId::from_bytes([0; 16])));
+        let skip = |job: &Job| Some(Decision::Skip { job: job.id, why: futile.why(job)? });
+        let skips = jobs.by_ref().take(PER_TICK).filter_map(skip).collect();
+        self.unchecked = jobs.next().map(|job| job.id);
+        skips
+    }
+
+    fn leases(
+        &mut self,
+        state: &State,
+        live: &Live,
+        limits: &Limits,
+        now_ms: u64,
+    ) -> Vec<Decision> {
+        let (mut load, gates, futile) =
+            (Load::of(state), Gates::new(state), Futile::new(state, now_ms));
+        let mut queue = Queue::of(&state.jobs, &load, std::mem::take(&mut self.passed));
+        let (mut decisions, mut tried) = (Vec::new(), 0);
+        while !load.is_full(limits)
+            && let Some(job) = queue.next(&load)
+        {
+            if let Ok((host, boot_id, placement)) =
+                ready(state, live, limits, (&load, &gates), job, now_ms)
+                && futile.why(job).is_none()
+            {
+                load.add(job, &host);
+                decisions.push(Decision::Lease { job: job.id, host, boot_id, placement });
+            }
+            tried += usize::from(job.attempts.is_empty());
+            if tried == PER_TICK {
+                self.passed = queue.passed;
+                break;
+            }
+        }
+        decisions
+    }
 }
 
 fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
@@ -165,7 +227,8 @@ fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
     let due =
         state.groups.iter().filter_map(|(id, group)| Some((*id, timing::due(group, now_ms)?)));
     // A job that waits for its hours would keep a cleanup from its VM.
-    let unclean = |vm: &VmKey| state.open_duties(vm).next().is_some();
+    let open = state.duties.values().filter(|duty| duty.is_open());
+    let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
     let waits =
         |vm: &VmKey| state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some());
     let mut members = None;
@@ -176,7 +239,7 @@ fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
             .unwrap_or_default()
             .into_iter()
             .filter(|vm| !waits(vm))
-            .filter(|vm| !(unclean(vm) && gates.defers(group, vm, now_ms)))
+            .filter(|vm| !(unclean.contains(vm) && gates.defers(group, vm, now_ms)))
             .partition(|vm| !runs(state, vm));
         let checks =
             vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
@@ -189,59 +252,14 @@ fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
 fn workable_members(state: &State) -> BTreeMap<GroupId, Vec<VmKey>> {
     let (roster, mut members) = (Roster::of(state), BTreeMap::<_, Vec<_>>::new());
     // A host that is being drained would only cancel the VM's new job again.
-    let stays = |vm: &Vm| !vm.host.as_deref().is_some_and(|host| state.is_leaving(host));
+    let leaving: Vec<&String> = state.hosts.keys().filter(|host| state.is_leaving(host)).collect();
+    let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
     for (key, vm) in state.vms.iter().filter(|(_, vm)| vm.is_workable() && stays(vm)) {
         if let Some((group, _)) = roster.group_of(key, vm) {
             members.entry(group).or_default().push(key.clone());
         }
     }
     members
-}
-
-/// How the reason begins for which the fabric cancels the backup of a VM that is off or gone.
-pub(crate) const NOT_THERE: &str = "the fabric: VM";
-
-/// Backup jobs that have not started and whose VM has been on no host for longer than a move takes.
-fn vain(state: &State, now_ms: u64) -> Vec<Decision> {
-    let waiting = state
-        .jobs
-        .unfinished()
-        .filter(|job| job.attempts.is_empty() && matches!(job.work, Work::Backup { .. }));
-    let vain = waiting.filter_map(|job| {
-        let vm = state.vms.get(&job.vm)?;
-        let passed = now_ms.saturating_sub(vm.gone_since_ms?);
-        let what = if state.is_off(vm) { "is off" } else { "is on no host" };
-        let why = format!("{NOT_THERE} {:?} {what}; start it and back it up then", vm.name);
-        (passed >= TRAVELS_MS).then_some(Decision::Skip { job: job.id, why })
-    });
-    vain.collect()
-}
-
-/// Scheduled backups that wait, and whose group was paused or deleted or lost their VM meanwhile.
-/// Without its group, a job would have no hours and start at once.
-fn unwanted(state: &State, now_ms: u64) -> Vec<Decision> {
-    let gates = Gates::new(state);
-    let waiting = state.jobs.unfinished().filter(|job| {
-        let waits = job.scheduled && job.lease().is_none() && job.committed.is_none();
-        waits && state.open_duties(&job.vm).next().is_none()
-    });
-    let roster = LazyCell::new(|| Roster::of(state));
-    // A VM that is on no host now may be moving, and its host may decide to which group it belongs.
-    let has_left = |id: GroupId, vm: &VmKey| {
-        let found = state.vms.get(vm).filter(|vm| vm.host.is_some() && vm.gone_since_ms.is_none());
-        found.is_some_and(|found| roster.group_of(vm, found).is_none_or(|(now, _)| now != id))
-    };
-    let unwanted = waiting.filter_map(|job| {
-        let why = match job.group.and_then(|id| Some((id, state.groups.get(&id)?))) {
-            None => "the fabric: its group was deleted",
-            Some(_) if gates.holds(job, now_ms).is_none() => return None,
-            Some((_, group)) if group.paused.is_some() => "the fabric: its group is paused",
-            Some((id, _)) if has_left(id, &job.vm) => "the fabric: its VM has left the group",
-            Some(_) => return None,
-        };
-        Some(Decision::Skip { job: job.id, why: why.to_owned() })
-    });
-    unwanted.collect()
 }
 
 /// Jobs to drop and bases to release on hosts that are being drained.
@@ -292,30 +310,6 @@ fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec
         })
         .map(|(vm, why)| Decision::Cleanup { vm: vm.clone(), why: why.to_owned() })
         .collect()
-}
-
-fn leases(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
-    let mut load = Load::of(state);
-    if load.is_full(limits) {
-        return Vec::new();
-    }
-    let gates = Gates::new(state);
-    let mut queue = Queue::of(state, &load);
-    let mut decisions = Vec::new();
-    while !load.is_full(limits)
-        && let Some(job) = queue.next(&load)
-    {
-        if let Ok((host, boot_id, placement)) =
-            ready(state, live, limits, (&load, &gates), job, now_ms)
-        {
-            load.add(job, &host);
-            decisions.push(Decision::Lease { job: job.id, host, boot_id, placement });
-        }
-        if job.attempts.is_empty() {
-            queue.line_up(job.group, &load);
-        }
-    }
-    decisions
 }
 
 /// Why a pending job waits. `None` if it is about to be leased.

@@ -15,7 +15,7 @@ use crate::config::RetentionConfig;
 use crate::leader::backup;
 use crate::leader::collecting::interval;
 use crate::retention::{Candidate, Rule, Verdict, judge};
-use crate::schedule::{self, Decision, Limits, Live};
+use crate::schedule::{Decision, Limits, Live, Planner};
 use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
 use crate::state::groups::{NewGroup, Policy};
 use crate::state::points::Point;
@@ -106,7 +106,8 @@ impl MadeUp {
         let encode = began.elapsed();
         let tick = |state: &State, now_ms| {
             let began = Instant::now();
-            let decisions = schedule::decide(state, &Live::default(), &Limits::default(), now_ms);
+            let decisions =
+                Planner::default().tick(state, &Live::default(), &Limits::default(), now_ms);
             (began.elapsed(), decisions)
         };
         let ((decide, _), (decide_due, runs)) = (tick(&copy, 1), tick(&copy, DAY_MS));

@@ -44,6 +44,9 @@ const ENTRY: usize = 4096;
 const DAY: Duration = Duration::from_secs(86_400);
 const NOTE: &str = "all processes share this machine: compare runs on one machine only";
 
+/// Goal for one decision about what is due.
+const TICK: Duration = Duration::from_millis(50);
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// VMs, spread over the hosts
@@ -189,9 +192,17 @@ fn made_up(args: &Args) -> Vec<Measure> {
         ),
         Measure::time("made-up state: copy for a snapshot", costs.copy, None),
         Measure::time("made-up state: writing the snapshot", costs.encode, None),
-        Measure::time("made-up state: a look at what is due", costs.decide, None),
-        Measure::time("made-up state: the same when all groups are due", costs.decide_due, None),
-        Measure::time("made-up state: the same while all VMs wait", costs.decide_queued, None),
+        Measure::time("made-up state: a look at what is due", costs.decide, Some(TICK)),
+        Measure::time(
+            "made-up state: the same when all groups are due",
+            costs.decide_due,
+            Some(TICK),
+        ),
+        Measure::time(
+            "made-up state: the same while all VMs wait",
+            costs.decide_queued,
+            Some(TICK),
+        ),
     ]
 }
 

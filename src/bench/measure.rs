@@ -33,7 +33,7 @@ impl Measure {
         };
         let measure = Self::plain(name, value, json!({ "seconds": time.as_secs_f64() }));
         match goal {
-            Some(goal) => measure.goal(format!("{} s", goal.as_secs()), time < goal),
+            Some(goal) => measure.goal(format!("{} s", goal.as_secs_f64()), time < goal),
             None => measure,
         }
     }

@@ -87,7 +87,8 @@ impl OperatorService {
             return Ok(peer);
         }
         let proven = self.leader.member().prove().await;
-        proven.map_err(|error| super::proposal(&self.leader, error))?;
+        let term = proven.map_err(|error| super::proposal(&self.leader, error))?;
+        self.leader.settle_level(term).await;
         // A member that has just begun to lead may know only now that the certificate was revoked.
         guard::admit(self.leader.member().replica(), request)?;
         Ok(peer)

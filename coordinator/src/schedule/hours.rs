@@ -19,7 +19,12 @@ use crate::state::keeping::moment;
 pub(crate) struct Gates<'s> {
     state: &'s State,
     calendars: RefCell<BTreeMap<GroupId, Option<Calendar>>>,
+    /// Answers of [`Calendar::opens`], which all waiting jobs of a group share.
+    openings: RefCell<BTreeMap<Question, Option<u64>>>,
 }
+
+/// A group, a time, and whether first full backups are meant.
+type Question = (GroupId, u64, bool);
 
 /// Hours that have not begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +44,7 @@ impl fmt::Display for Closed {
 
 impl<'s> Gates<'s> {
     pub(crate) fn new(state: &'s State) -> Self {
-        Self { state, calendars: RefCell::default() }
+        Self { state, calendars: RefCell::default(), openings: RefCell::default() }
     }
 
     /// The hours that a job has to wait for.
@@ -60,10 +65,11 @@ impl<'s> Gates<'s> {
         if !first && !schedule.stops {
             return None;
         }
-        self.with(job.group?, schedule, |calendar| {
-            let opens_ms = calendar.opens(at_ms, first)?;
-            (opens_ms > at_ms).then_some(Closed { first, opens_ms })
-        })
+        let group = job.group?;
+        let ask = || self.with(group, schedule, |calendar| calendar.opens(at_ms, first));
+        let opens_ms =
+            (*self.openings.borrow_mut().entry((group, at_ms, first)).or_insert_with(ask))?;
+        (opens_ms > at_ms).then_some(Closed { first, opens_ms })
     }
 
     /// Whether the first full backup of a member would have to wait now.
@@ -113,7 +119,8 @@ mod tests {
 
     use super::*;
     use crate::leader::backup;
-    use crate::schedule::{Decision, Limits, Live, Waits, decide, waits};
+    use crate::schedule::tests::decide;
+    use crate::schedule::{Decision, Limits, Live, Waits, waits};
     use crate::state::facts::BackupKind;
     use crate::state::groups::change::{GroupChange, Paused};
     use crate::state::groups::{Group, Policy};

@@ -84,7 +84,7 @@ pub(crate) fn wanted<'s>(
 /// The test restores that start now. The VM whose proof is oldest comes first.
 pub(crate) fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<Due> {
     let running: Vec<&Job> =
-        state.jobs.unfinished().filter(|job| job.test_restore().is_some()).collect();
+        state.jobs.restores().filter(|job| job.test_restore().is_some()).collect();
     // A host where a test VM cannot be removed gets no other one, and does not hold up the others.
     let mut busy: BTreeSet<&str> =
         running.iter().filter_map(|job| Some(job.test_restore()?.host.as_str())).collect();

@@ -9,6 +9,11 @@ use crate::state::proofs::tests::test_restore;
 use crate::state::tests::World;
 use crate::state::{Change, Command};
 
+/// The first tick of a leader.
+pub(super) fn decide(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
+    Planner::default().tick(state, live, limits, now_ms)
+}
+
 fn live(hosts: &[&str]) -> Live {
     Live { attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(), ..Live::default() }
 }
@@ -414,4 +419,47 @@ fn backups_of_one_volume_and_of_few_storage_nodes_are_limited() {
     let storage = Limits { per_storage_node: Some(4), ..Limits::default() };
     assert_eq!(started(&storage, &live), 4);
     assert_eq!(started(&storage, &Live { storage_nodes: 2, ..live }), 2);
+}
+
+/// Creates a backup each for more VMs on `hv1` than one tick looks at.
+fn crowd(w: &mut World, group: GroupId) {
+    let first = w.vm(1, "hv1");
+    let like = w.state.vms[&first].clone();
+    let jobs = (0..PER_TICK + 10).map(|_| {
+        let vm = VmKey { guid: outrider_proto::ids::VmGuid::random(), ..first.clone() };
+        w.state.vms.insert(vm.clone(), like.clone());
+        let mut job = crate::leader::backup(vm, Some(group), BackupKind::Full, "");
+        job.scheduled = true;
+        Change::CreateJob(Box::new(job))
+    });
+    let jobs = jobs.collect();
+    w.apply(Change::Many(jobs));
+}
+
+#[test]
+fn a_job_behind_thousands_that_cannot_start_starts_and_they_are_tried_again() {
+    let mut w = World::new();
+    let id = group(&mut w, &[], 0);
+    crowd(&mut w, id);
+    let last = crate::leader::backup(w.vm(2, "hv2"), Some(id), BackupKind::Full, "");
+    w.apply(Change::CreateJob(Box::new(last.clone())));
+    let mut planner = Planner::default();
+    let mut tick =
+        |host| leased(&planner.tick(&w.state, &live(&[host]), &Limits::default(), w.now));
+    assert_eq!(tick("hv2"), []);
+    assert_eq!(tick("hv2"), [(last.id, "hv2".to_owned())]);
+    assert_eq!(tick("hv1").len(), 4);
+}
+
+#[test]
+fn thousands_of_backups_of_a_deleted_group_are_all_cancelled_and_none_starts_meanwhile() {
+    let mut w = World::new();
+    crowd(&mut w, GroupId::random());
+    let mut planner = Planner::default();
+    let ticks = (0..2).flat_map(|_| planner.tick(&w.state, &all(), &Limits::default(), w.now));
+    let skipped = ticks.map(|decision| match decision {
+        Decision::Skip { job, .. } => job,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(skipped.collect::<BTreeSet<_>>().len(), PER_TICK + 10);
 }

@@ -14,7 +14,7 @@ pub(super) fn waits(state: &State, job: &Job, now_ms: u64) -> Option<Waits> {
     // One that was given up may wait long for its host to clean up.
     let is_given_up =
         |other: &&Job| matches!(&other.work, Work::Restore(restore) if restore.only_discards());
-    let mut unfinished = state.jobs.unfinished().filter(|other| !is_given_up(other));
+    let mut unfinished = state.jobs.restores().filter(|other| !is_given_up(other));
     if let Some(first) = unfinished.find(is_before) {
         return Some(Waits::Turn(first.vm_name.clone()));
     }

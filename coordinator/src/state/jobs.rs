@@ -4,6 +4,7 @@
 //! its lease has ended, until its holder reports "closed" or its time is over by the leader's
 //! clock. Until then it may hold file handles.
 
+pub(crate) mod lineup;
 mod register;
 mod transitions;
 mod undoing;
@@ -21,6 +22,7 @@ use super::pairs;
 use super::people::is_zero;
 use super::proofs::TestRestore;
 use super::pruning::{ATTEMPTS, Pruned};
+use lineup::Lineup;
 use register::Register;
 
 /// All jobs.
@@ -61,6 +63,9 @@ pub(crate) struct Job {
     /// W3C trace context of the decision to create the job.
     pub(crate) traceparent: String,
     pub(crate) created_ms: u64,
+    /// Time of the VM's newest recovery point when the job was created; 0: none or unknown.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) newest_point_ms: u64,
     pub(crate) stage: Stage,
     /// The last epoch that was given; 0: never leased.
     pub(crate) lease_epoch: LeaseEpoch,
@@ -427,7 +432,21 @@ impl Jobs {
 
     /// All jobs that are pending or leased.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = &Job> {
-        self.unfinished.iter().filter_map(|id| self.get(*id))
+        self.unfinished_from(JobId::from_bytes([0; 16]))
+    }
+
+    /// The same in the order of their ids, from this one on.
+    pub(crate) fn unfinished_from(&self, first: JobId) -> impl Iterator<Item = &Job> {
+        self.unfinished.range(first..).filter_map(|id| self.get(*id))
+    }
+
+    /// The restores that are pending or leased. Waiting backups cost nothing here.
+    pub(crate) fn restores(&self) -> impl Iterator<Item = &Job> {
+        self.lineup().restores.iter().filter_map(|id| self.get(*id))
+    }
+
+    pub(crate) fn lineup(&self) -> &Lineup {
+        &self.all.lineup
     }
 
     /// The jobs that have a lease. Waiting ones cost nothing here, however many there are.
@@ -499,6 +518,7 @@ impl Jobs {
         let epoch = lease.epoch;
         job.stage = Stage::Leased(lease);
         self.open.insert((id, epoch));
+        self.all.advanced(id);
     }
 
     /// Ends the lease. The job waits for the next one.
@@ -518,7 +538,7 @@ impl Jobs {
             self.active.remove(&vm);
         }
         self.unfinished.remove(&id);
-        self.all.ended(id);
+        self.all.advanced(id);
     }
 
     /// The holder has closed everything it had open.

@@ -315,7 +315,7 @@ impl State {
             Work::Restore(restore) => restore.point == *point && !restore.only_discards(),
             Work::Backup { .. } | Work::Cleanup { .. } => false,
         };
-        self.jobs.unfinished().find(|job| reads(&job.work)).map(|job| job.id)
+        self.jobs.restores().find(|job| reads(&job.work)).map(|job| job.id)
     }
 
     pub(super) fn keep(&mut self, change: KeepingChange, now: u64) -> Outcome {

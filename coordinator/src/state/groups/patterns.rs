@@ -49,17 +49,23 @@ impl Rule {
             .all(|patterns| patterns.is_empty())
     }
 
+    /// Texts of which one begins the name of each VM that the rule takes.
+    pub(super) fn name_starts(&self) -> Vec<&[char]> {
+        if self.names.is_empty() {
+            return vec![&[]];
+        }
+        self.names.iter().filter_map(|name| name.split(|c| matches!(c, '*' | '?')).next()).collect()
+    }
+
     pub(super) fn takes(&self, vm: &Looks) -> bool {
         let any = |patterns: &[Vec<char>], text: &[char]| {
             patterns.iter().any(|pattern| fits(pattern, text))
         };
-        let given =
-            |patterns: &[Vec<char>], text: &[char]| patterns.is_empty() || any(patterns, text);
         let labelled = |patterns: &[Vec<char>]| vm.labels().iter().any(|text| any(patterns, text));
         !self.is_empty()
-            && given(&self.names, &vm.name)
-            && given(&self.realms, &vm.realm)
-            && given(&self.hosts, &vm.host)
+            && (self.names.is_empty() || any(&self.names, &vm.name))
+            && (self.realms.is_empty() || any(&self.realms, vm.realm.letters()))
+            && (self.hosts.is_empty() || any(&self.hosts, vm.host.letters()))
             && (self.labels.is_empty() || labelled(&self.labels))
             && (self.folders.is_empty() || vm.folders().iter().any(|text| any(&self.folders, text)))
             && (self.cluster_groups.is_empty()
@@ -71,22 +77,31 @@ impl Rule {
 
 /// The properties of a VM that patterns are compared with.
 pub(super) struct Looks<'v> {
-    name: Vec<char>,
-    host: Vec<char>,
-    realm: Vec<char>,
+    pub(super) name: Vec<char>,
     traits: &'v Traits,
     // Most groups have no patterns for these.
+    host: Text<'v>,
+    realm: Text<'v>,
     labels: OnceCell<Vec<Vec<char>>>,
     folders: OnceCell<Vec<Vec<char>>>,
 }
 
+/// A text that is prepared when it is first compared.
+struct Text<'v>(&'v str, OnceCell<Vec<char>>);
+
+impl Text<'_> {
+    fn letters(&self) -> &[char] {
+        self.1.get_or_init(|| letters(self.0))
+    }
+}
+
 impl<'v> Looks<'v> {
-    pub(super) fn of(key: &VmKey, vm: &'v Vm) -> Self {
+    pub(super) fn of(key: &'v VmKey, vm: &'v Vm) -> Self {
         let host = vm.host.as_deref().unwrap_or_default();
         Self {
             name: letters(&vm.name),
-            host: letters(host),
-            realm: letters(&key.realm),
+            host: Text(host, OnceCell::new()),
+            realm: Text(&key.realm, OnceCell::new()),
             traits: &vm.traits,
             labels: OnceCell::new(),
             folders: OnceCell::new(),
@@ -132,6 +147,9 @@ fn with_slashes(path: &str) -> String {
 
 /// Prepares a pattern or name for [`fits`].
 fn letters(text: &str) -> Vec<char> {
+    if text.is_ascii() {
+        return text.bytes().map(|byte| char::from(byte.to_ascii_lowercase())).collect();
+    }
     text.chars().flat_map(char::to_lowercase).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Finds the groups of many VMs at once, with patterns that are prepared once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use outrider_proto::ids::{GroupId, VmKey};
 
@@ -14,6 +14,8 @@ pub(crate) struct Roster<'s> {
     named: BTreeMap<&'s VmKey, (GroupId, &'s Group)>,
     /// Groups with patterns, in the order in which they claim VMs.
     rules: Vec<(GroupId, &'s Group, Rule)>,
+    /// Positions in `rules`, by the length and the text of what their names begin with.
+    starts: BTreeMap<usize, HashMap<Vec<char>, Vec<usize>>>,
 }
 
 impl<'s> Roster<'s> {
@@ -27,7 +29,19 @@ impl<'s> Roster<'s> {
             }
         }
         let rules = groups.into_iter().map(|(id, group)| (id, group, group.rule()));
-        Self { named, rules: rules.filter(|(_, _, rule)| !rule.is_empty()).collect() }
+        let rules: Vec<_> = rules.filter(|(_, _, rule)| !rule.is_empty()).collect();
+        let mut starts: BTreeMap<_, HashMap<_, Vec<_>>> = BTreeMap::new();
+        for (position, (_, _, rule)) in rules.iter().enumerate() {
+            for start in rule.name_starts() {
+                starts
+                    .entry(start.len())
+                    .or_default()
+                    .entry(start.to_vec())
+                    .or_default()
+                    .push(position);
+            }
+        }
+        Self { named, rules, starts }
     }
 
     pub(crate) fn group_of(&self, key: &VmKey, vm: &Vm) -> Option<(GroupId, &'s Group)> {
@@ -38,7 +52,47 @@ impl<'s> Roster<'s> {
             return None;
         }
         let looks = Looks::of(key, vm);
-        let rule = self.rules.iter().find(|(_, _, rule)| rule.takes(&looks));
-        rule.map(|(id, group, _)| (*id, *group))
+        let first = self.starts.iter().filter_map(|(length, starts)| {
+            let candidates = starts.get(looks.name.get(..*length)?)?;
+            candidates.iter().find(|position| self.rules[**position].2.takes(&looks))
+        });
+        let (id, group, _) = self.rules[*first.min()?];
+        Some((id, group))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Change;
+    use crate::state::groups::{NewGroup, Policy};
+    use crate::state::tests::{World, sighting};
+
+    #[test]
+    fn the_first_group_that_matches_wins_however_its_pattern_begins() {
+        let mut w = World::new();
+        for (created_ms, pattern) in (1..).zip(["web-1*", "*db", "W?b*", "web-22", "ÄR*"]) {
+            w.apply(Change::CreateGroup(Box::new(NewGroup {
+                id: GroupId::random(),
+                name: pattern.into(),
+                vms: [].into(),
+                patterns: vec![pattern.into()],
+                policy: Policy::default(),
+                created_ms,
+            })));
+        }
+        let key = w.vm(1, "hv1");
+        let table = [
+            ("WEB-1db", Some("web-1*")),
+            ("web-db", Some("*db")),
+            ("web-22", Some("W?b*")),
+            ("är", Some("ÄR*")),
+            ("w", None),
+        ];
+        for (name, expected) in table {
+            w.apply(Change::VmSeen(sighting(&key, name).into()));
+            let found = Roster::of(&w.state).group_of(&key, &w.state.vms[&key]);
+            assert_eq!(found.map(|(_, group)| group.name.as_str()), expected, "{name}");
+        }
     }
 }

@@ -7,6 +7,7 @@ use imbl::ordmap::DiffItem;
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::lineup::Lineup;
 use super::{End, Job, Stage, Work};
 
 /// The stored jobs. Clones share them.
@@ -15,6 +16,7 @@ pub(crate) struct Register {
     by_id: OrdMap<JobId, Arc<Job>>,
     /// The last backup of each VM that completed or failed. Not stored, but rebuilt from the jobs.
     last: OrdMap<VmKey, JobId>,
+    pub(super) lineup: Lineup,
 }
 
 impl Register {
@@ -32,6 +34,7 @@ impl Register {
     }
 
     pub(super) fn insert(&mut self, job: Job) {
+        self.lineup.update(&job);
         self.by_id.insert(job.id, Arc::new(job));
     }
 
@@ -68,16 +71,18 @@ impl Register {
         let by_id = self.by_id.values().filter(|job| wanted(&job.vm));
         let last = self.last.iter().filter(|(vm, _)| wanted(vm));
         Self {
+            lineup: Lineup::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
             by_id: by_id.map(|job| (job.id, Arc::clone(job))).collect(),
             last: last.map(|(vm, id)| (vm.clone(), *id)).collect(),
         }
     }
 
-    /// Records how a job ended.
-    pub(super) fn ended(&mut self, id: JobId) {
-        if let Some(job) = self.get(id).filter(|job| backup_end(job).is_some()) {
-            let vm = job.vm.clone();
-            self.last.insert(vm, id);
+    /// Records that a job was leased or has ended.
+    pub(super) fn advanced(&mut self, id: JobId) {
+        let Some(job) = self.by_id.get(&id) else { return };
+        self.lineup.update(job);
+        if backup_end(job).is_some() {
+            self.last.insert(job.vm.clone(), id);
         }
     }
 }
@@ -115,6 +120,6 @@ impl<'de> Deserialize<'de> for Register {
             .collect();
         ended.sort_unstable();
         let last = ended.into_iter().map(|(_, _, id, vm)| (vm.clone(), id)).collect();
-        Ok(Self { by_id, last })
+        Ok(Self { lineup: Lineup::of(by_id.values().map(Arc::as_ref)), by_id, last })
     }
 }

@@ -57,6 +57,7 @@ impl State {
         };
         // Members of older releases do not number jobs.
         let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
+        let newest = self.points.of(&new.vm).map(|point| point.taken_ms).max();
         self.jobs.insert(Job {
             id,
             number,
@@ -66,6 +67,7 @@ impl State {
             group: new.group,
             traceparent: new.traceparent,
             created_ms: now,
+            newest_point_ms: newest.unwrap_or(0),
             stage: Stage::Pending { not_before_ms: 0 },
             lease_epoch: LeaseEpoch(0),
             attempts: Vec::new(),

@@ -129,6 +129,7 @@ fn check(before: &Seen, state: &State, done: Option<DutyId>, committing: Option<
         assert_eq!(point.incarnation, state.vms[vm].incarnation, "bound across incarnations");
         assert_eq!(point.manifest, base.binding.manifest);
     }
+    assert_eq!(*state.jobs.lineup(), crate::state::jobs::lineup::Lineup::of(state.jobs.iter()));
     let mut busy = std::collections::BTreeSet::new();
     for job in state.jobs.unfinished() {
         assert!(!job.has_ended());

@@ -276,7 +276,7 @@ fn may_run(state: &State, live: &Live, vm: Option<&VmKey>, target: &str) -> Opti
 /// Whether a test restore of the VM runs: the step, the host, and the reason.
 fn being_tested(state: &State, chosen: &Chosen<'_>) -> Option<(Step, String, String)> {
     let of_vm = |job: &&Job| Some(&job.vm) == chosen.vm.as_ref();
-    let tests = state.jobs.unfinished().filter(of_vm);
+    let tests = state.jobs.restores().filter(of_vm);
     let mut tests = tests.filter_map(|job| Some((job.id, job.test_restore()?)));
     let (job, restore) = tests.find(|(_, restore)| !restore.only_discards())?;
     Some((Step::UnderWay(job), restore.host.clone(), "a test restore of it runs already".into()))
@@ -294,7 +294,7 @@ fn done(
 ) -> Option<(Step, String, String)> {
     let restores = |job: &&Job| restore_of(job).is_some_and(|r| r.name == chosen.name);
     let of_vm = |job: &&Job| Some(&job.vm) == chosen.vm.as_ref();
-    if let Some(job) = state.jobs.unfinished().filter(of_vm).find(restores) {
+    if let Some(job) = state.jobs.restores().filter(of_vm).find(restores) {
         let host = restore_of(job).map(|restore| restore.host.clone()).unwrap_or_default();
         let why = match answers(state, live, &host) {
             true => "a job restores it already".to_owned(),
