@@ -1,6 +1,8 @@
 //! `outrider bench collect`: one collection of space in a real store whose chunks are empty. What
 //! grows with a store is the number of its chunks and pages, not their size.
 
+mod beside;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -35,6 +37,9 @@ pub(crate) struct Args {
     /// Where the store is written: about 400 bytes for each chunk
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Also measure what a second collection costs a backup. Writes several GiB
+    #[arg(long)]
+    backup: bool,
     /// Fail when a goal is missed
     #[arg(long)]
     check: bool,
@@ -43,10 +48,15 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let scratch = files::scratch(args.dir.as_deref())?;
     let note = "with real chunks, add the time to rewrite segments at `limits.compact_rate`";
-    Ok(measure::show(measure(args.chunks, scratch.path()).await?, args.check, json, note))
+    Ok(measure::show(
+        measure(args.chunks, args.backup, scratch.path()).await?,
+        args.check,
+        json,
+        note,
+    ))
 }
 
-async fn measure(chunks: u64, dir: &Path) -> Result<Vec<Measure>, Failure> {
+async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, Failure> {
     let Members { id, agent, nodes } = Members::create(dir)?;
     let tier =
         Tier::start_with(dir, id, &nodes[..1], |config| config.segment_size = ByteSize::mib(4))
@@ -77,7 +87,7 @@ async fn measure(chunks: u64, dir: &Path) -> Result<Vec<Measure>, Failure> {
     store.sync().await?;
 
     let (stored, before, began) = (store.status().chunks, memory::start_peak(), Instant::now());
-    let freed = tier.keep_only(&agent, &sealer, trees).await?;
+    let freed = tier.keep_only(&agent, &sealer, trees.clone()).await?;
     let mut all = vec![Measure::time("until the space is back", began.elapsed(), Some(TIME))];
     if let Some(peak) = before.and_then(memory::peak_above) {
         all.push(
@@ -96,6 +106,9 @@ async fn measure(chunks: u64, dir: &Path) -> Result<Vec<Measure>, Failure> {
         Measure::plain("garbage removed", value, json!({ "chunks": removed, "bytes": freed }))
             .goal("99%", removed * 100 >= garbage * 99),
     );
+    if backup {
+        all.extend(beside::measure(&tier, &agent, &sealer.into(), trees).await?);
+    }
     tier.stop().await?;
     Ok(all)
 }
@@ -121,7 +134,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_garbage_goes_and_nothing_else() {
         let dir = tempfile::tempdir().expect("a folder");
-        let all = super::measure(2000, dir.path()).await.expect("nothing in use is removed");
+        let all = super::measure(2000, false, dir.path()).await.expect("nothing in use is removed");
         assert_eq!(all.last().expect("the garbage").facts["chunks"], 20);
     }
 }

@@ -16,6 +16,7 @@
 
 mod census;
 pub(crate) mod compact;
+mod give_way;
 pub mod locks;
 pub(crate) mod marks;
 mod pages;
@@ -29,7 +30,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use outrider_format::segment::SegmentNumber;
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, PointId};
@@ -45,6 +45,7 @@ use crate::store::Store;
 use crate::store::collecting::{Condemned, Share};
 
 use self::census::{Census, Counted, Owner, SEVERAL};
+use self::give_way::GiveWay;
 use self::marks::Marks;
 use self::unfinished::Unfinished;
 use self::walk::{Tree, Walk, WalkError, Walked};
@@ -283,8 +284,8 @@ impl Collector {
         let ids = self.store.status().chunks;
         let marks = Arc::new(Marks::new(ids + ids / 8, self.memory, order.collection));
         let trees = self.trees(order, work).await?;
-        let census = Census::new(ids);
-        let walk = Walk { census: Some(&census), ..self.walk(work, &marks) };
+        let (census, give_way) = (Census::new(ids), GiveWay::new(&self.store));
+        let walk = Walk { census: Some(&census), ..self.walk(work, &marks, &give_way) };
         work.walked = walk.mark(trees, None).await?;
         let groups = (0..work.layout.pgs.len()).map(|pg| PgId(u16::try_from(pg).unwrap_or(0)));
         let settled = order.layout == work.layout.epoch
@@ -297,13 +298,13 @@ impl Collector {
         };
         let groups = groups.map(share).collect();
         let condemned = Arc::new(Condemned { boundary, marks, groups });
-        self.survey(order, &condemned, &work.layout, &census).await?;
+        self.survey(order, &condemned, &work.layout, &census, &give_way).await?;
         work.condemned = Some(condemned);
         self.reached(Step::Mark, "marked");
         Ok(())
     }
 
-    fn walk<'a>(&'a self, work: &'a Work, marks: &'a Marks) -> Walk<'a> {
+    fn walk<'a>(&'a self, work: &'a Work, marks: &'a Marks, give_way: &'a GiveWay<'a>) -> Walk<'a> {
         Walk {
             store: &self.store,
             peers: &self.peers,
@@ -313,6 +314,7 @@ impl Collector {
             marks,
             census: None,
             seen: self,
+            give_way,
         }
     }
 
@@ -350,6 +352,7 @@ impl Collector {
         condemned: &Condemned,
         layout: &Layout,
         census: &Census,
+        give_way: &GiveWay<'_>,
     ) -> Result<(), CollectError> {
         self.phase("counting");
         let unfinished = Unfinished::new(&self.store, order)?;
@@ -373,7 +376,7 @@ impl Collector {
                 }
             }
             self.count(entries.len());
-            tokio::task::yield_now().await;
+            give_way.pause().await;
         }
         let share = |(all, garbage): &(u64, u64)| garbage.saturating_mul(1000) / (*all).max(1);
         // Copies that other nodes now hold are removed regularly, so they do not count here.
@@ -397,9 +400,10 @@ impl Collector {
         }
         self.phase("marking what was committed meanwhile");
         let trees = self.trees(order, work).await?;
-        self.walk(work, &condemned.marks).mark(trees, Some(&work.walked)).await?;
+        let give_way = GiveWay::new(&self.store);
+        self.walk(work, &condemned.marks, &give_way).mark(trees, Some(&work.walked)).await?;
         self.phase("removing");
-        let mut live: BTreeMap<SegmentNumber, u64> = BTreeMap::new();
+        let mut live = compact::Live::new(&condemned.boundary);
         let mut after = ChunkId::HOLE;
         loop {
             let entries = self.store.entries(after, BATCH)?;
@@ -408,24 +412,23 @@ impl Collector {
             self.count(entries.len());
             let (gone, kept): (Vec<_>, Vec<_>) =
                 entries.into_iter().partition(|(id, at)| condemned.holds(id, at));
-            for (_, at) in kept {
-                *live.entry(at.segment).or_default() += compact::taken(&at);
-            }
+            kept.iter().for_each(|(_, at)| live.add(at));
             if !gone.is_empty() {
                 self.store.sweep(gone).await?;
             }
+            give_way.pause().await;
         }
         self.forget_journals(order, &condemned).await?;
         self.store.pardon();
         self.phase("compacting");
         for space in [Space::Root, Space::Journal, Space::State] {
             self.each_name(space, |name| {
-                *live.entry(name.location.segment).or_default() += compact::taken(&name.location);
+                live.add(&name.location);
                 false
             })
             .await?;
         }
-        let freed = compact::compact(&self.store, &live, self.rate, self).await?;
+        let freed = compact::compact(&self.store, &live, self.rate, &give_way, self).await?;
         *work = Work { roots: std::mem::take(&mut work.roots), ..Work::default() };
         self.progress.send_modify(|now| {
             now.freed_bytes = freed;

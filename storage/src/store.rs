@@ -117,6 +117,8 @@ pub struct StoreStatus {
     pub damaged: u64,
     /// Number of group commits since the start.
     pub commits: u64,
+    /// Bytes that backups and other nodes have sent since the start.
+    pub received_bytes: u64,
     /// Why the store no longer accepts writes.
     pub failed: Option<String>,
     /// Whether the last write was refused for lack of space.
@@ -133,6 +135,7 @@ pub(crate) struct Shared {
     segments: AtomicU64,
     damaged: AtomicU64,
     commits: AtomicU64,
+    received_bytes: AtomicU64,
     full: std::sync::atomic::AtomicBool,
     /// Records that this node cannot read.
     losses: Losses,
@@ -206,6 +209,7 @@ impl Store {
             segments: AtomicU64::new(0),
             damaged: AtomicU64::new(report.damage.len() as u64),
             commits: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
             full: false.into(),
             losses: Losses::open(dir),
             condemned: RwLock::new(None),
@@ -258,6 +262,7 @@ impl Store {
     /// rely on any of them.
     pub async fn append(&self, records: Vec<Append>) -> Result<(), StoreError> {
         let bytes: usize = records.iter().map(|a| a.record.bytes().len()).sum();
+        self.shared.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let wanted = bytes.clamp(1, self.shared.config.queue_bytes.max(1));
         let permit = Arc::clone(&self.queue)
             .acquire_many_owned(u32::try_from(wanted).unwrap_or(u32::MAX))
@@ -440,6 +445,7 @@ impl Store {
             chunks: s.index.count(),
             segments: s.segments.load(Ordering::Relaxed),
             damaged: s.damaged.load(Ordering::Relaxed),
+            received_bytes: s.received_bytes.load(Ordering::Relaxed),
             commits: s.commits.load(Ordering::Relaxed),
             failed: s
                 .failed

@@ -16,12 +16,13 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_proto::frame::Space;
 
+use super::give_way::GiveWay;
 use super::walk::Watcher;
 use crate::error::StoreError;
 use crate::index::Location;
 use crate::segment::reader::SegmentReader;
 use crate::store::Store;
-use crate::store::collecting::{Contents, Move, SegmentFile};
+use crate::store::collecting::{Boundary, Contents, Move, SegmentFile};
 
 /// A segment is rewritten if at least this part of it is garbage, as a divisor.
 const GARBAGE: u64 = 5;
@@ -36,20 +37,47 @@ const WORTHWHILE: u64 = 1 << 20;
 const BATCH: u64 = 2 << 20;
 
 /// Space that an entry takes up in its segment, including its line in the footer, bytes.
-pub(super) fn taken(at: &Location) -> u64 {
+fn taken(at: &Location) -> u64 {
     padded(at.len as usize) + outrider_format::footer::LINE_LEN as u64
 }
 
+/// The space that is in use in each segment.
+pub(super) struct Live<'a> {
+    boundary: &'a Boundary,
+    before: BTreeMap<SegmentNumber, u64>,
+}
+
+impl<'a> Live<'a> {
+    pub(super) fn new(boundary: &'a Boundary) -> Self {
+        Self { boundary, before: BTreeMap::new() }
+    }
+
+    /// Counts a record that stays.
+    pub(super) fn add(&mut self, at: &Location) {
+        if self.boundary.covers(at) {
+            *self.before.entry(at.segment).or_default() += taken(at);
+        }
+    }
+
+    /// Everything after the boundary is in use. A pass over the index misses much of what backups
+    /// store meanwhile.
+    fn of(&self, file: &SegmentFile) -> u64 {
+        self.before.get(&file.number).unwrap_or(&0) + self.boundary.beyond(file)
+    }
+}
+
 /// Compacts segments with enough garbage and returns the disk space that was freed, in bytes.
-/// `live` is the size of the referenced data in each segment.
 pub(super) async fn compact(
     store: &Arc<Store>,
-    live: &BTreeMap<SegmentNumber, u64>,
+    live: &Live<'_>,
     rate: u64,
+    give_way: &GiveWay<'_>,
     watcher: &impl Watcher,
 ) -> io::Result<u64> {
-    let live = |file: &SegmentFile| live.get(&file.number).copied().unwrap_or(0);
-    for file in store.segment_files()?.iter().filter(|file| !file.sealed) {
+    let files = store.segment_files()?;
+    let sizes: BTreeMap<_, _> = files.iter().map(|file| (file.number, live.of(file))).collect();
+    let live = |file: &SegmentFile| sizes.get(&file.number).copied().unwrap_or(file.len);
+    for file in files.iter().filter(|file| !file.sealed) {
         let garbage = file.len.saturating_sub(HEADER_LEN + live(file));
         if garbage >= WORTHWHILE && garbage >= file.len / GARBAGE {
             store.seal(file.number).await.map_err(io::Error::other)?;
@@ -61,7 +89,8 @@ pub(super) async fn compact(
     for file in chosen {
         watcher.seen(done, total);
         done += live(&file);
-        match one(store, file, rate).await {
+        give_way.pause().await;
+        match one(store, file, rate, give_way).await {
             Ok(written) => freed += file.len.saturating_sub(written),
             Err(error) => {
                 tracing::warn!(segment = %file.number, %error, "a segment was not compacted; it stays as it is");
@@ -92,7 +121,12 @@ fn worthwhile(mut files: Vec<(SegmentFile, u64)>) -> Vec<SegmentFile> {
 
 /// Moves the remaining records of a segment and removes its file. Returns the number of bytes
 /// written.
-async fn one(store: &Arc<Store>, file: SegmentFile, rate: u64) -> io::Result<u64> {
+async fn one(
+    store: &Arc<Store>,
+    file: SegmentFile,
+    rate: u64,
+    give_way: &GiveWay<'_>,
+) -> io::Result<u64> {
     let path = segment::path(&store.segments_dir(), file.number, true);
     let number = file.number;
     let (places, contents) = {
@@ -122,10 +156,9 @@ async fn one(store: &Arc<Store>, file: SegmentFile, rate: u64) -> io::Result<u64
         store.relocate(moves).await.map_err(io::Error::other)?;
         written += bytes;
         // Limits the rate, because backups and restores use the same disk.
-        tokio::time::sleep_until(
-            began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64),
-        )
-        .await;
+        give_way
+            .pause_until(began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
+            .await;
     }
     if store.remove_segment(number, contents).await.map_err(io::Error::other)? {
         Ok(written)
@@ -194,6 +227,17 @@ fn space(number: u8) -> Option<Space> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_backups_store_during_a_collection_is_not_taken_for_garbage() {
+        let boundary = Boundary { next: SegmentNumber(2), open: [(SegmentNumber(1), 600)].into() };
+        let mut live = Live::new(&boundary);
+        let at = |offset| Location { segment: SegmentNumber(1), offset, len: 100 };
+        live.add(&at(200));
+        live.add(&at(700));
+        let of = |n| live.of(&SegmentFile { number: SegmentNumber(n), sealed: true, len: 1000 });
+        assert_eq!([0, 1, 2].map(of), [0, taken(&at(200)) + 400, 1000]);
+    }
 
     #[test]
     fn little_stays_garbage_and_the_emptiest_segments_go_first() {

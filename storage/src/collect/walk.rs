@@ -21,6 +21,7 @@ use crate::peers::Peers;
 use crate::store::Store;
 
 use super::census::{Census, Owner};
+use super::give_way::GiveWay;
 use super::marks::Marks;
 use super::pages::{Difference, Entry, Gathering, Pages};
 
@@ -91,6 +92,7 @@ pub(super) struct Walk<'a> {
     pub(super) marks: &'a Marks,
     pub(super) census: Option<&'a Census>,
     pub(super) seen: &'a dyn Watcher,
+    pub(super) give_way: &'a GiveWay<'a>,
 }
 
 impl Walk<'_> {
@@ -214,6 +216,7 @@ impl Walk<'_> {
         trees: &[Tree],
         skipped: &mut BTreeSet<ChunkId>,
     ) -> Result<Vec<(Entry, Links)>, WalkError> {
+        self.give_way.pause().await;
         let ids: Vec<ChunkId> = entries.iter().map(|entry| entry.id).collect();
         entries.iter().for_each(|entry| self.mark_id(&entry.id, entry.owner));
         let mut links = Vec::with_capacity(ids.len());

@@ -39,6 +39,14 @@ impl Boundary {
     pub(crate) fn covers(&self, at: &Location) -> bool {
         at.segment < self.next && self.open.get(&at.segment).is_none_or(|len| at.offset < *len)
     }
+
+    /// Bytes of a segment that were written after the boundary.
+    pub(crate) fn beyond(&self, file: &SegmentFile) -> u64 {
+        if file.number >= self.next {
+            return file.len;
+        }
+        self.open.get(&file.number).map_or(0, |len| file.len.saturating_sub(*len))
+    }
 }
 
 /// The relation of a node to a placement group.

@@ -1,0 +1,120 @@
+//! Pauses a collection while backups keep the node busy.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::store::{Store, StoreStatus};
+
+/// Time that a step works at full speed. A small store needs no more.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// Least work between two pauses.
+const STINT: Duration = Duration::from_millis(10);
+/// A pause lasts this many times as long as the work before it.
+const PAUSE: u32 = 24;
+/// The node counts as busy for [`BUSY_FOR`] each time that it has received this many bytes.
+const BUSY_BYTES: u64 = 4 << 20;
+const BUSY_FOR: Duration = Duration::from_millis(250);
+/// A store whose free space is less than this part of its data does not pause, as a divisor.
+const SHORT: u64 = 8;
+
+/// The pauses of one step of a collection.
+pub(super) struct GiveWay<'a> {
+    store: &'a Store,
+    turns: Mutex<Turns>,
+}
+
+impl<'a> GiveWay<'a> {
+    pub(super) fn new(store: &'a Store) -> Self {
+        Self { store, turns: Mutex::new(Turns::new(Instant::now(), &store.status())) }
+    }
+
+    /// Call this between two pieces of work.
+    pub(super) async fn pause(&self) {
+        let wait = || self.turns().wait(Instant::now(), &self.store.status());
+        while let Some(until) = wait() {
+            tokio::time::sleep_until(until).await;
+        }
+        tokio::task::yield_now().await;
+    }
+
+    /// Pauses at least until this time, even if the node is idle.
+    pub(super) async fn pause_until(&self, end: Instant) {
+        self.pause().await;
+        let rest = end.saturating_duration_since(Instant::now());
+        if !rest.is_zero() {
+            self.turns().works_since += rest;
+            tokio::time::sleep_until(end).await;
+        }
+    }
+
+    fn turns(&self) -> MutexGuard<'_, Turns> {
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// When to work and when to pause. Pure.
+struct Turns {
+    works_since: Instant,
+    pause_ends: Option<Instant>,
+    busy_until: Instant,
+    received_bytes: u64,
+}
+
+impl Turns {
+    fn new(now: Instant, status: &StoreStatus) -> Self {
+        let received_bytes = status.received_bytes;
+        Self { works_since: now + HEAD_START, pause_ends: None, busy_until: now, received_bytes }
+    }
+
+    /// When to ask again. `None`: work now.
+    fn wait(&mut self, now: Instant, status: &StoreStatus) -> Option<Instant> {
+        let worked = now.saturating_duration_since(self.works_since);
+        if worked < STINT {
+            return None;
+        }
+        if status.received_bytes - self.received_bytes >= BUSY_BYTES {
+            (self.received_bytes, self.busy_until) = (status.received_bytes, now + BUSY_FOR);
+        }
+        let until = self.busy_until.min(*self.pause_ends.get_or_insert(now + worked * PAUSE));
+        let short = status.full || status.free_bytes < status.stored_bytes / SHORT;
+        if until > now && !short {
+            return Some(until);
+        }
+        (self.works_since, self.pause_ends) = (now, None);
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seconds that eleven seconds of work take, while backups send so many MiB a second for a time.
+    fn takes(rate: u64, for_seconds: u64, free_bytes: u64) -> u64 {
+        let began = Instant::now();
+        let status = |now: Instant| {
+            let ms = u64::try_from((now - began).as_millis()).expect("short");
+            let received_bytes = (rate << 20) * ms.min(for_seconds * 1000) / 1000;
+            StoreStatus { received_bytes, stored_bytes: 100, free_bytes, ..StoreStatus::default() }
+        };
+        let (mut turns, mut now) = (Turns::new(began, &status(began)), began);
+        for _ in 0..2200 {
+            now += Duration::from_millis(5);
+            while let Some(until) = turns.wait(now, &status(now)) {
+                now = until;
+            }
+        }
+        (now - began).as_secs()
+    }
+
+    #[test]
+    fn only_a_busy_node_with_room_pauses() {
+        assert_eq!(takes(0, 1000, 50), 11);
+        assert_eq!(takes(200, 1000, 50), 251, "it works for 4% of the time");
+        assert_eq!(takes(200, 26, 50), 35, "full speed when the backups have ended");
+        assert_eq!(takes(1, 1000, 50), 11, "a slow backup needs no pauses");
+        assert_eq!(takes(200, 1000, 5), 11, "space is short");
+    }
+}
