@@ -109,7 +109,11 @@ pub(super) async fn write_rest(
         tokio::task::spawn_blocking(move || write_all(begun, &file, receiver, more.marks));
     let mut leaves = Leaves::new(reader, disk.size, chunk_size, layer.root, below);
     let nearby = Nearby { old: more.old, downloads: reader.pool.downloads.get() };
-    let fetched = fetch_all(reader, &mut leaves, &nearby, from, sender).await;
+    let fetched = tokio::select! {
+        fetched = fetch_all(reader, &mut leaves, &nearby, from, &sender) => fetched,
+        () = sender.closed() => Ok(()),
+    };
+    drop(sender);
     let written = writing.await.map_err(|_| PoolError)?;
     // A failed write closes the channel, and the fetching side then ends without an error. So
     // report the write error first.
@@ -239,7 +243,7 @@ async fn fetch_all(
     leaves: &mut Leaves,
     nearby: &Nearby,
     from: u64,
-    sender: mpsc::Sender<Piece>,
+    sender: &mpsc::Sender<Piece>,
 ) -> Result<(), RestoreError> {
     let mut wanted = Vec::new();
     loop {
@@ -257,7 +261,7 @@ async fn fetch_all(
             return Ok(());
         }
         let open: Mutex<BTreeSet<u64>> = Mutex::new(wanted.iter().map(|(leaf, _)| *leaf).collect());
-        let (open, sender, next, leaves) = (&open, &sender, leaves.next, &*leaves);
+        let (open, next, leaves) = (&open, leaves.next, &*leaves);
         futures::stream::iter(wanted.drain(..).map(Ok::<_, RestoreError>))
             .try_for_each_concurrent(LEAVES, |(leaf, pages)| {
                 let fetched = async move {
