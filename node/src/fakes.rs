@@ -59,12 +59,19 @@ struct Kept {
     restarting: usize,
     /// Records on nodes that do not answer.
     withheld: HashSet<ChunkId>,
+    reads: usize,
     puts: u64,
     put_bytes: u64,
     data_puts: u64,
 }
 
 impl MemoryStore {
+    /// Number of records that were asked for.
+    #[must_use]
+    pub fn reads(&self) -> usize {
+        locked(&self.inner).reads
+    }
+
     /// A store without records.
     #[must_use]
     pub fn new() -> Self {
@@ -152,6 +159,7 @@ impl ChunkStore for MemoryStore {
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
         let mut kept = locked(&self.inner);
+        kept.reads += ids.len();
         if let (Some(left), Some(id)) = (kept.restarting.checked_sub(1), ids.first()) {
             kept.restarting = left;
             return Err(StoreError::Unsure { id: *id, reason: "s2 restarts".to_owned() });

@@ -457,8 +457,12 @@ mod tests {
         let bytes = noise(7, 4 * 128 * CHUNK as usize + 12_800);
         let root = full(&store, &bytes).await;
         let pool = Pool::new(2, 4 << 20);
-        let reader =
-            Reader { store: Arc::new(store), sealer: sealer(), pool, stats: Default::default() };
+        let reader = Reader {
+            store: Arc::new(store.clone()),
+            sealer: sealer(),
+            pool,
+            stats: Default::default(),
+        };
         let disk = DiskManifest {
             disk_id: DiskId::random(),
             slot: "0".into(),
@@ -510,5 +514,14 @@ mod tests {
         let mut found = vec![0; bytes.len()];
         restored.read_at(0, &mut found).expect("reads");
         assert!(found == bytes, "every byte is that of the recovery point");
+
+        // A target that fails at its first write.
+        let new = Options::of(DiskFormat::Vhdx, DiskKind::Dynamic, disk.size);
+        let failing = Dies { disk: DiskWriter::create(&path, &new).expect("created"), crashed };
+        let before = store.reads();
+        write(&reader, &disk, None, CHUNK, &path, || Ok(Box::new(failing)))
+            .await
+            .expect_err("it fails");
+        assert!(store.reads() - before < 4 * 128, "the rest is not fetched");
     }
 }
