@@ -279,6 +279,9 @@ pub(crate) fn warn_of(point: Option<&rpc::Point>) {
         let rpc::Point { point_id, damage, remedy, .. } = point;
         eprintln!("warning: recovery point {point_id} is damaged: {damage}; {remedy}");
     }
+    if let Some(point) = point.filter(|point| !point.suspicion.is_empty()) {
+        eprintln!("warning: recovery point {} is suspect: {}", point.point_id, point.suspicion);
+    }
 }
 
 /// Prints the failure and returns the exit code. With `--json`, the single object on standard

@@ -54,6 +54,9 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
     })
     .await;
 
+    let read = cli(&["files", "ls", "--point", &near.point_id]);
+    assert!(read.stderr.contains("is suspect: distrusted host alpha"), "{read:?}");
+
     let checked = cli(&["verify", "restore", "--point", &far.point_id]);
     assert_eq!(checked.code, Some(0), "{checked:?}");
     assert_eq!(suspicion(&far).await, "");

@@ -57,7 +57,11 @@ impl State {
         let was_member = self.forget_host(&host, &by, true, now) == Outcome::Done;
         if !was_member {
             // A repeated command can widen the period, and needs no further keys.
-            if let Some(known) = self.incidents.iter_mut().rev().find(|known| known.host == host) {
+            // A host that has worked since then knows the current ones.
+            let last = self.incidents.iter().rposition(|known| known.host == host);
+            let is_over =
+                |at: &usize| self.worked_on(&host, self.incidents[*at].until_ms + 1).is_empty();
+            if let Some(known) = last.filter(is_over).map(|at| &mut self.incidents[at]) {
                 known.since_ms = known.since_ms.min(since_ms);
                 known.vms.extend(vms);
                 return Outcome::Done;
@@ -117,5 +121,36 @@ impl State {
                 point.id
             ),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Change;
+    use crate::state::tests::World;
+
+    #[test]
+    fn a_host_that_has_returned_worked_and_left_is_a_new_incident() {
+        let mut w = World::new();
+        let distrust = |w: &mut World| {
+            let new = Distrust {
+                host: "hv1".into(),
+                since_ms: 0,
+                by: "ann".into(),
+                keys: BTreeMap::new(),
+            };
+            assert_eq!(w.apply(Change::Distrust(Box::new(new))), Outcome::Done);
+            w.state.incidents.len()
+        };
+        let (host, first) = (w.state.hosts["hv1"].clone(), w.vm(1, "hv1"));
+        w.leased(&first, "hv1");
+        assert_eq!((distrust(&mut w), distrust(&mut w)), (1, 1));
+
+        w.state.hosts.insert("hv1".into(), host);
+        let second = w.vm(2, "hv1");
+        w.leased(&second, "hv1");
+        w.state.forget_host("hv1", "ann", true, w.now);
+        assert_eq!((distrust(&mut w), distrust(&mut w)), (2, 2));
     }
 }
