@@ -48,8 +48,8 @@ pub(crate) struct KeyRing {
     fabric: FabricId,
     kek: KeyEncryptionKey,
     ticket: Ed25519KeyPair,
-    /// Keys of the domain that groups without keys of their own share.
-    shared: OpenDomain,
+    /// Keys of the fabric's first domain.
+    first: OpenDomain,
 }
 
 /// The open keys of a dedup domain.
@@ -95,7 +95,7 @@ fn new_domain(fabric: FabricId, kek: &KeyEncryptionKey) -> (DomainId, Domain) {
 }
 
 /// The keys of a domain in a form that may lie anywhere, because they stay wrapped. `None` stands for
-/// the shared domain.
+/// the first domain.
 pub(crate) fn wrapped(keys: Option<&Keys>, domain: Option<DomainId>) -> Vec<u8> {
     let Some(keys) = keys else { return Vec::new() };
     let id = domain.unwrap_or(keys.default_domain);
@@ -115,7 +115,7 @@ pub fn open_keys(
 ) -> Result<Arc<DomainKeys>, KeysError> {
     let keys: Keys = serde_json::from_slice(wrapped)
         .map_err(|_| KeysError::NoKey { what: "list of keys in the copy" })?;
-    Ok(KeyRing::open(&keys, fabric, kek)?.shared.keys)
+    Ok(KeyRing::open(&keys, fabric, kek)?.first.keys)
 }
 
 impl KeyRing {
@@ -139,8 +139,8 @@ impl KeyRing {
         for id in keys.domains.keys() {
             open_domain(keys, *id, kek)?;
         }
-        let shared = open_domain(keys, keys.default_domain, kek)?;
-        Ok(Self { fabric, kek: kek.clone(), ticket, shared })
+        let first = open_domain(keys, keys.default_domain, kek)?;
+        Ok(Self { fabric, kek: kek.clone(), ticket, first })
     }
 
     /// Creates the keys of a domain.
@@ -148,12 +148,12 @@ impl KeyRing {
         new_domain(self.fabric, &self.kek)
     }
 
-    /// The keys that groups without keys of their own share.
-    pub(crate) fn shared(&self) -> &OpenDomain {
-        &self.shared
+    /// The keys of jobs and points that name no domain.
+    pub(crate) fn first(&self) -> &OpenDomain {
+        &self.first
     }
 
-    /// Opens the keys of a domain. `None` stands for the shared ones.
+    /// Opens the keys of a domain. `None` stands for the first one.
     ///
     /// # Errors
     /// [`KeysError`]: the fabric has no such domain, or its keys are damaged.
@@ -163,8 +163,8 @@ impl KeyRing {
         id: Option<DomainId>,
     ) -> Result<OpenDomain, KeysError> {
         match (id, keys) {
-            (None, _) => Ok(self.shared.clone()),
-            (Some(id), _) if id == self.shared.keys.domain => Ok(self.shared.clone()),
+            (None, _) => Ok(self.first.clone()),
+            (Some(id), _) if id == self.first.keys.domain => Ok(self.first.clone()),
             (Some(id), Some(keys)) => open_domain(keys, id, &self.kek),
             (Some(_), None) => Err(KeysError::NoKey { what: "dedup domain" }),
         }
@@ -232,7 +232,7 @@ mod tests {
         let keys = create(fabric, &kek).expect("made");
         let ring = KeyRing::open(&keys, fabric, &kek).expect("opens");
         assert_eq!(ring.ticket_public(), keys.ticket_public);
-        assert_eq!(ring.shared().chunk_size, CHUNK_SIZE);
+        assert_eq!(ring.first().chunk_size, CHUNK_SIZE);
         let other = KeyEncryptionKey::generate();
         let error = KeyRing::open(&keys, fabric, &other).expect_err("another kek");
         assert!(matches!(error, KeysError::Kek(_)), "{error}");
@@ -246,7 +246,7 @@ mod tests {
         let keys = create(fabric, &kek).expect("made");
         let ring = KeyRing::open(&keys, fabric, &kek).expect("opens");
         let stored = serde_json::to_string(&keys).expect("serialises");
-        let open = &ring.shared().keys;
+        let open = &ring.first().keys;
         for key in open.data_keys.values().chain([&open.id_key]) {
             let plain = serde_json::to_string(&key.0.to_vec()).expect("serialises");
             assert!(!stored.contains(plain.trim_matches(['[', ']'])), "an open key in the log");

@@ -11,7 +11,7 @@ use outrider_storage_client::quic::{endpoint, tuning};
 
 use crate::report::Failure;
 
-/// Number of parallel streams, like the lanes of a real client.
+/// Number of parallel streams.
 const LANES: usize = 4;
 /// Flow-control window of the connection.
 const WINDOW: u32 = 64 << 20;

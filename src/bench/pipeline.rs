@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_process::fs;
-use outrider_process::identity::{Identity, Role};
-use outrider_proto::ids::FabricId;
 use serde_json::json;
 
 use super::sample::{Sample, read_through, synthesize};
+use super::tier::Members;
 use super::whole::Whole;
 use super::{network, stages};
 use crate::cli::Done;
-use crate::fabric::Fabric;
 use crate::output::{self, bytes};
 use crate::report::Failure;
 
@@ -71,11 +69,8 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         .workers
         .unwrap_or_else(|| std::thread::available_parallelism().map_or(2, std::num::NonZero::get));
 
-    let fabric = Fabric::create(&scratch.path().join("fabric"))?;
-    let day = Duration::from_secs(86_400);
-    let server = Identity::load(&fabric.issue(Role::Storage, "bench", day)?)?;
-    let client = Identity::load(&fabric.issue(Role::Node, "bench", day)?)?;
-    let id: FabricId = fabric.id().parse()?;
+    let Members { id, agent: client, nodes } = Members::create(scratch.path())?;
+    let server = Arc::clone(&nodes[0]);
     let sealer = stages::sealer(id, "bench");
 
     let sample = Sample::read(&path)?;
@@ -113,7 +108,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         disk: &path,
         dir: &scratch.path().join("whole"),
         fabric: id,
-        storage: Arc::new(server),
+        storage: server,
         agent: &client,
         sealer,
         workers,

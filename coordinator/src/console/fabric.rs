@@ -59,16 +59,12 @@ fn confined(mut whole: rpc::StatusReply, sight: &Sight) -> rpc::StatusReply {
         vms: count(state.vms.len()),
         vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
         conditions: conditions.collect(),
-        unprotected: sight.worst(is_at_risk, NAMED),
+        unprotected: sight.worst(Condition::is_at_risk, NAMED),
         jobs_running: count(state.jobs.running().count()),
         points: state.points.len() as u64,
         open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
         ..whole
     }
-}
-
-fn is_at_risk(condition: Condition) -> bool {
-    condition < Condition::Copy
 }
 
 pub(super) async fn status(call: Call) -> Answer {
@@ -201,7 +197,7 @@ pub(super) async fn overview(call: Call) -> Answer {
     let status = rpc::StatusReply { unprotected: Vec::new(), ..reply(&call).await? };
     let (state, counts) = (&sight.state, sight.counts());
     let count = |condition| counts.get(&condition).copied().unwrap_or_default();
-    let at_risk: usize = Condition::ALL.into_iter().filter(|c| is_at_risk(*c)).map(count).sum();
+    let at_risk: usize = Condition::ALL.into_iter().filter(|c| c.is_at_risk()).map(count).sum();
     let counts = BTreeMap::from(Condition::ALL.map(|c| (c.as_str(), count(c))));
     let newest = sight.vms().filter_map(|(_, _, protection)| protection?.newest_ms).max();
     let list = |vms: Vec<rpc::Vm>| vms.iter().map(json::vm).collect::<Vec<_>>();
@@ -210,7 +206,7 @@ pub(super) async fn overview(call: Call) -> Answer {
     let shown = json::status(&status);
     Ok(json_of(json!({
         "now_unix_ms": call.console.now_ms(), "total": state.vms.len(), "counts": counts, "at_risk": at_risk,
-        "vms": list(sight.worst(is_at_risk, NAMED)), "newest_point_unix_ms": newest.unwrap_or_default(),
+        "vms": list(sight.worst(Condition::is_at_risk, NAMED)), "newest_point_unix_ms": newest.unwrap_or_default(),
         "protected": list(sight.worst(|condition| condition == Condition::Protected, PROTECTED)),
         "jobs": running.map(|job| json::job(&job)).collect::<Vec<_>>(),
         "jobs_running": status.jobs_running, "alarms": shown["alarm_list"], "room": room(&call.console, &status),

@@ -178,7 +178,7 @@ impl Leader {
         let Some(keys) = self.keys().filter(|_| ask) else { return Ok(()) };
         let writer =
             WriterId::of(self.settings.fabric, &format!("coordinator-{}", self.settings.id));
-        let sealer = Sealer::new(Arc::clone(&keys.shared().keys), writer);
+        let sealer = Sealer::new(Arc::clone(&keys.first().keys), writer);
         let mut records = Vec::with_capacity(removing.len());
         for (point, Removing { at_ms, .. }) in removing {
             match (Removal { point, removed_unix_ms: at_ms }).seal(&sealer) {

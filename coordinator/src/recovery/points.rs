@@ -79,7 +79,7 @@ impl<'a> RootKeys<'a> {
 
     /// How the catalogue names the domain. `None`: the shared one.
     fn own(&self, domain: DomainId) -> Option<DomainId> {
-        (domain != self.ring.shared().keys.domain).then_some(domain)
+        (domain != self.ring.first().keys.domain).then_some(domain)
     }
 
     fn sealer(&self, domain: DomainId) -> Result<Sealer, KeysError> {

@@ -28,6 +28,11 @@ pub(crate) enum Condition {
 }
 
 impl Condition {
+    /// Whether operators should look at the VM.
+    pub(crate) fn is_at_risk(self) -> bool {
+        self < Self::Copy
+    }
+
     /// All conditions.
     pub(crate) const ALL: [Self; 11] = [
         Self::Failing,
