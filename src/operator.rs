@@ -398,6 +398,13 @@ impl Operator {
         ask!(self, restore, request)
     }
 
+    pub(crate) async fn restore_files(
+        &self,
+        request: rpc::RestoreFilesRequest,
+    ) -> Result<rpc::Job, Status> {
+        ask!(self, RestoresClient, restore_files, request)
+    }
+
     /// Returns what a restore of many VMs would do, without starting it.
     pub(crate) async fn plan_restores(
         &self,

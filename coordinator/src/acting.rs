@@ -136,6 +136,9 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
         Work::Restore(restore) => {
             let point = state.points.get(&restore.point);
             let of = point.map_or_else(vm, |point| point.vm_name.clone());
+            if let Some(files) = restore.describe_files() {
+                return ("restore files".to_owned(), format!("{of}: {files}"));
+            }
             let action = if restore.overwrite { "restore over" } else { "restore" };
             let object = if of == restore.name { of } else { format!("{of} as {}", restore.name) };
             (action.to_owned(), format!("{object} on {}", restore.host))

@@ -26,6 +26,7 @@ mod disks;
 mod error;
 mod export;
 mod files;
+pub(crate) mod guest_files;
 mod instant;
 mod plan;
 mod progress_file;
@@ -73,6 +74,17 @@ pub struct Reader {
     pub stats: Arc<Stats>,
 }
 
+impl Reader {
+    fn of(context: &JobContext, stats: &Arc<Stats>) -> Self {
+        Self {
+            store: context.store.clone(),
+            sealer: context.sealer.clone(),
+            pool: context.pool.clone(),
+            stats: stats.clone(),
+        }
+    }
+}
+
 /// Reads a manifest.
 ///
 /// # Errors
@@ -109,12 +121,7 @@ async fn restore(
     stats: &Arc<Stats>,
 ) -> Outcome {
     let mut warnings = Vec::new();
-    let reader = Reader {
-        store: context.store.clone(),
-        sealer: context.sealer.clone(),
-        pool: context.pool.clone(),
-        stats: stats.clone(),
-    };
+    let reader = Reader::of(context, stats);
     let result = restore_vm(context, message, &vm, work, &reader, &mut warnings).await;
     let restored = |guid| Some(VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary });
     match result {

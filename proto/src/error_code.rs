@@ -101,6 +101,7 @@ codes! {
     VM_BUSY = "OUT-N-0023", Retry, "Another operation on the VM is under way.", "Nothing: it is waited for, and the run is repeated after it.";
     REPLICA_STATE = "OUT-N-0024", Retry, "Hyper-V Replica does not allow a backup of this VM now.", "Do what the sentence says for the state that it names; the run is repeated.";
     NOT_BOOTED = "OUT-N-0025", Refused, "The VM was restored and started, and was not seen to boot in time.", "Look at what the reason says of its console and screen; the restored VM is there and runs as far as it got.";
+    FILES_NOT_RESTORED = "OUT-N-0026", Refused, "Files could not be restored into a VM or onto a host.", "`outrider job show JOB` has the reasons. Correct them and restore those files again, or restore them to your own machine.";
     COMMAND_FAILED = "OUT-N-0032", Retry, "A command that the group wants to run before its backups failed.", "Look at the command's output in the job (`outrider job show JOB`); repair it on the host, or let the group go on without it (`--before-must-succeed=false`).";
     SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to run the same command under their own name within seven days.";
     HOURS_OVER = "OUT-N-0121", Retry, "The backup was stopped at the end of its group's hours.", "Nothing: it continues in the next hours and does not send again what storage has. If it never ends, give the group longer hours, or turn `--stop-at-end` off.";

@@ -3,6 +3,7 @@
 
 mod get;
 mod list;
+mod remote;
 mod restore;
 mod search;
 pub(crate) mod shown;

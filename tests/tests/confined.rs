@@ -104,6 +104,7 @@ async fn a_person_confined_to_groups_finds_no_trace_of_other_vms() {
         ("/restores/plan", json!({ "point_id": point }), 404),
         ("/restores", json!({ "vm": "payroll", "name": "mine" }), 404),
         ("/restores", json!({ "vm": "webshop", "replace": key }), 404),
+        ("/files/restore", json!({ "point": point, "paths": ["/etc"], "folder": "/" }), 404),
         ("/restores/plan", json!({ "vm": "webshop" }), 200),
     ] {
         let answer = ann.ask("POST", &format!("/api/v1{path}"), Some(&body.to_string()));

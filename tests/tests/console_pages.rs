@@ -41,6 +41,37 @@ pub(crate) async fn find_fstab(
     password: &str,
     vm: &str,
 ) -> serde_json::Value {
+    let browser = search_fstab(place, name, password, vm).await;
+    picture(&browser, "files");
+    is_open_to_all(&browser, "files");
+    let download =
+        "return fetch(document.querySelector('td a[download]').href).then((file) => file.text())";
+    browser.script(download).expect("a download")
+}
+
+/// Restores that file into `/srv` of the VM.
+pub(crate) async fn restore_fstab(
+    place: std::net::SocketAddr,
+    name: &str,
+    password: &str,
+    vm: &str,
+) {
+    let browser = search_fstab(place, name, password, vm).await;
+    browser.press("Restore into VM").await;
+    browser.fill("folder", "/srv").await;
+    picture(&browser, "into-vm");
+    is_open_to_all(&browser, "into-vm");
+    browser.press("Copy").await;
+    browser.shows("/etc/fstab to /srv/outrider-").await;
+    picture(&browser, "into-vm-job");
+}
+
+async fn search_fstab(
+    place: std::net::SocketAddr,
+    name: &str,
+    password: &str,
+    vm: &str,
+) -> Browser {
     let browser = Browser::open(1024, 768, false);
     log_in(&browser, place, name, password).await;
     browser.press(vm).await;
@@ -48,11 +79,7 @@ pub(crate) async fn find_fstab(
     browser.fill("search", "fstab").await;
     browser.reach("Find").await;
     browser.shows("/etc/fstab").await;
-    picture(&browser, "files");
-    is_open_to_all(&browser, "files");
-    let download =
-        "return fetch(document.querySelector('td a[download]').href).then((file) => file.text())";
-    browser.script(download).expect("a download")
+    browser
 }
 
 /// Saves a screenshot if `OUTRIDER_PICTURES` names a folder.

@@ -26,6 +26,7 @@ mod events;
 mod events_with_lab;
 mod facts_with_lab;
 mod files;
+mod files_by_hosts;
 mod first_hour;
 mod groups;
 mod handover;

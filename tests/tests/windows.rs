@@ -50,6 +50,14 @@ async fn a_windows_agent_backs_up_and_restores_a_vm_and_hands_over_to_a_linux_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_windows_agent_restores_files_into_a_vm_and_onto_its_host() {
+    if windows_program("files").is_some() && crate::page_files::have_tools() {
+        crate::files_by_hosts::both_ways(Plan { windows_hosts: vec!["alpha".into()], ..plan() })
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_a_windows_without_hyperv_the_agent_joins_and_says_what_is_missing() {
     let Some(program) = windows_program("no Hyper-V") else { return };
     let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..plan() }).await;

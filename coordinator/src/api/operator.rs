@@ -11,6 +11,7 @@ mod names;
 mod offline;
 mod orphans;
 mod refusals;
+mod restore_files;
 mod restore_many;
 mod restore_plan;
 mod restores;

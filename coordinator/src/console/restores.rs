@@ -6,6 +6,7 @@ use outrider_proto::json;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_proto::rpc::plans_server::Plans;
+use outrider_proto::rpc::restores_server::Restores;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -85,5 +86,29 @@ pub(super) async fn plan(call: Call) -> Answer {
 pub(super) async fn start(call: Call) -> Answer {
     let request = call.ask(request(&call).await?);
     let job = call.console.operator.restore(request).await?.into_inner();
+    Ok(json_of(json!({ "job": json::job(&job) })))
+}
+
+/// The options of `outrider files restore --into-vm`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct WantedFiles {
+    point: String,
+    vm: String,
+    paths: Vec<String>,
+    disk: u32,
+    volume: String,
+    folder: String,
+}
+
+pub(super) async fn files(call: Call) -> Answer {
+    let WantedFiles { point, vm, paths, disk, volume, folder } = call.json()?;
+    let request = rpc::RestoreFilesRequest {
+        point_id: call.sight().await?.point(&point, &vm)?.id.to_string(),
+        files: Some(rpc::WantedFiles { paths, disk, volume }),
+        folder,
+        ..Default::default()
+    };
+    let job = call.console.operator.restore_files(call.ask(request)).await?.into_inner();
     Ok(json_of(json!({ "job": json::job(&job) })))
 }

@@ -100,6 +100,7 @@ routes! {
     GET "/files", RESTORES, "volumes in a recovery point (`point`, or `vm` for the newest), or a directory; `disk`, `volume`, `path`", files::list;
     GET "/files/search", RESTORES, "files by `name`, on all volumes or below `path`", files::search;
     GET "/files/download", RESTORES, "the file at `path`, or the folder as a zip archive", files::download;
+    POST "/files/restore", RESTORES, "restore `paths` of `point` or `vm` into a new folder below `folder` in the running VM; `disk`, `volume`", restores::files;
     GET "/events", VIEWER, "server-sent events: `job` with a job that changed, `changed` with what to ask for again", events::stream;
     GET "/audit", AUDITOR, "who did what, newest first; `before`, `limit`; `format` `csv` has all, oldest first", people::audit;
     GET "/users", ADMIN, "users", people::users;
@@ -178,6 +179,7 @@ mod tests {
             ("POST /restores/plan", UserRole::RestoreOperator),
             ("GET /files", UserRole::RestoreOperator),
             ("GET /files/search", UserRole::RestoreOperator),
+            ("POST /files/restore", UserRole::RestoreOperator),
             ("GET /files/download", UserRole::RestoreOperator),
             ("POST /groups", UserRole::Admin),
             ("PATCH /groups/{group}", UserRole::Admin),

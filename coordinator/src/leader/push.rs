@@ -236,10 +236,23 @@ fn work(work: &Work, policy: &Policy) -> WireWork {
             read_bytes: READ_BYTES,
             ..(&policy.options).into()
         }),
-        Work::Restore(r) if r.test.is_some() => WireWork::TestRestore(restore(r)),
-        Work::Restore(r) if r.undo.is_some() && r.instant => WireWork::DiscardRestore(restore(r)),
-        Work::Restore(r) if r.undo.is_some() => WireWork::UndoRestore(restore(r)),
-        Work::Restore(r) => WireWork::Restore(restore(r)),
+        Work::Restore(r) => match &r.files {
+            Some(files) => WireWork::RestoreFiles(rpc::FilesWork {
+                manifest_id: r.manifest.to_string(),
+                files: Some(rpc::WantedFiles {
+                    paths: files.paths.clone(),
+                    disk: files.disk,
+                    volume: files.volume.clone(),
+                }),
+                folder: r.folder.clone(),
+                into_vm: files.into_vm,
+                undo: r.undo.is_some(),
+            }),
+            None if r.test.is_some() => WireWork::TestRestore(restore(r)),
+            None if r.undo.is_some() && r.instant => WireWork::DiscardRestore(restore(r)),
+            None if r.undo.is_some() => WireWork::UndoRestore(restore(r)),
+            None => WireWork::Restore(restore(r)),
+        },
         Work::Cleanup { why } => WireWork::Cleanup(rpc::CleanupWork { why: why.clone() }),
     }
 }

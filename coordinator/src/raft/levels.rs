@@ -66,6 +66,8 @@ pub(crate) const LOGINS: u32 = 7;
 pub(crate) const INHERITING: u32 = 7;
 /// Since this level, the state knows copies of VMs that run on other hosts.
 pub(crate) const COPIES: u32 = 7;
+/// Since this level, hosts restore single files.
+const FILES: u32 = 7;
 
 /// The level of a command. The match lists every variant, so that a new one does not compile
 /// without a level.
@@ -111,6 +113,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         Change::CreateGroup(group) => of_policy(&group.policy),
         Change::EditGroup { policy, .. } => of_policy(policy),
         Change::CreateJob(job) => match &job.work {
+            Work::Restore(restore) if restore.files.is_some() => FILES,
             Work::Restore(restore) if restore.test.is_some() => PROOFS,
             _ => 0,
         },

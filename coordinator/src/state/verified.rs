@@ -98,7 +98,10 @@ impl State {
         let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
         // These read only a part of the point.
-        let partial = restore.overwrite || restore.instant || !restore.checkpoint.is_empty();
+        let partial = restore.overwrite
+            || restore.instant
+            || !restore.checkpoint.is_empty()
+            || restore.files.is_some();
         if partial || restore.only_discards() || !report.data_safe {
             return;
         }

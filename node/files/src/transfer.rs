@@ -127,6 +127,24 @@ pub struct Report {
 }
 
 impl Report {
+    /// The intended differences from the guest's files, with at most `named` changed names.
+    #[must_use]
+    pub fn notes(&self, named: usize) -> Vec<String> {
+        let renamed = self.renamed.iter().take(named);
+        let renamed = renamed.map(|(path, name)| format!("{path} is called {name:?} here"));
+        let counts = [
+            (self.renamed.len().saturating_sub(named) as u64, "more names were changed"),
+            (self.links_out, "symbolic links lead out of what was restored"),
+            (self.special, "devices, pipes and sockets were left out"),
+            (
+                self.streams,
+                "alternate streams were left out; `outrider files get FILE:STREAM` reads one",
+            ),
+        ];
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        renamed.chain(counts.map(|(count, text)| format!("{count} {text}"))).collect()
+    }
+
     fn problem(&mut self, names: &[Name], why: String) {
         self.problem_count += 1;
         if self.problems.len() < KEPT {

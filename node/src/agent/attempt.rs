@@ -100,6 +100,9 @@ async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Sta
         Some(Work::UndoRestore(work) | Work::DiscardRestore(work)) => {
             restore::undo(context, &vm, work).boxed().await
         }
+        Some(Work::RestoreFiles(work)) => {
+            restore::guest_files::run(context, message, vm.guid, work, stats).boxed().await
+        }
         None => Outcome::failed(
             JobError::Message(model::FieldError {
                 message: "JobLease",

@@ -64,6 +64,14 @@ pub enum HypervisorError {
         /// Id of the VM.
         vm: VmGuid,
     },
+    /// A file cannot be copied into a guest.
+    #[error("cannot copy the file into VM {vm}: {why}")]
+    GuestCopy {
+        /// Id of the VM.
+        vm: VmGuid,
+        /// The reason, and what to do.
+        why: &'static str,
+    },
     /// Another recovery checkpoint was made first; a VM can have only one at a time.
     #[error("VM {vm} got another recovery checkpoint, {name:?}, before Outrider's could be made")]
     Occupied {

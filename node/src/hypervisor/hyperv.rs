@@ -9,6 +9,7 @@
 //! | `reference_point`, `changes` | resilient change tracking |
 //! | `inventory`, `watch`, `cluster` | the VMs and cluster members, and how they change |
 //! | `leftovers` | leftovers of backups, of all products |
+//! | `guest_files` | copies files into running guests |
 //! | `networks` | networks that the cluster reserves for itself |
 //! | `facts`, `disks`, `volumes` | what the consistency plan and the prechecks decide on |
 //! | `contract` | the WMI classes and properties that the agent needs: for `node doctor` and the documentation |
@@ -27,6 +28,7 @@ pub mod contract;
 mod disks;
 mod facts;
 mod group;
+mod guest_files;
 mod heartbeat;
 mod import;
 mod inventory;
@@ -308,6 +310,26 @@ impl Lifecycle for HyperV {
     ) -> Result<Booting, HypervisorError> {
         self.start_vm(lease, vm).await?;
         self.wait_for_heartbeat(lease, vm, check).await
+    }
+
+    async fn guest_copy_obstacle(
+        &self,
+        vm: VmGuid,
+    ) -> Result<Option<&'static str>, HypervisorError> {
+        match self.file_service(vm).await {
+            Err(HypervisorError::GuestCopy { why, .. }) => Ok(Some(why)),
+            found => found.map(|_| None),
+        }
+    }
+
+    async fn copy_into_guest(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        file: &Path,
+        folder: &str,
+    ) -> Result<(), HypervisorError> {
+        self.copy_file(lease, vm, file, folder).await
     }
 
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {

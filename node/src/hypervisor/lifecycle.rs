@@ -193,6 +193,29 @@ pub trait Lifecycle: HostView {
         })
     }
 
+    /// Why [`Self::copy_into_guest`] cannot work for this VM now, and what to do.
+    async fn guest_copy_obstacle(
+        &self,
+        _vm: VmGuid,
+    ) -> Result<Option<&'static str>, HypervisorError> {
+        Ok(Some(
+            "only Hyper-V supports this; use `outrider files restore ... --tar - | ssh VM tar -xpC DIR`",
+        ))
+    }
+
+    /// Copies a file of the host into a folder of a running guest, which is created if necessary. It
+    /// keeps its name, and replaces a file of that name.
+    async fn copy_into_guest(
+        &self,
+        _lease: &Lease,
+        vm: VmGuid,
+        _file: &Path,
+        _folder: &str,
+    ) -> Result<(), HypervisorError> {
+        let why = self.guest_copy_obstacle(vm).await?.unwrap_or_default();
+        Err(HypervisorError::GuestCopy { vm, why })
+    }
+
     /// Turns a VM off at once (its disks are about to be replaced).
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
 

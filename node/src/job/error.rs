@@ -146,6 +146,9 @@ pub enum JobError {
     /// The restored VM exists, but no sign of a successful boot was seen.
     #[error("{0}")]
     NotBooted(String),
+    /// Files could not be restored into a VM or onto the host.
+    #[error("{0}")]
+    Files(String),
     /// The recovery point lacks data that a restore needs.
     #[error("{0}")]
     Unrestorable(String),
@@ -236,6 +239,7 @@ impl JobError {
             Self::Unclear { .. } => error_code::HOST_UNCLEAN,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::Unfit(_) => error_code::HOST_UNFIT,
+            Self::Files(_) => error_code::FILES_NOT_RESTORED,
             Self::NotBooted(_) => error_code::NOT_BOOTED,
             Self::File { .. } => error_code::LOW_SPACE,
             Self::Pipeline(_)

@@ -13,6 +13,7 @@ use outrider_files::transfer::Target;
 use outrider_files::{Place, Report, transfer};
 use serde_json::json;
 
+use super::remote::Remote;
 use super::source::{Opened, Source, warn};
 use crate::cli::Done;
 use crate::output::{self, bytes};
@@ -35,6 +36,8 @@ pub(crate) struct Args {
     #[arg(long, requires = "dir")]
     owners: bool,
     #[command(flatten)]
+    remote: Remote,
+    #[command(flatten)]
     source: Source,
 }
 
@@ -53,7 +56,10 @@ struct To {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
-    let Args { paths, to, overwrite, owners, source } = args;
+    let Args { paths, to, overwrite, owners, remote, source } = args;
+    if let Some(dir) = to.dir.as_deref().filter(|_| remote.is_wanted()) {
+        return Box::pin(remote.restore(source, &paths, dir, json)).await;
+    }
     let stdout = [&to.zip, &to.tar].into_iter().flatten().any(|file| is_stdout(file));
     if json && stdout {
         return Err(Failure::usage(
@@ -177,7 +183,7 @@ fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
     } else {
         println!("{summary}");
     }
-    notes(report);
+    report.notes(SHOWN).iter().for_each(|note| eprintln!("note: {note}"));
     if whole {
         return Ok(ExitCode::SUCCESS);
     }
@@ -189,25 +195,4 @@ fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
     }
     Err(Failure::new(format!("{} files or folders could not be restored", report.problem_count))
         .hint("All others are there. After mending the cause run the same command again."))
-}
-
-/// Prints the intended differences from the guest's files.
-fn notes(report: &Report) {
-    for (path, name) in report.renamed.iter().take(SHOWN) {
-        eprintln!("note: {path} is called {name:?} here");
-    }
-    if report.renamed.len() > SHOWN {
-        eprintln!("note: and {} more names; --json lists them", report.renamed.len() - SHOWN);
-    }
-    let note = |count: u64, text: &str| {
-        if count > 0 {
-            eprintln!("note: {count} {text}");
-        }
-    };
-    note(report.links_out, "symbolic links lead out of what was restored");
-    note(report.special, "devices, pipes and sockets were left out");
-    note(
-        report.streams,
-        "alternate streams were left out; `outrider files get FILE:STREAM` reads one",
-    );
 }

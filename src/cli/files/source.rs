@@ -14,28 +14,28 @@ const MEMORY: usize = 128 << 20;
 #[derive(Debug, Args)]
 pub(super) struct Source {
     #[command(flatten)]
-    which: Which,
+    pub(super) which: Which,
     /// Only this disk of the VM: its number from 1
     #[arg(long, value_name = "N")]
-    disk: Option<usize>,
+    pub(super) disk: Option<usize>,
     /// Only this volume, as `files ls` names it
     #[arg(long, value_name = "NAME")]
-    volume: Option<String>,
+    pub(super) volume: Option<String>,
     #[command(flatten)]
     offline: Offline,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Which {
+pub(super) struct Which {
     /// A recovery point
     #[arg(long)]
-    point: Option<String>,
+    pub(super) point: Option<String>,
     /// The newest recovery point of a VM (name or id)
     #[arg(long)]
-    vm: Option<String>,
+    pub(super) vm: Option<String>,
 }
 
 /// An open recovery point.

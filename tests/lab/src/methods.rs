@@ -3,6 +3,7 @@
 
 mod args;
 mod cluster;
+mod guest_files;
 mod image;
 mod security;
 mod snapshot;
@@ -190,6 +191,9 @@ async fn dispatch(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
             system::call(cluster, call).unwrap_or_else(|| Err(unknown()))
         }
         "Msvm_SecurityService" => security::call(cluster, call).unwrap_or_else(|| Err(unknown())),
+        "Msvm_GuestFileService" if call.method == "CopyFilesToGuest" => {
+            guest_files::copy(cluster, call, &target)
+        }
         "Msvm_ConcreteJob" if call.method == "GetErrorEx" => Ok(job_errors(cluster, &target)),
         _ => Err(unknown()),
     }

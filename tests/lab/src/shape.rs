@@ -14,6 +14,8 @@ pub struct VmShape {
     pub guest_os: Option<(String, String)>,
     /// EnabledState and OperationalStatus of the backup component.
     pub backup_service: Option<(u16, [u16; 2])>,
+    /// EnabledState and OperationalStatus of the Guest Service Interface.
+    pub guest_service: Option<(u16, [u16; 2])>,
     /// EnabledState and OperationalStatus of the heartbeat component.
     pub heartbeat_service: Option<(u16, [u16; 2])>,
     /// EnabledState and OperationalStatus of the Data Exchange component.
@@ -83,6 +85,7 @@ pub struct NetworkShape {
 pub(crate) struct Shape {
     pub(crate) guest_os: (String, String),
     pub(crate) backup_service: Option<(u16, [u16; 2])>,
+    pub(crate) guest_service: Option<(u16, [u16; 2])>,
     pub(crate) heartbeat_service: Option<(u16, [u16; 2])>,
     pub(crate) exchange_service: Option<(u16, [u16; 2])>,
     pub(crate) services_version: u16,
@@ -102,6 +105,7 @@ impl Default for Shape {
         Self {
             guest_os: ("Windows Server 2022 Datacenter".into(), "10.0.20348".into()),
             backup_service: None,
+            guest_service: None,
             heartbeat_service: None,
             exchange_service: None,
             services_version: 1,
@@ -123,6 +127,7 @@ impl Shape {
         let VmShape {
             guest_os,
             backup_service,
+            guest_service,
             heartbeat_service,
             exchange_service,
             services_version,
@@ -145,6 +150,7 @@ impl Shape {
         }
         set(&mut self.guest_os, guest_os);
         self.backup_service = backup_service.or(self.backup_service);
+        self.guest_service = guest_service.or(self.guest_service);
         self.heartbeat_service = heartbeat_service.or(self.heartbeat_service);
         self.exchange_service = exchange_service.or(self.exchange_service);
         set(&mut self.services_version, services_version);

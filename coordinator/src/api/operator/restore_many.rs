@@ -82,6 +82,15 @@ impl OperatorService {
 
 #[tonic::async_trait]
 impl Restores for OperatorService {
+    async fn restore_files(
+        &self,
+        request: Request<rpc::RestoreFilesRequest>,
+    ) -> Result<Response<rpc::Job>, Status> {
+        self.enter(&request).await?;
+        let job = self.read(|state| super::restore_files::job(state, request.into_inner()))?;
+        self.create(job).await.map(Response::new)
+    }
+
     async fn plan_restores(
         &self,
         request: Request<rpc::RestoresRequest>,

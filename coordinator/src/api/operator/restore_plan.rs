@@ -181,7 +181,11 @@ fn rate(state: &State) -> Option<u64> {
 /// When a restore completed, Unix milliseconds. `None` if it did not.
 fn ended(job: &Job) -> Option<u64> {
     match (&job.work, &job.stage) {
-        (Work::Restore(_), Stage::Ended { at_ms, end: End::Completed }) => Some(*at_ms),
+        (Work::Restore(restore), Stage::Ended { at_ms, end: End::Completed })
+            if restore.files.is_none() =>
+        {
+            Some(*at_ms)
+        }
         _ => None,
     }
 }

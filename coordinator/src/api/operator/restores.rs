@@ -67,6 +67,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         volume: String::new(),
         turn: None,
         undo: None,
+        files: None,
     };
     Ok(new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))))
 }

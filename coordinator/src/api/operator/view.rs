@@ -246,22 +246,23 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         Work::Cleanup { .. } => (String::new(), rpc::BackupKind::Unspecified),
     };
     let (target_name, instant) = match &job.work {
+        Work::Restore(restore) if restore.files.is_some() => (restore.folder.clone(), false),
         Work::Restore(restore) => (restore.name.clone(), restore.instant),
         Work::Backup { .. } | Work::Cleanup { .. } => Default::default(),
     };
     let point = job.committed.and_then(|id| state.points.get(&id));
     let why = match &job.work {
         Work::Backup { why, .. } | Work::Cleanup { why } => why.clone(),
-        Work::Restore(restore) if restore.undo.is_some() => {
+        Work::Restore(restore) if restore.undo.is_some() && restore.files.is_none() => {
             "a restore that was given up: its host removes what it wrote".to_owned()
         }
-        Work::Restore(restore) if restore.only_discards() => {
+        Work::Restore(restore) if restore.test.is_some() && restore.only_discards() => {
             "test restore: its VM is being removed".to_owned()
         }
         Work::Restore(restore) if restore.test.is_some() => {
             "test restore: its VM is removed after the check".to_owned()
         }
-        Work::Restore(_) => String::new(),
+        Work::Restore(restore) => restore.describe_files().unwrap_or_default(),
     };
     rpc::Job {
         why,
@@ -438,11 +439,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             unprotected: vms(
                 state,
                 &overview,
-                overview
-                    .worst(|condition| condition < Condition::Copy)
-                    .take(UNPROTECTED)
-                    .cloned()
-                    .collect(),
+                overview.worst(Condition::is_at_risk).take(UNPROTECTED).cloned().collect(),
             ),
         }
     })

@@ -43,11 +43,13 @@ impl State {
                 true => "; look whether the VM that it was to replace runs",
                 false => "",
             };
-            job.warnings.push(format!(
+            job.warnings.push(match restore.describe_files() {
+                Some(files) => format!("the restore of {files} may be incomplete; look into that folder"),
+                None => format!(
                 "what the restore wrote on host {} may still be there: look for a folder with a file `outrider-restore.json`, \
                  and remove it if no VM uses it{replaced}",
                 restore.host
-            ));
+            )});
         }
         self.jobs.end(id, ends, word, now);
         Some(Outcome::Done)

@@ -109,6 +109,9 @@ pub const CLASSES: &[Class] = &[
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List)], remark: "whether the guest can bring its data to rest", source: "R B" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_HeartbeatComponent", need: Helps,
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List)], remark: "whether a restored VM boots: 2 is taken for yes", source: "R B" },
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_GuestServiceInterfaceComponent", need: Helps,
+        properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List)], remark: "whether files can be restored into the guest; the reference lists neither state, so a copy is tried if they are missing", source: "R" },
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_GuestFileService", need: Helps, properties: &[], remark: "found through Msvm_RegisteredGuestService", source: "R" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_KvpExchangeComponent", need: Helps,
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List), ("GuestIntrinsicExchangeItems", List)],
         remark: "the guest's operating system; the list of keys is not settled: OSName and OSVersion are read, the rest is left", source: "R B" },
@@ -142,6 +145,9 @@ pub const METHODS: &[Method] = &[
     Method { class: "Msvm_VirtualSystemSnapshotService", name: "ConvertToReferencePoint", arguments: "AffectedSnapshot: reference",
         answer: "4096 with a job that names the reference point", unsure: "Server 2025 is said to name none: it is found by difference", source: "R S A N" },
     Method { class: "Msvm_VirtualSystemReferencePointService", name: "DestroyReferencePoint", arguments: "AffectedReferencePoint: reference", answer: "4096 with a job", unsure: "", source: "R A" },
+    Method { class: "Msvm_GuestFileService", name: "CopyFilesToGuest",
+        arguments: "CopyFileToGuestSettings[]: text of one Msvm_CopyFileToGuestSettingData with SourcePath, DestinationPath, CreateFullPath and OverwriteExisting true", answer: "0 or 4096",
+        unsure: "that DestinationPath is a folder for Linux guests; that Hyper-V may read `scratch_dir`", source: "R" },
     Method { class: "Msvm_ImageManagementService", name: "GetVirtualDiskChanges",
         arguments: "Path; LimitId: the change tracking id; ByteOffset, ByteLength: all of it, in halves where that is refused", answer: "ProcessedByteLength, ChangedByteOffsets[], ChangedByteLengths[]; repeated until all is processed; QueryChangesVirtualDisk is asked where the answer is of no use",
         unsure: "whether ids survive storage migration and applied checkpoints: the disk's identity and size are compared, and 0xC03A0029 and its kin read the disk in full", source: "R B N" },
@@ -191,7 +197,9 @@ mod tests {
 
     /// Classes that are only associations, are only written, or are read from another class's
     /// answer.
-    const NOT_QUERIED: [&str; 9] = [
+    const NOT_QUERIED: [&str; 11] = [
+        "Msvm_RegisteredGuestService",
+        "Msvm_CopyFileToGuestSettingData",
         "Msvm_VirtualSystemSettingDataComponent",
         "Msvm_SettingsDefineState",
         "Msvm_AffectedJobElement",

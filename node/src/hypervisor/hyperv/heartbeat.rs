@@ -68,6 +68,11 @@ fn is_in_contact(component: &Object) -> bool {
     component.u64("EnabledState") != Some(DISABLED) && status(component) == Some(OK)
 }
 
+/// Whether an integration service is known to be off or without contact.
+pub(super) fn is_silent(component: &Object) -> bool {
+    component.u64("EnabledState") == Some(DISABLED) || matches!(status(component), Some(12 | 13))
+}
+
 fn why(component: Option<&Object>) -> String {
     let Some(component) = component else {
         return "it has no heartbeat integration service".into();

@@ -10,7 +10,8 @@ use crate::shape::Device;
 use crate::wql::path_of;
 
 /// Integration components of a VM.
-pub(super) const COMPONENTS: [&str; 5] = [
+pub(super) const COMPONENTS: [&str; 6] = [
+    "Msvm_GuestServiceInterfaceComponent",
     "Msvm_VssComponent",
     "Msvm_HeartbeatComponent",
     "Msvm_ShutdownComponent",
@@ -51,6 +52,8 @@ pub(super) fn integration(vm: &Vm, class: &str) -> Object {
     ];
     let set = match class {
         "Msvm_VssComponent" => vm.shape.backup_service,
+        // It is off in a new VM.
+        "Msvm_GuestServiceInterfaceComponent" => vm.shape.guest_service.or(Some((3, [12, 2]))),
         "Msvm_HeartbeatComponent" => vm.shape.heartbeat_service,
         "Msvm_KvpExchangeComponent" => vm.shape.exchange_service,
         _ => None,

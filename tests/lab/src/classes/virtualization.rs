@@ -40,7 +40,7 @@ pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Ob
     if let Some((class, name)) = SERVICES.iter().find(|(c, _)| is(c)) {
         return Some(vec![service(class, name, host)]);
     }
-    if let Some(component) = COMPONENTS.iter().find(|c| is(c)) {
+    if let Some(component) = COMPONENTS.iter().chain(&["Msvm_GuestFileService"]).find(|c| is(c)) {
         return Some(here().map(|vm| integration(vm, component)).collect());
     }
     Some(if is("Msvm_ComputerSystem") {
@@ -117,6 +117,10 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
                     out.extend(COMPONENTS.iter().map(|c| integration(vm, c)));
                 }
             }
+        }
+        "Msvm_GuestServiceInterfaceComponent" if is("Msvm_RegisteredGuestService") => {
+            let own = all_vms().filter(|vm| source.str("SystemName") == Some(&vm.guid()));
+            out.extend(own.map(|vm| integration(vm, "Msvm_GuestFileService")));
         }
         VSSD => {
             let id = source.str("InstanceID").unwrap_or_default().to_owned();

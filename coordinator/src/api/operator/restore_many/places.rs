@@ -64,7 +64,7 @@ pub(super) enum Room {
 impl<'a> Places<'a> {
     pub(super) fn new(state: &State, rooms: &'a Rooms) -> Self {
         let mut places = Self { rooms: Some(rooms), ..Self::default() };
-        for job in state.jobs.unfinished() {
+        for job in state.jobs.restores() {
             if let Work::Restore(restore) = &job.work {
                 *places.restores.entry(restore.host.clone()).or_default() += 1;
             }

@@ -352,7 +352,11 @@ fn done(
 /// The parameters of a job that restores a VM for good.
 fn restore_of(job: &Job) -> Option<&Restore> {
     match &job.work {
-        Work::Restore(restore) if restore.test.is_none() && restore.undo.is_none() => Some(restore),
+        Work::Restore(restore)
+            if restore.test.is_none() && restore.undo.is_none() && restore.files.is_none() =>
+        {
+            Some(restore)
+        }
         _ => None,
     }
 }

@@ -1,9 +1,9 @@
-// Files of a recovery point: browse, search, download.
+// Files of a recovery point: browse, search, download, restore into the VM.
 
 import { ask, query as toQuery } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, moment } from "../format.js";
-import { badge, empty, may, newestGood, pointOption, table } from "../parts.js";
+import { action, badge, confirm, empty, field, may, newestGood, pointOption, table } from "../parts.js";
 import { t } from "../texts.js";
 
 /** Points in the list to choose from; older ones are on the page of the virtual machine. */
@@ -21,6 +21,16 @@ function below(path, name) {
 function download(place) {
   const url = `/api/v1/files/download${toQuery(place)}`;
   return h("a", { class: "button", href: url, download: "" }, t("download"));
+}
+
+function intoVm({ point, disk, volume, path }) {
+  return action(t("intoVm"), async () => {
+    const folder = h("input", { name: "folder", required: true, autofocus: true, placeholder: "C:\\Users\\anna" });
+    const content = field(t("intoVmFolder"), folder);
+    if (!(await confirm({ title: t("intoVm"), text: t("intoVmText", { path }), content, yes: t("intoVmStart"), kind: "primary" }))) return;
+    const { job } = await ask("POST", "/files/restore", { point, disk: Number(disk ?? 0), volume, paths: [path], folder: folder.value.trim() });
+    location.hash = `#/jobs/${job.job_id}`;
+  });
 }
 
 /** The folders above a place, each a link. */
@@ -52,7 +62,8 @@ function volumeTable(vm, point, volumes) {
   );
 }
 
-function entryTable(vm, entries, placeOf, showPath) {
+function entryTable(vm, entries, placeOf, showPath, runs) {
+  const buttons = (place) => h("span", { class: "buttons" }, download(place), runs && intoVm(place));
   const name = (entry) => {
     const text = showPath ? entry.path : entry.name;
     if (entry.kind === "directory") return h("a", { class: "name", href: address(vm, placeOf(entry)) }, `${text}/`);
@@ -63,7 +74,7 @@ function entryTable(vm, entries, placeOf, showPath) {
       { title: t("name"), main: true, cell: (entry) => [name(entry), (entry.error || entry.unreadable) && h("span", { class: "next" }, badge("warn", entry.error || entry.unreadable))] },
       { title: t("size"), number: true, cell: (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
       { title: t("changed"), cell: (entry) => (entry.modified ? moment(entry.modified) : "") },
-      { title: "", cell: (entry) => (["file", "directory"].includes(entry.kind) && !entry.error && !entry.unreadable ? download(placeOf(entry)) : null) },
+      { title: "", cell: (entry) => (["file", "directory"].includes(entry.kind) && !entry.error && !entry.unreadable ? buttons(placeOf(entry)) : null) },
     ],
     entries,
     { label: t("files") },
@@ -85,9 +96,9 @@ export const files = {
       Object.assign(place, { disk, volume, path: "/" });
       looked = { ...(await ask("GET", `/files${toQuery(place)}`)), alone: true };
     }
-    return { name, points, place, looked };
+    return { name, points, place, looked, runs: found?.state === "running" };
   },
-  render({ name, points, place, looked }, { vm }) {
+  render({ name, points, place, looked, runs }, { vm }) {
     const title = h("h1", null, t("filesOf", { vm: name }));
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     if (points.length === 0) return [title, h("p", null, t("noPoints"))];
@@ -121,7 +132,7 @@ export const files = {
       crumbs(vm, place),
       notes.map((note) => h("p", null, badge("warn", note))),
       looked.volumes && (looked.volumes.length ? volumeTable(vm, point, looked.volumes) : empty(t("noVolumes"))),
-      rows && (rows.length ? entryTable(vm, rows, placeOf, Boolean(wanted)) : h("p", { class: "quiet" }, t(wanted ? "nothingFound" : "emptyFolder"))),
+      rows && (rows.length ? entryTable(vm, rows, placeOf, Boolean(wanted), runs) : h("p", { class: "quiet" }, t(wanted ? "nothingFound" : "emptyFolder"))),
     ];
   },
 };

@@ -5,7 +5,7 @@ import { throughput } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filterForm } from "../filters.js";
 import { bytes, duration } from "../format.js";
-import { action, badge, confirm, empty, id, isOpen, jobProgress, jobState, may, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
+import { action, badge, confirm, empty, filesLink, id, isOpen, jobProgress, jobState, may, prose, restoreLink, table, vmName, vmPage, when } from "../parts.js";
 import { t, word } from "../texts.js";
 
 async function cancel(job) {
@@ -19,10 +19,12 @@ function cancelButton(job) {
   return isOpen(job) && may(needed) ? action(t("cancel"), () => cancel(job)) : null;
 }
 
+const FILES_NOT_RESTORED = "OUT-N-0026";
+
 /** Does again what failed: a backup at once, a restore after a look at its plan. */
 function again(job) {
   if (isOpen(job) || !["failed", "cancelled"].includes(job.state)) return null;
-  if (job.kind === "restore") return restoreLink(job.vm, job.point_id);
+  if (job.kind === "restore") return (job.error_code === FILES_NOT_RESTORED ? filesLink : restoreLink)(job.vm, job.point_id);
   return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
 }
 
@@ -116,6 +118,7 @@ export const job = {
       h("div", { class: "title" }, h("h1", null, `${word("kind", shown.kind)}: `, vmName(shown.vm, shown.vm_name)), jobState(shown), h("span", { class: "buttons" }, cancelButton(shown), again(shown))),
       isOpen(shown) ? jobProgress(shown) : shown.reason && h("p", null, prose(shown.reason)),
       h("div", null, throughput(shown)),
+      shown.kind === "restore" && shown.why ? h("p", { class: "notice" }, shown.why) : null,
       restored(shown),
       result && shown.kind === "backup" && h("p", { class: "buttons" }, result),
       h("dl", null, figures.map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value)))),

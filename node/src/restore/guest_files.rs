@@ -1,0 +1,198 @@
+//! Restores files of a guest into a new folder, on this host or in the running VM.
+
+mod into_vm;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use outrider_files::folder::{Folder, Options};
+use outrider_files::transfer::Target;
+use outrider_files::{Cause, Choice, RecordSource, Report, Volumes, transfer};
+use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::model::parse;
+use outrider_proto::record::Record;
+use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
+use tokio::runtime::Handle;
+
+use super::{Reader, blocking, fetch_manifest};
+use crate::job::{JobContext, JobError, Outcome};
+use crate::pipeline::Stats;
+use crate::store::StoreError;
+use into_vm::IntoVm;
+
+/// Memory for chunks that were read lately, in bytes.
+const MEMORY: usize = 64 << 20;
+/// Number of failed files that a job names.
+const NAMED: usize = 20;
+
+pub(crate) async fn run(
+    context: &JobContext,
+    message: &JobLease,
+    vm: VmGuid,
+    work: &FilesWork,
+    stats: &Arc<Stats>,
+) -> Outcome {
+    let mut warnings = Vec::new();
+    let error = if work.undo {
+        warnings
+            .push(format!("files that were restored before the job ended stay in {}", work.folder));
+        None
+    } else {
+        let attempt = Attempt {
+            context: context.clone(),
+            vm,
+            work: work.clone(),
+            resumes: message.attempt > 1,
+            stats: stats.clone(),
+            runtime: Handle::current(),
+            failure: Mutex::default(),
+        };
+        Arc::new(attempt).restore(&mut warnings).await.err()
+    };
+    // Another attempt may be using the folder.
+    let host_clean = !error.as_ref().is_some_and(JobError::is_superseded)
+        && remove(staging(context), &mut warnings).await;
+    Outcome {
+        data_safe: !work.undo && error.is_none(),
+        host_clean,
+        error,
+        warnings,
+        restored_vm: None,
+    }
+}
+
+/// The folder for files on their way into the VM.
+fn staging(context: &JobContext) -> PathBuf {
+    context.scratch.join(format!("files-{}", context.lease.job()))
+}
+
+async fn remove(folder: PathBuf, warnings: &mut Vec<String>) -> bool {
+    match tokio::fs::remove_dir_all(&folder).await {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            warnings.push(format!(
+                "temporary files stay in {} ({error}); remove that folder",
+                folder.display()
+            ));
+            false
+        }
+        _ => true,
+    }
+}
+
+struct Attempt {
+    context: JobContext,
+    vm: VmGuid,
+    work: FilesWork,
+    resumes: bool,
+    stats: Arc<Stats>,
+    runtime: Handle,
+    /// Set when storage has failed as a whole, so that not every further file waits for it.
+    failure: Mutex<Option<StoreError>>,
+}
+
+impl Attempt {
+    async fn restore(self: Arc<Self>, warnings: &mut Vec<String>) -> Result<(), JobError> {
+        let context = &self.context;
+        context.phase("restoring files");
+        if self.work.into_vm
+            && let Some(why) = context.hypervisor.guest_copy_obstacle(self.vm).await?
+        {
+            return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
+        }
+        let id = parse("FilesWork", "manifest_id", &self.work.manifest_id)?;
+        let manifest = fetch_manifest(&Reader::of(context, &self.stats), id).await?;
+        context.lease.wait_to_mutate().await?;
+        let disks =
+            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, MEMORY);
+        let attempt = Arc::clone(&self);
+        let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
+        context.lease.check()?;
+        if let Some(failure) = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            return Err(failure.into());
+        }
+        let (report, doubts) = copied?;
+        warnings.extend(doubts.into_iter().chain(report.notes(NAMED)));
+        warnings
+            .extend(report.problems.iter().take(NAMED).map(|(path, why)| format!("{path}: {why}")));
+        match report.problems.first() {
+            None => Ok(()),
+            Some((path, why)) => Err(JobError::Files(format!(
+                "{} files are in {}, and {} could not be restored; the first is {path}: {why}",
+                report.files + report.same,
+                self.work.folder,
+                report.problem_count
+            ))),
+        }
+    }
+
+    /// Copies the files. Also returns where the guest might see something else. Blocks.
+    fn copy(&self, volumes: &Volumes) -> Result<(Report, Vec<String>), JobError> {
+        let WantedFiles { paths, disk, volume } = self.work.files.clone().unwrap_or_default();
+        let choice = Choice {
+            disk: (disk > 0).then_some(disk as usize),
+            volume: Some(volume).filter(|name| !name.is_empty()),
+        };
+        let places = paths.iter().map(|path| volumes.locate(&choice, path.as_bytes(), false));
+        let places: Vec<_> = places.collect::<Result<_, _>>().map_err(|error| {
+            JobError::Files(format!(
+                "{error}; `outrider files find` shows paths with their volumes"
+            ))
+        })?;
+        let doubts =
+            places.iter().filter_map(|at| Some(format!("{}: {}", at.volume, at.volume.doubt()?)));
+        let mut doubts: Vec<String> = doubts.collect();
+        doubts.dedup();
+        let progress = &mut |so_far: &Report| Stats::set(&self.stats.read_bytes, so_far.bytes);
+        let report = transfer(&places, &mut *self.target()?, progress).map_err(JobError::Files)?;
+        Ok((report, doubts))
+    }
+
+    fn target(&self) -> Result<Box<dyn Target + '_>, JobError> {
+        if self.work.into_vm {
+            return Ok(Box::new(IntoVm::new(self)?));
+        }
+        let folder = Path::new(&self.work.folder);
+        let opened = make_private(folder, self.resumes)
+            .and_then(|()| Folder::open(folder, Options::default()));
+        Ok(Box::new(opened.map_err(|error| {
+            JobError::Files(format!(
+                "cannot create {} on host {}: {error}; name a folder that exists there",
+                folder.display(),
+                self.context.host
+            ))
+        })?))
+    }
+}
+
+/// Creates a folder that other users of a Linux host cannot enter. Windows passes the rights of the
+/// parent on.
+fn make_private(folder: &Path, may_exist: bool) -> std::io::Result<()> {
+    if !folder.has_root() {
+        return Err(ErrorKind::InvalidFilename.into());
+    }
+    if may_exist && folder.symlink_metadata().is_ok_and(|there| there.is_dir()) {
+        return Ok(());
+    }
+    let builder = &mut std::fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
+    builder.create(folder)
+}
+
+impl RecordSource for Attempt {
+    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause> {
+        self.context.lease.check()?;
+        let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(failure) = &*failure() {
+            return Err(failure.to_string().into());
+        }
+        self.runtime.block_on(self.context.store.get(ids)).map_err(|error| {
+            let cause = error.to_string().into();
+            if !matches!(error, StoreError::Missing { .. }) {
+                *failure() = Some(error);
+            }
+            cause
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! A running VM as the target of files. The hypervisor copies from the host, so each file is first
+//! written to the scratch folder, one at a time.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+
+use outrider_disk::guest::{Name, Stat};
+use outrider_files::Content;
+use outrider_files::folder::{Folder, Options};
+use outrider_files::names::Rules;
+use outrider_files::transfer::{Made, Target, TargetError};
+
+use super::{Attempt, make_private, staging};
+use crate::job::JobError;
+use crate::restore::remove_file;
+
+/// Space that stays free in the scratch folder, which is usually on the host's system disk.
+const RESERVE: u64 = 256 << 20;
+/// After so many failed copies in a row, the cause is the VM and not the files.
+const FAILURES: u32 = 5;
+
+pub(super) struct IntoVm<'a> {
+    attempt: &'a Attempt,
+    dir: PathBuf,
+    folder: Folder,
+    failures: u32,
+    /// Paths so far that another one could have become by escaping.
+    escaped: HashSet<Vec<u8>>,
+}
+
+impl<'a> IntoVm<'a> {
+    pub(super) fn new(attempt: &'a Attempt) -> Result<Self, JobError> {
+        let (context, job) = (&attempt.context, staging(&attempt.context));
+        let open = || {
+            std::fs::create_dir_all(&context.scratch)?;
+            let job = std::path::absolute(&job)?;
+            make_private(&job, true)?;
+            // The hypervisor may still be reading a file of an earlier attempt.
+            let dir = job.join(context.lease.epoch().to_string());
+            let folder = Folder::open(&dir, Options { overwrite: true, owners: false })?;
+            Ok(Self { attempt, dir, folder, failures: 0, escaped: HashSet::new() })
+        };
+        open().map_err(JobError::file("create", &job))
+    }
+}
+
+impl Target for IntoVm<'_> {
+    fn rules(&self) -> Rules {
+        Rules::Windows
+    }
+
+    /// The guest creates folders together with their files.
+    fn directory(&mut self, _: &[u8], _: &Stat) -> Result<(), TargetError> {
+        Ok(())
+    }
+
+    fn file(
+        &mut self,
+        path: &[u8],
+        stat: &Stat,
+        content: &Content<'_>,
+    ) -> Result<Made, TargetError> {
+        let Attempt { context, vm, work, runtime, .. } = self.attempt;
+        if path.contains(&b'%') && !self.escaped.insert(path.to_vec()) {
+            return Err(TargetError::This(
+                "another file got the same name; restore this one separately".into(),
+            ));
+        }
+        let needed = stat.size.saturating_add(RESERVE);
+        if outrider_process::fs::free_space(&self.dir).is_ok_and(|free| free < needed) {
+            return Err(TargetError::This(format!(
+                "it needs {} MiB of free space in `scratch_dir` of host {}",
+                needed.div_ceil(1 << 20),
+                context.host
+            )));
+        }
+        let path = format!("{}/{}", work.folder, String::from_utf8_lossy(path));
+        let (folder, name) = path.rsplit_once('/').unwrap_or_default();
+        self.folder.file(name.as_bytes(), &Stat { mode: None, ..stat.clone() }, content)?;
+        let file = self.dir.join(name);
+        let copied = runtime.block_on(context.hypervisor.copy_into_guest(
+            &context.lease,
+            *vm,
+            &file,
+            folder,
+        ));
+        remove_file(&file);
+        self.failures = if copied.is_ok() { 0 } else { self.failures + 1 };
+        match copied {
+            Ok(()) => Ok(Made::New),
+            Err(error) if self.failures < FAILURES => Err(TargetError::This(error.to_string())),
+            Err(error) => Err(TargetError::Ended(error.to_string())),
+        }
+    }
+
+    fn hard_link(&mut self, _: &[u8], _: &[u8]) -> Result<bool, TargetError> {
+        Ok(false)
+    }
+
+    fn symbolic_link(
+        &mut self,
+        _: &[u8],
+        _: &Stat,
+        _: &Name,
+        _: bool,
+    ) -> Result<Made, TargetError> {
+        Err(TargetError::This(
+            "links cannot be copied into a VM; create it there, or use --tar".into(),
+        ))
+    }
+
+    fn finish(&mut self) -> Result<Vec<(Vec<u8>, String)>, TargetError> {
+        Ok(Vec::new())
+    }
+}

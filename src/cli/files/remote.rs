@@ -1,0 +1,64 @@
+//! `outrider files restore --into-vm | --on-host`: a host restores the files, as a job.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+use outrider_proto::rpc;
+
+use super::source::Source;
+use crate::cli::{Done, job};
+use crate::output;
+use crate::report::{Failure, warn_of};
+
+#[derive(Debug, clap::Args)]
+#[group(multiple = false, conflicts_with_all = ["zip", "tar", "overwrite", "owners", "offline"])]
+pub(super) struct Remote {
+    /// DIR is in the running VM (Hyper-V); the files go into a new folder below it
+    #[arg(long)]
+    into_vm: bool,
+    /// DIR is on this host, or a share that it reaches; the files go into a new folder below it
+    #[arg(long, value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    on_host: Option<String>,
+}
+
+impl Remote {
+    pub(super) fn is_wanted(&self) -> bool {
+        self.into_vm || self.on_host.is_some()
+    }
+
+    pub(super) async fn restore(
+        self,
+        source: Source,
+        paths: &[OsString],
+        dir: &Path,
+        json: bool,
+    ) -> Done {
+        let files = rpc::WantedFiles {
+            paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
+            disk: source.disk.unwrap_or(0).try_into()?,
+            volume: source.volume.unwrap_or_default(),
+        };
+        let request = rpc::RestoreFilesRequest {
+            point_id: source.which.point.unwrap_or_default(),
+            vm: source.which.vm.unwrap_or_default(),
+            files: Some(files),
+            host: self.on_host.unwrap_or_default(),
+            folder: text(dir.as_os_str())?,
+        };
+        let operator = source.connection.open()?;
+        let job = operator.restore_files(request).await?;
+        let points = operator.points(&job.vm_name).await.unwrap_or_default();
+        warn_of(points.iter().find(|point| point.point_id == job.point_id));
+        if !json {
+            println!("job {} restores {}", job.job_id, output::plain(&job.why));
+        }
+        job::wait(&operator, job::Began { jobs: vec![job], skipped: Vec::new() }, None, json).await
+    }
+}
+
+fn text(path: &OsStr) -> Result<String, Failure> {
+    path.to_str().map(str::to_owned).ok_or_else(|| {
+        Failure::usage(format!("{} is not valid Unicode", path.display()))
+            .hint("Name the folder above it.")
+    })
+}
