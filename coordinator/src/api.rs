@@ -27,6 +27,13 @@ const MAX_MESSAGE: usize = 64 << 20;
 /// Messages queued for a client that reads a stream.
 const STREAM_QUEUE: usize = 64;
 
+/// Proves that this member leads, and waits until it is ready to answer as the leader.
+async fn leading(leader: &Leader) -> Result<(), Status> {
+    let term = leader.member().prove().await.map_err(|error| proposal(leader, error))?;
+    leader.introduce(term).await;
+    Ok(())
+}
+
 pub(crate) fn proposal(leader: &Leader, error: ProposeError) -> Status {
     match error {
         ProposeError::NotLeader { leader: address } => {

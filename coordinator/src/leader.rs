@@ -12,9 +12,9 @@ mod certificates;
 mod clocks;
 pub(crate) mod collecting;
 mod damage;
+mod introduction;
 mod keeping;
 mod layout;
-mod level;
 mod proofs;
 mod protection;
 mod pruning;
@@ -110,8 +110,8 @@ pub(crate) struct Leader {
     copies: Copies,
     /// Result of the last check of how VMs are protected.
     looked: protection::Looked,
-    /// The last term in which the other members were asked for their levels.
-    level_settled: tokio::sync::Mutex<Option<u64>>,
+    /// The last term for which [`Self::introduce`] has succeeded.
+    introduced: tokio::sync::Mutex<Option<u64>>,
 }
 
 /// What this member knows only while it leads.
@@ -187,7 +187,7 @@ impl Leader {
             metrics,
             board,
             copies: Copies::default(),
-            level_settled: tokio::sync::Mutex::default(),
+            introduced: tokio::sync::Mutex::default(),
             looked: protection::Looked::default(),
         };
         (Arc::new(leader), queue)
@@ -355,7 +355,7 @@ impl Leader {
             if !matches!(self.member.prove().await, Ok(proven) if proven == term) {
                 return;
             }
-            self.settle_level(term).await;
+            self.introduce(term).await;
             self.begin(term);
         }
         if let Err(error) = self.work(term).await {
@@ -398,16 +398,7 @@ impl Leader {
 
     /// Proposes the changes that are due.
     async fn work(&self, term: u64) -> Result<(), ProposeError> {
-        self.raise_level().await?;
-        let (member, address) = (self.settings.id, &self.settings.address);
-        if self.member.replica().read(|state| state.advertised.get(&member) != Some(address)) {
-            self.propose(Change::Advertise { member, address: address.clone() }).await?;
-        }
-        if let Some(authority) = &self.settings.enrolment
-            && self.member.replica().read(|state| state.enrolment.authority.is_none())
-        {
-            self.propose(Change::SetEnrolmentAuthority(Box::new(authority.clone()))).await?;
-        }
+        self.record_own().await?;
         if self.holders_of_lost_data().is_empty()
             && let Some(layout) = self
                 .member

@@ -40,7 +40,7 @@ fn code(status: &tonic::Status) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_is_there_within_three_seconds_and_knows_everything() {
+async fn a_new_leader_takes_over_and_knows_everything() {
     let mut fabric = Fabric::start(3).await;
     let agent = Agent::attach(&fabric, "hv1", 1).await;
     let vm = VmGuid::random();

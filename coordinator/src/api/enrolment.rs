@@ -61,7 +61,7 @@ impl Enrolment for EnrolmentService {
         }
         let signing = SigningRequest::parse(&r.signing_request).map_err(bad_request)?;
         let leader = &self.leader;
-        leader.member().prove().await.map_err(|error| super::proposal(leader, error))?;
+        super::leading(leader).await?;
         // Check this before a use of the token is consumed.
         let ready = leader.member().replica().read(|s| s.enrolment.authority.is_some());
         if !ready {
@@ -122,7 +122,7 @@ impl Certificates for CertificatesService {
             return Err(status(&DENIED, format!("{peer} may renew its own key only")));
         }
         let leader = &self.leader;
-        leader.member().prove().await.map_err(|error| super::proposal(leader, error))?;
+        super::leading(leader).await?;
         let key = hex::encode(signing.key_id());
         let caller = Shown { member: peer.to_string(), key };
         leader.member().replica().read(|state| caller.check(state))?;

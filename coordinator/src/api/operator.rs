@@ -87,9 +87,7 @@ impl OperatorService {
         if request.extensions().get::<peer::Inside>().is_some_and(|inside| inside.stale) {
             return Ok(peer);
         }
-        let proven = self.leader.member().prove().await;
-        let term = proven.map_err(|error| super::proposal(&self.leader, error))?;
-        self.leader.settle_level(term).await;
+        super::leading(&self.leader).await?;
         // A member that has just begun to lead may know only now that the certificate was revoked.
         guard::admit(self.leader.member().replica(), request)?;
         Ok(peer)

@@ -30,8 +30,7 @@ impl PeopleService {
     /// The name of the operator, if this member provably leads.
     async fn enter<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let peer = peer::require(request, Role::Operator)?;
-        let proven = self.leader.member().prove().await;
-        proven.map_err(|error| super::proposal(&self.leader, error))?;
+        super::leading(&self.leader).await?;
         guard::admit(self.leader.member().replica(), request)?;
         Ok(peer.to_string())
     }

@@ -1,0 +1,57 @@
+//! Records what a leader brings to the fabric: the [level](levels) of its release, its address, and its
+//! enrolment authority.
+
+use super::Leader;
+use crate::raft::{ProposeError, levels};
+use crate::state::Change;
+
+impl Leader {
+    /// Records it once a term, before any operator is answered. Otherwise a new fabric would refuse
+    /// commands and audit nothing for its first second.
+    pub(crate) async fn introduce(&self, term: u64) {
+        let mut introduced = self.introduced.lock().await;
+        if *introduced == Some(term) {
+            return;
+        }
+        if !self.has_reached_level() {
+            // The last round of questions may have come before the others started.
+            self.member.look_at_all().await;
+        }
+        *introduced = self.record_own().await.ok().map(|()| term);
+    }
+
+    /// Records whatever of it the state lacks.
+    pub(super) async fn record_own(&self) -> Result<(), ProposeError> {
+        self.raise_level().await?;
+        let (member, address) = (self.settings.id, &self.settings.address);
+        if self.member.replica().read(|state| state.advertised.get(&member) != Some(address)) {
+            self.member.propose(Change::Advertise { member, address: address.clone() }).await?;
+        }
+        if let Some(authority) = &self.settings.enrolment
+            && self.member.replica().read(|state| state.enrolment.authority.is_none())
+        {
+            self.member.propose(Change::SetEnrolmentAuthority(Box::new(authority.clone()))).await?;
+        }
+        Ok(())
+    }
+
+    /// Raises the level, unless a member runs an older release or does not answer.
+    async fn raise_level(&self) -> Result<(), ProposeError> {
+        if self.has_reached_level() {
+            return Ok(());
+        }
+        match self.member.propose(Change::RaiseLevel { level: levels::LEVEL }).await {
+            Ok(_) => {
+                // Agents attach again and report what the state did not take in below this level.
+                self.with_term(|term| term.agents.clear());
+                Ok(())
+            }
+            Err(ProposeError::Behind(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn has_reached_level(&self) -> bool {
+        self.member.replica().read(|state| state.members.level) >= levels::LEVEL
+    }
+}
