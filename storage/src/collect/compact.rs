@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
 use outrider_format::entry::padded;
 use outrider_format::footer::{Footer, FooterLine};
 use outrider_format::scan::{Extent, scan};
@@ -33,8 +34,10 @@ const SLACK: u64 = 16;
 /// An unsealed segment is sealed early for compaction only if it has at least this much garbage,
 /// bytes.
 const WORTHWHILE: u64 = 1 << 20;
-/// Bytes moved at once.
+/// The records in so many bytes of a segment are moved at once.
 const BATCH: u64 = 2 << 20;
+/// Batches that are read and verified while an earlier one is written.
+const READS: usize = 4;
 
 /// Space that an entry takes up in its segment, including its line in the footer, bytes.
 fn taken(at: &Location) -> u64 {
@@ -134,24 +137,18 @@ async fn one(
         blocking(move || left_in(&store, &File::open(path)?, file.len, number)).await?
     };
     let reader = Arc::new(SegmentReader::new(store.segments_dir()));
+    let read = |part: Vec<Location>| {
+        let reader = Arc::clone(&reader);
+        let one = move |at| reader.read(at).map(|(head, record)| Move::new(at, head, record));
+        blocking(move || part.into_iter().map(one).collect::<io::Result<Vec<Move>>>())
+    };
+    let parts = places.chunk_by(|a, b| a.offset / BATCH == b.offset / BATCH);
+    let parts: Vec<_> = parts.map(<[Location]>::to_vec).collect();
+    let mut parts = futures::stream::iter(parts).map(read).buffered(READS);
     let mut written = 0;
-    let mut rest = places.as_slice();
-    while !rest.is_empty() {
-        let (mut bytes, began) = (0, tokio::time::Instant::now());
-        let count = rest.iter().take_while(|at| {
-            let fits = bytes == 0 || bytes + u64::from(at.len) <= BATCH;
-            bytes += u64::from(at.len);
-            fits
-        });
-        let (part, later) = rest.split_at(count.count());
-        rest = later;
-        let (part, reader) = (part.to_vec(), Arc::clone(&reader));
-        let moves = blocking(move || {
-            part.into_iter()
-                .map(|at| reader.read(at).map(|(head, record)| Move::new(at, head, record)))
-                .collect::<io::Result<Vec<Move>>>()
-        })
-        .await?;
+    loop {
+        let began = tokio::time::Instant::now();
+        let Some(moves) = parts.try_next().await? else { break };
         let bytes: u64 = moves.iter().map(|one| taken(&one.from)).sum();
         store.relocate(moves).await.map_err(io::Error::other)?;
         written += bytes;
