@@ -439,7 +439,8 @@ async fn a_running_job_continues_under_the_next_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_another_kek_refuses_to_serve() {
     let mut fabric = Fabric::start(1).await;
-    fabric.leader().await;
+    // The facts have the public ticket key. A fabric without keys would accept any key-encryption key.
+    StorageNode::attach(&fabric, "s1", 1).await.facts().await;
     let error = fabric.restart_with_wrong_kek().await;
     let text = format!("{:#}", fake::chain(&error));
     assert!(text.contains("key-encryption key does not open"), "{text}");

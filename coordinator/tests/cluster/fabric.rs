@@ -30,7 +30,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::fake::eventually;
+use crate::fake::{DEADLINE, eventually};
 use crate::relay::Relay;
 
 /// Short, so that tests can wait for a lease to expire.
@@ -320,7 +320,7 @@ impl Fabric {
     pub(crate) async fn stop(&mut self, id: u64) {
         if let Some(member) = self.members.remove(&id) {
             member.token.cancel();
-            member.task.await.expect("no panic").expect("a clean end");
+            ended(member.task).await.expect("a clean end");
         }
     }
 
@@ -397,7 +397,7 @@ impl Fabric {
         std::fs::write(self.dir.path().join("kek"), kek.to_text().expose()).expect("written");
         let _ = self.launch(1).await;
         let member = self.members.remove(&1).expect("launched");
-        member.task.await.expect("no panic").expect_err("refuses")
+        ended(member.task).await.expect_err("refuses")
     }
 
     pub(crate) async fn shutdown(mut self) {
@@ -406,6 +406,11 @@ impl Fabric {
             self.stop(id).await;
         }
     }
+}
+
+async fn ended<T>(member: JoinHandle<T>) -> T {
+    let ended = tokio::time::timeout(DEADLINE, member).await;
+    ended.expect("the member ends in time").expect("no panic")
 }
 
 fn free_address() -> SocketAddr {

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 
 use crate::fabric::Fabric;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Repeats an attempt until it succeeds. Fails after a time limit.
 pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
