@@ -65,6 +65,8 @@ codes! {
     /// Too few storage nodes have joined for a first layout.
     NoLayout = "no-layout",
     StorageOffline = "storage-offline",
+    /// Some data is only on storage nodes that are offline.
+    StorageUnreadable = "storage-unreadable",
     StorageFull = "storage-full",
     /// A storage node will be full within days.
     StorageFills = "storage-fills",
@@ -116,6 +118,7 @@ impl Code {
             Self::NoMajority
                 | Self::FabricLost
                 | Self::NoLayout
+                | Self::StorageUnreadable
                 | Self::StorageFull
                 | Self::StorageReadOnly
                 | Self::CopiesMissing

@@ -140,12 +140,15 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     for labels in [
         "code='backup-failing', severity='critical'",
         "code='storage-offline'",
+        "code='storage-unreadable', severity='critical'",
         "code='host-silent'",
         "alertname='OutriderProcessAway', name='beta'",
     ] {
         prometheus.finds(&format!("ALERTS{{{labels}}}")).await;
     }
     assert_eq!(unreadable(), true, "the first screen does not promise a restore");
+    let status = fabric.operator.cli(&["status"]).stdout;
+    assert!(status.contains("1 protected (none can be restored"), "{status}");
     fabric.coordinators[0].kill();
     prometheus.finds("ALERTS{alertname='OutriderWithoutLeader'}").await;
 }

@@ -1,6 +1,6 @@
 //! Alarms that follow from the replicated state and from the members attached to the leader. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_process::config::ByteSize;
 use outrider_proto::rpc::StorageStatus;
@@ -68,6 +68,7 @@ pub(crate) fn seen(
             _ => alarms.extend(fills(name, status.and_then(Option::as_ref))),
         }
     }
+    alarms.extend(unreadable(state, storage).filter(|_| settled));
     for (name, host) in &state.hosts {
         if !host.up {
             alarms.push(Alarm::new(
@@ -97,6 +98,23 @@ pub(crate) fn seen(
     }
     alarms.extend(state.left_by_deleted().into_iter().map(|left| left.alarm()));
     alarms
+}
+
+/// The data of each VM is spread over all placement groups, so one without a replica stops all restores.
+fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) -> Option<Alarm> {
+    let layout = &state.storage.layout;
+    let name = |place: &u16| layout.nodes.get(usize::from(*place)).map(String::as_str);
+    let answers = |place: &u16| name(place).is_some_and(|name| storage.contains_key(name));
+    let silent = layout.pgs.iter().filter(|replicas| !replicas.iter().any(answers));
+    let nodes: BTreeSet<&str> = silent.flatten().filter_map(name).collect();
+    (!nodes.is_empty()).then(|| {
+        Alarm::new(
+            Code::StorageUnreadable,
+            "fabric",
+            "no VM can be restored or backed up now, because all copies of some data are on storage nodes that are not connected",
+            format!("start {}, and check the network", Vec::from_iter(nodes).join(", ")),
+        )
+    })
 }
 
 fn fills(name: &str, status: Option<&StorageStatus>) -> Option<Alarm> {

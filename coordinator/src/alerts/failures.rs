@@ -117,6 +117,7 @@ const OF_THE_FABRIC: &[(&str, Code, Harm)] = &[
     ("a host's clock is ahead", ClockOff, |s| s.host_clock_ms = 9_000),
     ("there is no layout", NoLayout, |s| s.w.state.storage.layout.pgs.clear()),
     ("a storage node is offline", StorageOffline, |s| { s.storage.remove("s1"); }),
+    ("all storage nodes are offline", StorageUnreadable, |s| s.storage.clear()),
     ("a storage node is full", StorageFull, |s| s.node().state = "full".into()),
     ("a storage node cannot write", StorageReadOnly, |s| s.node().state = "read-only".into()),
     ("a storage node is full in three days", StorageFills, |s| s.node().full_in_days = Some(3)),

@@ -13,6 +13,7 @@ use super::answer::{Answer, Failure, json_of};
 use super::call::Call;
 use super::{Console, jobs};
 use crate::acting::scope;
+use crate::alarms::Code;
 use crate::api::operator::Sight;
 use crate::schedule::protection::Condition;
 use crate::state::State;
@@ -179,19 +180,6 @@ fn pace(state: &State, now: u64) -> Option<u64> {
     (days >= 2).then(|| added / days)
 }
 
-/// Whether some data is only on storage nodes that are offline. The data of each VM is spread over
-/// all placement groups, so no restore would complete.
-fn is_unreadable(state: &State, status: &rpc::StatusReply) -> bool {
-    let nodes = status.storage.iter().filter_map(|node| node.node.as_ref());
-    let online: Vec<&String> = nodes.filter(|node| node.online).map(|node| &node.name).collect();
-    let layout = &state.storage.layout;
-    let answers = |place: &u16| {
-        layout.nodes.get(usize::from(*place)).is_some_and(|name| online.contains(&name))
-    };
-    // Only the leader knows which nodes are online.
-    !status.stale && layout.pgs.iter().any(|replicas| !replicas.iter().any(answers))
-}
-
 pub(super) async fn overview(call: Call) -> Answer {
     let sight = call.sight().await?;
     let status = rpc::StatusReply { unprotected: Vec::new(), ..reply(&call).await? };
@@ -211,7 +199,7 @@ pub(super) async fn overview(call: Call) -> Answer {
         "jobs": running.map(|job| json::job(&job)).collect::<Vec<_>>(),
         "jobs_running": status.jobs_running, "alarms": shown["alarm_list"], "room": room(&call.console, &status),
         "hosts_up": status.hosts_up, "hosts_down": status.hosts_down, "storage": shown["storage"],
-        "storage_unreadable": is_unreadable(state, &status),
+        "storage_unreadable": status.alarm_list.iter().any(|alarm| alarm.code == Code::StorageUnreadable.as_str()),
         "points": status.points, "moves": latest_moves(state, MOVES),
     })))
 }
