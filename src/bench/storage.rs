@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 use outrider_process::identity::Identity;
+use outrider_process::uncached;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::{self, FANOUT, Links};
 use outrider_proto::record::Record;
@@ -93,6 +94,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 
     let disk = rate(write_alone(&scratch.path().join("alone"), &records)?);
     let read = rate(read_alone(&scratch.path().join("alone"))?);
+    let uncached = read_uncached(&scratch.path().join("alone"))?.map(rate);
     std::fs::remove_dir_all(scratch.path().join("alone"))?;
     let quic = rate(network::quic(&nodes[0], &agent, &records).await?);
 
@@ -138,6 +140,8 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
             share: Some(Share { of: "the disk", whole: read, goal: 0.5 }),
         },
     ];
+    let uncached = uncached.map(|rate| Measure::alone("disk alone: read past the cache", rate));
+    measures.extend(uncached);
     let links = [
         ("write over 1 Gbit/s with 150 ms", 0.0, 0.8),
         ("the same with 0.1% of the packets lost", 0.001, 0.5),
@@ -255,6 +259,21 @@ fn read_alone(dir: &Path) -> Result<Duration, Failure> {
         while file.read(&mut buffer)? > 0 {}
     }
     Ok(began.elapsed())
+}
+
+/// The same as a storage node reads. `None` if the file system cannot bypass its cache.
+fn read_uncached(dir: &Path) -> Result<Option<Duration>, Failure> {
+    const PART: u64 = 4 << 20;
+    let began = Instant::now();
+    for entry in std::fs::read_dir(dir)? {
+        let file = File::open(entry?.path())?;
+        let len = file.metadata()?.len();
+        let read = |at: u64| uncached::read(&file, at, PART.min(len - at) as usize).is_some();
+        if !(0..len).step_by(PART as usize).all(read) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(began.elapsed()))
 }
 
 /// What a client does with storage nodes.

@@ -7,6 +7,7 @@
 pub(crate) mod collecting;
 mod committer;
 mod examining;
+mod reading;
 mod tables;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +16,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread::JoinHandle;
 
 use outrider_format::entry::{Name, Provenance};
-use outrider_format::segment;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::fs::{self, DirLock, FsError};
 use outrider_proto::digest::{Digest, IdRange};
@@ -26,7 +26,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{OpenError, StoreError};
-use crate::index::{ChunkIndex, IndexError, Location};
+use crate::index::{ChunkIndex, IndexError};
 use crate::losses::Losses;
 use crate::named::{NamedEntry, NamedTable};
 use crate::segment::disk::{Disk, SystemDisk};
@@ -35,7 +35,7 @@ use crate::segment::recovery::recover;
 use crate::segment::writer::{SegmentPlace, SegmentSet};
 
 use self::collecting::Condemned;
-use self::committer::{Command, Committer, FoundBy};
+use self::committer::{Command, Committer};
 
 /// Type of the chunk index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -309,23 +309,6 @@ impl Store {
         found.map_err(|e| self.shared.tables(&e))
     }
 
-    /// Reads a durable chunk; `None` if it is missing or unreadable. Damaged records are counted
-    /// and reported, and their ids are removed from the index before this returns.
-    ///
-    /// # Errors
-    /// [`StoreError::Tables`].
-    pub async fn get(&self, id: ChunkId) -> Result<Option<Record>, StoreError> {
-        loop {
-            let Some(at) = self.place(&id)? else { return Ok(None) };
-            let read = self.read(id, at, FoundBy::Id(id)).await;
-            // The record may have been moved to another segment in the meantime.
-            if read.is_some() || self.place(&id)?.is_none_or(|now| now == at) {
-                self.note_lost_segment(read.is_none(), at);
-                return Ok(read);
-            }
-        }
-    }
-
     /// Up to `limit` durable ids that follow `after` and are not greater than `last`, in order.
     /// Empty at the end.
     ///
@@ -409,25 +392,6 @@ impl Store {
         self.shared.named.get(space as u8, key).map_err(|e| self.shared.tables(&e))
     }
 
-    /// Reads a named record; `None` if it is unreadable. As with [`Store::get`], damaged records
-    /// are removed from the table.
-    pub async fn get_named(&self, space: Space, entry: &NamedEntry) -> Option<Record> {
-        let mut at = entry.location;
-        loop {
-            let found_by = FoundBy::Name { space: space as u8, key: entry.key.clone() };
-            let read = self.read(entry.id, at, found_by).await;
-            // The record may have been moved to another segment in the meantime.
-            let now = self.find_named(space, &entry.key).ok().flatten();
-            match now.filter(|now| now.id == entry.id && now.location != at) {
-                Some(now) if read.is_none() => at = now.location,
-                _ => {
-                    self.note_lost_segment(read.is_none(), at);
-                    return read;
-                }
-            }
-        }
-    }
-
     /// Bytes that the store may still take before it reaches its quota.
     #[must_use]
     pub fn quota_left(&self) -> u64 {
@@ -474,44 +438,6 @@ impl Store {
         {
             tracing::warn!(%error, "the tables were not flushed; the next start rebuilds what is missing");
         }
-    }
-
-    async fn read(&self, id: ChunkId, at: Location, found_by: FoundBy) -> Option<Record> {
-        use std::io::ErrorKind::{InvalidData, UnexpectedEof};
-        let reader = Arc::clone(&self.reader);
-        let read = tokio::task::spawn_blocking(move || reader.read(at)).await;
-        let why = match read {
-            Ok(Ok((_, record))) if record.id() == id => return Some(record),
-            Ok(Ok((_, other))) => format!("record {:?} is in its place", other.id()),
-            Ok(Err(error)) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
-                error.to_string()
-            }
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-                tracing::debug!(segment = %at.segment, "the segment was removed while it was read");
-                return None;
-            }
-            // The disk returned no data, so the record may be intact and readable later.
-            Ok(Err(error)) => return self.unreadable(at, &error),
-            Err(error) => return self.unreadable(at, &error),
-        };
-        let forgotten = self.ask(|done| Command::Damaged { found_by, at, why, done }).await;
-        if let Err(error) = forgotten {
-            tracing::error!(%error, segment = %at.segment, offset = at.offset, "a damaged record could not be taken out of the tables");
-        }
-        None
-    }
-
-    /// Reports a segment that the tables refer to but that has no file.
-    fn note_lost_segment(&self, unread: bool, at: Location) {
-        let path = |sealed| segment::path(&self.segments_dir(), at.segment, sealed);
-        if unread && !path(true).exists() && !path(false).exists() {
-            tracing::error!(segment = %at.segment, "a segment file is missing; restart this storage node, and the other replicas give it their copies");
-        }
-    }
-
-    fn unreadable(&self, at: Location, error: &dyn std::fmt::Display) -> Option<Record> {
-        tracing::error!(segment = %at.segment, offset = at.offset, %error, "a durable record cannot be read; a replica has to give its copy");
-        None
     }
 
     async fn ask<T>(

@@ -502,6 +502,23 @@ async fn a_rotten_record_is_forgotten_counted_once_and_taken_in_again() {
 }
 
 #[tokio::test]
+async fn records_that_are_read_together_keep_their_order_and_a_rotten_one_fails_alone() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::open(dir.path(), config(IndexKind::Memory)).expect("opened");
+    put(&store, 0..20).await;
+    store.sync().await.expect("synced");
+    rot(dir.path(), &record(2));
+    // Backwards, across segments, with a gap, one record twice, and one that was never stored.
+    let numbers: Vec<u32> = (0..20).rev().filter(|n| *n != 9).chain([11, 99]).collect();
+    let ids: Vec<_> = numbers.iter().map(|n| record(*n).id()).collect();
+    let found = store.get_all(&ids).await.expect("asked");
+    let found: Vec<_> = found.iter().map(|record| record.as_ref().map(Record::id)).collect();
+    let expected = numbers.iter().zip(ids).map(|(n, id)| (![2, 99].contains(n)).then_some(id));
+    assert_eq!(found, expected.collect::<Vec<_>>());
+    assert_eq!((store.status().damaged, store.status().chunks), (1, 19));
+}
+
+#[tokio::test]
 async fn a_rotten_named_record_is_taken_in_again_and_its_fence_stays() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");

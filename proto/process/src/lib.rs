@@ -16,6 +16,7 @@
 //! | [`config`] | TOML configuration that rejects unknown keys and reports the line of each error |
 //! | [`text`] | text files in the encodings that editors and Windows use |
 //! | [`fs`] | files that have either the old or the new content after a crash; directory locks |
+//! | [`uncached`] | bulk transfers that bypass the system's cache of files |
 //! | [`disk`] | the writes and syncs of segments and logs, replaceable in tests |
 //! | [`network`] | connections use only the networks that the operator allows |
 //! | [`ports`] | listening sockets with helpful errors; the ready file |
@@ -50,3 +51,4 @@ pub mod signals;
 pub mod tasks;
 pub mod telemetry;
 pub mod text;
+pub mod uncached;

@@ -198,15 +198,23 @@ pub fn read_entry(
     offset: u64,
     len: u32,
 ) -> io::Result<(EntryHead, Record)> {
-    let invalid =
-        |e: &dyn std::fmt::Display| io::Error::new(io::ErrorKind::InvalidData, e.to_string());
     if len as usize > MAX_ENTRY {
-        return Err(invalid(&"the entry is longer than any entry"));
+        let why = "the entry is longer than any entry";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     let mut buffer = vec![0; len as usize];
     file.read_exact_at(&mut buffer, offset)?;
-    let bytes = Bytes::from(buffer);
-    let head = EntryHead::decode(&bytes).map_err(|e| invalid(&e))?;
+    decode_entry(&Bytes::from(buffer))
+}
+
+/// Decodes and verifies the bytes of one entry.
+///
+/// # Errors
+/// `InvalidData` if the bytes are not a valid entry.
+pub fn decode_entry(bytes: &Bytes) -> io::Result<(EntryHead, Record)> {
+    let invalid =
+        |e: &dyn std::fmt::Display| io::Error::new(io::ErrorKind::InvalidData, e.to_string());
+    let head = EntryHead::decode(bytes).map_err(|e| invalid(&e))?;
     let record = Record::decode(bytes.slice(head.record_offset()..)).map_err(|e| invalid(&e))?;
     Ok((head, record))
 }

@@ -21,7 +21,7 @@ use super::give_way::GiveWay;
 use super::walk::Watcher;
 use crate::error::StoreError;
 use crate::index::Location;
-use crate::segment::reader::SegmentReader;
+use crate::segment::reader::{SegmentReader, are_close};
 use crate::store::Store;
 use crate::store::collecting::{Boundary, Contents, Move, SegmentFile};
 
@@ -139,8 +139,14 @@ async fn one(
     let reader = Arc::new(SegmentReader::new(store.segments_dir()));
     let read = |part: Vec<Location>| {
         let reader = Arc::clone(&reader);
-        let one = move |at| reader.read(at).map(|(head, record)| Move::new(at, head, record));
-        blocking(move || part.into_iter().map(one).collect::<io::Result<Vec<Move>>>())
+        blocking(move || {
+            let mut moves = Vec::with_capacity(part.len());
+            for run in part.chunk_by(are_close) {
+                let read = run.iter().zip(reader.read_run(run)?);
+                moves.extend(read.map(|(at, (head, record))| Move::new(*at, head, record)));
+            }
+            Ok(moves)
+        })
     };
     let parts = places.chunk_by(|a, b| a.offset / BATCH == b.offset / BATCH);
     let parts: Vec<_> = parts.map(<[Location]>::to_vec).collect();

@@ -6,15 +6,30 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use outrider_format::entry::EntryHead;
-use outrider_format::scan::{read_entry, read_head};
+use outrider_format::entry::{EntryHead, MAX_ENTRY};
+use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, SegmentNumber};
+use outrider_process::uncached;
 use outrider_proto::record::Record;
 
 use crate::index::Location;
 
 /// Maximum number of open files.
 const OPEN_FILES: usize = 128;
+/// Reading this much between two entries costs no more than a second request to the disk, bytes.
+const GAP: u64 = 128 << 10;
+/// Shorter reads, such as those of pages, go through the system's cache, bytes.
+const BULK: u64 = 32 << 10;
+
+/// Whether one read should get both entries. `next` must not lie before `at`.
+#[must_use]
+pub fn are_close(at: &Location, next: &Location) -> bool {
+    at.segment == next.segment && (at.offset..=end(at) + GAP).contains(&next.offset)
+}
+
+fn end(at: &Location) -> u64 {
+    at.offset + u64::from(at.len)
+}
 
 /// Reads entries of a store's segments.
 #[derive(Debug)]
@@ -37,6 +52,27 @@ impl SegmentReader {
     pub fn read(&self, at: Location) -> io::Result<(EntryHead, Record)> {
         let file = self.file(at.segment)?;
         read_entry(&*file, at.offset, at.len)
+    }
+
+    /// Reads and verifies entries of which each [is close](are_close) to the next one. Blocks.
+    ///
+    /// # Errors
+    /// As [`SegmentReader::read`], for the first entry that fails.
+    pub fn read_run(&self, run: &[Location]) -> io::Result<Vec<(EntryHead, Record)>> {
+        let Some(first) = run.first() else { return Ok(Vec::new()) };
+        let len = run.iter().map(end).fold(first.offset, u64::max) - first.offset;
+        if len >= BULK
+            && run.iter().all(|at| at.len as usize <= MAX_ENTRY)
+            && let Some(bytes) =
+                uncached::read(&*self.file(first.segment)?, first.offset, len as usize)
+        {
+            let within = |at: &Location| bytes.slice((at.offset - first.offset) as usize..);
+            return run
+                .iter()
+                .map(|at| decode_entry(&within(at).slice(..at.len as usize)))
+                .collect();
+        }
+        run.iter().map(|at| self.read(*at)).collect()
     }
 
     /// Reads the head of one entry. Blocks.

@@ -21,6 +21,8 @@ use super::{Ending, RequestContext, refuse};
 
 /// Maximum number of records that one request reads at the same time.
 const READS: usize = 8;
+/// Number of such groups that a request for records reads while it sends.
+const AHEAD: usize = 2;
 
 /// Answers whether ids are durable on `min_durable` replicas, using this node's index and the
 /// answers of other replicas.
@@ -137,27 +139,37 @@ pub(super) async fn get(
     send: &mut SendStream,
 ) -> Result<(), Ending> {
     access.permit(context, Operations::GET_PAGES)?;
-    let read = |id| async move { (id, context.store.get(id).await) };
-    let mut reads = futures::stream::iter(ids).map(read).buffered(READS);
-    while let Some((id, found)) = reads.next().await {
-        let mut found = found?;
-        if found.is_none() && !access.is_storage() {
-            found = from_others(context, id).await;
+    let read = |ids: Vec<ChunkId>| async move {
+        context.store.get_all(&ids).await.map(|found| ids.into_iter().zip(found))
+    };
+    let groups: Vec<_> = ids.chunks(READS).map(<[ChunkId]>::to_vec).collect();
+    let mut groups = futures::stream::iter(groups).map(read).buffered(AHEAD);
+    while let Some(group) = groups.try_next().await? {
+        for (id, found) in group {
+            write_frame(send, &answer(context, access, id, found).await?).await?;
         }
-        let Some(record) = found else {
-            write_frame(send, &Frame::Missing { id }).await?;
-            continue;
-        };
-        access.same_domain(record.header())?;
-        if record.header().kind == Kind::Data {
-            access.permit(context, Operations::GET_DATA)?;
-        }
-        let (pg, sequence) = (PgId(0), 0);
-        write_frame(send, &Frame::Chunk { pg, sequence, record: record.bytes().clone() }).await?;
-        context.metrics.got_records.inc();
     }
     finish(send);
     Ok(())
+}
+
+/// The answer for one record, given what the store has found.
+async fn answer(
+    context: &RequestContext,
+    access: &Access,
+    id: ChunkId,
+    mut found: Option<Record>,
+) -> Result<Frame, Ending> {
+    if found.is_none() && !access.is_storage() {
+        found = from_others(context, id).await;
+    }
+    let Some(record) = found else { return Ok(Frame::Missing { id }) };
+    access.same_domain(record.header())?;
+    if record.header().kind == Kind::Data {
+        access.permit(context, Operations::GET_DATA)?;
+    }
+    context.metrics.got_records.inc();
+    Ok(Frame::Chunk { pg: PgId(0), sequence: 0, record: record.bytes().clone() })
 }
 
 /// Fetches a record of a PG that is moving or has moved. This helps clients that use an outdated

@@ -1,0 +1,91 @@
+//! Bulk transfers that bypass the system's cache of files.
+//!
+//! Data that a restore moves is not needed again soon. The cache would cost a copy and new memory for
+//! each byte, and displace what is needed. Only Linux bypasses it.
+
+use std::fs::File;
+
+use bytes::Bytes;
+
+/// Addresses, offsets and lengths of such transfers are multiples of this, bytes.
+const BLOCK: usize = 4096;
+
+/// Reads `len` bytes at `offset`. `None` after any failure: the file system may not support this, so
+/// the caller reads in the usual way, which also gives the error.
+#[must_use]
+pub fn read(file: &File, offset: u64, len: usize) -> Option<Bytes> {
+    let skipped = (offset % BLOCK as u64) as usize;
+    let blocks = (skipped + len).next_multiple_of(BLOCK);
+    let mut buffer = vec![0; blocks + BLOCK];
+    let start = padding(&buffer);
+    // The last block of a file is short.
+    let read = read_blocks(file, offset - skipped as u64, &mut buffer[start..][..blocks])?;
+    (read >= skipped + len).then(|| Bytes::from(buffer).slice(start + skipped..).slice(..len))
+}
+
+/// Copies the parts into `buffer`, one after the other, at an address that suits such a transfer.
+pub fn join<'a, 'b>(
+    buffer: &'a mut Vec<u8>,
+    parts: impl Iterator<Item = &'b [u8]> + Clone,
+) -> &'a [u8] {
+    buffer.clear();
+    buffer.reserve_exact(parts.clone().map(<[u8]>::len).sum::<usize>() + BLOCK);
+    let start = padding(buffer);
+    buffer.resize(start, 0);
+    parts.for_each(|part| buffer.extend_from_slice(part));
+    &buffer[start..]
+}
+
+/// Bytes before the first block boundary in this memory.
+fn padding(memory: &[u8]) -> usize {
+    memory.as_ptr().addr().wrapping_neg() % BLOCK
+}
+
+#[cfg(target_os = "linux")]
+fn read_blocks(file: &File, offset: u64, blocks: &mut [u8]) -> Option<usize> {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::{Mode, OFlags};
+
+    // The flag would also apply to other users of `file`. Its path may have changed meanwhile.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    rustix::io::pread(rustix::fs::open(path, flags, Mode::empty()).ok()?, blocks, offset).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_blocks(_file: &File, _offset: u64, _blocks: &mut [u8]) -> Option<usize> {
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn a_read_gives_exactly_the_range_or_nothing() {
+        let content: Vec<u8> = (0..3 * BLOCK + 100).map(|n| (n % 251) as u8).collect();
+        let mut file = tempfile::tempfile().expect("a file");
+        file.write_all(&content).expect("written");
+        if read(&file, 0, BLOCK).is_none() {
+            return eprintln!("SKIPPED: this file system has no way past its cache");
+        }
+        for range in [1..2, BLOCK - 1..BLOCK + 1, 7..content.len(), 3 * BLOCK..content.len()] {
+            let found = read(&file, range.start as u64, range.len());
+            assert_eq!(found.as_deref(), Some(&content[range]));
+        }
+        assert_eq!(read(&file, 7, content.len()), None, "the file ends before the range");
+    }
+
+    #[test]
+    fn joined_parts_begin_at_a_block_whatever_the_buffer_held() {
+        let mut buffer = Vec::new();
+        for len in [1, 5 * BLOCK, 3] {
+            let long = vec![7; len];
+            let joined = join(&mut buffer, [&b"ab"[..], &long].into_iter());
+            assert_eq!((padding(joined), joined), (0, &[&b"ab"[..], &long].concat()[..]));
+        }
+    }
+}

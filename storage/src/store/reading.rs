@@ -1,0 +1,124 @@
+//! Reads of durable records, and what becomes of those that are damaged.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use outrider_format::segment;
+use outrider_proto::frame::Space;
+use outrider_proto::ids::ChunkId;
+use outrider_proto::record::Record;
+
+use super::Store;
+use super::committer::{Command, FoundBy};
+use crate::error::StoreError;
+use crate::index::Location;
+use crate::named::NamedEntry;
+use crate::segment::reader::are_close;
+
+impl Store {
+    /// Reads a durable chunk; `None` if it is missing or unreadable. Damaged records are counted
+    /// and reported, and their ids are removed from the index before this returns.
+    ///
+    /// # Errors
+    /// [`StoreError::Tables`].
+    pub async fn get(&self, id: ChunkId) -> Result<Option<Record>, StoreError> {
+        loop {
+            let Some(at) = self.place(&id)? else { return Ok(None) };
+            let read = self.read(id, at, FoundBy::Id(id)).await;
+            // The record may have been moved to another segment in the meantime.
+            if read.is_some() || self.place(&id)?.is_none_or(|now| now == at) {
+                self.note_lost_segment(read.is_none(), at);
+                return Ok(read);
+            }
+        }
+    }
+
+    /// Like [`Store::get`] for each id. Records that lie close together are read at once, and the
+    /// others side by side.
+    ///
+    /// # Errors
+    /// [`StoreError::Tables`].
+    pub async fn get_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Record>>, StoreError> {
+        let places = ids.iter().filter_map(|id| self.place(id).transpose());
+        let mut places = places.collect::<Result<Vec<_>, _>>()?;
+        places.sort_unstable_by_key(|at| (at.segment, at.offset));
+        let reads = places.chunk_by(are_close).map(|run| {
+            let (reader, run) = (Arc::clone(&self.reader), run.to_vec());
+            tokio::task::spawn_blocking(move || reader.read_run(&run))
+        });
+        let good = join_all(reads).await.into_iter().flatten().flatten().flatten();
+        let good: HashMap<_, _> = good.map(|(_, record)| (record.id(), record)).collect();
+        let mut found = Vec::with_capacity(ids.len());
+        for id in ids {
+            found.push(match good.get(id) {
+                Some(record) => Some(record.clone()),
+                // Finds out which record of a failed read is damaged or has moved.
+                None => self.get(*id).await?,
+            });
+        }
+        Ok(found)
+    }
+
+    /// Reads a named record; `None` if it is unreadable. As with [`Store::get`], damaged records
+    /// are removed from the table.
+    pub async fn get_named(&self, space: Space, entry: &NamedEntry) -> Option<Record> {
+        let mut at = entry.location;
+        loop {
+            let found_by = FoundBy::Name { space: space as u8, key: entry.key.clone() };
+            let read = self.read(entry.id, at, found_by).await;
+            // The record may have been moved to another segment in the meantime.
+            let now = self.find_named(space, &entry.key).ok().flatten();
+            match now.filter(|now| now.id == entry.id && now.location != at) {
+                Some(now) if read.is_none() => at = now.location,
+                _ => {
+                    self.note_lost_segment(read.is_none(), at);
+                    return read;
+                }
+            }
+        }
+    }
+
+    pub(super) async fn read(
+        &self,
+        id: ChunkId,
+        at: Location,
+        found_by: FoundBy,
+    ) -> Option<Record> {
+        use std::io::ErrorKind::{InvalidData, UnexpectedEof};
+        let reader = Arc::clone(&self.reader);
+        let read = tokio::task::spawn_blocking(move || reader.read(at)).await;
+        let why = match read {
+            Ok(Ok((_, record))) if record.id() == id => return Some(record),
+            Ok(Ok((_, other))) => format!("record {:?} is in its place", other.id()),
+            Ok(Err(error)) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
+                error.to_string()
+            }
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+                tracing::debug!(segment = %at.segment, "the segment was removed while it was read");
+                return None;
+            }
+            // The disk returned no data, so the record may be intact and readable later.
+            Ok(Err(error)) => return self.unreadable(at, &error),
+            Err(error) => return self.unreadable(at, &error),
+        };
+        let forgotten = self.ask(|done| Command::Damaged { found_by, at, why, done }).await;
+        if let Err(error) = forgotten {
+            tracing::error!(%error, segment = %at.segment, offset = at.offset, "a damaged record could not be taken out of the tables");
+        }
+        None
+    }
+
+    /// Reports a segment that the tables refer to but that has no file.
+    fn note_lost_segment(&self, unread: bool, at: Location) {
+        let path = |sealed| segment::path(&self.segments_dir(), at.segment, sealed);
+        if unread && !path(true).exists() && !path(false).exists() {
+            tracing::error!(segment = %at.segment, "a segment file is missing; restart this storage node, and the other replicas give it their copies");
+        }
+    }
+
+    fn unreadable(&self, at: Location, error: &dyn std::fmt::Display) -> Option<Record> {
+        tracing::error!(segment = %at.segment, offset = at.offset, %error, "a durable record cannot be read; a replica has to give its copy");
+        None
+    }
+}
