@@ -3,6 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use crate::{DiskError, RangeSet};
 
@@ -12,6 +13,11 @@ mod positional;
 #[cfg(windows)]
 #[path = "block_file/windows.rs"]
 mod positional;
+
+/// A write that bypasses the cache waits for the disk, so shorter ones go through the cache, bytes.
+const LONG_WRITE: usize = 512 << 10;
+/// Such a write needs an address, an offset and a length that are multiples of this, bytes.
+const ALIGNMENT: u64 = 4096;
 
 /// Bytes that can be read by position: a file, or memory in tests and fuzzing.
 pub trait ByteSource: Send + Sync {
@@ -42,6 +48,8 @@ pub trait ByteSource: Send + Sync {
 pub struct BlockFile {
     path: PathBuf,
     file: File,
+    /// A second handle of the file, whose writes bypass the system's cache.
+    uncached: OnceLock<File>,
 }
 
 impl BlockFile {
@@ -52,7 +60,7 @@ impl BlockFile {
     /// [`DiskError::Io`].
     pub fn open(path: &Path) -> Result<Self, DiskError> {
         let file = File::open(path).map_err(DiskError::io(path, "open"))?;
-        Ok(Self { path: path.to_owned(), file })
+        Ok(Self::new(path, file))
     }
 
     /// Opens an existing file for reading and writing.
@@ -65,7 +73,7 @@ impl BlockFile {
             .write(true)
             .open(path)
             .map_err(DiskError::io(path, "open for writing"))?;
-        Ok(Self { path: path.to_owned(), file })
+        Ok(Self::new(path, file))
     }
 
     /// Creates a new file. Fails if the file exists and leaves that file unchanged.
@@ -79,7 +87,20 @@ impl BlockFile {
             .create_new(true)
             .open(path)
             .map_err(DiskError::io(path, "create"))?;
-        Ok(Self { path: path.to_owned(), file })
+        Ok(Self::new(path, file))
+    }
+
+    fn new(path: &Path, file: File) -> Self {
+        Self { path: path.to_owned(), file, uncached: OnceLock::new() }
+    }
+
+    /// Lets writes of 512 KiB or more bypass the system's cache, if their address in memory, offset
+    /// and length are multiples of 4 KiB. They still need [`BlockFile::sync`]. No other thread may
+    /// use the file during such a write. Has an effect only on Linux.
+    pub fn bypass_cache(&self) {
+        if let Some(file) = positional::reopen_uncached(&self.file) {
+            self.uncached.get_or_init(|| file);
+        }
     }
 
     /// The path that the file was opened with.
@@ -92,6 +113,14 @@ impl BlockFile {
     /// # Errors
     /// [`DiskError::Io`].
     pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let numbers = [bytes.as_ptr().addr() as u64, offset, bytes.len() as u64];
+        let suits = bytes.len() >= LONG_WRITE && numbers.iter().all(|n| n % ALIGNMENT == 0);
+        // Some file systems accept the handle and refuse its writes. A real error occurs again below.
+        if let Some(file) = self.uncached.get().filter(|_| suits)
+            && positional::write_all_at(file, offset, bytes).is_ok()
+        {
+            return Ok(());
+        }
         positional::write_all_at(&self.file, offset, bytes)
             .map_err(DiskError::io(&self.path, "write"))
     }
@@ -140,5 +169,27 @@ impl ByteSource for Vec<u8> {
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         buf.copy_from_slice(bytes);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_past_the_cache_and_through_it_replace_each_other() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = BlockFile::create_new(&dir.path().join("file")).expect("created");
+        file.bypass_cache();
+        let mut expected = vec![0; 2 * LONG_WRITE];
+        file.set_len(expected.len() as u64).expect("extended");
+        let writes = [(5000, 3), (4096, LONG_WRITE), (9000, 3), (512, LONG_WRITE), (0, LONG_WRITE)];
+        for (byte, (offset, len)) in (1..).zip(writes) {
+            let memory = vec![byte; len + 4096];
+            let bytes = &memory[memory.as_ptr().align_offset(4096)..][..len];
+            file.write_all_at(offset as u64, bytes).expect("written");
+            expected[offset..][..len].fill(byte);
+            assert!(std::fs::read(file.path()).expect("read") == expected, "write {byte}");
+        }
     }
 }

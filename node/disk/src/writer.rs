@@ -152,6 +152,14 @@ impl DiskWriter {
         }
     }
 
+    /// See [`BlockFile::bypass_cache`](crate::block_file::BlockFile::bypass_cache).
+    pub fn bypass_cache(&self) {
+        match self {
+            Self::Vhdx(writer) => writer.file.bypass_cache(),
+            Self::Vhd(writer) => writer.file.bypass_cache(),
+        }
+    }
+
     /// Writes zeros to a range.
     ///
     /// # Errors

@@ -36,6 +36,9 @@ pub trait NewDisk: Send {
         Ok(())
     }
 
+    /// Lets long writes bypass the system's cache, if the format and the system allow it.
+    fn bypass_cache(&mut self) {}
+
     /// Makes everything that was written durable. Returns whether the file can then be continued
     /// after a crash.
     ///
@@ -59,6 +62,10 @@ impl NewDisk for DiskWriter {
 
     fn write_zeroes(&mut self, offset: u64, len: u64) -> Result<(), DiskError> {
         DiskWriter::write_zeroes(self, offset, len)
+    }
+
+    fn bypass_cache(&mut self) {
+        DiskWriter::bypass_cache(self);
     }
 
     fn sync(&mut self) -> Result<bool, DiskError> {

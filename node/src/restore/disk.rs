@@ -1,11 +1,13 @@
 //! Writes a tree of chunks to a sparse disk file. Several reads are in flight, every chunk is
 //! checked against its id, and holes are not written.
 
+mod writer;
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
@@ -20,15 +22,14 @@ use super::{Reader, RestoreError, remove_file};
 use crate::hypervisor::NewDisk;
 use crate::pipeline::{DiskPlan, Downloads, PipelineError, PoolError, Stats, TreeReader};
 use crate::store::StoreError;
+use writer::{Piece, write_all};
 
 /// Leaf pages in flight.
 const LEAVES: usize = 3;
 /// Chunks per request.
 const CHUNKS: usize = 16;
-/// Decrypted chunks queued for the disk.
-const WAITING: usize = 32;
-/// Bytes after which the system is asked to write its cache of the file to the disk.
-const WRITE_BACK: u64 = 16 << 20;
+/// Answers to such requests that are queued for the disk.
+const WAITING: usize = 1;
 
 /// Fetches and decrypts one chunk.
 pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, RestoreError> {
@@ -38,14 +39,6 @@ pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, 
     }
     let sealer = reader.sealer.clone();
     Ok(reader.pool.run(move || sealer.open(&record)).await??)
-}
-
-/// A part of a disk to be written.
-enum Piece {
-    Bytes(u64, Bytes),
-    Zeros(u64, u64),
-    /// The parts of all leaf pages below this number were sent.
-    UpTo(u64),
 }
 
 /// What a restore of a VM needs beyond an export of its disk.
@@ -120,46 +113,6 @@ pub(super) async fn write_rest(
     let written = written?;
     fetched?;
     guard.keep();
-    Ok(written)
-}
-
-fn write_all(
-    mut writer: Box<dyn NewDisk>,
-    path: &Path,
-    mut pieces: mpsc::Receiver<Piece>,
-    marks: Option<Marks>,
-) -> Result<u64, DiskError> {
-    // The disk then works while chunks are fetched, instead of afterwards, and a large restore does
-    // not fill the host's memory.
-    let file = std::fs::File::open(path).ok();
-    let write_back =
-        || file.iter().for_each(|file| outrider_process::fs::forget_cached(file, 0, 0));
-    let mut written = 0;
-    let mut last = Instant::now();
-    while let Some(piece) = pieces.blocking_recv() {
-        match piece {
-            Piece::Bytes(offset, bytes) => {
-                writer.write_at(offset, &bytes)?;
-                written += bytes.len() as u64;
-                if written % WRITE_BACK < bytes.len() as u64 {
-                    write_back();
-                }
-            }
-            Piece::Zeros(offset, len) => writer.write_zeroes(offset, len)?,
-            Piece::UpTo(leaf) => {
-                let due = |marks: &&Marks| {
-                    leaf > *marks.durable.borrow() && last.elapsed() >= marks.every
-                };
-                if let Some(marks) = marks.as_ref().filter(due) {
-                    if writer.sync()? {
-                        marks.durable.send_replace(leaf);
-                    }
-                    last = Instant::now();
-                }
-            }
-        }
-    }
-    writer.finish()?;
     Ok(written)
 }
 
@@ -341,33 +294,35 @@ async fn fetch_part(
 ) -> Result<(), RestoreError> {
     let total: usize = part.iter().map(|chunk| chunk.len).sum();
     let _budget = reader.pool.reserve(total).await;
-    let mut missing = part.to_vec();
-    if let Some(old) = &nearby.old {
-        let (old, sealer, wanted) = (old.clone(), reader.sealer.clone(), part.to_vec());
-        let found = reader.pool.run(move || old.find(&sealer, &wanted)).await?;
-        missing.clear();
-        for (chunk, bytes) in part.iter().zip(found) {
-            let Some(bytes) = bytes else {
-                missing.push(*chunk);
-                continue;
-            };
-            Stats::add(&reader.stats.known_bytes, bytes.len() as u64);
-            if sender.send(Piece::Bytes(chunk.offset, bytes.into())).await.is_err() {
-                return Ok(());
+    let at_hand = match &nearby.old {
+        Some(old) => {
+            let (old, sealer, wanted) = (old.clone(), reader.sealer.clone(), part.to_vec());
+            reader.pool.run(move || old.find(&sealer, &wanted)).await?
+        }
+        None => vec![None; part.len()],
+    };
+    let (mut chunks, mut missing) = (Vec::with_capacity(part.len()), Vec::new());
+    for (chunk, bytes) in part.iter().zip(at_hand) {
+        match bytes {
+            Some(bytes) => {
+                Stats::add(&reader.stats.known_bytes, bytes.len() as u64);
+                chunks.push((chunk.offset, Bytes::from(bytes)));
             }
+            None => missing.push(*chunk),
         }
     }
     let wanted: Vec<_> = missing.iter().map(|chunk| (chunk.id, chunk.len)).collect();
     let fetched = nearby.downloads.get(&wanted, |ids| fetch(reader, ids)).await?;
-    for (chunk, bytes) in missing.iter().zip(fetched) {
-        let &Wanted { id, offset, len } = chunk;
+    for (Wanted { id, offset, len }, bytes) in missing.into_iter().zip(fetched) {
         if bytes.len() != len {
             return Err(RestoreError::Length { id, found: bytes.len(), expected: len });
         }
-        if sender.send(Piece::Bytes(offset, bytes)).await.is_err() {
-            // The writer has failed and returns the error.
-            return Ok(());
-        }
+        chunks.push((offset, bytes));
+    }
+    chunks.sort_unstable_by_key(|(offset, _)| *offset);
+    if sender.send(Piece::Chunks(chunks)).await.is_err() {
+        // The writer has failed and returns the error.
+        return Ok(());
     }
     Stats::add(&reader.stats.read_bytes, total as u64);
     Ok(())

@@ -1,12 +1,11 @@
 //! The time that the processors and the disk of this machine need at least for a backup or a restore.
 
-use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use outrider_disk::block_file::{BlockFile, ByteSource};
-use outrider_process::fs::forget_cached;
 use outrider_process::identity::Identity;
+use outrider_process::uncached;
 use outrider_proto::seal::Sealer;
 
 use super::Stopwatch;
@@ -73,13 +72,16 @@ impl Limits {
 
 /// The seconds that it takes to write one durable file of this size, as a restore does.
 pub(super) fn write_file(dir: &Path, bytes: u64) -> Result<f64, Failure> {
-    let (mut file, mut part) = (tempfile::tempfile_in(dir)?, vec![0; 16 << 20]);
+    let folder = tempfile::tempdir_in(dir)?;
+    let file = BlockFile::create_new(&folder.path().join("alone"))?;
+    file.bypass_cache();
+    let (mut part, mut buffer) = (vec![0; 16 << 20], Vec::new());
     fill(1, &mut part);
+    let part = uncached::join(&mut buffer, std::iter::once(&part[..]));
     let began = Instant::now();
-    for _ in 0..bytes.div_ceil(part.len() as u64) {
-        file.write_all(&part)?;
-        forget_cached(&file, 0, 0);
+    for offset in (0..bytes).step_by(part.len()) {
+        file.write_all_at(offset, part)?;
     }
-    file.sync_data()?;
+    file.sync()?;
     Ok(began.elapsed().as_secs_f64())
 }

@@ -17,6 +17,27 @@ pub(super) fn write_all_at(file: &File, offset: u64, bytes: &[u8]) -> io::Result
     file.write_all_at(bytes, offset)
 }
 
+/// Opens the same file for writes that bypass the cache, whatever its path names by now.
+#[cfg(target_os = "linux")]
+pub(super) fn reopen_uncached(file: &File) -> Option<File> {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::{Mode, OFlags};
+
+    // A handle for reading must not become one for writing.
+    if !rustix::fs::fcntl_getfl(file).ok()?.contains(OFlags::RDWR) {
+        return None;
+    }
+    let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    rustix::fs::open(path, flags, Mode::empty()).ok().map(File::from)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn reopen_uncached(_file: &File) -> Option<File> {
+    None
+}
+
 /// Seeks to data and holes in turn. This moves the file's cursor, which nothing else uses.
 pub(super) fn data_ranges(file: &File, len: u64) -> io::Result<Option<RangeSet>> {
     let mut set = RangeSet::new();

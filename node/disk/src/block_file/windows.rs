@@ -36,6 +36,10 @@ pub(super) fn write_all_at(file: &File, mut offset: u64, mut bytes: &[u8]) -> io
     Ok(())
 }
 
+pub(super) fn reopen_uncached(_file: &File) -> Option<File> {
+    None
+}
+
 /// Always `None` on Windows: raw images and fixed VHDs are read in full.
 pub(super) fn data_ranges(_file: &File, _len: u64) -> io::Result<Option<RangeSet>> {
     Ok(None)

@@ -4,12 +4,12 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use outrider_disk::DiskError;
+use outrider_disk::block_file::BlockFile;
 use outrider_proto::manifest::DiskManifest;
 
 use super::nbd::Nbd;
@@ -35,9 +35,9 @@ pub(in crate::hypervisor) fn create(
     if let Some(format) = format {
         Ok(Box::new(Image::create(path, format, disk).map_err(failed)?))
     } else {
-        let file = File::options().write(true).create_new(true).open(path).map_err(failed)?;
-        file.set_len(disk.size).map_err(failed)?;
-        Ok(Box::new(Raw { file, path: path.to_owned(), written: Written::default() }))
+        let file = BlockFile::create_new(path)?;
+        file.set_len(disk.size)?;
+        Ok(Box::new(Raw { file, written: Written::default() }))
     }
 }
 
@@ -47,9 +47,7 @@ pub(super) fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError>
     if path.extension().is_some_and(|e| e == "qcow2") {
         return Ok(None);
     }
-    let failed = |source| DiskError::Io { path: path.to_owned(), op: "open", source };
-    let file = File::options().write(true).open(path).map_err(failed)?;
-    Ok(Some(Box::new(Raw { file, path: path.to_owned(), written: Written::default() })))
+    Ok(Some(Box::new(Raw { file: BlockFile::open_writable(path)?, written: Written::default() })))
 }
 
 /// Counts the bytes written since the last flush.
@@ -69,29 +67,26 @@ impl Written {
 }
 
 struct Raw {
-    file: File,
-    path: PathBuf,
+    file: BlockFile,
     written: Written,
 }
 
 impl NewDisk for Raw {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let mut written = self.file.write_all_at(bytes, offset);
-        if written.is_ok() && self.written.is_much(bytes.len()) {
-            written = self.file.sync_data();
-        }
-        written.map_err(|source| DiskError::Io { path: self.path.clone(), op: "write", source })
+        self.file.write_all_at(offset, bytes)?;
+        if self.written.is_much(bytes.len()) { self.file.sync() } else { Ok(()) }
+    }
+
+    fn bypass_cache(&mut self) {
+        self.file.bypass_cache();
     }
 
     fn sync(&mut self) -> Result<bool, DiskError> {
-        let synced = self.file.sync_data();
-        synced.map_err(|source| DiskError::Io { path: self.path.clone(), op: "sync", source })?;
-        Ok(true)
+        self.file.sync().map(|()| true)
     }
 
     fn finish(self: Box<Self>) -> Result<(), DiskError> {
-        let synced = self.file.sync_all();
-        synced.map_err(|source| DiskError::Io { path: self.path.clone(), op: "sync", source })
+        self.file.sync()
     }
 }
 
