@@ -29,6 +29,7 @@ mod files;
 pub(crate) mod guest_files;
 mod instant;
 mod plan;
+mod private_folder;
 mod progress_file;
 mod steps;
 mod swap;

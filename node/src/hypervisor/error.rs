@@ -72,6 +72,11 @@ pub enum HypervisorError {
         /// The reason, and what to do.
         why: &'static str,
     },
+    /// The path of one file cannot be passed to the hypervisor; other files may succeed.
+    #[error(
+        "Hyper-V would take a part of its path for an environment variable; restore it to your own machine"
+    )]
+    GuestPath,
     /// Another recovery checkpoint was made first; a VM can have only one at a time.
     #[error("VM {vm} got another recovery checkpoint, {name:?}, before Outrider's could be made")]
     Occupied {

@@ -15,6 +15,7 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
 use tokio::runtime::Handle;
 
+use super::private_folder::make_private;
 use super::{Reader, blocking, fetch_manifest};
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::Stats;
@@ -163,21 +164,6 @@ impl Attempt {
             ))
         })?))
     }
-}
-
-/// Creates a folder that other users of a Linux host cannot enter. Windows passes the rights of the
-/// parent on.
-fn make_private(folder: &Path, may_exist: bool) -> std::io::Result<()> {
-    if !folder.has_root() {
-        return Err(ErrorKind::InvalidFilename.into());
-    }
-    if may_exist && folder.symlink_metadata().is_ok_and(|there| there.is_dir()) {
-        return Ok(());
-    }
-    let builder = &mut std::fs::DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
-    builder.create(folder)
 }
 
 impl RecordSource for Attempt {

@@ -15,7 +15,6 @@ use crate::lease::Lease;
 const AWAY: &str = "it no longer runs on this host; repeat the restore";
 const SILENT: &str = "its Guest Service Interface is off or does not answer; turn it on with Enable-VMIntegrationService, \
                       and start the service vmicguestinterface or the fcopy daemon in the guest";
-const VARIABLE: &str = "Hyper-V would take a part of its path for an environment variable; restore it to your own machine";
 
 impl HyperV {
     /// Object path of a VM's file service.
@@ -45,8 +44,7 @@ impl HyperV {
         folder: &str,
     ) -> Result<(), HypervisorError> {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let destination =
-            destination(folder, &name).ok_or(HypervisorError::GuestCopy { vm, why: VARIABLE })?;
+        let destination = destination(folder, &name).ok_or(HypervisorError::GuestPath)?;
         let settings = Object::new("Msvm_CopyFileToGuestSettingData", "")
             .with("SourcePath", file.display().to_string())
             .with("DestinationPath", destination)

@@ -10,8 +10,10 @@ use outrider_files::folder::{Folder, Options};
 use outrider_files::names::Rules;
 use outrider_files::transfer::{Made, Target, TargetError};
 
-use super::{Attempt, make_private, staging};
+use super::{Attempt, staging};
+use crate::hypervisor::HypervisorError;
 use crate::job::JobError;
+use crate::restore::private_folder::make_private;
 use crate::restore::remove_file;
 
 /// Space that stays free in the scratch folder, which is usually on the host's system disk.
@@ -85,7 +87,11 @@ impl Target for IntoVm<'_> {
             folder,
         ));
         remove_file(&file);
-        self.failures = if copied.is_ok() { 0 } else { self.failures + 1 };
+        self.failures = match copied {
+            Ok(()) => 0,
+            Err(HypervisorError::GuestPath) => self.failures,
+            Err(_) => self.failures + 1,
+        };
         match copied {
             Ok(()) => Ok(Made::New),
             Err(error) if self.failures < FAILURES => Err(TargetError::This(error.to_string())),
