@@ -17,7 +17,7 @@
 //! | `attached` | disks whose files cannot be opened |
 //! | `machine` | the properties of a VM besides its disks, and the matching resources of a host |
 //! | `group` | a VM's cluster group |
-//! | `heartbeat` | detecting whether a VM boots |
+//! | `heartbeat`, `screen` | detecting whether a VM boots, and a picture of it |
 //! | `import`, `replace` | defining VMs from restored files, and replacing existing VMs |
 
 mod attached;
@@ -38,6 +38,7 @@ mod networks;
 mod offline;
 mod reference_point;
 mod replace;
+mod screen;
 mod search;
 mod snapshot;
 mod user_checkpoints;
@@ -310,6 +311,16 @@ impl Lifecycle for HyperV {
     ) -> Result<Booting, HypervisorError> {
         self.start_vm(lease, vm).await?;
         self.wait_for_heartbeat(lease, vm, check).await
+    }
+
+    async fn keep_screen(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
+        let failed = |error: &dyn std::error::Error| {
+            tracing::warn!(%vm, %error, "no picture of the VM's screen is kept");
+        };
+        let path = stem.with_added_extension("bmp");
+        let picture = self.screen(vm).await.map_err(|error| failed(&error)).ok()?;
+        tokio::fs::write(&path, picture).await.map_err(|error| failed(&error)).ok()?;
+        Some(path)
     }
 
     async fn guest_copy_obstacle(

@@ -193,6 +193,12 @@ pub trait Lifecycle: HostView {
         })
     }
 
+    /// Stores a picture of a running VM's screen as `stem` plus the extension of its format, and
+    /// returns that path. `None` if there is no picture; the log has the reason.
+    async fn keep_screen(&self, _vm: VmGuid, _stem: &Path) -> Option<PathBuf> {
+        None
+    }
+
     /// Why [`Self::copy_into_guest`] cannot work for this VM now, and what to do.
     async fn guest_copy_obstacle(
         &self,

@@ -533,6 +533,10 @@ impl Lifecycle for Qemu {
         self.boot(lease, vm, check).await
     }
 
+    async fn keep_screen(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
+        screen::keep(&*self.fleet.find(vm)?, stem).await
+    }
+
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         lease.may_mutate()?;
         Ok(self.power_off(vm).await?)

@@ -1,10 +1,12 @@
 //! Checks whether the restored VM boots. If it does not, the VM that it replaces is kept.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::RestoreWork;
 
+use super::private_folder::make_private;
 use super::progress_file::REPLACED;
 use super::steps::Restore;
 use crate::hypervisor::{BootCheck, Hypervisor};
@@ -13,6 +15,8 @@ use crate::job::JobError;
 /// The default and the maximum timeout of the check.
 const PATIENCE: Duration = Duration::from_secs(300);
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
+/// Folder in `scratch_dir` with the screens of test restores.
+const SCREENS: &str = "screens";
 
 /// The boot check that the restore requests.
 pub(super) fn asked(work: &RestoreWork) -> Option<BootCheck> {
@@ -44,13 +48,15 @@ impl Restore<'_> {
         self.context.phase("waiting for the VM to boot");
         let mut booting = self.context.hypervisor.boot_vm(&self.context.lease, vm, check).await?;
         if self.work.discard {
-            // The picture is removed with the VM.
-            booting.picture = None;
+            // A picture beside the VM would be removed with it.
+            booting.picture = self.keep_screen(vm).await;
         }
         let sentence = booting.sentence(&self.target.name);
         if booting.sign.is_some() {
             tracing::info!(%vm, sentence, "boot check");
             self.notes.push(sentence);
+            let shown = |file: PathBuf| format!("its screen is in {}", file.display());
+            self.notes.extend(booting.picture.map(shown));
             return Ok(());
         }
         if let Some(replaced) = &self.progress.replaced {
@@ -64,6 +70,18 @@ impl Restore<'_> {
             ));
         }
         Err(JobError::NotBooted(sentence))
+    }
+
+    /// Keeps a picture of a test VM's screen. It replaces that of the last test of the same original.
+    async fn keep_screen(&self, vm: VmGuid) -> Option<PathBuf> {
+        let folder = std::path::absolute(self.context.scratch.join(SCREENS)).ok()?;
+        let made = std::fs::create_dir_all(&self.context.scratch);
+        if let Err(error) = made.and_then(|()| make_private(&folder, true)) {
+            tracing::warn!(folder = %folder.display(), %error, "no picture of the VM's screen is kept");
+            return None;
+        }
+        let stem = folder.join(self.manifest.vm.guid.to_string());
+        self.context.hypervisor.keep_screen(vm, &stem).await
     }
 }
 

@@ -125,7 +125,8 @@ impl Qemu {
         if booting.sign.is_none() {
             booting.in_vain = in_vain(&machine, check, &readings, &agent);
             booting.console = readings.iter().flat_map(|r| r.said.last()).collect();
-            booting.picture = screen::keep(&machine).await;
+            booting.picture =
+                screen::keep(&machine, &machine.qmp.socket().with_extension("screen")).await;
         }
         Ok(booting)
     }

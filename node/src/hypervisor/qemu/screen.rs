@@ -96,11 +96,11 @@ pub(super) async fn look(machine: &Machine, scratch: &Path) -> Result<Option<Pic
     }
 }
 
-/// Stores the current picture beside the monitor; `None` when there is no screen, or no picture can
-/// be captured.
-pub(super) async fn keep(machine: &Machine) -> Option<PathBuf> {
+/// Stores the current picture as `stem` plus the extension of its format; `None` when there is no
+/// screen, or no picture can be captured.
+pub(super) async fn keep(machine: &Machine, stem: &Path) -> Option<PathBuf> {
     for format in ["png", "ppm"] {
-        let path = machine.qmp.socket().with_extension(format!("screen.{format}"));
+        let path = stem.with_added_extension(format);
         match draw(machine, &path, format).await {
             Ok(true) => return Some(path),
             Ok(false) | Err(_) => {

@@ -33,8 +33,19 @@ pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome
         "ModifyResourceSettings" => modify_resources(cluster, call),
         "RequestStateChange" => request_state(cluster, call),
         "GetSummaryInformation" => Ok(summaries(cluster, call)),
+        "GetVirtualSystemThumbnailImage" => Ok(thumbnail(call)),
         _ => return None,
     })
+}
+
+/// Every simulated screen is red in its upper half and blue in the lower one.
+fn thumbnail(call: &Call) -> Outcome {
+    let size = |name| call.args.u64(name).unwrap_or_default() as usize;
+    let half = size("WidthPixels") * size("HeightPixels") / 2;
+    let pixels =
+        [0xf800_u16, 0x001f].into_iter().flat_map(|color| std::iter::repeat_n(color, half));
+    let bytes = pixels.flat_map(u16::to_le_bytes).map(|byte| Value::UInt(byte.into()));
+    Outcome::code(0).with("ImageData", Value::Array(bytes.collect()))
 }
 
 fn define(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
