@@ -75,6 +75,7 @@ async fn files_arrive_in_a_new_folder_and_what_cannot_is_named() {
     let absent = fabric.dir().join("absent").display().to_string();
     for (args, code, says) in [
         (&["/absent", "--into-vm", "--to", "/root"][..], 1, "on none of the volumes"),
+        (&["/names", "--into-vm", "--to", "/opt"], 1, "and 6 could not be restored"),
         (&["/etc", "--into-vm", "--to", "here"], 1, "is relative"),
         (&["/etc", "--into-vm", "--to", "/", "--overwrite"], 2, "cannot be used with"),
         (&["/etc", "--into-vm", "--zip", "-"], 2, "cannot be used with"),
@@ -83,6 +84,7 @@ async fn files_arrive_in_a_new_folder_and_what_cannot_is_named() {
     ] {
         restore(&fabric, args, code, says);
     }
+    assert_eq!(restored(&guest(&fabric).await.join("opt"), "names/plain"), b"plain");
     let point = fabric.operator.points("web").await.remove(0);
     assert_eq!(point.verified, [], "a few files do not prove that the VM can be restored");
     assert!(fabric.operator.cli(&["audit"]).stdout.contains("restore files"));

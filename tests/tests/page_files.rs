@@ -83,6 +83,10 @@ pub(crate) fn guest_disk(dir: &Path, dirty: bool) -> PathBuf {
     std::fs::write(root.join("etc/fstab"), "/swap.img none swap sw 0 0\n").expect("a new file");
     std::fs::write(root.join("swap.img"), noise(3, 2 << 20)).expect("a new file");
     std::fs::write(root.join("other"), noise(4, 1 << 20)).expect("a new file");
+    std::fs::create_dir(root.join("names")).expect("a folder");
+    for name in ["%a%", "%b%", "%c%", "%d%", "%e%", "%f%", "plain"] {
+        std::fs::write(root.join("names").join(name), name).expect("a new file");
+    }
     run("mkswap", &[text(&root.join("swap.img"))]);
     blank(&at("ext"), ROOT.1);
     run("mke2fs", &["-q", "-F", "-t", "ext4", "-b", "4096", "-d", text(&root), text(&at("ext"))]);
