@@ -16,6 +16,7 @@
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
 //! | `written` | removes the files that a restore wrote, and no others |
 //! | `swap` | replaces a VM so that one of the two always exists |
+//! | `private_folder` | folders on the host for what was read from a guest |
 //! | `progress_file` | the progress of a restore, for a later attempt after a crash |
 
 mod at_hand;
