@@ -214,6 +214,9 @@ impl Member {
             // The member that creates a new fabric stands for election anyway: see `bootstrap`.
             raft.runtime_config().elect(false);
         }
+        // Until Raft's task has run, its metrics show an empty database. It reports the real ones
+        // before it answers a request.
+        raft.with_raft_state(|_| ()).await.map_err(|fatal| StartError::Raft(Box::new(fatal)))?;
         Ok(Self {
             raft,
             replica: store.replica,

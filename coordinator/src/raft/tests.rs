@@ -5,6 +5,7 @@ mod damage;
 mod disk;
 mod lossy;
 mod moving;
+mod starting;
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
