@@ -417,8 +417,8 @@ async fn an_oversize_frame_is_refused() {
     assert!(matches!(recv.expect("Hello").await, Ok(Frame::Hello { .. })));
     assert!(matches!(recv.expect("Opened").await, Ok(Frame::Opened { .. })));
     let (mut send, recv) = connection.open_bi().await.expect("a stream");
+    // The length alone: the node stops the stream at once, so a second write could fail.
     send.write_all(&u32::MAX.to_le_bytes()).await.expect("sent");
-    send.write_all(&[0; 100]).await.expect("sent");
     let answer = FrameReader::new(recv).expect("a refusal").await.expect("answered");
     assert!(matches!(answer, Frame::Refused { refusal: Refusal::Protocol, .. }), "{answer:?}");
     cluster.shutdown().await;
