@@ -55,7 +55,7 @@ struct Row {
     busy_cores: Option<f64>,
     /// Hashing, compression and encryption alone.
     processor_seconds: Option<f64>,
-    /// Copying the disks from memory and sending one copy over QUIC, on all processors.
+    /// Copying the disks from memory and sending each copy over QUIC, on all processors.
     transfer_seconds: Option<f64>,
     /// Writing the same number of bytes alone.
     disk_seconds: f64,
@@ -118,10 +118,9 @@ async fn measure(args: &Args, dir: &Path) -> Result<Report, Failure> {
     single.stop().await?;
     std::fs::remove_dir_all(dir.join("single"))?;
     let three = Tier::start(&dir.join("three"), id, &nodes).await?;
-    let (mut copies, _) = host.back_up(&three, all, None).await?;
+    let (copies, _) = host.back_up(&three, all, None).await?;
     three.stop().await?;
     std::fs::remove_dir_all(dir.join("three"))?;
-    copies.disk_seconds *= nodes.len() as f64;
     let one = Tier::start(&dir.join("one"), id, &nodes[..1]).await?;
     let (full, mut roots) = host.back_up(&one, all, None).await?;
     let first = times(&mut peers, back_up)?;
@@ -192,14 +191,16 @@ impl Host {
         });
         let jobs = try_join_all(jobs).await?;
         let mut row = watch.row();
+        let limits = &self.limits;
         for stats in jobs.iter().map(|job| &job.stats) {
             let hashed = (stats.read_bytes - stats.zero_bytes) as f64;
+            // Each storage node receives its copy, checks its hash, and writes it.
+            let stored = stats.sent_bytes as f64 * tier.copies() as f64;
             *row.processor_seconds.get_or_insert_default() +=
-                hashed * self.limits.hash + (hashed - stats.known_bytes as f64) * self.limits.seal;
-            *row.transfer_seconds.get_or_insert_default() += stats.read_bytes as f64
-                * self.limits.read
-                + stats.sent_bytes as f64 * self.limits.quic;
-            row.disk_seconds += stats.sent_bytes as f64 * self.limits.disk;
+                (hashed + stored) * limits.hash + (hashed - stats.known_bytes as f64) * limits.seal;
+            *row.transfer_seconds.get_or_insert_default() +=
+                stats.read_bytes as f64 * limits.read + stored * limits.quic;
+            row.disk_seconds += stored * limits.disk;
         }
         Ok((row, jobs.iter().map(|job| job.root).collect()))
     }
@@ -217,7 +218,7 @@ impl Host {
             Ok::<_, Failure>(export_disk(&reader, &disk, CHUNK as u32, &target(n)).await?)
         });
         let written: u64 = try_join_all(jobs).await?.iter().sum();
-        let row = watch.row();
+        let (row, fetched) = (watch.row(), opened.store.stats().got_bytes as f64);
         opened.close().await;
         for (n, path) in self.disks.paths.iter().enumerate() {
             if let Some(at) =
@@ -230,7 +231,14 @@ impl Host {
             }
             std::fs::remove_file(target(n))?;
         }
-        Ok(Row { disk_seconds: limits::write_file(dir, written)?, ..row })
+        let Limits { hash, open, read, quic, .. } = self.limits;
+        Ok(Row {
+            // The storage node and the host both check the hash of a record.
+            processor_seconds: Some(fetched * (2.0 * hash + open)),
+            transfer_seconds: Some(written as f64 * read + fetched * quic),
+            disk_seconds: limits::write_file(dir, written)?,
+            ..row
+        })
     }
 }
 

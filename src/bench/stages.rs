@@ -37,14 +37,22 @@ pub(super) fn on_all<'a, T: Send>(
     workers: usize,
     work: impl Fn(&'a [u8]) -> T + Sync,
 ) -> (Duration, Vec<T>) {
-    let share = sample.chunks.len().div_ceil(workers).max(1);
+    on_each(&sample.chunks, workers, |chunk| work(chunk))
+}
+
+/// Like [`on_all`], for any items.
+pub(super) fn on_each<'a, I: Sync, T: Send>(
+    items: &'a [I],
+    workers: usize,
+    work: impl Fn(&'a I) -> T + Sync,
+) -> (Duration, Vec<T>) {
+    let share = items.len().div_ceil(workers).max(1);
     let began = Instant::now();
     let results = std::thread::scope(|scope| {
         let work = &work;
-        let threads: Vec<_> = sample
-            .chunks
+        let threads: Vec<_> = items
             .chunks(share)
-            .map(|part| scope.spawn(move || part.iter().map(|c| work(c)).collect::<Vec<_>>()))
+            .map(|part| scope.spawn(move || part.iter().map(work).collect::<Vec<_>>()))
             .collect();
         threads
             .into_iter()

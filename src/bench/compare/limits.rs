@@ -20,6 +20,8 @@ pub(super) struct Limits {
     pub(super) hash: f64,
     /// zstd and AES.
     pub(super) seal: f64,
+    /// AES, zstd and BLAKE3 of a restore, per sealed byte.
+    pub(super) open: f64,
     /// Reading from the page cache.
     pub(super) read: f64,
     /// Both ends of QUIC.
@@ -54,6 +56,7 @@ impl Limits {
         let seal = compress + stages::encrypt(&sample, workers, sealer, &lengths);
         let records = stages::records(&sample, workers, sealer)?;
         let sealed: usize = records.iter().map(|record| record.bytes().len()).sum();
+        let (open, _) = stages::on_each(&records, workers, |record| sealer.open(record).is_ok());
         let disk = storage::write_alone(&dir.join("alone"), &records)?;
         let watch = Stopwatch::start();
         network::quic(server, client, &records).await?;
@@ -65,6 +68,7 @@ impl Limits {
                 / sealed.max(1) as f64,
             hash: hash.as_secs_f64() / bytes as f64,
             seal: seal.as_secs_f64() / bytes as f64,
+            open: open.as_secs_f64() / sealed.max(1) as f64,
             disk: disk.as_secs_f64() / sealed.max(1) as f64,
         })
     }
