@@ -6,7 +6,7 @@ use std::time::Duration;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::RestoreWork;
 
-use super::private_folder::make_private;
+use super::private_folder::in_scratch;
 use super::progress_file::REPLACED;
 use super::steps::Restore;
 use crate::hypervisor::{BootCheck, Hypervisor};
@@ -74,12 +74,10 @@ impl Restore<'_> {
 
     /// Keeps a picture of a test VM's screen. It replaces that of the last test of the same original.
     async fn keep_screen(&self, vm: VmGuid) -> Option<PathBuf> {
-        let folder = std::path::absolute(self.context.scratch.join(SCREENS)).ok()?;
-        let made = std::fs::create_dir_all(&self.context.scratch);
-        if let Err(error) = made.and_then(|()| make_private(&folder, true)) {
+        let folder = self.context.scratch.join(SCREENS);
+        let folder = in_scratch(&folder).inspect_err(|error| {
             tracing::warn!(folder = %folder.display(), %error, "no picture of the VM's screen is kept");
-            return None;
-        }
+        }).ok()?;
         let stem = folder.join(self.manifest.vm.guid.to_string());
         self.context.hypervisor.keep_screen(vm, &stem).await
     }

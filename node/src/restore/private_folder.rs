@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, Metadata};
 use std::io::{Error, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Creates a folder that other users of a Linux host cannot enter. Windows passes the rights of the
 /// parent on.
@@ -11,13 +11,21 @@ pub(super) fn make_private(folder: &Path, may_exist: bool) -> std::io::Result<()
         return Err(ErrorKind::InvalidFilename.into());
     }
     if let Some(there) = folder.symlink_metadata().ok().filter(|it| may_exist && it.is_dir()) {
-        let foreign = || Error::new(ErrorKind::AlreadyExists, "it belongs to another user");
+        let foreign =
+            || Error::new(ErrorKind::AlreadyExists, "it belongs to another user; remove it");
         return is_own(&there).then_some(()).ok_or_else(foreign);
     }
     let builder = &mut DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
     builder.create(folder)
+}
+
+/// Creates a private folder and its parents, or takes the agent's own. Returns its absolute path.
+pub(super) fn in_scratch(folder: &Path) -> std::io::Result<PathBuf> {
+    let folder = std::path::absolute(folder)?;
+    folder.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    make_private(&folder, true).map(|()| folder)
 }
 
 #[cfg(unix)]

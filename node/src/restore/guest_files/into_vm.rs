@@ -13,7 +13,7 @@ use outrider_files::transfer::{Made, Target, TargetError};
 use super::{Attempt, staging};
 use crate::hypervisor::HypervisorError;
 use crate::job::JobError;
-use crate::restore::private_folder::make_private;
+use crate::restore::private_folder::in_scratch;
 use crate::restore::remove_file;
 
 /// Space that stays free in the scratch folder, which is usually on the host's system disk.
@@ -34,9 +34,7 @@ impl<'a> IntoVm<'a> {
     pub(super) fn new(attempt: &'a Attempt) -> Result<Self, JobError> {
         let (context, job) = (&attempt.context, staging(&attempt.context));
         let open = || {
-            std::fs::create_dir_all(&context.scratch)?;
-            let job = std::path::absolute(&job)?;
-            make_private(&job, true)?;
+            let job = in_scratch(&job)?;
             // The hypervisor may still be reading a file of an earlier attempt.
             let dir = job.join(context.lease.epoch().to_string());
             let folder = Folder::open(&dir, Options { overwrite: true, owners: false })?;
