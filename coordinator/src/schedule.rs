@@ -10,6 +10,7 @@ mod load;
 pub(crate) mod proofs;
 pub(crate) mod protection;
 mod queue;
+mod runs;
 pub(crate) mod timing;
 mod turns;
 
@@ -19,7 +20,6 @@ use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
 
 use crate::state::State;
 use crate::state::facts::BackupKind;
-use crate::state::groups::roster::Roster;
 use crate::state::jobs::{Job, Stage, Work};
 use crate::state::vms::Vm;
 use futile::Futile;
@@ -27,7 +27,6 @@ pub(crate) use futile::NOT_THERE;
 use hours::{Closed, Gates};
 use load::Load;
 use queue::{Passed, Queue};
-use timing::Due;
 
 /// Limits on concurrent jobs, retries, and history.
 #[derive(Debug, Clone, Copy)]
@@ -173,7 +172,7 @@ impl Planner {
         limits: &Limits,
         now_ms: u64,
     ) -> Vec<Decision> {
-        let mut decisions = due_groups(state, now_ms);
+        let mut decisions = runs::due(state, now_ms);
         decisions.extend(departures(state));
         decisions.extend(self.skips(state, now_ms));
         decisions.extend(due_cleanups(state, live, limits, now_ms));
@@ -222,46 +221,6 @@ impl Planner {
     }
 }
 
-fn due_groups(state: &State, now_ms: u64) -> Vec<Decision> {
-    let gates = Gates::new(state);
-    let due =
-        state.groups.iter().filter_map(|(id, group)| Some((*id, timing::due(group, now_ms)?)));
-    // A job that waits for its hours would keep a cleanup from its VM.
-    let open = state.duties.values().filter(|duty| duty.is_open());
-    let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
-    let waits =
-        |vm: &VmKey| state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some());
-    let mut members = None;
-    due.map(|(group, Due { kind, next_run_ms })| {
-        let (vms, others): (Vec<_>, Vec<_>) = members
-            .get_or_insert_with(|| workable_members(state))
-            .remove(&group)
-            .unwrap_or_default()
-            .into_iter()
-            .filter(|vm| !waits(vm))
-            .filter(|vm| !(unclean.contains(vm) && gates.defers(group, vm, now_ms)))
-            .partition(|vm| !runs(state, vm));
-        let checks =
-            vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
-        Decision::RunGroup { group, kind, vms, checks, skipped: others.len() as u64, next_run_ms }
-    })
-    .collect()
-}
-
-/// The VMs of each group that can be backed up. One pass serves all groups, which are often due together.
-fn workable_members(state: &State) -> BTreeMap<GroupId, Vec<VmKey>> {
-    let (roster, mut members) = (Roster::of(state), BTreeMap::<_, Vec<_>>::new());
-    // A host that is being drained would only cancel the VM's new job again.
-    let leaving: Vec<&String> = state.hosts.keys().filter(|host| state.is_leaving(host)).collect();
-    let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
-    for (key, vm) in state.vms.iter().filter(|(_, vm)| vm.is_workable() && stays(vm)) {
-        if let Some((group, _)) = roster.group_of(key, vm) {
-            members.entry(group).or_default().push(key.clone());
-        }
-    }
-    members
-}
-
 /// Jobs to drop and bases to release on hosts that are being drained.
 fn departures(state: &State) -> Vec<Decision> {
     let mut decisions = Vec::new();
@@ -277,13 +236,6 @@ fn departures(state: &State) -> Vec<Decision> {
             .extend(departure.bases.into_iter().filter(free).map(|vm| Decision::Release { vm }));
     }
     decisions
-}
-
-/// Whether an unfinished job blocks a new one for the VM. A pending cleanup does not.
-fn runs(state: &State, vm: &VmKey) -> bool {
-    state.jobs.active(vm).is_some_and(|job| {
-        !matches!((&job.work, &job.stage), (Work::Cleanup { .. }, Stage::Pending { .. }))
-    })
 }
 
 /// Cleanups for open duties and for leftovers on hosts that are being drained. Both are retried

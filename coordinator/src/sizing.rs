@@ -38,7 +38,7 @@ pub struct Costs {
     pub copy: Duration,
     /// Time to decide what is due, which the leader does after each change.
     pub decide: Duration,
-    /// The same when all groups are due at once.
+    /// The slowest of the decisions that start all groups, which are due at once.
     pub decide_due: Duration,
     /// The same while a job of each VM waits.
     pub decide_queued: Duration,
@@ -110,20 +110,30 @@ impl MadeUp {
                 Planner::default().tick(state, &Live::default(), &Limits::default(), now_ms);
             (began.elapsed(), decisions)
         };
-        let ((decide, _), (decide_due, runs)) = (tick(&copy, 1), tick(&copy, DAY_MS));
-        for run in runs {
-            if let Decision::RunGroup { group, kind, vms, skipped, next_run_ms, .. } = run {
-                let jobs =
-                    vms.into_iter().map(|vm| backup(vm, Some(group), kind, "scheduled")).collect();
-                copy.apply(Command {
-                    at_ms: DAY_MS,
-                    change: Change::RunGroup { group, jobs, skipped, next_run_ms },
-                });
+        let (decide, _) = tick(&copy, 1);
+        let mut decide_due = Duration::ZERO;
+        let decide_queued = loop {
+            let (took, decisions) = tick(&copy, DAY_MS);
+            let runs: Vec<Change> = decisions.into_iter().filter_map(run_of).collect();
+            if runs.is_empty() {
+                break took;
             }
-        }
-        let (decide_queued, _) = tick(&copy, DAY_MS);
+            decide_due = decide_due.max(took);
+            for change in runs {
+                copy.apply(Command { at_ms: DAY_MS, change });
+            }
+        };
         Costs { snapshot_bytes: counted.0, encode, copy: copied, decide, decide_due, decide_queued }
     }
+}
+
+/// The change that starts a group's run.
+fn run_of(decision: Decision) -> Option<Change> {
+    let Decision::RunGroup { group, kind, vms, skipped, next_run_ms, .. } = decision else {
+        return None;
+    };
+    let jobs = vms.into_iter().map(|vm| backup(vm, Some(group), kind, "scheduled")).collect();
+    Some(Change::RunGroup { group, jobs, skipped, next_run_ms })
 }
 
 /// How many points of a VM to keep, as in `outrider group retention set`.
