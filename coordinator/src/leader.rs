@@ -465,6 +465,10 @@ impl Leader {
             Decision::Skip { job, why } => {
                 self.propose(Change::Cancel { job, by: why }).await?;
             }
+            Decision::TakeOver { job, host } => {
+                tracing::info!(job_id = %job, host, "the host of a restore is down; this one continues");
+                self.propose(Change::TakeOverRestore { job, host }).await?;
+            }
             Decision::Lease { job, .. } if !self.may_write(job) => {}
             Decision::Lease { job, host, boot_id, placement } => {
                 let outcome = self

@@ -11,6 +11,7 @@ pub(crate) mod proofs;
 pub(crate) mod protection;
 mod queue;
 mod runs;
+mod takeovers;
 pub(crate) mod timing;
 mod turns;
 
@@ -97,6 +98,8 @@ pub(crate) enum Decision {
     Drop { job: JobId, host: String },
     /// The job waits in vain: its VM is off or gone, or its group is paused or deleted.
     Skip { job: JobId, why: String },
+    /// The host of a restore is down, and this one continues it.
+    TakeOver { job: JobId, host: String },
     /// Lease the job to the host.
     Lease { job: JobId, host: String, boot_id: u64, placement: PlacementEpoch },
 }
@@ -174,6 +177,7 @@ impl Planner {
     ) -> Vec<Decision> {
         let mut decisions = runs::due(state, now_ms);
         decisions.extend(departures(state));
+        decisions.extend(takeovers::due(state, live));
         decisions.extend(self.skips(state, now_ms));
         decisions.extend(due_cleanups(state, live, limits, now_ms));
         decisions.extend(self.leases(state, live, limits, now_ms));

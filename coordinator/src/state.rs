@@ -226,6 +226,8 @@ impl State {
             }
             Change::Commit(proposal) => self.commit(*proposal, now),
             Change::Bind { job, epoch, binding } => self.bind(job, epoch, *binding, now),
+            Change::OfferRestore { job, offer } => self.offer_restore(job, offer),
+            Change::TakeOverRestore { job, host } => self.take_over_restore(job, host),
             Change::RaiseIncarnation { job, epoch, vm, why } => {
                 self.raise_incarnation(job, epoch, &vm, &why)
             }

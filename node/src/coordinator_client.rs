@@ -11,8 +11,8 @@ use outrider_proto::error_code::Class;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, CommitReply, CommitRequest, Duty, FinishRequest,
-    FoldClaimsReply, FoldClaimsRequest, RaiseIncarnationRequest, RecordDutyRequest,
-    UpdateDutyRequest,
+    FoldClaimsReply, FoldClaimsRequest, OfferRestoreRequest, RaiseIncarnationRequest,
+    RecordDutyRequest, UpdateDutyRequest,
 };
 use outrider_proto::{error_code, status};
 use tonic::service::interceptor::InterceptedService;
@@ -69,6 +69,8 @@ pub trait Coordinator: Send + Sync + 'static {
         &self,
         request: RaiseIncarnationRequest,
     ) -> Result<u64, CoordinatorError>;
+    /// Says whether another host may continue the restore.
+    async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError>;
     /// Reports the outcome of the attempt and ends it.
     async fn finish(&self, request: FinishRequest) -> Result<(), CoordinatorError>;
 }
@@ -180,6 +182,12 @@ impl Coordinator for GrpcCoordinator {
             })
             .await?;
         Ok(reply.incarnation)
+    }
+
+    async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError> {
+        const DOING: &str = "record whether another host may continue a restore";
+        self.call(DOING, request, |mut c, q| async move { c.offer_restore(q).await }).await?;
+        Ok(())
     }
 
     async fn finish(&self, request: FinishRequest) -> Result<(), CoordinatorError> {

@@ -13,7 +13,8 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, Binding, CommitOutcome, CommitReply,
     CommitRequest, Duty, DutyState, FinishRequest, FoldClaimsReply, FoldClaimsRequest,
-    RaiseIncarnationRequest, RecordDutyRequest, UpdateDutyRequest, WindowClaim,
+    OfferRestoreRequest, RaiseIncarnationRequest, RecordDutyRequest, UpdateDutyRequest,
+    WindowClaim,
 };
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 
@@ -387,6 +388,10 @@ impl Coordinator for MemoryCoordinator {
             d.binding = None;
             d.incarnation
         })
+    }
+
+    async fn offer_restore(&self, request: OfferRestoreRequest) -> Result<(), CoordinatorError> {
+        self.call("offer_restore", request.lease_epoch, |_| ())
     }
 
     async fn finish(&self, request: FinishRequest) -> Result<(), CoordinatorError> {

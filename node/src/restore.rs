@@ -6,6 +6,7 @@
 //! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
 //! | `at_hand` | reads what did not change from the disk that is replaced |
 //! | `disks` | writes all disks of a restore, and continues inside one after a crash |
+//! | `takeover` | lets another host continue if this one goes down meanwhile |
 //! | `files` | which disk files are written, and which are children of which (pure) |
 //! | `plan` | obstacles on this host, found before anything is written (pure) |
 //! | `target` | the place of a restored VM, and what is in its way |
@@ -34,6 +35,7 @@ mod private_folder;
 mod progress_file;
 mod steps;
 mod swap;
+mod takeover;
 mod target;
 mod undo;
 mod written;
@@ -204,6 +206,7 @@ async fn restore_vm(
     }
     let target = {
         let (manifest, work, job) = (manifest.clone(), work.clone(), context.lease.job());
+        let roots = roots.clone();
         let choose = move || target::choose(&manifest, &work, &inventory, &roots, job);
         blocking(choose).await??
     };
@@ -225,6 +228,7 @@ async fn restore_vm(
             .await?;
     }
     let mut restore = steps::Restore::new(context, reader, &manifest, target, work);
+    restore.on_shared_volume = hyperv && takeover::is_on_one_of(&restore.target.folder, &roots);
     let made = restore.run().await;
     if let Err(error) = &made
         && !work.discard

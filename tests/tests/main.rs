@@ -61,6 +61,7 @@ mod replicas;
 mod restore;
 mod restore_failures;
 mod restore_many;
+mod restore_takeover;
 mod restore_trees;
 mod scrub;
 #[cfg(unix)]

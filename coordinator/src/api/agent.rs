@@ -23,9 +23,11 @@ use super::{departures, peer, wire};
 use crate::commit;
 use crate::follow::Event;
 use crate::leader::{AgentSession, Leader, Progress, refusal, taken_ms};
+use crate::raft::levels;
 use crate::schedule;
 use crate::state::duties::{DutyStep, NewDuty};
 use crate::state::hosts::Attached;
+use crate::state::jobs::takeover::Offer;
 use crate::state::jobs::{Job, Report, Work};
 use crate::state::proofs::is_test_vm;
 use crate::state::{Change, Outcome, State};
@@ -305,6 +307,29 @@ impl Agent for AgentService {
             let vm = model::vm_key("RaiseIncarnationRequest", r.vm.as_ref())?;
             match self.propose(Change::RaiseIncarnation { job, epoch, vm, why: r.why }).await? {
                 Outcome::Incarnation(n) => Ok(rpc::RaiseIncarnationReply { incarnation: n.0 }),
+                other => Err(unexpected(&other)),
+            }
+        })
+        .await
+    }
+
+    async fn offer_restore(
+        &self,
+        request: Request<rpc::OfferRestoreRequest>,
+    ) -> Result<Response<rpc::OfferRestoreReply>, Status> {
+        const MESSAGE: &str = "OfferRestoreRequest";
+        let peer = peer::require(&request, Role::Node)?;
+        traced(request, "offer restore", async |r: rpc::OfferRestoreRequest| {
+            let (job, epoch) = wire::held(MESSAGE, &r.job_id, r.lease_epoch)?;
+            self.lease_holder(&peer, job, epoch.0)?;
+            if self.read(|state| state.members.level) < levels::TAKEOVERS {
+                return Err(Status::unimplemented("not all coordinators run this release"));
+            }
+            let replaces = Some(&r.replaces).filter(|guid| !guid.is_empty());
+            let replaces = replaces.map(|guid| parse(MESSAGE, "replaces", guid));
+            let offer = Offer { epoch, replaces: replaces.transpose()?, withdrawn: r.withdraw };
+            match self.propose(Change::OfferRestore { job, offer }).await? {
+                Outcome::Done => Ok(rpc::OfferRestoreReply {}),
                 other => Err(unexpected(&other)),
             }
         })

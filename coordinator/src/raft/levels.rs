@@ -68,6 +68,8 @@ pub(crate) const INHERITING: u32 = 7;
 pub(crate) const COPIES: u32 = 7;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
+/// Since this level, another host continues a restore whose host is down.
+pub(crate) const TAKEOVERS: u32 = 7;
 
 /// The level of a command. The match lists every variant, so that a new one does not compile
 /// without a level.
@@ -150,6 +152,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         Change::ReleaseTracking { .. } => PLACES,
         Change::InheritVm { .. } => INHERITING,
         Change::VmCopied { .. } => COPIES,
+        Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
     }
 }
 

@@ -21,6 +21,7 @@ use super::groups::change::GroupChange;
 use super::groups::{NewGroup, Policy};
 use super::hosts::Attached;
 use super::imports::ImportChange;
+use super::jobs::takeover::Offer;
 use super::jobs::{NewJob, Report};
 use super::keeping::KeepingChange;
 use super::lasting::Lasting;
@@ -133,6 +134,10 @@ pub(crate) enum Change {
     Bind { job: JobId, epoch: LeaseEpoch, binding: Box<Binding> },
     /// Announces that disks are about to change behind change tracking.
     RaiseIncarnation { job: JobId, epoch: LeaseEpoch, vm: VmKey, why: String },
+    /// The host of a restore says whether another one may continue it.
+    OfferRestore { job: JobId, offer: Offer },
+    /// Another host continues a restore whose host is down.
+    TakeOverRestore { job: JobId, host: String },
     /// A storage node registered or restarted.
     StorageSeen(Box<StorageNode>),
     /// Sets the first layout.

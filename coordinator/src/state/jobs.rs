@@ -7,6 +7,7 @@
 pub(crate) mod lineup;
 mod register;
 mod restore;
+pub(crate) mod takeover;
 mod transitions;
 mod undoing;
 

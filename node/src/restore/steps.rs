@@ -41,6 +41,8 @@ pub(super) struct Restore<'a> {
     pub(super) target: Target,
     pub(super) work: &'a RestoreWork,
     pub(super) progress: ProgressFile,
+    /// Whether the folder is on a Cluster Shared Volume.
+    pub(super) on_shared_volume: bool,
     /// Whether its checkpoints are restored, too.
     with_tree: bool,
     pub(super) files: Vec<DiskFile>,
@@ -76,6 +78,7 @@ impl<'a> Restore<'a> {
             target,
             work,
             progress,
+            on_shared_volume: false,
             with_tree,
             files,
             loan: None,
@@ -193,7 +196,7 @@ impl<'a> Restore<'a> {
             self.lend().await?;
             return Ok(definition);
         }
-        self.write_disks().await?;
+        self.write_disks_on_offer().await?;
         Ok(definition)
     }
 

@@ -68,6 +68,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         turn: None,
         undo: None,
         files: None,
+        offer: None,
     };
     Ok(new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))))
 }

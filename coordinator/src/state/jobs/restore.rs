@@ -4,6 +4,7 @@ use outrider_proto::ids::{ChunkId, JobId, PointId};
 use serde::{Deserialize, Serialize};
 
 use super::End;
+use super::takeover::Offer;
 use crate::state::proofs::TestRestore;
 
 /// Parameters of a restore.
@@ -55,6 +56,9 @@ pub(crate) struct Restore {
     /// Set if only files are restored, into `folder`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) files: Option<Files>,
+    /// Set once a host has said whether another one may continue the restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) offer: Option<Offer>,
 }
 
 /// The place of a restore among those that were started together.
@@ -95,6 +99,7 @@ impl Restore {
             turn: None,
             undo: None,
             files: None,
+            offer: None,
         }
     }
 }

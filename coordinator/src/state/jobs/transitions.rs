@@ -221,7 +221,7 @@ impl State {
         job.host_clean = clean;
         job.error_code = report.error_code;
         job.message = report.message;
-        job.warnings = report.warnings;
+        job.warnings = job.takeover_note().into_iter().chain(report.warnings).collect();
         job.stats = report.stats;
         job.restored_vm = report.restored_vm;
         job.commands.extend(report.commands);

@@ -1,0 +1,95 @@
+//! A host goes down in the middle of a restore (R1, R2): another one continues it where that is safe.
+
+use outrider_lab::{DiskSource, GuestWrite, HoldSpec, WaitFor, When};
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{copy_to, files_of_restores, in_place, planned};
+use outrider_tests::wait::DEADLINE;
+use outrider_tests::{Fabric, Plan, eventually};
+
+const VM: &str = "ledger";
+
+/// A recovery point of a VM on `alpha`, whose second disk has changed since. `alpha` restores its first
+/// disk within seconds, and needs minutes for the second.
+async fn protected() -> (Fabric, rpc::Point) {
+    let plan = Plan { lease_ms: [6000, 500, 5000], ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
+    fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
+    fabric.agent("alpha").ready().await;
+    fabric.vm_with(VM, "alpha", vec![disk(MIB / 4), disk(16 * MIB)]).await;
+    let write = |seed| fabric.lab.guest_write(GuestWrite::at(VM, 1, 0, 16 * MIB, seed));
+    write(1).await.expect("written");
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    write(2).await.expect("written");
+    (fabric, point)
+}
+
+fn disk(size: u64) -> DiskSource {
+    DiskSource::Empty { size, block_size: 1 << 20 }
+}
+
+/// Starts a restore on `alpha`, which goes down while it writes the second disk. `beta` completes it.
+async fn interrupted(fabric: &mut Fabric, request: rpc::RestoreRequest) {
+    let job = fabric.operator.restore(request).await.expect("starts");
+    eventually("the first disk is complete", async || {
+        let files = files_of_restores(fabric).into_iter();
+        let files = files.filter(|file| file.ends_with("outrider-restore.json"));
+        let mut all = files.filter_map(|file| -> Option<serde_json::Value> {
+            serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+        });
+        let progress = all.find(|progress| progress["job"] == job.job_id).ok_or("not begun")?;
+        progress["disks"].get(0).map(drop).ok_or_else(|| progress.to_string())
+    })
+    .await;
+    fabric.agent("alpha").kill();
+    fabric.lab.crash_host("alpha").await.expect("crashed");
+    let job = fabric.operator.ended(&job.job_id).await;
+    assert!(job.state.starts_with("completed") && job.host_clean, "{job:?}");
+    assert_eq!(job.warnings[0], "host alpha went down, so host beta continued the restore");
+    let log = fabric.agent("beta").logged();
+    assert_eq!(log.matches("an earlier attempt wrote this disk").count(), 1, "{log}");
+}
+
+fn disk_files(fabric: &Fabric) -> usize {
+    let files = files_of_restores(fabric);
+    files.iter().filter(|file| file.extension().is_some_and(|e| e == "vhdx")).count()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_host_finishes_a_copy_but_not_one_whose_vm_may_exist() {
+    let (mut fabric, point) = protected().await;
+    fabric.vm_with("note", "alpha", vec![disk(MIB / 4)]).await;
+    let small = fabric.operator.backed_up("note", BackupKind::Full).await;
+    let method = "RealizePlannedSystem".into();
+    let spec = HoldSpec { method, vm: None, host: Some("alpha".into()), when: When::After };
+    let hold = fabric.lab.hold(spec).await.expect("a hold");
+    let waiting = fabric.operator.restore(copy_to(&small, "alpha", "made")).await.expect("starts");
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it is made");
+
+    interrupted(&mut fabric, copy_to(&point, "alpha", "copy")).await;
+    let copy = fabric.seen("copy").await;
+    assert_eq!((copy.host.as_str(), copy.enabled_state), ("beta", 2), "{copy:?}");
+    fabric.assert_disks_are(&copy, &point).await;
+
+    let waiting = fabric.operator.job(&waiting.job_id).await.expect("known");
+    assert!(waiting.reason.contains("host alpha down"), "{waiting:?}");
+    let _ = fabric.lab.release(hold).await;
+    fabric.lab.start_host("alpha").await.expect("started");
+    fabric.agent("alpha").restart();
+    let job = fabric.operator.ended(&waiting.job_id).await;
+    assert!(job.state.starts_with("completed"), "{job:?}");
+    let made = fabric.seen("made").await;
+    assert_eq!(made.host, "alpha", "{made:?}");
+    fabric.assert_disks_are(&made, &small).await;
+    assert_eq!((disk_files(&fabric), planned(&fabric).await), (6, vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_in_place_follows_its_vm_to_the_host_that_restarts_it() {
+    let (mut fabric, point) = protected().await;
+    interrupted(&mut fabric, in_place(&point)).await;
+    let vm = fabric.seen(VM).await;
+    assert_eq!(vm.owner.as_deref(), Some("beta"), "{vm:?}");
+    fabric.assert_disks_are(&vm, &point).await;
+    assert_eq!(disk_files(&fabric), 2, "the old disks are gone");
+}
