@@ -87,7 +87,7 @@ codes! {
     DENIED = "OUT-S-0004", Refused, "Certificate or ticket does not allow this.", "Check that the certificate was issued by this fabric for this role and host.";
     CHECKPOINT_FAILED = "OUT-N-0001", Retry, "The hypervisor could not create the checkpoint.", "Look at the reason given; check the guest's integration services and the free space of the volume.";
     CHECKPOINT_GONE = "OUT-N-0002", Retry, "The checkpoint that the job read from is gone.", "Nothing: the job starts over; what was stored is not sent again.";
-    LOW_SPACE = "OUT-N-0003", Refused, "Too little free space for a checkpoint.", "Free the space named on the volume, or move the VM's disks.";
+    LOW_SPACE = "OUT-N-0003", Refused, "Too little free space for a checkpoint or a restore.", "Free the space named on the volume, or move the VM's disks.";
     HOST_UNCLEAN = "OUT-N-0004", Retry, "A checkpoint or reference point of Outrider could not be removed yet.", "Outrider keeps trying; look for a stuck merge on the host named.";
     VM_EXISTS = "OUT-N-0005", Refused, "A VM with this identity or name exists on the target.", "Restore under a new name, or with --overwrite.";
     NO_HYPERVISOR = "OUT-N-0006", Refused, "This host has no Hyper-V.", "Install the Hyper-V role, or run the agent on a Hyper-V host.";
@@ -102,6 +102,7 @@ codes! {
     REPLICA_STATE = "OUT-N-0024", Retry, "Hyper-V Replica does not allow a backup of this VM now.", "Do what the sentence says for the state that it names; the run is repeated.";
     NOT_BOOTED = "OUT-N-0025", Refused, "The VM was restored and started, and was not seen to boot in time.", "Look at what the reason says of its console and screen; the restored VM is there and runs as far as it got.";
     FILES_NOT_RESTORED = "OUT-N-0026", Refused, "Files could not be restored into a VM or onto a host.", "`outrider job show JOB` has the reasons. Correct them and restore those files again, or restore them to your own machine.";
+    FILE_FAILED = "OUT-N-0027", Refused, "The host could not read or write a file of the job.", "Check that the folder named is reachable, has free space, and may be written by the agent's account. On a file server, that is the host's computer account.";
     COMMAND_FAILED = "OUT-N-0032", Retry, "A command that the group wants to run before its backups failed.", "Look at the command's output in the job (`outrider job show JOB`); repair it on the host, or let the group go on without it (`--before-must-succeed=false`).";
     SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to run the same command under their own name within seven days.";
     HOURS_OVER = "OUT-N-0121", Retry, "The backup was stopped at the end of its group's hours.", "Nothing: it continues in the next hours and does not send again what storage has. If it never ends, give the group longer hours, or turn `--stop-at-end` off.";

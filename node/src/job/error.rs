@@ -234,14 +234,19 @@ impl JobError {
             Self::ReceiptsLacking { .. } => error_code::RECEIPTS_LACKING,
             Self::Command { .. } => error_code::COMMAND_FAILED,
             Self::Restore(RestoreError::Store(e)) => of_store(e),
-            Self::Restore(RestoreError::Disk(_)) => error_code::LOW_SPACE,
+            Self::Restore(RestoreError::Disk(DiskError::Io { source, .. }))
+            | Self::File { source, .. }
+                if is_full(source) =>
+            {
+                error_code::LOW_SPACE
+            }
+            Self::Restore(RestoreError::Disk(_)) | Self::File { .. } => error_code::FILE_FAILED,
             Self::Restore(_) => error_code::CHUNK_LOST,
             Self::Unclear { .. } => error_code::HOST_UNCLEAN,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
             Self::Unfit(_) => error_code::HOST_UNFIT,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,
             Self::NotBooted(_) => error_code::NOT_BOOTED,
-            Self::File { .. } => error_code::LOW_SPACE,
             Self::Pipeline(_)
             | Self::Journal(_)
             | Self::Seal(_)
@@ -274,5 +279,23 @@ impl JobError {
     ) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.display().to_string();
         move |source| Self::File { doing, path, source }
+    }
+}
+
+fn is_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn only_a_full_volume_is_reported_as_too_little_space() {
+        let code = |kind: ErrorKind| JobError::file("write", "web".as_ref())(kind.into()).code();
+        assert_eq!(code(ErrorKind::StorageFull), error_code::LOW_SPACE);
+        assert_eq!(code(ErrorKind::PermissionDenied), error_code::FILE_FAILED);
     }
 }
