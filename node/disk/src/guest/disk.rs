@@ -111,7 +111,7 @@ impl GuestDisk {
         })
     }
 
-    /// As [`GuestDisk::file_system`], but replays the journal of an ext file system in memory where
+    /// As [`GuestDisk::file_system`], but replays the journal of ext and XFS in memory where
     /// the guest would do so. Extents then reflect the replayed journal, so they must not be used
     /// to omit ranges of the disk.
     ///
@@ -121,6 +121,9 @@ impl GuestDisk {
         match volume.content {
             Content::FileSystem(Family::Ext) => {
                 Ok(Box::new(ext::Ext::replayed(self.window.part(volume.range))?))
+            }
+            Content::FileSystem(Family::Xfs) => {
+                Ok(Box::new(xfs::Xfs::replayed(self.window.part(volume.range))?))
             }
             _ => self.file_system(volume),
         }

@@ -6,21 +6,28 @@
 //! | `inode` | the properties of a file |
 //! | `extents` | the blocks of a file, from a list in the inode or a tree |
 //! | `directory` | names: in the inode, or in blocks of data entries |
-//! | `log` | checks whether the log holds changes that are not yet in the file system |
+//! | `log` | the records of the log, and whether it is empty |
+//! | `transactions` | the items of the log's committed transactions |
+//! | `replay` | the inodes and blocks that these items change |
 //!
 //! Source: "XFS Algorithms & Data Structures", 3rd edition. Numbers are big-endian. Checksums are
-//! CRC-32C and are verified where version 5 has them. The log is not replayed.
+//! CRC-32C and are verified where version 5 has them. The log is replayed only on request, and in
+//! memory. What it changes has no checksum but that of the log.
 
 mod directory;
 mod extents;
 mod inode;
 mod log;
+mod replay;
 mod superblock;
+mod transactions;
 
 use std::sync::Arc;
 
 use extents::Run;
 use inode::{Format, Inode};
+use log::Log;
+use replay::Replay;
 use superblock::Superblock;
 
 use super::bytes::{array, slice};
@@ -34,6 +41,8 @@ use crate::{ByteRange, RangeSet};
 const MAX_TARGET: u64 = 1024;
 /// Size of the header of a link target's block in version 5, in bytes.
 const TARGET_HEADER: usize = 56;
+
+const IN_USE: &str = "its log may hold changes that are not in the file system yet: the guest has it in use, or did not unmount it in order";
 
 fn be16(bytes: &[u8], at: usize) -> u16 {
     u16::from_be_bytes(array(bytes, at))
@@ -60,6 +69,23 @@ pub struct Xfs {
     superblock: Superblock,
     facts: FileSystemFacts,
     recent: Recent<Vec<Run>>,
+    replay: Replay,
+    /// Set after a replay. Its value is then the doubt to report about the log.
+    replayed: Option<Option<String>>,
+}
+
+/// The newest bytes of a structure.
+#[derive(Default)]
+struct Block {
+    bytes: Vec<u8>,
+    /// Whether the log has changed them.
+    replayed: bool,
+}
+
+impl Block {
+    fn is_sound(&self, checksum_at: usize) -> bool {
+        self.replayed || is_sound(&self.bytes, checksum_at)
+    }
 }
 
 impl Xfs {
@@ -72,7 +98,44 @@ impl Xfs {
             cluster: superblock.block as u32,
             id: superblock.id.to_string(),
         };
-        Ok(Self { window, superblock, facts, recent: Recent::default() })
+        let (recent, replay) = Default::default();
+        Ok(Self { window, superblock, facts, recent, replay, replayed: None })
+    }
+
+    /// Opens the file system as the guest would see it after its next start, with the log replayed if
+    /// necessary.
+    pub(crate) fn replayed(window: Window) -> Result<Self, GuestError> {
+        let older = Self::open(window)?;
+        let Some(log) = older.log() else { return Ok(older) };
+        let replay = log.is_empty().and_then(|empty| match empty {
+            true => Ok(Replay::default()),
+            false => Replay::of(&log),
+        });
+        older.window.renew();
+        Ok(match replay {
+            Ok(replay) => {
+                Self { replayed: Some(replay.doubt().map(str::to_owned)), replay, ..older }
+            }
+            Err(error) => {
+                let doubt =
+                    format!("its log could not be replayed ({error}): newer changes are missing");
+                Self { replayed: Some(Some(doubt)), ..older }
+            }
+        })
+    }
+
+    /// `None` if the log is on another device.
+    fn log(&self) -> Option<Log> {
+        let (start, len) = self.superblock.log?;
+        Some(Log::new(self.window.part(ByteRange::new(start, len))))
+    }
+
+    /// Appends the block at a place of the volume to a structure.
+    fn append_block(&self, place: u64, structure: &mut Block) -> Result<(), GuestError> {
+        let mut bytes = self.window.bytes(place, self.superblock.block as usize)?;
+        structure.replayed |= self.replay.patch(place, &mut bytes);
+        structure.bytes.append(&mut bytes);
+        Ok(())
     }
 
     fn runs(&self, inode: &Inode) -> Result<Arc<Vec<Run>>, GuestError> {
@@ -94,15 +157,17 @@ impl Xfs {
         }
         let (mut target, block) = (Vec::with_capacity(len), self.superblock.block);
         for run in self.runs(inode)?.iter() {
-            for number in 0..run.count {
-                let bytes = self.window.bytes(run.place + number * block, block as usize)?;
-                let skipped = match self.superblock.version5 {
-                    true if bytes.starts_with(b"XSLM") && is_sound(&bytes, 12) => TARGET_HEADER,
-                    true => return Err(bad("the block of its target has a wrong checksum")),
-                    false => 0,
-                };
-                target.extend_from_slice(bytes.get(skipped..).unwrap_or_default());
+            // One header and one checksum cover all blocks of a run.
+            let mut part = Block::default();
+            for number in 0..run.count.min(MAX_TARGET.div_ceil(block) + 1) {
+                self.append_block(run.place + number * block, &mut part)?;
             }
+            let skipped = match self.superblock.version5 {
+                true if part.bytes.starts_with(b"XSLM") && part.is_sound(12) => TARGET_HEADER,
+                true => return Err(bad("the block of its target has a wrong checksum")),
+                false => 0,
+            };
+            target.extend_from_slice(part.bytes.get(skipped..).unwrap_or_default());
             if target.len() >= len {
                 target.truncate(len);
                 return Ok(Some(Name::from_bytes(target)));
@@ -135,7 +200,14 @@ impl FileSystem for Xfs {
     }
 
     fn doubt(&self) -> Result<Option<String>, GuestError> {
-        self.log_state()
+        if self.superblock.needs_repair {
+            return Ok(Some("the guest found errors in it, and would have it repaired".into()));
+        }
+        Ok(match (&self.replayed, self.log()) {
+            (Some(doubt), _) => doubt.clone(),
+            (None, Some(log)) => (!log.is_empty()?).then(|| IN_USE.into()),
+            (None, None) => Some("its log is on another device, and may hold newer changes".into()),
+        })
     }
 
     fn list(

@@ -14,3 +14,4 @@ mod ntfs;
 mod page_files;
 mod tables;
 mod xfs;
+mod xfs_log;

@@ -71,16 +71,26 @@ fn an_image_is_what_the_kernel_shows() {
     let (Some(path), Some(mounted)) = (named("OUTRIDER_IMAGE"), named("OUTRIDER_MOUNTED")) else {
         return;
     };
+    let fs = replayed(&path);
+    eprintln!("{:?}, doubt: {:?}", fs.facts(), fs.doubt());
+    eprintln!("{} files and folders are the same", assert_same(&*fs, &mounted));
+}
+
+/// The first volume of an image, with its journal replayed.
+pub(crate) fn replayed(path: &Path) -> Box<dyn FileSystem> {
     let disk = GuestDisk::open(Arc::new(RawDisk::open(path).expect("opens")), Limits::default());
     let disk = disk.expect("readable");
-    let fs = disk.replayed(disk.volumes.first().expect("a volume")).expect("a file system");
-    eprintln!("{:?}, doubt: {:?}", fs.facts(), fs.doubt());
+    disk.replayed(disk.volumes.first().expect("a volume")).expect("a file system")
+}
+
+/// Returns the number of files and folders.
+pub(crate) fn assert_same(fs: &dyn FileSystem, mounted: &Path) -> usize {
     let (mut expected, mut found) = (Facts::new(), Facts::new());
-    folder(&mounted, &mounted, &mut expected);
-    image(&*fs, fs.root(), b"", &mut found);
+    folder(mounted, mounted, &mut expected);
+    image(fs, fs.root(), b"", &mut found);
     for (name, facts) in &expected {
         assert_eq!(found.get(name), Some(facts), "{}", String::from_utf8_lossy(name));
     }
     assert_eq!(found.len(), expected.len());
-    eprintln!("{} files and folders are the same", found.len());
+    found.len()
 }

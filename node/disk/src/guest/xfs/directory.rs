@@ -4,7 +4,7 @@
 use super::super::bytes::{slice, u8_at};
 use super::super::{Entry, FileId, FileKind, GuestError, Name};
 use super::inode::{Format, Inode};
-use super::{Xfs, be16, be32, be64, is_sound};
+use super::{Block, Xfs, be16, be32, be64};
 
 /// Offset of the index in bytes.
 const INDEX: u64 = 32 << 30;
@@ -28,21 +28,22 @@ impl Xfs {
         let size = self.superblock.directory_block;
         let blocks = size / self.superblock.block;
         // A directory block may span several runs.
-        let (mut bytes, mut next) = (Vec::new(), 0);
+        let (mut block, mut next) = (Block::default(), 0);
         for run in self.runs(inode)?.iter().filter(|r| r.offset * self.superblock.block < INDEX) {
             for number in 0..run.count {
                 let offset = run.offset + number;
-                if bytes.is_empty() && !offset.is_multiple_of(blocks)
-                    || !bytes.is_empty() && offset != next
-                {
+                let follows = if block.bytes.is_empty() {
+                    offset.is_multiple_of(blocks)
+                } else {
+                    offset == next
+                };
+                if !follows {
                     return Err(bad("a part of one of its blocks is missing"));
                 }
-                let place = run.place + number * self.superblock.block;
-                bytes.extend(self.window.bytes(place, self.superblock.block as usize)?);
+                self.append_block(run.place + number * self.superblock.block, &mut block)?;
                 next = offset + 1;
-                if bytes.len() as u64 == size {
-                    self.block(inode, &bytes, each)?;
-                    bytes.clear();
+                if block.bytes.len() as u64 == size {
+                    self.block(inode, &std::mem::take(&mut block), each)?;
                 }
             }
         }
@@ -69,7 +70,8 @@ impl Xfs {
         Ok(())
     }
 
-    fn block(&self, inode: &Inode, block: &[u8], each: Each<'_>) -> Result<(), GuestError> {
+    fn block(&self, inode: &Inode, whole: &Block, each: Each<'_>) -> Result<(), GuestError> {
+        let block = &whole.bytes[..];
         let (header, alone) = match &block[..4] {
             b"XD2B" => (16, true),
             b"XD2D" => (16, false),
@@ -77,7 +79,7 @@ impl Xfs {
             b"XDD3" => (64, false),
             _ => return Err(bad("a block of it does not begin as one")),
         };
-        if header == 64 && (!is_sound(block, 4) || be64(block, 40) != inode.number) {
+        if header == 64 && (!whole.is_sound(4) || be64(block, 40) != inode.number) {
             return Err(bad("a block of it has a wrong checksum or is another directory's"));
         }
         // The only block of a small directory ends with its index.

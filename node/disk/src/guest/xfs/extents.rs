@@ -3,7 +3,7 @@
 use super::super::GuestError;
 use super::super::bytes::slice;
 use super::inode::{Format, Inode};
-use super::{Xfs, be16, be32, be64, is_sound};
+use super::{Block, Xfs, be16, be32, be64};
 
 /// Maximum depth of a tree on XFS.
 const MAX_DEPTH: u16 = 9;
@@ -82,17 +82,18 @@ impl Xfs {
         level: u16,
         out: &mut Vec<Run>,
     ) -> Result<(), GuestError> {
-        let place = self.superblock.place(number, 1)?;
-        let block = self.window.bytes(place, self.superblock.block as usize)?;
+        let mut node = Block::default();
+        self.append_block(self.superblock.place(number, 1)?, &mut node)?;
+        let block = &node.bytes;
         let (magic, header) =
             if self.superblock.version5 { (0x424d_4133, 72) } else { (0x424d_4150, 24) };
-        if be32(&block, 0) != magic || be16(&block, 4) != level {
+        if be32(block, 0) != magic || be16(block, 4) != level {
             return Err(bad("a node of their tree is none"));
         }
-        if self.superblock.version5 && (!is_sound(&block, 64) || be64(&block, 56) != inode.number) {
+        if self.superblock.version5 && (!node.is_sound(64) || be64(block, 56) != inode.number) {
             return Err(bad("a node of their tree has a wrong checksum or is another file's"));
         }
-        let (count, body) = (usize::from(be16(&block, 6)), &block[header..]);
+        let (count, body) = (usize::from(be16(block, 6)), &block[header..]);
         if level == 0 {
             let records = slice(body, 0, count * RECORD);
             return self

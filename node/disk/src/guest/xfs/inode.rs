@@ -1,8 +1,23 @@
 //! Inodes.
 
+use std::ops::Range;
+
 use super::super::bytes::u8_at;
 use super::super::{FileKind, GuestError, GuestTime};
 use super::{Xfs, be16, be32, be64, is_sound};
+
+/// Flags of version 3: times are one number of nanoseconds; the number of extents has 64 bits.
+pub(super) const BIG_TIMES: u64 = 1 << 3;
+const MANY_EXTENTS: u64 = 1 << 4;
+
+/// The part of an inode that holds or locates the content. An inode has at least 256 bytes.
+pub(super) fn fork_range(inode: &[u8]) -> Range<usize> {
+    let start = if u8_at(inode, 4) >= 3 { 176 } else { 100 };
+    match usize::from(u8_at(inode, 82)) * 8 {
+        0 => start..inode.len(),
+        len => start..(start + len).min(inode.len()),
+    }
+}
 
 /// How an inode stores a file's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +53,13 @@ impl Xfs {
         let bad =
             |detail: &str| GuestError::damaged("an inode", format!("inode {number} {detail}"));
         let place = self.superblock.place_of_inode(number)?;
-        let bytes = self.window.bytes(place, self.superblock.inode as usize)?;
+        let mut bytes = self.window.bytes(place, self.superblock.inode as usize)?;
+        let replayed = self.replay.patch_inode(number, &mut bytes)?;
         let (version, mode) = (u8_at(&bytes, 4), be16(&bytes, 2));
         if be16(&bytes, 0) != 0x494e {
             return Err(bad("does not begin with IN"));
         }
-        if version >= 3 && (!is_sound(&bytes, 100) || be64(&bytes, 152) != number) {
+        if version >= 3 && (!(replayed || is_sound(&bytes, 100)) || be64(&bytes, 152) != number) {
             return Err(bad("has a wrong checksum or is another one"));
         }
         if mode == 0 {
@@ -57,8 +73,6 @@ impl Xfs {
             _ => return Err(bad("has a content of an unknown format")),
         };
         let more = if version >= 3 { be64(&bytes, 120) } else { 0 };
-        const BIG_TIMES: u64 = 1 << 3;
-        const MANY_EXTENTS: u64 = 1 << 4;
         Ok(Inode {
             number,
             mode,
@@ -91,15 +105,8 @@ impl Inode {
         be16(&self.bytes, 90) & 1 != 0 && self.kind() == FileKind::File
     }
 
-    /// The part of the inode that holds or locates the content.
     pub(super) fn fork(&self) -> &[u8] {
-        let start = if self.version >= 3 { 176 } else { 100 };
-        let len = match usize::from(u8_at(&self.bytes, 82)) * 8 {
-            0 => self.bytes.len() - start,
-            len => len,
-        };
-        let end = (start + len).min(self.bytes.len());
-        self.bytes.get(start..end).unwrap_or_default()
+        &self.bytes[fork_range(&self.bytes)]
     }
 
     pub(super) fn time(&self, at: usize) -> Option<GuestTime> {
