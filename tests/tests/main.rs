@@ -66,6 +66,8 @@ mod restore_trees;
 mod scrub;
 #[cfg(unix)]
 mod served_disks;
+#[cfg(target_os = "linux")]
+mod shares;
 mod soak;
 mod start_page;
 mod status;

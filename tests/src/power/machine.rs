@@ -66,6 +66,19 @@ impl Tools {
         job: &str,
         more: impl FnOnce(&mut Archive) -> Result<(), Error>,
     ) -> Result<Vec<u8>, Error> {
+        self.initramfs_with(&[], job, more)
+    }
+
+    /// Likewise with further kernel modules.
+    ///
+    /// # Errors
+    /// Errors of the files and tools.
+    pub fn initramfs_with(
+        &self,
+        modules: &[&str],
+        job: &str,
+        more: impl FnOnce(&mut Archive) -> Result<(), Error>,
+    ) -> Result<Vec<u8>, Error> {
         let mut archive = Archive::default();
         let busybox = std::fs::read(&self.busybox).map_err(|source| Error::File {
             action: "reading",
@@ -75,7 +88,7 @@ impl Tools {
         archive.file("bin/busybox", 0o755, &busybox);
         archive.file("init", 0o755, include_bytes!("init.sh"));
         archive.file("job", 0o755, job.as_bytes());
-        archive.modules(&self.installation, &MODULES)?;
+        archive.modules(&self.installation, &[&MODULES, modules].concat())?;
         more(&mut archive)?;
         Ok(archive.finish())
     }
