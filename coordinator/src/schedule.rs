@@ -28,6 +28,7 @@ pub(crate) use futile::NOT_THERE;
 use hours::{Closed, Gates};
 use load::Load;
 use queue::{Passed, Queue};
+use runs::Runs;
 
 /// Limits on concurrent jobs, retries, and history.
 #[derive(Debug, Clone, Copy)]
@@ -154,13 +155,14 @@ const HOUR_MS: u64 = 3_600_000;
 /// A VM that disappeared from all hosts more recently than this may be moving to another host.
 pub(crate) const TRAVELS_MS: u64 = 30_000;
 
-/// Number of waiting jobs that one tick tries to start, and number that it checks.
+/// Number of jobs that one tick creates, number that it tries to start, and number that it checks.
 const PER_TICK: usize = 4096;
 
 /// Decides in ticks of bounded cost. If more jobs wait than a tick looks at, the next one continues
 /// behind them.
 #[derive(Debug, Default)]
 pub(crate) struct Planner {
+    runs: Runs,
     passed: Passed,
     /// The next job to check for being futile.
     unchecked: Option<JobId>,
@@ -175,13 +177,18 @@ impl Planner {
         limits: &Limits,
         now_ms: u64,
     ) -> Vec<Decision> {
-        let mut decisions = runs::due(state, now_ms);
+        let mut decisions = self.runs.tick(state, now_ms);
         decisions.extend(departures(state));
         decisions.extend(takeovers::due(state, live));
         decisions.extend(self.skips(state, now_ms));
         decisions.extend(due_cleanups(state, live, limits, now_ms));
         decisions.extend(self.leases(state, live, limits, now_ms));
         decisions
+    }
+
+    /// Whether groups are due that further ticks will start.
+    pub(crate) fn has_runs_left(&self) -> bool {
+        self.runs.is_under_way()
     }
 
     fn skips(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {

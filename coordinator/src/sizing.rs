@@ -104,25 +104,25 @@ impl MadeUp {
         serde_json::to_writer(&mut counted, &copy)
             .expect("the state has text keys, and counting never fails");
         let encode = began.elapsed();
-        let tick = |state: &State, now_ms| {
+        let mut planner = Planner::default();
+        let mut tick = |state: &State, now_ms| {
             let began = Instant::now();
-            let decisions =
-                Planner::default().tick(state, &Live::default(), &Limits::default(), now_ms);
-            (began.elapsed(), decisions)
+            let decisions = planner.tick(state, &Live::default(), &Limits::default(), now_ms);
+            (began.elapsed(), decisions, planner.has_runs_left())
         };
-        let (decide, _) = tick(&copy, 1);
+        let (decide, ..) = tick(&copy, 1);
         let mut decide_due = Duration::ZERO;
-        let decide_queued = loop {
-            let (took, decisions) = tick(&copy, DAY_MS);
-            let runs: Vec<Change> = decisions.into_iter().filter_map(run_of).collect();
-            if runs.is_empty() {
-                break took;
-            }
+        loop {
+            let (took, decisions, more) = tick(&copy, DAY_MS);
             decide_due = decide_due.max(took);
-            for change in runs {
+            for change in decisions.into_iter().filter_map(run_of) {
                 copy.apply(Command { at_ms: DAY_MS, change });
             }
-        };
+            if !more {
+                break;
+            }
+        }
+        let (decide_queued, ..) = tick(&copy, DAY_MS);
         Costs { snapshot_bytes: counted.0, encode, copy: copied, decide, decide_due, decide_queued }
     }
 }

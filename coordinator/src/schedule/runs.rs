@@ -1,75 +1,119 @@
 //! Decides which groups run now, and for which of their VMs.
+//!
+//! One pass over all VMs finds the members of all groups that are due. In a large fabric, the pass and
+//! the runs take several ticks, and the leader renews leases between them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::Bound;
 
 use outrider_proto::ids::{GroupId, VmKey};
 
 use super::hours::Gates;
 use super::timing::{self, Due};
-use super::{Decision, crash_check};
+use super::{Decision, PER_TICK, crash_check};
 use crate::state::State;
 use crate::state::groups::roster::Roster;
 use crate::state::jobs::{Stage, Work};
 use crate::state::vms::Vm;
 
-/// A tick starts no further group when its runs have this many VMs. The other groups stay due, and
-/// the leader renews leases before it starts them.
-const VMS_PER_TICK: usize = 8192;
+/// Finding the group of a VM costs this many times less than starting its job.
+const CHEAPER: usize = 4;
 
-/// The runs that start now. Groups that have been due longest come first.
-pub(super) fn due(state: &State, now_ms: u64) -> Vec<Decision> {
-    due_within(state, now_ms, VMS_PER_TICK)
+/// The groups that were due when the pass began, and have not started yet.
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    /// Each with the time of its run. Those that have been due longest come first.
+    due: VecDeque<(Option<u64>, GroupId)>,
+    members: HashMap<GroupId, Vec<VmKey>>,
+    /// Where the pass continues. `None`: it is complete.
+    next: Option<Bound<VmKey>>,
 }
 
-fn due_within(state: &State, now_ms: u64, mut room: usize) -> Vec<Decision> {
-    let due = state
-        .groups
-        .iter()
-        .filter_map(|(id, group)| Some((group.next_run_ms, *id, timing::due(group, now_ms)?)));
-    let mut due: Vec<_> = due.collect();
-    if due.is_empty() {
-        return Vec::new();
+impl Runs {
+    /// Whether further ticks will start groups that are due already.
+    pub(super) fn is_under_way(&self) -> bool {
+        !self.due.is_empty()
     }
-    due.sort_by_key(|(since_ms, ..)| *since_ms);
-    let (gates, mut members) = (Gates::new(state), workable_members(state));
-    // A job that waits for its hours would keep a cleanup from its VM.
-    let open = state.duties.values().filter(|duty| duty.is_open());
-    let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
-    let waits =
-        |vm: &VmKey| state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some());
-    let mut runs = Vec::new();
-    for (_, group, Due { kind, next_run_ms }) in due {
-        if room == 0 {
-            break;
-        }
-        let members = members.remove(&group).unwrap_or_default();
-        room = room.saturating_sub(members.len());
-        let (vms, busy): (Vec<_>, Vec<_>) = members
-            .into_iter()
-            .filter(|vm| !waits(vm))
-            .filter(|vm| !(unclean.contains(vm) && gates.defers(group, vm, now_ms)))
-            .cloned()
-            .partition(|vm| !is_busy(state, vm));
-        let checks =
-            vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
-        let skipped = busy.len() as u64;
-        runs.push(Decision::RunGroup { group, kind, vms, checks, skipped, next_run_ms });
-    }
-    runs
-}
 
-/// The VMs of each group that can be backed up. One pass serves all groups, which are often due together.
-fn workable_members(state: &State) -> HashMap<GroupId, Vec<&VmKey>> {
-    let (roster, mut members) = (Roster::of(state), HashMap::<_, Vec<_>>::new());
-    // A host that is being drained would only cancel the VM's new job again.
-    let leaving: Vec<&String> = state.hosts.keys().filter(|host| state.is_leaving(host)).collect();
-    let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
-    for (key, vm) in state.vms.iter().filter(|(_, vm)| vm.is_workable() && stays(vm)) {
-        if let Some((group, _)) = roster.group_of(key, vm) {
-            members.entry(group).or_default().push(key);
+    /// The runs that start now.
+    pub(super) fn tick(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
+        self.tick_within(state, now_ms, PER_TICK)
+    }
+
+    fn tick_within(&mut self, state: &State, now_ms: u64, room: usize) -> Vec<Decision> {
+        if !self.is_under_way() {
+            let due = state.groups.iter().filter(|(_, group)| timing::due(group, now_ms).is_some());
+            self.due = due.map(|(id, group)| (group.next_run_ms, *id)).collect();
+            self.due.make_contiguous().sort();
+            self.members = self.due.iter().map(|(_, group)| (*group, Vec::new())).collect();
+            self.next = Some(Bound::Unbounded);
+        }
+        if !self.is_under_way() {
+            return Vec::new();
+        }
+        let roster = Roster::of(state);
+        if let Some(from) = self.next.take() {
+            let mut vms = state.vms.range((from, Bound::Unbounded));
+            for (key, vm) in vms.by_ref().take(room * CHEAPER) {
+                let group = roster.group_of(key, vm);
+                if let Some(members) = group.and_then(|(id, _)| self.members.get_mut(&id)) {
+                    members.push(key.clone());
+                }
+            }
+            self.next = vms.next().map(|(key, _)| Bound::Included(key.clone()));
+        }
+        match self.next {
+            Some(_) => Vec::new(),
+            None => self.start(state, &roster, now_ms, room),
         }
     }
-    members
+
+    /// Starts groups until their runs have `room` VMs. The state may have changed since the pass.
+    fn start(
+        &mut self,
+        state: &State,
+        roster: &Roster<'_>,
+        now_ms: u64,
+        mut room: usize,
+    ) -> Vec<Decision> {
+        let gates = Gates::new(state);
+        // A host that is being drained would only cancel the VM's new job again.
+        let leaving: Vec<&String> =
+            state.hosts.keys().filter(|host| state.is_leaving(host)).collect();
+        let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
+        let workable_in = |key: &VmKey| {
+            let vm = state.vms.get(key).filter(|vm| vm.is_workable() && stays(vm))?;
+            roster.group_of(key, vm).map(|(group, _)| group)
+        };
+        // A job that waits for its hours would keep a cleanup from its VM.
+        let open = state.duties.values().filter(|duty| duty.is_open());
+        let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
+        let waits = |vm: &VmKey| {
+            state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some())
+        };
+        let mut runs = Vec::new();
+        while room > 0
+            && let Some((run_ms, group)) = self.due.pop_front()
+        {
+            let members = self.members.remove(&group).unwrap_or_default();
+            let same_run = state.groups.get(&group).filter(|it| it.next_run_ms == run_ms);
+            let Some(Due { kind, next_run_ms }) = same_run.and_then(|it| timing::due(it, now_ms))
+            else {
+                continue;
+            };
+            room = room.saturating_sub(members.len());
+            let (vms, busy): (Vec<_>, Vec<_>) = members
+                .into_iter()
+                .filter(|vm| workable_in(vm) == Some(group) && !waits(vm))
+                .filter(|vm| !(unclean.contains(vm) && gates.defers(group, vm, now_ms)))
+                .partition(|vm| !is_busy(state, vm));
+            let checks =
+                vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
+            let skipped = busy.len() as u64;
+            runs.push(Decision::RunGroup { group, kind, vms, checks, skipped, next_run_ms });
+        }
+        runs
+    }
 }
 
 /// Whether an unfinished job blocks a new one for the VM. A pending cleanup does not.
@@ -102,20 +146,25 @@ mod tests {
                 policy: Policy { every_ms: HOUR, ..Policy::default() },
                 created_ms: w.now,
             };
-            groups.push((group.id, 2));
+            groups.push(group.id);
             w.apply(Change::CreateGroup(Box::new(group)));
         }
         w.now += HOUR;
-        let mut tick = || {
-            let runs = due_within(&w.state, w.now, 3).into_iter().map(|run| {
+        let mut runs = Runs::default();
+        let mut tick = |w: &mut World| {
+            let started = runs.tick_within(&w.state, w.now, 1).into_iter().map(|run| {
                 let Decision::RunGroup { group, vms, skipped, next_run_ms, .. } = run else {
                     panic!("{run:?}")
                 };
                 w.apply(Change::RunGroup { group, jobs: Vec::new(), skipped, next_run_ms });
                 (group, vms.len())
             });
-            runs.collect::<Vec<_>>()
+            started.collect::<Vec<_>>()
         };
-        assert_eq!([tick(), tick(), tick()], [&groups[..2], &groups[2..], &[]]);
+        assert_eq!([tick(&mut w), tick(&mut w)], [vec![], vec![(groups[0], 2)]]);
+        w.state.groups.remove(&groups[1]);
+        w.state.groups.get_mut(&groups[2]).expect("there").vms.pop_first();
+        assert_eq!(tick(&mut w), [(groups[2], 1)], "what has changed since the pass counts");
+        assert_eq!([tick(&mut w), tick(&mut w)], [vec![(groups[3], 2)], vec![]]);
     }
 }
