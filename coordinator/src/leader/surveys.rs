@@ -27,6 +27,8 @@ pub(super) struct Asked {
     last: u64,
     /// When the last survey was sent, by the leader's monotonic clock. `None` if never.
     at: Option<Duration>,
+    /// Whether the answer to the last survey is still to come.
+    unanswered: bool,
     /// VMs that the last survey searches for.
     sought: Vec<VmGuid>,
     waiting: BTreeMap<u64, oneshot::Sender<rpc::Survey>>,
@@ -92,7 +94,7 @@ impl Leader {
         let due = self.with_term(|term| {
             let due = term.agents.iter().filter(|(host, agent)| {
                 let every = if leaving.contains(host) { every.min(LEAVING) } else { every };
-                agent.sent.welcome && agent.surveys.at.is_none_or(|at| now >= at + every)
+                agent.sent.welcome && agent.surveys.is_due(now, every)
             });
             due.map(|(host, _)| host.clone()).collect::<Vec<String>>()
         });
@@ -122,6 +124,7 @@ impl Leader {
         let searched = self.with_term(|term| {
             let LeaderTerm { agents, leftovers, .. } = term;
             let agent = agents.get_mut(&session.host).filter(|a| a.number() == session.number)?;
+            agent.surveys.unanswered &= survey.number != agent.surveys.last;
             let waiting = agent.surveys.waiting.remove(&survey.number);
             let searched = search.and_then(|s| agent.surveys.searched(session, survey.number, s));
             if survey.error.is_empty() {
@@ -162,6 +165,13 @@ impl Leader {
 }
 
 impl Asked {
+    /// Only the answer to the last survey counts as a search. So a host that needs longer than the
+    /// interval gets the time to answer.
+    fn is_due(&self, now: Duration, every: Duration) -> bool {
+        let pause = if self.unanswered { every.max(PATIENCE) } else { every };
+        self.at.is_none_or(|at| now >= at + pause)
+    }
+
     /// The search result in an answer. `None` if the answer does not belong to the last survey,
     /// because only that one's time is known.
     fn searched(
@@ -203,6 +213,7 @@ fn ask(
     let start = start.map(|vm| vm.to_string()).unwrap_or_default();
     let request = What::Survey(rpc::SurveyRequest { number: asked.last, sought: names, start });
     agent.down.try_send(Ok(rpc::AgentDown { what: Some(request) })).ok()?;
+    asked.unanswered = true;
     asked.waiting.retain(|_, waiting| !waiting.is_closed());
     if let Some(waiter) = waiter {
         asked.waiting.insert(asked.last, waiter);
@@ -219,4 +230,17 @@ fn read(survey: rpc::Survey) -> Vec<VmLeftovers> {
         }
     });
     vms.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_host_is_not_asked_again_before_it_has_answered() {
+        let every = Duration::from_secs(5);
+        let slow = Asked { at: Some(Duration::ZERO), unanswered: true, ..Asked::default() };
+        assert_eq!([every, PATIENCE].map(|now| slow.is_due(now, every)), [false, true]);
+        assert!(Asked { unanswered: false, ..slow }.is_due(every, every));
+    }
 }
