@@ -64,7 +64,7 @@ mod restore_many;
 mod restore_takeover;
 mod restore_trees;
 mod scrub;
-#[cfg(unix)]
+#[cfg(target_os = "linux")]
 mod served_disks;
 #[cfg(target_os = "linux")]
 mod shares;

@@ -52,11 +52,13 @@ async fn write(client: &mut Child, offset: usize, expected: &mut [u8]) {
     expected[offset..offset + 1000].fill(7);
 }
 
+/// Does not connect: `qemu-nbd` keeps running if its last client is one that never negotiated.
 async fn closed(socket: &Path) {
     eventually("qemu-nbd has ended", async || {
-        match tokio::net::UnixStream::connect(socket).await {
-            Ok(_) => Err("it listens".to_owned()),
-            Err(_) => Ok(()),
+        let sockets = std::fs::read("/proc/net/unix").expect("the kernel lists its sockets");
+        match String::from_utf8_lossy(&sockets).contains(text(socket)) {
+            true => Err("it listens".to_owned()),
+            false => Ok(()),
         }
     })
     .await;
