@@ -89,7 +89,8 @@ impl Default for Plan {
             unmanned: Vec::new(),
             enrolled_for: "1day",
             windows_hosts: Vec::new(),
-            lease_ms: [1500, 300, 1000],
+            // A disk that stalls for seconds must not give a job a second attempt.
+            lease_ms: [6000, 300, 5000],
             storage_patience: "60s",
             barrier_interval: "200ms",
             min_free: "256 MiB",
@@ -110,6 +111,12 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// For tests that wait for the end of many leases, and allow further attempts anyway.
+    #[must_use]
+    pub fn with_short_leases(self) -> Self {
+        Self { lease_ms: [1500, 300, 1000], ..self }
+    }
+
     /// The program that the fabric's members run at first.
     fn program(&self) -> Program {
         if self.earlier { Program::earlier() } else { Program::native() }

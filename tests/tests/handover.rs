@@ -102,7 +102,7 @@ enum Meanwhile {
 }
 
 async fn killed_at_each_arrow(meanwhile: Meanwhile) {
-    let mut fabric = Fabric::start(Plan::default()).await;
+    let mut fabric = Fabric::start(Plan::default().with_short_leases()).await;
     if let Meanwhile::Migration(switch) = meanwhile {
         fabric.lab.set_checkpoint_on_migration(switch).await.expect("set");
     }

@@ -82,7 +82,8 @@ async fn a_migration_in_a_backup_neither_reads_nor_sends_again_what_is_stored() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_agent_that_wakes_up_neither_commits_nor_calls_the_hypervisor() {
-    let mut fabric = Fabric::start(Plan { merge_wait: "2s", ..Plan::default() }).await;
+    let mut fabric =
+        Fabric::start(Plan { merge_wait: "2s", ..Plan::default().with_short_leases() }).await;
     let vm = "contested";
     fabric.vm(vm, "alpha", 48 * MIB).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await;
@@ -130,7 +131,7 @@ async fn a_stale_agent_that_wakes_up_neither_commits_nor_calls_the_hypervisor() 
 /// would be another call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_stopped_in_a_call_makes_no_other_one_when_it_wakes_up() {
-    let mut fabric = Fabric::start(Plan::default()).await;
+    let mut fabric = Fabric::start(Plan::default().with_short_leases()).await;
     let vm = "contested";
     fabric.vm(vm, "alpha", 24 * MIB).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await;
@@ -171,7 +172,7 @@ async fn an_agent_stopped_in_a_call_makes_no_other_one_when_it_wakes_up() {
 /// The coordinators cannot reach the agent, so it must check its own clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_slept_past_its_lease_stops_by_its_own_clock() {
-    let mut fabric = Fabric::start(Plan::default()).await;
+    let mut fabric = Fabric::start(Plan::default().with_short_leases()).await;
     let vm = "contested";
     fabric.vm(vm, "alpha", 24 * MIB).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await;

@@ -12,8 +12,7 @@ const VM: &str = "ledger";
 /// A recovery point of a VM on `alpha`, whose second disk has changed since. `alpha` restores its first
 /// disk within seconds, and needs minutes for the second.
 async fn protected() -> (Fabric, rpc::Point) {
-    let plan = Plan { lease_ms: [6000, 500, 5000], ..Plan::default() };
-    let mut fabric = Fabric::start(plan).await;
+    let mut fabric = Fabric::start(Plan::default()).await;
     fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
     fabric.agent("alpha").ready().await;
     fabric.vm_with(VM, "alpha", vec![disk(MIB / 4), disk(16 * MIB)]).await;

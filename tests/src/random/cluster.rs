@@ -71,7 +71,7 @@ impl World {
             storage: MEMBERS,
             replicas: MEMBERS,
             min_durable: 2,
-            ..Site::default()
+            ..Site::default().with_short_leases()
         };
         let fabric = Fabric::start(site).await;
         for vm in 0..VMS {

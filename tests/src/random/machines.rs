@@ -45,7 +45,7 @@ pub async fn run(plan: &Plan, installation: &Installation) {
         storage: MEMBERS,
         replicas: MEMBERS,
         min_durable: 2,
-        ..Site::default()
+        ..Site::default().with_short_leases()
     };
     let mut fabric = RealFabric::start(site, installation, "").await;
     for vm in 0..VMS {
