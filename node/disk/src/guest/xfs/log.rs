@@ -17,6 +17,8 @@ const LONGEST: usize = 256 << 10;
 /// Number of blocks that may be on their way to the disk at once, and arrive in any order: eight
 /// records.
 const IN_FLIGHT: u64 = 8 * (LONGEST / BLOCK + 8) as u64;
+/// Maximum number of blocks that are replayed. Their changes are kept in memory.
+const MOST: u64 = (128 << 20) / BLOCK as u64;
 /// Number of blocks whose first bytes one header block keeps.
 const PER_HEADER: usize = 64;
 /// Operation flag: the file system was unmounted.
@@ -75,7 +77,11 @@ impl Log {
         if newest.position.checked_sub(position).is_none_or(|used| used >= self.blocks) {
             return Err(bad("its start is not within one cycle before its end"));
         }
+        let first = position;
         while let Some(record) = self.record(position)? {
+            if record.next - first > MOST {
+                return Err(GuestError::unsupported("the log", "it has over 128 MiB of changes"));
+            }
             visit(&record)?;
             position = record.next;
         }
