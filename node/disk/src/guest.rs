@@ -19,7 +19,7 @@
 //! count is checked before use, metadata reads are limited ([`Limits`]), no walk is longer than its
 //! structure allows, and nothing panics. Unreadable content is reported with the reason; nothing is
 //! guessed. Journals and logs are not replayed, except that [`GuestDisk::replayed`] replays those
-//! of ext and XFS on request. A file system that needs a replay reports it ([`FileSystem::doubt`]).
+//! of ext, XFS and NTFS on request. A file system that needs a replay reports it ([`FileSystem::doubt`]).
 
 mod bytes;
 pub mod disk;

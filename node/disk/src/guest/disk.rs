@@ -111,9 +111,9 @@ impl GuestDisk {
         })
     }
 
-    /// As [`GuestDisk::file_system`], but replays the journal of ext and XFS in memory where
-    /// the guest would do so. Extents then reflect the replayed journal, so they must not be used
-    /// to omit ranges of the disk.
+    /// As [`GuestDisk::file_system`], but replays the journal of ext, XFS and NTFS in memory where
+    /// the guest would do so. Extents then reflect the replayed journal, so they alone do not permit
+    /// omitting ranges of the disk.
     ///
     /// # Errors
     /// As [`GuestDisk::file_system`].
@@ -124,6 +124,9 @@ impl GuestDisk {
             }
             Content::FileSystem(Family::Xfs) => {
                 Ok(Box::new(xfs::Xfs::replayed(self.window.part(volume.range))?))
+            }
+            Content::FileSystem(Family::Ntfs) => {
+                Ok(Box::new(ntfs::Ntfs::replayed(self.window.part(volume.range))?))
             }
             _ => self.file_system(volume),
         }

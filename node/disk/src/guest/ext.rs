@@ -25,7 +25,7 @@ use inode::Inode;
 use superblock::Superblock;
 pub(super) use superblock::checksum;
 
-use super::file_system::{FileSystemFacts, fill};
+use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::patched::PatchedDisk;
 use super::recent::Recent;
 use super::window::Window;
@@ -85,8 +85,7 @@ impl Ext {
             Ok(Self { replayed: Some(doubt.map(str::to_owned)), ..newer })
         });
         newer.or_else(|error| {
-            let doubt =
-                format!("its journal could not be replayed ({error}): newer changes are missing");
+            let doubt = not_replayed("journal", &error);
             Ok(Self { replayed: Some(Some(doubt)), ..older })
         })
     }

@@ -221,3 +221,10 @@ pub(crate) fn fill(
     }
     Ok(())
 }
+
+/// The doubt about a file system whose journal or log failed to replay.
+pub(super) fn not_replayed(what: &str, error: &GuestError) -> String {
+    format!(
+        "its {what} could not be replayed ({error}): newer changes are missing. To get them, restore the VM and start it"
+    )
+}

@@ -11,6 +11,10 @@
 //! | `compress` | LZNT1 |
 //! | `reparse` | link targets |
 //! | `health` | the volume's flags, and whether `$LogFile` needs a replay |
+//! | `log` | the pages and records of `$LogFile` |
+//! | `recovery` | which of its changes are redone, and which are undone |
+//! | `operations` | what one change does to a record or an index block |
+//! | `replay` | the volume with these changes, in memory |
 //!
 //! Sources: the documentation of the Linux-NTFS project; [MS-FSCC] for attributes and reparse points; [MS-XCA] 2.5 for
 //! LZNT1.
@@ -20,17 +24,24 @@ mod compress;
 mod file;
 mod health;
 mod index;
+mod log;
+mod operations;
 mod record;
+mod recovery;
 mod reparse;
+mod replay;
 mod runs;
 mod value;
 
 use boot::Boot;
 use file::File;
+use log::{Log, LogFile, State};
 use record::kind;
+use recovery::History;
+use replay::Replay;
 use runs::Run;
 
-use super::file_system::{FileSystemFacts, Stream};
+use super::file_system::{FileSystemFacts, Stream, not_replayed};
 use super::recent::Recent;
 use super::window::Window;
 use super::{
@@ -56,6 +67,8 @@ pub struct Ntfs {
     mft: Vec<Run>,
     facts: FileSystemFacts,
     recent: Recent<File>,
+    /// Set after a replay. Its value is then the doubt to report about the log.
+    replayed: Option<Option<String>>,
 }
 
 impl Ntfs {
@@ -68,13 +81,39 @@ impl Ntfs {
             cluster: boot.cluster,
             id: format!("{:016X}", boot.serial),
         };
-        let mut ntfs = Self { window, boot, mft: Vec::new(), facts, recent: Recent::default() };
+        let (mft, recent) = Default::default();
+        let mut ntfs = Self { window, boot, mft, facts, recent, replayed: None };
         ntfs.map_mft()?;
         let volume = ntfs.file(health::VOLUME)?;
         if let Some(label) = volume.resident(kind::VOLUME_NAME) {
             ntfs.facts.label = Name::from_utf16le(label);
         }
         Ok(ntfs)
+    }
+
+    /// Opens the file system as the guest would see it after its next start, with the log replayed if
+    /// necessary.
+    pub(crate) fn replayed(window: Window) -> Result<Self, GuestError> {
+        let older = Self::open(window)?;
+        match older.replay() {
+            Ok(newer) => Ok(newer.unwrap_or(older)),
+            Err(error) => {
+                older.window.renew();
+                Ok(Self { replayed: Some(Some(not_replayed("log", &error))), ..older })
+            }
+        }
+    }
+
+    /// `None` if there is no log to replay.
+    fn replay(&self) -> Result<Option<Self>, GuestError> {
+        let file = LogFile::of(self)?;
+        let State::InUse(restart) = file.state()? else { return Ok(None) };
+        let log = Log::open(file, restart)?;
+        let history = History::read(&log)?;
+        let newer = Self::open(self.window.of(Replay::of(self, &history)?.into_disk()))?;
+        let doubt = "its log has a gap, and the few changes after it are missing";
+        let doubt = log.continues_after(history.end)?.then(|| doubt.to_owned());
+        Ok(Some(Self { replayed: Some(doubt), ..newer }))
     }
 
     /// A file's unnamed stream. Fails if the stream does not hold the file's content.

@@ -3,7 +3,7 @@
 //!
 //! | found | what makes it certain |
 //! | --- | --- |
-//! | Windows page file | `pagefile.sys` or `swapfile.sys` in the root of an NTFS volume that needs no repair and no replay of its log |
+//! | Windows page file | `pagefile.sys` or `swapfile.sys` in the root of an NTFS volume that needs no repair; a replay of its log must leave the file where it is |
 //! | Linux swap partition | the partition table declares it *and* the header has the signature `SWAPSPACE2` |
 //! | Linux swap file | `/etc/fstab` of an ext file system that needs no replay lists it *and* it has that header |
 //!
@@ -151,7 +151,8 @@ fn windows(disk: &GuestDisk, volume: &Volume, search: &mut Search) -> Result<(),
         return Ok(());
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
-    let doubt = fs.doubt()?;
+    let replayed = disk.replayed(volume)?;
+    let doubt = replayed.doubt()?;
     let mut taken = RangeSet::new();
     for file in files {
         let name = file.name;
@@ -169,6 +170,12 @@ fn windows(disk: &GuestDisk, volume: &Volume, search: &mut Search) -> Result<(),
                 continue;
             }
         };
+        // The guest replays the log when it starts, and may then give the clusters to another file.
+        let then = path::find(&*replayed, name.as_bytes()).and_then(|id| replayed.extents(id));
+        if !then.is_ok_and(|then| then == extents) {
+            keep("the guest was resizing or removing it");
+            continue;
+        }
         let ranges: RangeSet = extents.iter().map(|e| e.disk).collect();
         let apart = ranges.total_len() == extents.iter().map(|e| e.disk.len).sum::<u64>();
         if !apart || !ranges.intersect(&taken).is_empty() {

@@ -62,10 +62,7 @@ impl ReadDisk for PatchedDisk {
         let end = offset + buf.len() as u64;
         let first = (offset + 1).saturating_sub(self.block);
         for (start, patch) in self.patches.range(first..end) {
-            let bytes = self.newer(patch)?;
-            let (from, to) = (offset.max(*start), end.min(start + self.block));
-            buf[(from - offset) as usize..(to - offset) as usize]
-                .copy_from_slice(&bytes[(from - start) as usize..(to - start) as usize]);
+            overlay(buf, offset, &self.newer(patch)?, *start);
         }
         Ok(())
     }
@@ -73,4 +70,13 @@ impl ReadDisk for PatchedDisk {
     fn allocated(&self) -> Result<RangeSet, DiskError> {
         self.disk.allocated()
     }
+}
+
+/// Copies the bytes that two overlapping ranges share: `buf` was read at `offset`, and `newer` belongs
+/// at `start`.
+pub(crate) fn overlay(buf: &mut [u8], offset: u64, newer: &[u8], start: u64) {
+    let from = offset.max(start);
+    let to = (offset + buf.len() as u64).min(start + newer.len() as u64);
+    buf[(from - offset) as usize..(to - offset) as usize]
+        .copy_from_slice(&newer[(from - start) as usize..(to - start) as usize]);
 }

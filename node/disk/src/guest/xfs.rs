@@ -31,7 +31,7 @@ use replay::Replay;
 use superblock::Superblock;
 
 use super::bytes::{array, slice};
-use super::file_system::{FileSystemFacts, fill};
+use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::recent::Recent;
 use super::window::Window;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
@@ -116,11 +116,7 @@ impl Xfs {
             Ok(replay) => {
                 Self { replayed: Some(replay.doubt().map(str::to_owned)), replay, ..older }
             }
-            Err(error) => {
-                let doubt =
-                    format!("its log could not be replayed ({error}): newer changes are missing");
-                Self { replayed: Some(Some(doubt)), ..older }
-            }
+            Err(error) => Self { replayed: Some(Some(not_replayed("log", &error))), ..older },
         })
     }
 

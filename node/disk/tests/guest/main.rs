@@ -11,6 +11,7 @@ mod journal;
 mod lvm;
 mod mounted;
 mod ntfs;
+mod ntfs_log;
 mod page_files;
 mod tables;
 mod xfs;

@@ -3,6 +3,9 @@
 use super::super::GuestError;
 use super::super::bytes::{array, slice, u8_at, u16_at, u32_at, u64_at};
 
+/// Bytes that one fixup protects.
+pub(super) const SECTOR: usize = 512;
+
 /// Types of attributes.
 pub(super) mod kind {
     pub(in super::super) const STANDARD_INFORMATION: u32 = 0x10;
@@ -143,7 +146,6 @@ impl Record {
 /// Restores the last two bytes of each sector. The writer replaced them with a number that reveals
 /// torn writes.
 pub(super) fn fix_up(bytes: &mut [u8]) -> Result<(), BadRecord> {
-    const SECTOR: usize = 512;
     let (at, count) = (usize::from(u16_at(bytes, 4)), usize::from(u16_at(bytes, 6)));
     let sequence = slice(bytes, at, count * 2).ok_or(BadRecord::FixupsOutside)?.to_vec();
     if count != bytes.len() / SECTOR + 1 {
@@ -156,6 +158,19 @@ pub(super) fn fix_up(bytes: &mut [u8]) -> Result<(), BadRecord> {
         sector[SECTOR - 2..].copy_from_slice(&sequence[2 * i + 2..2 * i + 4]);
     }
     Ok(())
+}
+
+/// The reverse of [`fix_up`]. `None` if the fixups do not fit the bytes.
+pub(super) fn protect(bytes: &mut [u8]) -> Option<()> {
+    let (at, count) = (usize::from(u16_at(bytes, 4)), usize::from(u16_at(bytes, 6)));
+    if count != bytes.len() / SECTOR + 1 || at + count * 2 > SECTOR - 2 || count < 2 {
+        return None;
+    }
+    for i in 1..count {
+        bytes.copy_within(i * SECTOR - 2..i * SECTOR, at + 2 * i);
+        bytes.copy_within(at..at + 2, i * SECTOR - 2);
+    }
+    Some(())
 }
 
 fn parse_attribute(bytes: &[u8]) -> Result<Attribute, BadRecord> {

@@ -79,6 +79,18 @@ pub(super) fn decode(
     Ok(())
 }
 
+/// The number of clusters in encoded runs.
+pub(super) fn clusters(mut encoded: &[u8]) -> Option<u64> {
+    let mut sum = 0_u64;
+    while let [header @ 1..=u8::MAX, rest @ ..] = encoded {
+        let (length, offset) = (usize::from(header & 15), usize::from(header >> 4));
+        let count = number(rest.get(..length).filter(|count| count.len() <= 8)?);
+        sum = sum.checked_add(count.try_into().ok()?)?;
+        encoded = rest.get(length + offset..)?;
+    }
+    Some(sum)
+}
+
 /// A signed little-endian number of up to eight bytes.
 fn number(bytes: &[u8]) -> i64 {
     let sign = if bytes.last().is_some_and(|b| b & 0x80 != 0) { 0xff } else { 0 };
