@@ -8,11 +8,12 @@
 //! | [`stage`] | the calls that steps make to the fabric and the lab |
 //! | [`steps`] | one file per step; each step checks its result |
 //! | [`real`] | the same steps on real VMs (`--hypervisor qemu`) |
-//! | [`tell`], [`outcome`] | progress lines, the table, the JSON |
+//! | [`narrator`], [`outcome`] | progress lines, the table, the JSON |
 
 mod configs;
 mod disks;
 mod given;
+mod narrator;
 mod outcome;
 mod processes;
 #[cfg(unix)]
@@ -20,12 +21,12 @@ mod real;
 mod setup;
 mod stage;
 mod steps;
-mod tell;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
+use narrator::Narrator;
 use outcome::{Outcome, StepResult};
 use outrider_process::signals;
 use outrider_proto::rpc;
@@ -33,7 +34,6 @@ use processes::Processes;
 use serde_json::json;
 use stage::Stage;
 use steps::{Figures, RestoreTo, STORY};
-use tell::Tell;
 
 use crate::cli::Done;
 use crate::output;
@@ -111,17 +111,17 @@ impl Options {
 pub(crate) async fn run(options: Options, json: bool) -> Done {
     options.check()?;
     let began = Instant::now();
-    let tell = Tell::new(json);
+    let narrator = Narrator::new(json);
     let mut outcome = Outcome::default();
     let mut folder = None;
-    let result = Box::pin(play(&options, tell, &mut outcome, &mut folder)).await;
+    let result = Box::pin(play(&options, narrator, &mut outcome, &mut folder)).await;
 
     let kept = match (&result, folder) {
         (_, None) => None,
         // An interrupted or finished demo leaves nothing behind. A failed one keeps its logs.
         (Ok(End::Done) | Err(Problem::Interrupted(_)), Some(folder)) => {
             if let Err(error) = folder.close() {
-                tell.say(format!("a part of the demo's folder could not be removed: {error}"));
+                narrator.say(format!("a part of the demo's folder could not be removed: {error}"));
             }
             None
         }
@@ -139,7 +139,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Done {
     }
     match failure {
         None => {
-            tell.say(format!("\nAll steps succeeded in {seconds:.1} s."));
+            narrator.say(format!("\nAll steps succeeded in {seconds:.1} s."));
             Ok(ExitCode::SUCCESS)
         }
         Some(failure) => {
@@ -172,7 +172,7 @@ impl<E: Into<Failure>> From<E> for Problem {
 
 async fn play(
     options: &Options,
-    tell: Tell,
+    narrator: Narrator,
     outcome: &mut Outcome,
     folder: &mut Option<tempfile::TempDir>,
 ) -> Result<End, Problem> {
@@ -190,10 +190,10 @@ async fn play(
         On::Lab => "of a simulated cluster",
         On::Qemu => "with real VMs",
     };
-    tell.step(&format!(
+    narrator.step(&format!(
         "Setup: three coordinators, three storage nodes, three hosts {hosts} with their agents"
     ));
-    let given = setup::given_disks(options.disks.clone(), tell).await?;
+    let given = setup::given_disks(options.disks.clone(), narrator).await?;
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
     std::fs::create_dir_all(&parent)
         .map_err(|e| Failure::from(e).during(format!("cannot make {}", parent.display())))?;
@@ -213,13 +213,13 @@ async fn play(
     let dir = dir.canonicalize()?;
     #[cfg(unix)]
     if let Some(installation) = installation {
-        return Box::pin(play_real(&installation, options.seed, &dir, tell, outcome)).await;
+        return Box::pin(play_real(&installation, options.seed, &dir, narrator, outcome)).await;
     }
 
     let mut processes = None;
     let mut stage = None;
     let result = tokio::select! {
-        result = Box::pin(story(options, &dir, tell, given, restore_to, began, outcome, &mut processes, &mut stage)) => {
+        result = Box::pin(story(options, &dir, narrator, given, restore_to, began, outcome, &mut processes, &mut stage)) => {
             result.map_err(Problem::Failed)
         }
         signal = signals::wait_for_shutdown() => {
@@ -232,7 +232,7 @@ async fn play(
     let mut owners: Vec<Processes> = Vec::new();
     if let Some(stage) = stage {
         if result.is_ok() && options.keep {
-            how_to_talk(&stage, &dir, tell).await?;
+            how_to_talk(&stage, &dir, narrator).await?;
             stage.processes.let_go();
             return Ok(End::LeftRunning);
         }
@@ -261,11 +261,11 @@ async fn play_real(
     installation: &outrider_qemulab::Installation,
     seed: u64,
     dir: &Path,
-    tell: Tell,
+    narrator: Narrator,
     outcome: &mut Outcome,
 ) -> Result<End, Problem> {
     let mut stage = None;
-    let story = real::story(dir, seed, tell, installation, outcome, &mut stage);
+    let story = real::story(dir, seed, narrator, installation, outcome, &mut stage);
     let result = tokio::select! {
         result = Box::pin(story) => result.map_err(Problem::Failed),
         signal = signals::wait_for_shutdown() => {
@@ -290,7 +290,7 @@ async fn play_real(
 async fn story(
     options: &Options,
     dir: &Path,
-    tell: Tell,
+    narrator: Narrator,
     given: Vec<given::GivenDisk>,
     restore_to: Option<RestoreTo>,
     began: Instant,
@@ -299,14 +299,15 @@ async fn story(
     slot: &mut Option<Stage>,
 ) -> Result<(), Failure> {
     let setting = async {
-        let plans = setup::plan(dir, given, options.disks_per_vm.into(), tell).await?;
+        let plans = setup::plan(dir, given, options.disks_per_vm.into(), narrator).await?;
         if let Some(to) = &restore_to {
             steps::check_target(to, plans.iter().flat_map(setup::Plan::disk_names))?;
         }
-        let stage = setup::raise(dir, options.seed, options.keep, tell, plans, processes).await?;
+        let stage =
+            setup::raise(dir, options.seed, options.keep, narrator, plans, processes).await?;
         let stage = slot.insert(stage);
         let status = setup::settle(stage).await?;
-        tell.note(format!(
+        narrator.note(format!(
             "coordinator {} leads; {} storage nodes, {} hosts and {} VMs are in sight",
             status.leader_id,
             status.storage.len(),
@@ -320,7 +321,7 @@ async fn story(
     let stage = set;
     let mut fatal = stage.processes.fatal();
     for step in STORY {
-        tell.step(step.title);
+        narrator.step(step.title);
         let began = Instant::now();
         let result = tokio::select! {
             result = (step.run)(stage) => result,
@@ -329,7 +330,7 @@ async fn story(
         note(outcome, step.name, began, result.map(|figures| ((), figures)))?;
     }
     if let Some(to) = &restore_to {
-        tell.step("Every VM's first and last recovery point is written as VHDX");
+        narrator.step("Every VM's first and last recovery point is written as VHDX");
         let began = Instant::now();
         let result = Box::pin(steps::restore_to(stage, to)).await;
         note(outcome, "restore-to", began, result.map(|figures| ((), figures)))?;
@@ -368,7 +369,7 @@ async fn gone(fatal: &mut tokio::sync::watch::Receiver<Option<String>>) -> Failu
     }
 }
 
-async fn how_to_talk(stage: &Stage, dir: &Path, tell: Tell) -> Result<(), Failure> {
+async fn how_to_talk(stage: &Stage, dir: &Path, narrator: Narrator) -> Result<(), Failure> {
     let all = stage.processes.all();
     let pids: Vec<_> = all.iter().filter_map(|(_, f)| f.pid).map(|p| p.to_string()).collect();
     let env = dir.join("env");
@@ -379,9 +380,9 @@ async fn how_to_talk(stage: &Stage, dir: &Path, tell: Tell) -> Result<(), Failur
     );
     std::fs::write(&env, exports)?;
     std::fs::write(dir.join("processes.json"), json!(all_json(&all)).to_string())?;
-    tell.say(format!("\nEverything is left running in {}. Talk to it:", dir.display()));
-    tell.say(format!("  . {}", env.display()));
-    tell.say("  outrider status\n  outrider vm list\n  outrider point list\n  outrider backup run --group everything --wait");
+    narrator.say(format!("\nEverything is left running in {}. Talk to it:", dir.display()));
+    narrator.say(format!("  . {}", env.display()));
+    narrator.say("  outrider status\n  outrider vm list\n  outrider point list\n  outrider backup run --group everything --wait");
     let password = crate::operator::new_password();
     let user = rpc::AddUserRequest {
         name: "demo".to_owned(),
@@ -389,16 +390,16 @@ async fn how_to_talk(stage: &Stage, dir: &Path, tell: Tell) -> Result<(), Failur
         password: password.clone(),
     };
     stage.operator.add_user(user).await?;
-    tell.say(format!(
+    narrator.say(format!(
         "Or open https://{} and log in as demo with the password {password}; the browser warns once, since the demo's \
          certificate is its own",
         stage.configs.console
     ));
     for (name, address) in &stage.configs.watch {
-        tell.say(format!("  curl http://{address}/metrics    # {name}"));
+        narrator.say(format!("  curl http://{address}/metrics    # {name}"));
     }
-    tell.say(format!("  the lab listens on {}", stage.configs.lab_address));
-    tell.say(format!(
+    narrator.say(format!("  the lab listens on {}", stage.configs.lab_address));
+    narrator.say(format!(
         "Stop it and remove it:\n  kill {} && rm -r {}",
         pids.join(" "),
         dir.display()

@@ -17,7 +17,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::tell::Tell;
+use super::narrator::Narrator;
 use crate::report::Failure;
 
 /// Timeout for a process to start serving. It is generous, because two cores may be busy with three
@@ -44,7 +44,7 @@ pub(super) struct Processes {
     dir: PathBuf,
     exe: PathBuf,
     keep: bool,
-    tell: Tell,
+    narrator: Narrator,
     running: BTreeMap<String, Handle>,
     fatal: watch::Sender<Option<String>>,
 }
@@ -76,13 +76,13 @@ enum Order {
 }
 
 impl Processes {
-    pub(super) fn new(dir: &Path, keep: bool, tell: Tell) -> Result<Self, Failure> {
+    pub(super) fn new(dir: &Path, keep: bool, narrator: Narrator) -> Result<Self, Failure> {
         let exe = std::env::current_exe()?;
         for folder in ["logs", "ready"] {
             std::fs::create_dir_all(dir.join(folder))?;
         }
         let (fatal, _) = watch::channel(None);
-        Ok(Self { dir: dir.to_owned(), exe, keep, tell, running: BTreeMap::new(), fatal })
+        Ok(Self { dir: dir.to_owned(), exe, keep, narrator, running: BTreeMap::new(), fatal })
     }
 
     /// Reports when a process cannot be kept running.
@@ -101,7 +101,7 @@ impl Processes {
                 dir: self.dir.clone(),
                 exe: self.exe.clone(),
                 keep: self.keep,
-                tell: self.tell,
+                narrator: self.narrator,
                 facts: Arc::clone(&facts),
                 fatal: self.fatal.clone(),
                 lifeline: Mutex::new(None),
@@ -227,7 +227,7 @@ struct Keeper {
     dir: PathBuf,
     exe: PathBuf,
     keep: bool,
-    tell: Tell,
+    narrator: Narrator,
     facts: Arc<Mutex<Facts>>,
     fatal: watch::Sender<Option<String>>,
     /// Closing this makes the child exit. It is separate from the child, because waiting for a
@@ -300,7 +300,7 @@ impl Keeper {
         if deaths > DEATHS {
             return Err(self.failure(format!("{name} died {deaths} times")).because(how));
         }
-        self.tell.say(format!("    ! {name} died unasked ({how}); starting it again"));
+        self.narrator.say(format!("    ! {name} died unasked ({how}); starting it again"));
         self.launch().await
     }
 

@@ -11,11 +11,11 @@ use outrider_proto::rpc;
 use outrider_qemulab::{Cluster, Format, Installation, NewVm, Shape};
 
 use super::configs::{self, HOSTS, Hosts, REALM, RealHost, STORAGE};
+use super::narrator::Narrator;
 use super::outcome::{self, Outcome};
 use super::processes::Processes;
 use super::stage::{PATIENCE, operator, until};
 use super::steps::Figures;
-use super::tell::Tell;
 use super::{GROUP, gone, note};
 use crate::cli::job::failure_of;
 use crate::operator::{Follow, Operator, has_succeeded};
@@ -43,7 +43,7 @@ const VMS: [(&str, &[(u64, Format)]); 2] = [
 #[derive(Debug)]
 pub(super) struct RealStage {
     pub(super) seed: u64,
-    pub(super) tell: Tell,
+    pub(super) narrator: Narrator,
     pub(super) processes: Processes,
     pub(super) operator: Operator,
     pub(super) cluster: Cluster,
@@ -64,17 +64,17 @@ pub(super) fn installation(kernel: Option<&Path>) -> Result<Installation, Failur
 pub(super) async fn story(
     dir: &Path,
     seed: u64,
-    tell: Tell,
+    narrator: Narrator,
     installation: &Installation,
     outcome: &mut Outcome,
     slot: &mut Option<RealStage>,
 ) -> Result<(), Failure> {
     let began = Instant::now();
-    let set = Box::pin(raise(dir, seed, tell, installation, slot)).await;
+    let set = Box::pin(raise(dir, seed, narrator, installation, slot)).await;
     let stage = note(outcome, "setup", began, set.map(|stage| (stage, Figures::new())))?;
     let mut fatal = stage.processes.fatal();
     for step in steps::STORY {
-        tell.step(step.title);
+        narrator.step(step.title);
         let began = Instant::now();
         let result = tokio::select! {
             result = (step.run)(stage) => result,
@@ -95,7 +95,7 @@ pub(super) async fn story(
 async fn raise<'a>(
     dir: &Path,
     seed: u64,
-    tell: Tell,
+    narrator: Narrator,
     installation: &Installation,
     slot: &'a mut Option<RealStage>,
 ) -> Result<&'a mut RealStage, Failure> {
@@ -104,9 +104,10 @@ async fn raise<'a>(
         "kvm" => "with KVM",
         _ => "by software emulation, since no guest gets anywhere with KVM here",
     };
-    tell.note(format!("{} runs guests {emulated}", installation.version));
+    narrator.note(format!("{} runs guests {emulated}", installation.version));
     if installation.agent.is_none() {
-        tell.note("no qemu-ga was found for the guests: recovery points will be crash-consistent");
+        narrator
+            .note("no qemu-ga was found for the guests: recovery points will be crash-consistent");
     }
     let images = cluster.shared().join("restored");
     std::fs::create_dir_all(&images)?;
@@ -117,7 +118,7 @@ async fn raise<'a>(
         hosts.insert(host, RealHost { sockets, images, max_read_rate: READ_RATE });
     }
     let configs = configs::write(dir, seed, &Hosts::Real(hosts))?;
-    let mut processes = Processes::new(dir, false, tell)?;
+    let mut processes = Processes::new(dir, false, narrator)?;
     let mut specs = configs.coordinator_specs.clone();
     specs.extend(configs.storage_specs.clone());
     specs.extend(configs.node_specs.clone());
@@ -133,7 +134,7 @@ async fn raise<'a>(
         let vm = cluster.create(new).await?;
         vm.guest.write(seed.wrapping_add(index as u64), FIRST).await?;
         vm.guest.write_at(seed.wrapping_add(index as u64), TRICKLE).await?;
-        tell.note(format!(
+        narrator.note(format!(
             "VM {name:?} with {} disks booted on {}; its guest wrote {} and continues writing",
             disks.len(),
             vm.host,
@@ -142,7 +143,7 @@ async fn raise<'a>(
     }
     let operator = operator(&configs)?;
     let points = BTreeMap::new();
-    let stage = slot.insert(RealStage { seed, tell, processes, operator, cluster, points });
+    let stage = slot.insert(RealStage { seed, narrator, processes, operator, cluster, points });
     started?;
     stage.settle().await?;
     Ok(stage)

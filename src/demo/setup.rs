@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use super::configs::{self, CSV, HOSTS, STORAGE, TRUTHS};
 use super::disks::{self, DISK_SIZE, Files, GUEST_WINDOW, Recipe};
 use super::given::{self, GivenDisk};
+use super::narrator::Narrator;
 use super::processes::Processes;
 use super::stage::{Disk, Lab, PATIENCE, Stage, Vm, operator};
-use super::tell::Tell;
 use crate::output::bytes;
 use crate::report::Failure;
 
@@ -50,9 +50,9 @@ impl Plan {
 /// Checks the given disks. Nothing is written yet.
 pub(super) async fn given_disks(
     files: Vec<PathBuf>,
-    tell: Tell,
+    narrator: Narrator,
 ) -> Result<Vec<GivenDisk>, Failure> {
-    tokio::task::spawn_blocking(move || given::check(&files, |line| tell.note(line))).await?
+    tokio::task::spawn_blocking(move || given::check(&files, |line| narrator.note(line))).await?
 }
 
 /// Refuses a folder without enough free space for the demo.
@@ -93,18 +93,18 @@ pub(super) async fn plan(
     dir: &Path,
     given: Vec<GivenDisk>,
     disks_per_vm: usize,
-    tell: Tell,
+    narrator: Narrator,
 ) -> Result<Vec<Plan>, Failure> {
     let folder = dir.join("disks");
     std::fs::create_dir_all(&folder)?;
     if given.is_empty() {
-        own_plan(&folder, tell).await
+        own_plan(&folder, narrator).await
     } else {
-        given_plan(&folder, given, disks_per_vm, tell)
+        given_plan(&folder, given, disks_per_vm, narrator)
     }
 }
 
-async fn own_plan(folder: &Path, tell: Tell) -> Result<Vec<Plan>, Failure> {
+async fn own_plan(folder: &Path, narrator: Narrator) -> Result<Vec<Plan>, Failure> {
     let files = std::sync::Arc::new(tokio::task::spawn_blocking(Files::of_this_machine).await?);
     let mut making = JoinSet::new();
     let mut plans = Vec::new();
@@ -125,7 +125,7 @@ async fn own_plan(folder: &Path, tell: Tell) -> Result<Vec<Plan>, Failure> {
     }
     while let Some(made) = making.join_next().await {
         let (name, len) = made??;
-        tell.note(format!(
+        narrator.note(format!(
             "disk {name}: a FAT32 file system with {} of this machine's files",
             bytes(len)
         ));
@@ -137,7 +137,7 @@ fn given_plan(
     folder: &Path,
     given: Vec<GivenDisk>,
     disks_per_vm: usize,
-    tell: Tell,
+    narrator: Narrator,
 ) -> Result<Vec<Plan>, Failure> {
     let mut disks = Vec::new();
     for g in given {
@@ -145,12 +145,17 @@ fn given_plan(
         if g.differencing {
             source = folder.join(format!("{}.vhdx", g.name));
             given::flatten(&g.path, &source)?;
-            tell.note(format!(
+            narrator.note(format!(
                 "{} has parents; the VM gets one disk with what the guest sees",
                 g.path.display()
             ));
         }
-        tell.note(format!("disk {}: {} with {} in use", g.name, bytes(g.size), bytes(g.allocated)));
+        narrator.note(format!(
+            "disk {}: {} with {} in use",
+            g.name,
+            bytes(g.size),
+            bytes(g.allocated)
+        ));
         disks.push(Disk { name: g.name, source, size: g.size, window: (0, g.size) });
     }
     let plans = disks.chunks(disks_per_vm.max(1));
@@ -163,13 +168,13 @@ pub(super) async fn raise(
     dir: &Path,
     seed: u64,
     keep: bool,
-    tell: Tell,
+    narrator: Narrator,
     plans: Vec<Plan>,
     processes: &mut Option<Processes>,
 ) -> Result<Stage, Failure> {
     let configs = configs::write(dir, seed, &configs::Hosts::Lab)?;
     // From here on the caller stops the started processes, whatever the result.
-    let processes = processes.insert(Processes::new(dir, keep, tell)?);
+    let processes = processes.insert(Processes::new(dir, keep, narrator)?);
     processes.start(vec![configs.lab.clone()]).await?;
     let lab = Lab(LabControl::connect(configs.lab_address).await?);
     let mut vms = Vec::new();
@@ -179,7 +184,7 @@ pub(super) async fn raise(
         let mut new = CreateVm::new(&plan.name, host, CSV, sources);
         new.seed = new.seed.wrapping_add(seed);
         let made = lab.create_vm(new).await?;
-        tell.note(format!("VM {:?} with {} disks runs on {host}", plan.name, plan.disks.len()));
+        narrator.note(format!("VM {:?} with {} disks runs on {host}", plan.name, plan.disks.len()));
         let chains = made.disks.iter().map(|d| d.chain.len()).collect();
         vms.push(Vm { name: plan.name, guid: made.id, disks: plan.disks, chains, points: vec![] });
     }
@@ -191,8 +196,8 @@ pub(super) async fn raise(
     let stage = Stage {
         dir: dir.to_owned(),
         seed,
-        tell,
-        processes: std::mem::replace(processes, Processes::new(dir, keep, tell)?),
+        narrator,
+        processes: std::mem::replace(processes, Processes::new(dir, keep, narrator)?),
         configs,
         operator,
         lab,

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::configs::Configs;
+use super::narrator::Narrator;
 use super::processes::Processes;
-use super::tell::Tell;
 use crate::cli::job::failure_of;
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
 use crate::report::Failure;
@@ -68,7 +68,7 @@ impl Vm {
 pub(super) struct Stage {
     pub(super) dir: PathBuf,
     pub(super) seed: u64,
-    pub(super) tell: Tell,
+    pub(super) narrator: Narrator,
     pub(super) processes: Processes,
     pub(super) configs: Configs,
     pub(super) operator: Operator,

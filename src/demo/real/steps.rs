@@ -60,7 +60,7 @@ async fn first_backup(stage: &mut RealStage) -> Result<Figures, Failure> {
     let jobs = stage.start_backup(None, BackupKind::Full).await?;
     let jobs = stage.finish(&jobs).await?;
     let total = sum(jobs.iter().map(|j| j.stats.as_ref()));
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{} jobs: read {}, sent {}",
         jobs.len(),
         bytes(total.read_bytes),
@@ -88,7 +88,7 @@ async fn incremental(stage: &mut RealStage) -> Result<Figures, Failure> {
         }
     }
     let total = sum(jobs.iter().map(|j| j.stats.as_ref()));
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "guests wrote {} and then some; {} were named as changed, {} sent",
         bytes(written),
         bytes(total.changed_bytes),
@@ -116,7 +116,7 @@ async fn migrate(stage: &mut RealStage) -> Result<Figures, Failure> {
     let jobs = stage.start_backup(Some(name), BackupKind::Incremental).await?;
     stage.has_read(&jobs[0], 8 * MIB).await?;
     let moved = stage.cluster.migrate(name, to).await?;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "live migration {from} -> {to} in mid-backup: {} ms, the guest stood still for {} ms",
         moved.took.as_millis(),
         moved.downtime.as_millis()
@@ -133,7 +133,7 @@ async fn migrate(stage: &mut RealStage) -> Result<Figures, Failure> {
     let ended = moved.ended.duration_since(UNIX_EPOCH).unwrap_or_default();
     let resumed = Duration::from_millis(resumed).saturating_sub(ended);
     let stats = job.stats.unwrap_or_default();
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{to} had the job {} ms after the move and finished it; {} sent again",
         resumed.as_millis(),
         bytes(stats.resent_bytes)
@@ -163,7 +163,7 @@ async fn leader_killed(stage: &mut RealStage) -> Result<Figures, Failure> {
     stage.has_read(&jobs[0], 4 * MIB).await?;
     let old = stage.operator.status().await?.leader_id;
     let pid = stage.processes.kill(&coordinator_name(old)).await?;
-    stage.tell.note(format!("coordinator {old} led and is killed in mid-backup (pid {pid})"));
+    stage.narrator.note(format!("coordinator {old} led and is killed in mid-backup (pid {pid})"));
     let new = until("the coordinators elect another leader", PATIENCE, async || {
         let s = stage.operator.status().await?;
         let elected = s.leader_id != old && s.leader_id != 0 && !s.stale;
@@ -172,7 +172,7 @@ async fn leader_killed(stage: &mut RealStage) -> Result<Figures, Failure> {
     .await?;
     let job = stage.finish(&jobs).await?.remove(0);
     stage.processes.restart(&coordinator_name(old)).await?;
-    stage.tell.note(format!("coordinator {new} leads; the job completed"));
+    stage.narrator.note(format!("coordinator {new} leads; the job completed"));
     let mut result = stats_figures(&job.stats.unwrap_or_default());
     result.extend(figures([("killed_leader", json!(old)), ("new_leader", json!(new))]));
     Ok(result)
@@ -196,7 +196,7 @@ async fn host_killed(stage: &mut RealStage) -> Result<Figures, Failure> {
     let vm = stage.cluster.start(lost, to).await?;
     let verdict = vm.guest.verified().await?;
     vm.guest.write_at(stage.seed.wrapping_add(40), TRICKLE).await?;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{host} is dead with its agent and VM; {name} was started on {to}: {} records, {} wrong blocks",
         verdict.records, verdict.bad
     ));
@@ -215,7 +215,7 @@ async fn host_killed(stage: &mut RealStage) -> Result<Figures, Failure> {
     let points = stage.operator.points(&key).await?;
     let point = points.iter().find(|p| p.point_id == job.point_id);
     let reasons = point.map(|p| p.reasons.join("; ")).unwrap_or_default();
-    stage.tell.note(format!("its next point says: {reasons}"));
+    stage.narrator.note(format!("its next point says: {reasons}"));
     stage.processes.restart(&format!("node-{host}")).await?;
     let mut result = stats_figures(&job.stats.unwrap_or_default());
     result.extend(figures([("host", json!(host)), ("to", json!(to)), ("reasons", json!(reasons))]));
@@ -256,7 +256,7 @@ async fn restore(stage: &mut RealStage) -> Result<Figures, Failure> {
     let states = vm.guest.ready().await?.file_systems;
     let verdict = vm.guest.verified().await?;
     stage.cluster.kill(&new_name)?;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{new_name:?} booted on {to}, file systems {}: {} blocks compared with its journal, {} wrong; everything up to \
          record {} is there, {least} were on disk when the backup began",
         states.join(" and "),
@@ -303,8 +303,8 @@ async fn clean(stage: &mut RealStage) -> Result<Figures, Failure> {
     if duties != 0 {
         return Err(Failure::new(format!("{duties} duties are open")));
     }
-    stage.tell.note(format!(
-        "no export, no job, no node of ours in any QEMU; {bitmaps} dirty bitmaps, one a disk; e2fsck finds every disk \
+    stage.narrator.note(format!(
+        "no export, no job, no node of Outrider in any QEMU; {bitmaps} dirty bitmaps, one a disk; e2fsck finds every disk \
          sound; no duty open"
     ));
     Ok(figures([("bitmaps", json!(bitmaps)), ("open_duties", json!(duties))]))

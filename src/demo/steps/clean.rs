@@ -16,8 +16,8 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
         })
         .await?;
     let status = stage.operator.status().await?;
-    stage.tell.note(format!(
-        "no checkpoint of ours on {} VMs, one bound reference point each, every chain as short as it was, no duty open",
+    stage.narrator.note(format!(
+        "no checkpoint of Outrider on {} VMs, one bound reference point each, every chain as short as it was, no duty open",
         stage.vms.len()
     ));
     Ok(super::figures([

@@ -29,7 +29,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
             )));
         }
         let s = point.stats.unwrap_or_default();
-        stage.tell.note(format!(
+        stage.narrator.note(format!(
             "{}: read {}, sent {}, {} known, {} zeros",
             stage.vms[vm].name,
             bytes(s.read_bytes),
@@ -43,7 +43,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     let smallest = stage.by_size(usize::MAX);
     let first = stage.vms[smallest].points[0].clone();
     let compared = stage.verify(smallest, &first).await?;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "read {}, sent {} ({} of what was read); {:?} read back from storage: identical",
         bytes(total.read_bytes),
         bytes(total.sent_bytes),

@@ -45,7 +45,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     }
     let total = sum(jobs.iter().map(|j| j.stats.as_ref()));
     let allowed = changed * CHUNK * 12 / 10 + disks * STRUCTURE;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "guests wrote {} in {changed} chunks ({}); read {}, sent {}, {} pages taken from the parent",
         bytes(written),
         bytes(changed * CHUNK),

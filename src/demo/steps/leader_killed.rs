@@ -21,7 +21,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
 
     let old = stage.operator.status().await?.leader_id;
     let pid = stage.processes.kill(&coordinator_name(old)).await?;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{name} is held in mid-backup; coordinator {old} led and is killed (pid {pid})"
     ));
     let new = stage
@@ -36,10 +36,10 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
         .await;
     stage.lab.release_gate(gate).await?;
     let new = new?;
-    stage.tell.note(format!("coordinator {new} leads"));
+    stage.narrator.note(format!("coordinator {new} leads"));
     let jobs = stage.finish(&jobs).await?;
     let compared = stage.verify(vm, &jobs[0].point_id).await?;
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "the job completed; its point is the checkpoint byte for byte ({} compared)",
         bytes(compared)
     ));
@@ -57,7 +57,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
             })
         })
         .await?;
-    stage.tell.note(format!("coordinator {old} was started again and follows"));
+    stage.narrator.note(format!("coordinator {old} was started again and follows"));
     let mut figures = stats_figures(&jobs[0].stats.unwrap_or_default());
     figures.extend(super::figures([
         ("vm", json!(name)),

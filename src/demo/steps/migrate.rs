@@ -33,7 +33,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     let jobs = stage.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
     stage.held(gate, &jobs).await?;
     stage
-        .tell
+        .narrator
         .note(format!("{name} wrote {}; its backup on {from} is held at half", bytes(written)));
     let checkpoints = stage.lab_vm(vm).await?.recovery_checkpoints().count();
     if checkpoints != 1 {
@@ -44,7 +44,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
 
     stage.lab.migrate(&stage.vms[vm].id(), to, MigrationKind::Live).await?;
     stage.lab.wait(WaitFor::VmOnHost { vm: stage.vms[vm].id(), host: to.into() }, PATIENCE).await?;
-    stage.tell.note(format!("live migration {from} -> {to} done; the checkpoint went along"));
+    stage.narrator.note(format!("live migration {from} -> {to} done; the checkpoint went along"));
     // The readers stay blocked until the new host has the job, so that the old host reads nothing
     // more before that.
     let job_id = jobs[0].job_id.clone();
@@ -68,7 +68,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     let stats = job.stats.unwrap_or_default();
     let counted = stage.bytes_read(vm).await? - counted_before;
     let counted_again = counted.saturating_sub(stats.changed_bytes);
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{to} finished it: {} pages adopted, {} sent again, {} read again (the lab counted {} read for {} changed)",
         stats.adopted_pages,
         bytes(stats.resent_bytes),
@@ -104,7 +104,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
         )));
     }
     let compared = stage.verify(vm, &job.point_id).await?;
-    stage.tell.note("the point, read back from storage, is the checkpoint byte for byte");
+    stage.narrator.note("the point, read back from storage, is the checkpoint byte for byte");
     let mut figures = stats_figures(&stats);
     figures.extend(super::figures([
         ("vm", json!(name)),

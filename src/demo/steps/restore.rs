@@ -61,7 +61,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     stage.compare(vm, &point, &files).await?;
     let took = jobs[0].ended_unix_ms.saturating_sub(jobs[0].created_unix_ms);
     let size = stage.vms[vm].size();
-    stage.tell.note(format!(
+    stage.narrator.note(format!(
         "{new_name:?} runs on {to} after {}; its {} are identical to the checkpoint of {name:?}",
         millis(took),
         bytes(size)

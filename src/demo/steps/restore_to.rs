@@ -68,7 +68,7 @@ pub(in crate::demo) async fn run(stage: &mut Stage, to: &RestoreTo) -> Result<Fi
             }
         }
         std::fs::remove_dir_all(&scratch)?;
-        stage.tell.note(format!(
+        stage.narrator.note(format!(
             "{}: the first point is the given disk, the last one its last checkpoint, byte for byte",
             stage.vms[vm].name
         ));

@@ -23,13 +23,13 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     let before = incarnation(stage, node).await?;
     let pid = stage.processes.kill(&storage_name(node)).await?;
     stage
-        .tell
+        .narrator
         .note(format!("{name} is held in mid-backup; storage node {node} is killed (pid {pid})"));
     stage.lab.release_gate(gate).await?;
     let jobs = stage.finish(&jobs).await?;
-    stage.tell.note("the job completed on the two nodes that are left");
+    stage.narrator.note("the job completed on the two nodes that are left");
     let compared = stage.verify(vm, &jobs[0].point_id).await?;
-    stage.tell.note("the point, read from the two nodes, is the checkpoint byte for byte");
+    stage.narrator.note("the point, read from the two nodes, is the checkpoint byte for byte");
 
     stage.processes.restart(&storage_name(node)).await?;
     stage
@@ -57,7 +57,7 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
             )
         })
         .await?;
-    stage.tell.note(format!("{node} was started again and has caught up"));
+    stage.narrator.note(format!("{node} was started again and has caught up"));
     let mut figures = stats_figures(&jobs[0].stats.unwrap_or_default());
     figures.extend(super::figures([
         ("vm", json!(name)),

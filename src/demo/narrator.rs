@@ -5,12 +5,12 @@ use std::time::Instant;
 
 /// Prints progress lines.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Tell {
+pub(super) struct Narrator {
     json: bool,
     since: Instant,
 }
 
-impl Tell {
+impl Narrator {
     pub(super) fn new(json: bool) -> Self {
         Self { json, since: Instant::now() }
     }
