@@ -15,6 +15,7 @@ mod damage;
 mod introduction;
 mod keeping;
 mod layout;
+mod progress;
 mod proofs;
 mod protection;
 mod pruning;
@@ -50,10 +51,11 @@ use crate::raft::{Member, ProposeError, assert_not_reading, levels};
 use crate::schedule::calendar::Schedule;
 use crate::schedule::{Decision, Limits, Live, Planner};
 use crate::state::enrolment::Authority;
-use crate::state::facts::{BackupKind, Stats};
+use crate::state::facts::BackupKind;
 use crate::state::jobs::{NewJob, Work};
 use crate::state::{Change, Outcome, Refusal, State};
 
+pub(crate) use self::progress::{Outlook, Progress};
 use batches::Batches;
 pub(crate) use clocks::{Offset, taken_ms};
 pub(crate) use proofs::{Test, test_job};
@@ -145,25 +147,6 @@ struct LeaderTerm {
     /// When the ages of all proofs were last looked at, by the member's monotonic clock.
     proofs_looked: Option<Duration>,
     next_session: u64,
-}
-
-/// What the leader adds to the state when operators look at jobs.
-#[derive(Debug)]
-pub(crate) struct Outlook {
-    pub(crate) live: Live,
-    pub(crate) progress: BTreeMap<JobId, Progress>,
-    pub(crate) limits: Limits,
-    pub(crate) now_ms: u64,
-}
-
-/// Progress of a running job.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Progress {
-    pub(crate) phase: String,
-    pub(crate) stats: Stats,
-    pub(crate) total_bytes: u64,
-    /// What the job waits for and how to resolve it. Empty if the job is not waiting.
-    pub(crate) waits: String,
 }
 
 impl Leader {
@@ -485,7 +468,9 @@ impl Leader {
 
     /// The attached agents, and what else the scheduler needs from the leader.
     pub(crate) fn live(&self) -> Live {
+        let lent = self.lent();
         let live = self.with_term(|term| Live {
+            lent,
             attached: term
                 .agents
                 .iter()
@@ -519,21 +504,6 @@ impl Leader {
         layout
     }
 
-    /// What only the leader knows of jobs. Call it *before* reading the state: see [`Self::lock`].
-    pub(crate) fn outlook(&self) -> Outlook {
-        Outlook {
-            live: self.live(),
-            progress: self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            limits: self.settings.limits,
-            now_ms: self.member.clock().unix_millis(),
-        }
-    }
-
-    /// Notifies when the progress of any job changes.
-    pub(crate) fn progresses(&self) -> watch::Receiver<u64> {
-        self.progressed.subscribe()
-    }
-
     /// Disconnects a host that was removed from the fabric, and drops what its agent reported.
     pub(crate) async fn forget_host(&self, host: &str) {
         let term = self.with_term(|leader_term| {
@@ -546,11 +516,6 @@ impl Leader {
         if let Some(term) = term {
             self.report(term, Event::Forgotten { host: host.to_owned() }).await;
         }
-    }
-
-    fn set_progress(&self, job: JobId, progress: Progress) {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner).insert(job, progress);
-        self.progressed.send_modify(|count| *count += 1);
     }
 
     /// Locks the leader's term. The replica's lock is the innermost one: a caller that reads the
@@ -585,15 +550,6 @@ impl Leader {
         m.term.set(self.member.raft().metrics().borrow().current_term);
         m.applied.set(*self.member.replica().changes().borrow());
         self.forget_progress();
-    }
-
-    fn forget_progress(&self) {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        if !progress.is_empty() {
-            self.member.replica().read(|state| {
-                progress.retain(|job, _| state.jobs.get(*job).is_some_and(|j| !j.has_ended()));
-            });
-        }
     }
 }
 

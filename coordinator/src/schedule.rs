@@ -76,6 +76,8 @@ pub(crate) struct Live {
     pub(crate) litter: BTreeMap<VmKey, u64>,
     /// Number of storage nodes of the layout that are connected.
     pub(crate) storage_nodes: usize,
+    /// Restores whose VMs run from their recovery points, and since when; Unix milliseconds.
+    pub(crate) lent: BTreeMap<JobId, u64>,
 }
 
 /// An action that is due.
@@ -301,7 +303,7 @@ fn ready(
     {
         return Err(Waits::BackOff(not_before_ms));
     }
-    if let Some(waits) = turns::waits(state, job, now_ms) {
+    if let Some(waits) = turns::waits(state, live, job, now_ms) {
         return Err(waits);
     }
     if let Some(closed) = gates.holds(job, now_ms) {

@@ -283,7 +283,7 @@ fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
         // It is unknown whether applications took part.
         GuestKind::Unknown => (
             Consistency::FileSystem,
-            "the guest brought its data to rest, and does not tell what it is (no Data Exchange service)",
+            "the guest brought its data to rest, and does not report its operating system (no Data Exchange service)",
         ),
     }
 }

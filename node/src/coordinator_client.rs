@@ -168,8 +168,7 @@ impl Coordinator for GrpcCoordinator {
     }
 
     async fn ask(&self, request: AskRequest) -> Result<AskReply, CoordinatorError> {
-        self.call("tell what is known of a VM", request, |mut c, q| async move { c.ask(q).await })
-            .await
+        self.call("look up a VM", request, |mut c, q| async move { c.ask(q).await }).await
     }
 
     async fn raise_incarnation(

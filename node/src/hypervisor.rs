@@ -6,6 +6,7 @@
 //! | [`HostView`] | the agent, backups and restores |
 //! | [`Capture`] | backups |
 //! | [`Lifecycle`] | restores |
+//! | [`Lending`] | restores whose VM runs at once |
 //!
 //! Every method that changes something takes the job's [`Lease`](crate::lease::Lease) and checks it
 //! right before each call to the hypervisor, retries included. A stale agent that wakes up in the
@@ -15,6 +16,7 @@ mod boot;
 mod capture;
 pub mod error;
 pub mod facts;
+mod filling;
 #[cfg(unix)]
 mod foreign_image;
 #[cfg(windows)]
@@ -25,6 +27,7 @@ mod frozen;
 mod gateway_windows;
 pub mod hyperv;
 mod inventory;
+mod iscsi;
 pub mod leftovers;
 mod lifecycle;
 mod loan;
@@ -49,7 +52,7 @@ pub use inventory::{
     VmState,
 };
 pub use lifecycle::Lifecycle;
-pub use loan::{LentDisk, Loan};
+pub use loan::{Lending, LentDisk, Loan};
 pub use names::{CHECKPOINT_PREFIX, is_outrider_name};
 pub use new_disk::{ImageKind, NewDisk, image_extension, new_child, new_image};
 pub use new_vm::{Defined, DiskAside, HostFacts, Networks, NewVm, RestoredCheckpoint, SetAside};
@@ -57,6 +60,6 @@ pub use new_vm::{Defined, DiskAside, HostFacts, Networks, NewVm, RestoredCheckpo
 pub use qemu::Gateway;
 
 /// The hypervisor of this host.
-pub trait Hypervisor: Capture + Lifecycle {}
+pub trait Hypervisor: Capture + Lifecycle + Lending {}
 
-impl<T: Capture + Lifecycle> Hypervisor for T {}
+impl<T: Capture + Lifecycle + Lending> Hypervisor for T {}

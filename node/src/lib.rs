@@ -33,6 +33,7 @@ pub mod job;
 pub mod journal;
 pub mod lease;
 pub mod metrics;
+mod paths;
 pub mod pipeline;
 pub mod precheck;
 pub mod restore;

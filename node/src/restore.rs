@@ -57,8 +57,8 @@ pub use crate::hypervisor::ImageKind;
 use crate::hypervisor::Inventory;
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::{Pool, PoolError, Stats};
-use crate::precheck;
 use crate::store::ChunkStore;
+use crate::{paths, precheck};
 
 /// Folders of a restored VM.
 const DISKS: &str = "Virtual Hard Disks";
@@ -190,7 +190,7 @@ async fn restore_vm(
     let facts = context.hypervisor.host_facts().await?;
     warnings.extend(plan::check(&manifest, work, &facts, &context.host)?);
     boot::refuse_in_vain(context.hypervisor.as_ref(), work)?;
-    instant::refuse_in_vain(context.hypervisor.as_ref(), work)?;
+    instant::refuse_in_vain(context.hypervisor.as_ref(), &manifest, work)?;
     let hyperv = context.hypervisor.kind() == "hyperv";
     let speaks_against = |path: &Path| hyperv.then(|| precheck::target_path(path)).flatten();
     if let Some(why) = speaks_against(Path::new(&work.target_folder)) {
@@ -228,7 +228,8 @@ async fn restore_vm(
             .await?;
     }
     let mut restore = steps::Restore::new(context, reader, &manifest, target, work);
-    restore.on_shared_volume = hyperv && takeover::is_on_one_of(&restore.target.folder, &roots);
+    restore.on_shared_volume =
+        hyperv && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
     let made = restore.run().await;
     if let Err(error) = &made
         && !work.discard

@@ -80,7 +80,7 @@ pub struct FileStamp {
 impl FileStamp {
     /// Whether the file holds enough information to detect writes.
     #[must_use]
-    pub fn tells(&self) -> bool {
+    pub fn is_conclusive(&self) -> bool {
         !self.written.is_nil() && self.sequence != 0
     }
 }

@@ -361,3 +361,24 @@ impl TryFrom<&rpc::Binding> for Binding {
         })
     }
 }
+
+/// A TCP port of a guest: `443`, or `10.0.0.5:443` if the guest does not ask for its address by DHCP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GuestPort {
+    /// The guest's static address.
+    pub address: Option<std::net::Ipv4Addr>,
+    /// Never zero.
+    pub port: u16,
+}
+
+impl FromStr for GuestPort {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let wrong =
+            "expected a port such as 443, or an IPv4 address with a port such as 10.0.0.5:443";
+        let (address, port) = text.split_once(':').map_or((None, text), |(a, p)| (Some(a), p));
+        let address = address.map(str::parse).transpose().map_err(|_| wrong)?;
+        Ok(Self { address, port: port.parse().ok().filter(|port| *port != 0).ok_or(wrong)? })
+    }
+}

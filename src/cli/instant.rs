@@ -16,7 +16,7 @@ use crate::report::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Start a VM from a recovery point within seconds, on a QEMU host. Takes the options of `outrider restore`
+    /// Start a VM from a recovery point within seconds. Takes the options of `outrider restore`
     // Those that this command implies, or that make no sense with it, are hidden.
     #[command(
         mut_arg("instant", |arg| arg.hide(true)),
@@ -33,7 +33,7 @@ pub(super) enum Command {
     Start(Box<restore::Args>),
     /// List the VMs that still need their recovery point, with the copying of their disks
     List(Connection),
-    /// Wait until VMs no longer need their recovery point; without names, all of them
+    /// Wait until VMs no longer need their recovery point; without names, all of them. On Hyper-V, shut each VM down once when it is copied
     Finish {
         /// Names of VMs, or job ids
         vms: Vec<String>,

@@ -68,7 +68,7 @@ pub(crate) struct Install {
     /// Say nothing unless something fails
     #[arg(long)]
     quiet: bool,
-    /// Only tell what would be done
+    /// Only show what would be done
     #[arg(long)]
     dry_run: bool,
     /// Install into an image of a Linux machine; the service starts when the image does

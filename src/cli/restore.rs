@@ -76,7 +76,7 @@ pub(super) struct Args {
     /// Keep the files of the VM that --overwrite or --replace replaces
     #[arg(long)]
     keep_replaced: bool,
-    /// Start the VM at once: it reads from the recovery point while its disks are written (QEMU)
+    /// Start the VM at once: it reads from the recovery point while its disks are written
     #[arg(long, conflicts_with_all = ["with_checkpoints", "offline"])]
     instant: bool,
     /// Start the VM afterwards
@@ -93,6 +93,9 @@ pub(super) struct Args {
     /// menu is one (QEMU)
     #[arg(long, requires = "boot_check", conflicts_with = "boot_text")]
     boot_screen: bool,
+    /// With --boot-check and --disconnect: only a connection to this TCP port of the guest counts. Add its address if that is static (QEMU)
+    #[arg(long, value_name = "[ADDRESS:]PORT", requires_all = ["boot_check", "disconnect"], conflicts_with_all = ["boot_text", "boot_screen"])]
+    boot_port: Option<String>,
     /// Test whether the VM can be restored: it is removed after the check, and the result is kept with its recovery point
     #[arg(long, value_enum, value_name = "CHECK", num_args = 0..=1, default_missing_value = "boot")]
     test: Option<Check>,
@@ -159,6 +162,7 @@ impl Args {
             patience_ms: u64::try_from(patience.as_millis()).unwrap_or(u64::MAX).max(1),
             text: self.boot_text.unwrap_or_default(),
             screen: self.boot_screen,
+            port: self.boot_port.unwrap_or_default(),
         });
         rpc::RestoreRequest {
             new_name: self.name.unwrap_or_default(),

@@ -505,7 +505,7 @@ async fn a_vm_without_a_heartbeat_is_never_called_booted() {
     let lease = Lease::granted(JobId::random(), LeaseEpoch(1), hour, false, clock.clone());
     lease.renew(clock.monotonic());
     let vm = VmGuid(world.vm.id);
-    let check = BootCheck { patience: DEADLINE, text: None, screen: false };
+    let check = BootCheck { patience: DEADLINE, text: None, screen: false, port: None };
     let brief = BootCheck { patience: Duration::from_millis(50), ..check.clone() };
     let heartbeat = |enabled, status| VmShape {
         heartbeat_service: Some((enabled, [status, 2])),

@@ -35,6 +35,7 @@ mod hours_with_lab;
 mod imports;
 mod incremental;
 mod install;
+mod instant;
 mod keeping;
 mod layout;
 mod leaving;

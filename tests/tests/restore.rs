@@ -158,7 +158,7 @@ async fn a_boot_check_tells_what_was_seen_and_one_that_hyperv_cannot_make_is_ref
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     let check = |text: &str| {
-        Some(rpc::BootCheck { patience_ms: 60_000, text: text.to_owned(), screen: false })
+        Some(rpc::BootCheck { patience_ms: 60_000, text: text.to_owned(), ..Default::default() })
     };
     let before = files_of_restores(&fabric);
     let text = rpc::RestoreRequest { boot_check: check("up"), ..copy_to(&point, "beta", "first") };

@@ -58,6 +58,14 @@ async fn a_windows_agent_restores_files_into_a_vm_and_onto_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_windows_agent_serves_the_disks_of_a_vm_that_runs_at_once() {
+    if windows_program("instant recovery").is_some() {
+        let plan = Plan { windows_hosts: vec!["alpha".into()], ..plan() };
+        crate::instant::a_copy_runs_at_once(plan, false).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_a_windows_without_hyperv_the_agent_joins_and_says_what_is_missing() {
     let Some(program) = windows_program("no Hyper-V") else { return };
     let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..plan() }).await;

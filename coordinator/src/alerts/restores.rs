@@ -1,4 +1,4 @@
-//! Reports restores that have ended, so that nobody has to watch a long one.
+//! Reports restores that have ended, so that operators need not watch a long one.
 
 use outrider_proto::{json, rpc};
 use serde_json::json;

@@ -493,6 +493,7 @@ async fn heard(leader: &Leader, session: &AgentSession, what: What) -> Result<()
                 stats: wire::to_stats(p.stats),
                 total_bytes: p.total_bytes,
                 waits: p.waits,
+                runs_since_ms: None,
             };
             leader.progressed(session, job, epoch, progress);
         }

@@ -59,7 +59,7 @@ const RESTORES: May = May::Role(UserRole::RestoreOperator);
 const ADMIN: May = May::Role(UserRole::Admin);
 
 routes! {
-    GET "/session", May::Anybody, "who is logged in, with the proof for changes; null: nobody", login::session;
+    GET "/session", May::Anybody, "who is logged in, with the proof for changes; null without a login", login::session;
     POST "/session", May::Anybody, "log in with `name`, `password`, and the `code` of a second factor", login::log_in;
     DELETE "/session", VIEWER, "log out", login::log_out;
     POST "/openid", May::Anybody, "begin a login by the identity provider; the answer has its `url`", login::leave;

@@ -156,7 +156,7 @@ impl Leader {
         }
         let names = missing.join(", ");
         let what = format!(
-            "{groups} placement groups cannot be copied: nobody but {names} has all of their data"
+            "{groups} placement groups cannot be copied: only {names} has all of their data"
         );
         let next = "start it again; if it is lost for good, run `outrider storage remove NODE --force --lose-data`, then back up all VMs";
         vec![Alarm::new(Code::CopiesMissing, "fabric", what, next)]

@@ -60,7 +60,7 @@ pub(crate) struct Test {
 }
 
 pub(crate) fn test_job(vm: VmKey, group: Option<GroupId>, test: Test) -> NewJob {
-    let check = BootCheck { patience_ms: PATIENCE_MS, text: String::new(), screen: false };
+    let check = BootCheck { patience_ms: PATIENCE_MS, ..BootCheck::default() };
     new_job(vm, group, |id| {
         Work::Restore(Box::new(Restore {
             folder: test.folder,

@@ -281,6 +281,7 @@ fn restore(r: &Restore) -> rpc::RestoreWork {
             patience_ms: check.patience_ms,
             text: check.text.clone(),
             screen: check.screen,
+            port: check.port.clone(),
         }),
         instant: r.instant,
         replace: r.replace.clone(),

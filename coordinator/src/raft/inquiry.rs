@@ -215,7 +215,7 @@ async fn ask(identity: &Identity, address: &str) -> Option<Known> {
     match tokio::time::timeout(PATIENCE, client.standing(question)).await {
         Ok(Ok(answer)) => serde_json::from_slice(&answer.into_inner().body).ok(),
         Ok(Err(status)) => {
-            tracing::debug!(address, %status, "a member did not tell what it knows");
+            tracing::debug!(address, %status, "a member did not report its state");
             None
         }
         Err(_) => None,

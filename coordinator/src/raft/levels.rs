@@ -70,6 +70,8 @@ pub(crate) const COPIES: u32 = 7;
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.
 pub(crate) const TAKEOVERS: u32 = 7;
+/// Since this level, a boot check can wait for a port.
+const PORTS: u32 = 7;
 
 /// The level of a command. The match lists every variant, so that a new one does not compile
 /// without a level.
@@ -117,6 +119,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         Change::CreateJob(job) => match &job.work {
             Work::Restore(restore) if restore.files.is_some() => FILES,
             Work::Restore(restore) if restore.test.is_some() => PROOFS,
+            Work::Restore(r) if r.boot_check.as_ref().is_some_and(|c| !c.port.is_empty()) => PORTS,
             _ => 0,
         },
         Change::Prune(_)

@@ -10,8 +10,8 @@ use crate::state::jobs::{Restore, Work};
 
 /// Each restore goes to the host with the fewest restores among those that can continue it.
 pub(super) fn due(state: &State, live: &Live) -> Vec<Decision> {
-    let begun = state.jobs.lineup().begun().filter_map(|id| state.jobs.get(id));
-    let stranded: Vec<_> = begun.filter_map(|job| Some((job.id, state.stranded(job)?))).collect();
+    let all = state.jobs.restores();
+    let stranded: Vec<_> = all.filter_map(|job| Some((job.id, state.stranded(job)?))).collect();
     if stranded.is_empty() {
         return Vec::new();
     }

@@ -328,6 +328,27 @@ fn a_restore_is_not_given_up_while_its_vm_runs_from_the_recovery_point() {
     assert!(!lends("vm2", false) && !lends("not made yet", true));
 }
 
+#[test]
+fn vms_that_run_from_their_recovery_points_neither_wait_for_a_place_nor_take_one() {
+    let mut w = World::new();
+    let vm = w.vm(1, "hv1");
+    let (backup, epoch) = w.leased(&vm, "hv1");
+    let crate::state::Outcome::Committed(point) = w.commit(backup, epoch) else {
+        panic!("not committed")
+    };
+    w.finish(backup, epoch, true, None);
+    let Work::Restore(mut restore) = test_restore(point, "hv1") else { unreachable!() };
+    (restore.test, restore.instant) = (None, true);
+    for n in 2..6 {
+        let vm = w.vm(n, "hv1");
+        let created =
+            if n < 4 { w.create(&vm, Work::Restore(restore.clone())) } else { w.backup(&vm) };
+        created.expect("created");
+    }
+    let limits = Limits { per_host: 1, ..Limits::default() };
+    assert_eq!(leased(&decide(&w.state, &all(), &limits, w.now)).len(), 3, "and one backup");
+}
+
 /// Monday, 5 January 2026, 00:00 UTC.
 const MONDAY: u64 = 1_767_571_200_000;
 

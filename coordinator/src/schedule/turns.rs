@@ -1,12 +1,12 @@
 //! The order of restores that were started together. Pure.
 
-use super::Waits;
+use super::{Live, Waits};
 use crate::state::State;
 use crate::state::jobs::{Job, Stage, Turn, Work};
 
-/// Why a restore waits for others. `None` once they have ended, whatever their results, and for jobs
-/// that have begun.
-pub(super) fn waits(state: &State, job: &Job, now_ms: u64) -> Option<Waits> {
+/// Why a restore waits for others. `None` once they have ended, whatever their results, or their VMs
+/// run from their recovery points; and for jobs that have begun.
+pub(super) fn waits(state: &State, live: &Live, job: &Job, now_ms: u64) -> Option<Waits> {
     let turn = turn_of(job).filter(|_| job.attempts.is_empty())?;
     let is_before = |other: &&Job| {
         turn_of(other).is_some_and(|other| other.run == turn.run && other.order < turn.order)
@@ -14,7 +14,10 @@ pub(super) fn waits(state: &State, job: &Job, now_ms: u64) -> Option<Waits> {
     // One that was given up may wait long for its host to clean up.
     let is_given_up =
         |other: &&Job| matches!(&other.work, Work::Restore(restore) if restore.only_discards());
-    let mut unfinished = state.jobs.restores().filter(|other| !is_given_up(other));
+    let mut unfinished = state
+        .jobs
+        .restores()
+        .filter(|other| !is_given_up(other) && !live.lent.contains_key(&other.id));
     if let Some(first) = unfinished.find(is_before) {
         return Some(Waits::Turn(first.vm_name.clone()));
     }
@@ -23,7 +26,7 @@ pub(super) fn waits(state: &State, job: &Job, now_ms: u64) -> Option<Waits> {
     }
     let ended = state.jobs.iter().filter(is_before).filter_map(|job| match job.stage {
         Stage::Ended { at_ms, .. } => Some(at_ms),
-        Stage::Pending { .. } | Stage::Leased(_) => None,
+        Stage::Pending { .. } | Stage::Leased(_) => live.lent.get(&job.id).copied(),
     });
     let last = ended.max()?;
     // A leader whose clock was ahead may have written the time.
@@ -66,7 +69,9 @@ mod tests {
         let also_first = create(&mut w, run, 1, 500);
         let second = create(&mut w, run, 2, 500);
         let other_run = create(&mut w, JobId::random(), 9, 500);
-        let why = |w: &World, job, now| waits(&w.state, w.state.jobs.get(job).expect("there"), now);
+        let why = |w: &World, job, now| {
+            waits(&w.state, &Live::default(), w.state.jobs.get(job).expect("there"), now)
+        };
         for free in [first, also_first, other_run] {
             assert_eq!(why(&w, free, w.now), None);
         }
@@ -75,6 +80,9 @@ mod tests {
             |w: &mut World, job| w.apply(crate::state::Change::Cancel { job, by: "a".into() });
         cancel(&mut w, also_first);
         assert!(why(&w, second, u64::MAX).is_some());
+        let runs = Live { lent: [(first, w.now)].into(), ..Live::default() };
+        let beside = |now| waits(&w.state, &runs, w.state.jobs.get(second).expect("there"), now);
+        assert_eq!([beside(w.now + 499), beside(w.now + 500)], [Some(Waits::Pause), None]);
         cancel(&mut w, first);
         let ended = w.now;
         assert_eq!(why(&w, second, ended + 499), Some(Waits::Pause));

@@ -115,7 +115,7 @@ pub(crate) enum LayoutRefusal {
     )]
     StillKeeps { node: String, groups: usize },
     #[error(
-        "nobody but storage node {node} has all data of {groups} placement groups: start it again, so that the others can copy it. If it is \
+        "only storage node {node} has all data of {groups} placement groups: start it again, so that the others can copy it. If it is \
          lost for good, --force --lose-data gives up what only it had; back up all VMs afterwards"
     )]
     OnlyCopy { node: String, groups: usize },

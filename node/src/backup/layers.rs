@@ -286,7 +286,7 @@ impl Layers {
             }
             From::Layer(at) => {
                 let known = roots.get(&(disk, at)).copied().ok_or_else(|| {
-                    JobError::Unrestorable("a layer is planned before what it is told from".into())
+                    JobError::Unrestorable("a layer is planned before its base".into())
                 })?;
                 let layer = of.layers[at].source.clone();
                 let other: Decided = Box::new(move |count| layer.decided(count));

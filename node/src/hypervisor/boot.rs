@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use outrider_proto::model::GuestPort;
+
 /// Maximum number of console lines in a report.
 #[cfg(unix)]
 pub(super) const CONSOLE_LINES: usize = 12;
@@ -17,6 +19,8 @@ pub struct BootCheck {
     /// Whether a screen that no longer changes counts as a sign. It is a weak one: a boot loader's
     /// menu does not change either.
     pub screen: bool,
+    /// A port that must accept a connection. When given, no other sign counts.
+    pub port: Option<GuestPort>,
 }
 
 /// A sign that a VM has booted.
@@ -28,6 +32,8 @@ pub enum Sign {
     Heartbeat,
     /// This line appeared on a serial console.
     Console(String),
+    /// The guest accepted a connection to this TCP port.
+    Port(u16),
     /// The screen shows a picture of this size that no longer changes.
     Screen {
         /// Width of the screen in pixels.
@@ -43,6 +49,7 @@ impl std::fmt::Display for Sign {
             Self::GuestAgent => f.write_str("its guest agent answers"),
             Self::Heartbeat => f.write_str("its heartbeat service is in contact"),
             Self::Console(line) => write!(f, "its serial console says {line:?}"),
+            Self::Port(port) => write!(f, "it accepts connections on port {port}"),
             Self::Screen { width, height } => write!(
                 f,
                 "its screen shows a settled picture of {width} x {height}, which a boot loader's menu would, too"

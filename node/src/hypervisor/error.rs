@@ -116,11 +116,17 @@ pub enum HypervisorError {
         detail: String,
     },
     /// It is unknown whether a file of a VM exists.
-    #[error("cannot tell whether {} is there: {reason}; see that its volume is online", path.display())]
+    #[error("cannot determine whether {} exists: {reason}; see that its volume is online", path.display())]
     File {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
+        reason: String,
+    },
+    /// The disks of a VM that runs from its recovery point cannot be served, copied or attached.
+    #[error("cannot lend the disks of the recovery point: {reason}")]
+    Loan {
+        /// The reason, and what to do.
         reason: String,
     },
     /// An error of QEMU, its guest agent or its processes.
@@ -143,7 +149,7 @@ impl HypervisorError {
             Self::Qemu(e) if e.passes() => Retry::Later,
             #[cfg(unix)]
             Self::Qemu(e) if e.is_unknown() => Retry::Inspect,
-            Self::Occupied { .. } | Self::File { .. } => Retry::Later,
+            Self::Occupied { .. } | Self::File { .. } | Self::Loan { .. } => Retry::Later,
             Self::Nameless { source, .. } => source.retry(),
             Self::Refused { code, reason, .. } => {
                 codes::of(*code, reason).map_or(Retry::No, |known| known.next.retry())

@@ -19,6 +19,7 @@
 //! | `group` | a VM's cluster group |
 //! | `heartbeat`, `screen` | detecting whether a VM boots, and a picture of it |
 //! | `import`, `replace` | defining VMs from restored files, and replacing existing VMs |
+//! | `lending` | VMs that run from their recovery point |
 
 mod attached;
 mod call;
@@ -33,6 +34,7 @@ mod heartbeat;
 mod import;
 mod inventory;
 mod leftovers;
+mod lending;
 mod machine;
 mod networks;
 mod offline;
@@ -60,7 +62,7 @@ use tokio::sync::mpsc;
 
 use super::{
     BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, Found, FrozenDisk,
-    FrozenSource, HostFacts, HostView, HypervisorError, Inventory, Lifecycle, NewVm,
+    FrozenSource, HostFacts, HostView, HypervisorError, Inventory, Lifecycle, NewVm, Power,
     ReferencePoint, SetAside, UserCheckpoints, VmState,
 };
 use crate::config::JobTimes;
@@ -74,6 +76,7 @@ pub struct HyperV {
     times: JobTimes,
     usual: Arc<volumes::UsualAccess>,
     known: Arc<disks::KnownDisks>,
+    loans: Arc<lending::Loans>,
     /// This host's name, after the first successful query.
     this: Arc<tokio::sync::OnceCell<String>>,
 }
@@ -96,6 +99,7 @@ impl HyperV {
             times,
             usual: Arc::default(),
             known: Arc::default(),
+            loans: Arc::default(),
             this: Arc::default(),
         }
     }
@@ -349,5 +353,16 @@ impl Lifecycle for HyperV {
 
     async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         self.destroy_system(lease, vm).await
+    }
+
+    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self
+            .system(vm)
+            .await?
+            .is_some_and(|system| inventory::power(system.u64("EnabledState")) != Power::Off)
+        {
+            self.stop_vm(lease, vm).await?;
+        }
+        self.remove_vm(lease, vm).await
     }
 }

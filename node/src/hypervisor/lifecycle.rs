@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
-use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 
 use super::new_disk::{NewDisk, image_extension, new_child, new_image};
 use super::{
-    BootCheck, Booting, Defined, DiskSeen, HostView, HypervisorError, LentDisk, Loan, NewVm,
-    SetAside, VmSeen,
+    BootCheck, Booting, Defined, DiskSeen, HostView, HypervisorError, NewVm, SetAside, VmSeen,
 };
 use crate::lease::Lease;
 
@@ -135,45 +134,10 @@ pub trait Lifecycle: HostView {
     /// Starts a VM.
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
 
-    /// Why a VM of this host cannot run from its recovery point. Called before a restore writes
-    /// anything.
-    fn lending_obstacle(&self) -> Option<&'static str> {
-        Some("only QEMU can read a disk from a recovery point while it copies it")
-    }
-
-    /// Serves disks of a recovery point for `job`, and creates the images that read from them. A
-    /// later attempt of the job continues the loan of an earlier one.
-    async fn lend(
-        &self,
-        _lease: &Lease,
-        job: JobId,
-        _disks: Vec<LentDisk>,
-    ) -> Result<Loan, HypervisorError> {
-        Err(HypervisorError::Odd {
-            doing: format!("lend disks to job {job}"),
-            detail: self.lending_obstacle().unwrap_or_default().into(),
-        })
-    }
-
-    /// Copies what the lent disks of a VM lack, whether it runs or not. Returns when they need the
-    /// loan no more. `left` gets the number of bytes that are still to be looked at.
-    ///
-    /// # Errors
-    /// Also when the VM was removed meanwhile.
-    async fn fill(
-        &self,
-        _lease: &Lease,
-        _vm: VmGuid,
-        _images: &[PathBuf],
-        _left: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), HypervisorError> {
-        Ok(())
-    }
-
     /// Why [`Self::boot_vm`] cannot do this check for any VM. Called before a restore writes
     /// anything.
     fn boot_obstacle(&self, _check: &BootCheck) -> Option<&'static str> {
-        Some("this hypervisor does not tell whether a VM boots")
+        Some("this hypervisor does not report whether a VM boots")
     }
 
     /// Starts a VM and watches it until it has booted, it ends, or the check times out. The VM then

@@ -1,16 +1,68 @@
-//! Disks that a restored VM uses before its own are complete.
+//! The interface for VMs that run from their recovery point while their disks are written.
+//!
+//! A restore calls `lend`, defines the VM, calls `attach`, starts the VM, and calls `fill` and
+//! `end_loan`. A later attempt of the job repeats these calls.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use outrider_files::PointDisk;
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::DiskManifest;
+
+use super::HypervisorError;
+use crate::lease::Lease;
+
+/// Lends the disks of a recovery point to a VM. A loan belongs to the job of its lease.
+#[async_trait]
+pub trait Lending: Send + Sync {
+    /// Extension of the image of a lent disk.
+    fn lent_extension(&self, disk: &DiskManifest) -> &'static str;
+
+    /// The files that a loan keeps besides its images. All paths are relative to the VM's folder.
+    fn loan_files(&self, _images: &[PathBuf]) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
+    /// Serves disks of a recovery point, and creates their images in the VM's folder.
+    async fn lend(
+        &self,
+        lease: &Lease,
+        folder: &Path,
+        disks: Vec<LentDisk>,
+    ) -> Result<Loan, HypervisorError>;
+
+    /// Prepares a VM that was defined with the images for its start.
+    async fn attach(&self, _lease: &Lease, _vm: VmGuid) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Copies what the images lack, whether the VM runs or not. Returns when it needs the loan no
+    /// more. `left` gets the number of bytes that are still to be looked at.
+    ///
+    /// # Errors
+    /// Also when the VM was removed meanwhile.
+    async fn fill(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        images: &[PathBuf],
+        left: &(dyn Fn(u64) + Sync),
+    ) -> Result<(), HypervisorError>;
+
+    /// Removes from the host what a loan has set up there. No VM may use it any more.
+    async fn end_loan(&self, _lease: &Lease) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+}
 
 /// A disk whose image reads from the recovery point what it lacks.
 pub struct LentDisk {
     /// Path of the image.
     pub image: PathBuf,
-    /// Whether the image has to be created.
-    pub create: bool,
+    /// The disk to create the image like, and whether to keep its id. `None` if the image exists.
+    pub create: Option<(DiskManifest, bool)>,
     /// The disk at the recovery point.
     pub source: Arc<PointDisk>,
 }

@@ -26,6 +26,9 @@ pub struct NewVm {
     pub as_it_was: bool,
     /// Whether to make the VM highly available.
     pub clustered: bool,
+    /// Whether its disks are lent by this host. It cannot run elsewhere then, so it is not made highly
+    /// available yet.
+    pub lent: bool,
     /// The properties of its former cluster group.
     pub group: Option<ClusterGroup>,
     /// How its network adapters are connected.

@@ -15,7 +15,7 @@
 //! | `gateway` | the disks of a recovery point as writable exports for any NBD client |
 //! | `definition`, `apart`, `network`, `process`, `new_disk` | defining VMs from recovery points |
 //! | `old_disk` | reading the disk of a VM that is replaced |
-//! | `boot`, `console`, `screen` | detecting whether they boot |
+//! | `boot`, `console`, `screen`, `port` | detecting whether they boot |
 //! | `doctor` | problems that would prevent backups of this host's VMs |
 
 mod apart;
@@ -45,6 +45,7 @@ mod network;
 pub(in crate::hypervisor) mod new_disk;
 mod old_disk;
 mod options;
+mod port;
 mod process;
 mod qmp;
 mod removal;
@@ -64,7 +65,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_process::tasks::TaskGroup;
-use outrider_proto::ids::{CheckpointId, FabricId, JobId, VmGuid};
+use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
@@ -83,8 +84,8 @@ use self::names::Bitmaps;
 use super::facts::{Access, Guest, GuestKind, Service, VmFacts, Volume, bytes_taken};
 use super::{
     BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, DiskSeen, FILLING,
-    FrozenDisk as Frozen, FrozenSource, HostView, HypervisorError, Inventory, LentDisk, Lifecycle,
-    Loan, NewDisk, NewVm, ReferencePoint, SetAside, VmState,
+    FrozenDisk as Frozen, FrozenSource, HostView, HypervisorError, Inventory, Lifecycle, NewDisk,
+    NewVm, ReferencePoint, SetAside, VmState,
 };
 use crate::config::QemuConfig;
 use crate::lease::Lease;
@@ -493,30 +494,6 @@ impl Lifecycle for Qemu {
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         lease.may_mutate()?;
         Ok(self.power_on(vm).await?)
-    }
-
-    fn lending_obstacle(&self) -> Option<&'static str> {
-        None
-    }
-
-    async fn lend(
-        &self,
-        lease: &Lease,
-        job: JobId,
-        disks: Vec<LentDisk>,
-    ) -> Result<Loan, HypervisorError> {
-        lease.may_mutate()?;
-        Ok(self.lend_disks(lease, job, disks).await?)
-    }
-
-    async fn fill(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        images: &[PathBuf],
-        left: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), HypervisorError> {
-        self.fill_images(lease, vm, images, left).await
     }
 
     fn boot_obstacle(&self, _check: &BootCheck) -> Option<&'static str> {

@@ -26,7 +26,7 @@ pub(super) fn asked(work: &RestoreWork) -> Option<BootCheck> {
         ms => Duration::from_millis(ms).min(LONGEST),
     };
     let text = Some(check.text.trim().to_owned()).filter(|t| !t.is_empty());
-    Some(BootCheck { patience, text, screen: check.screen })
+    Some(BootCheck { patience, text, screen: check.screen, port: check.port.parse().ok() })
 }
 
 /// Rejects a check that this hypervisor does not support, before anything is written.
@@ -93,10 +93,15 @@ mod tests {
     fn a_check_has_a_bound_and_an_empty_text_is_none() {
         let work = |check| RestoreWork { boot_check: check, ..RestoreWork::default() };
         assert_eq!(asked(&work(None)), None);
-        let check = rpc::BootCheck { patience_ms: 0, text: " ".into(), screen: true };
+        let check =
+            rpc::BootCheck { patience_ms: 0, text: " ".into(), screen: true, port: "22".into() };
         let check = asked(&work(Some(check))).expect("asked");
-        assert_eq!(check, BootCheck { patience: PATIENCE, text: None, screen: true });
-        let check = rpc::BootCheck { patience_ms: u64::MAX, text: "up".into(), screen: false };
+        assert_eq!(
+            check,
+            BootCheck { patience: PATIENCE, text: None, screen: true, port: "22".parse().ok() }
+        );
+        let check =
+            rpc::BootCheck { patience_ms: u64::MAX, text: "up".into(), ..Default::default() };
         let check = asked(&work(Some(check))).expect("asked");
         assert_eq!((check.patience, check.text.as_deref()), (LONGEST, Some("up")));
     }

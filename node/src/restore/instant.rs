@@ -1,11 +1,12 @@
 //! A VM that runs from its recovery point while its disks are written.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_files::{Cause, RecordSource};
 use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::record::Record;
 use outrider_proto::rpc::RestoreWork;
@@ -29,18 +30,17 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// Rejects what this host cannot do, before anything is written.
 pub(super) fn refuse_in_vain(
     hypervisor: &dyn Hypervisor,
+    manifest: &Manifest,
     work: &RestoreWork,
 ) -> Result<(), JobError> {
-    match hypervisor.lending_obstacle().filter(|_| work.instant) {
-        Some(obstacle) => Err(JobError::Unfit(format!(
-            "the VM cannot run from its recovery point on this host: {obstacle}. Restore it without --instant"
-        ))),
-        None => Ok(()),
+    let resumes = manifest.machine.saved_state && !work.discard_saved_state;
+    match work.instant && resumes && hypervisor.kind() == "hyperv" {
+        true => Err(JobError::Unfit(
+            "the VM was saved, and Hyper-V cannot resume it with other disks: add --discard-saved-state, or restore it without --instant".into(),
+        )),
+        false => Ok(()),
     }
 }
-
-/// Extension of the file of a disk that is lent.
-pub(super) const EXTENSION: &str = "qcow2";
 
 impl Restore<'_> {
     /// Creates images that read from the recovery point, and serves it to them. Images of an earlier
@@ -58,29 +58,82 @@ impl Restore<'_> {
         let lent: Vec<LentDisk> = self
             .images()
             .into_iter()
-            .zip(&names)
+            .zip(&self.files)
             .zip(disks)
-            .map(|((image, name), source)| LentDisk {
+            .map(|((image, file), source)| LentDisk {
                 image,
-                create: !self.progress.disks.contains(name),
+                create: (!self.progress.disks.contains(&file.name))
+                    .then(|| (file.disk.clone(), self.work.keep_guid)),
                 source: Arc::new(source),
             })
             .collect();
         // An earlier attempt may have died while it created them.
-        let begun: Vec<PathBuf> =
-            lent.iter().filter(|disk| disk.create).map(|disk| disk.image.clone()).collect();
+        let begun: Vec<PathBuf> = lent
+            .iter()
+            .filter(|disk| disk.create.is_some())
+            .map(|disk| disk.image.clone())
+            .collect();
         blocking(move || begun.iter().all(|image| remove_file(image))).await?;
-        let loan = context.hypervisor.lend(&context.lease, context.lease.job(), lent).await?;
+        let loan = context.hypervisor.lend(&context.lease, &self.target.folder, lent).await?;
         self.loan = Some(loan);
         self.progress.disks = names;
         self.progress.keep(&self.target.folder).await
     }
 
+    /// Starts a VM whose disks are lent, and completes them.
+    pub(super) async fn run_lent(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
+        let mut started = Ok(());
+        if !self.progress.filled {
+            started = match hypervisor.attach(lease, vm).await {
+                Ok(()) => self.start(vm).await,
+                Err(e) => Err(e.into()),
+            };
+            match &started {
+                Err(JobError::Hypervisor(e)) if e.is_absent() => return Err(self.removed()),
+                Err(e) if e.retry() || e.is_superseded() => return started,
+                Ok(()) | Err(JobError::NotBooted(_)) => self.context.phase(RUNS_FROM_POINT),
+                Err(_) => self.context.phase("writing disks"),
+            }
+            // A VM that does not start or boot is kept to be looked at, so it needs its disks.
+            self.fill(vm).await?;
+            self.progress.filled = true;
+            self.progress.keep(&self.target.folder).await?;
+        }
+        // It can join its cluster now.
+        self.finish(vm).await?;
+        self.end_loan().await;
+        let files = self.loan_files().into_iter().map(|file| self.target.folder.join(file));
+        let mut files: Vec<PathBuf> = files.collect();
+        let stay = move || {
+            files.retain(|file| !remove_file(file));
+            files
+        };
+        self.stays(blocking(stay).await?);
+        started
+    }
+
+    pub(super) async fn end_loan(&mut self) {
+        self.loan = None;
+        if let Err(error) = self.context.hypervisor.end_loan(&self.context.lease).await {
+            self.clean = false;
+            self.notes.push(format!(
+                "the host may still be connected to the disks of the recovery point ({error}): remove the target with `{}` in its \
+                 name in the iSCSI initiator",
+                self.context.lease.job()
+            ));
+        }
+    }
+
+    /// The files that the loan keeps in the VM's folder, relative to it.
+    pub(super) fn loan_files(&self) -> Vec<PathBuf> {
+        self.context.hypervisor.loan_files(&files::paths(&self.files, Path::new("")))
+    }
+
     /// Waits until the disks of the VM are complete. The VM depends on the recovery point until
     /// then, so a copy that fails is repeated and not given up.
-    pub(super) async fn fill(&mut self, vm: VmGuid) -> Result<(), JobError> {
+    async fn fill(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
-        self.context.phase(RUNS_FROM_POINT);
         let images = self.images();
         let (stats, total) = (&self.reader.stats, self.manifest.disks.iter().map(|d| d.size).sum());
         Stats::set(&stats.changed_bytes, total);
@@ -100,12 +153,11 @@ impl Restore<'_> {
             }
         }
         left(0);
-        self.loan = None;
         Ok(())
     }
 
     /// An operator removed the VM, so its files are removed as after a failed restore.
-    pub(super) fn removed(&mut self) -> JobError {
+    fn removed(&mut self) -> JobError {
         self.progress.made = None;
         JobError::Unrestorable(format!(
             "VM {:?} was removed from this host before its disks were complete",

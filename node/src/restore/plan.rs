@@ -133,7 +133,7 @@ fn guardians(machine: &Machine, facts: &HostFacts, host: &str) -> Vec<String> {
     }
     let Some(here) = &facts.guardians else {
         warnings.push(format!(
-            "the VM has a virtual TPM, and host {host} does not tell its guardians: it starts only if the host has the \
+            "the VM has a virtual TPM, and host {host} does not report its guardians: it starts only if the host has the \
              certificates of {}",
             named(&security.guardians)
         ));
@@ -249,6 +249,6 @@ mod tests {
         facts.guardians = Some(vec![guardian("S1", true)]);
         assert_eq!(describe(&manifest, &work, &facts), Ok(String::new()));
         facts.guardians = None;
-        assert!(describe(&manifest, &work, &facts).expect("allowed").contains("does not tell"));
+        assert!(describe(&manifest, &work, &facts).expect("allowed").contains("does not report"));
     }
 }

@@ -15,8 +15,7 @@ use super::files::{self, DiskFile};
 use super::progress_file::ProgressFile;
 use super::target::Target;
 use super::{
-    CHECKPOINTS, DEFINITION, DISKS, Reader, RestoreError, blocking, disk, instant, safe_name,
-    written,
+    CHECKPOINTS, DEFINITION, DISKS, Reader, RestoreError, blocking, disk, safe_name, written,
 };
 use crate::hypervisor::{Defined, Loan, Networks, NewVm, RestoredCheckpoint};
 use crate::job::{JobContext, JobError};
@@ -28,7 +27,7 @@ pub(super) fn extension(
     disk: &DiskManifest,
 ) -> &'static str {
     match work.instant {
-        true => instant::EXTENSION,
+        true => context.hypervisor.lent_extension(disk),
         false => context.hypervisor.disk_extension(disk),
     }
 }
@@ -94,25 +93,17 @@ impl<'a> Restore<'a> {
                 if self.target.unfinished {
                     self.finish(made).await?;
                 }
-                if self.work.instant {
+                if self.work.instant && !self.progress.filled {
                     self.lend().await?;
                 }
                 made
             }
             None => self.make().await?,
         };
-        let booted = match super::boot::asked(self.work) {
-            Some(check) => self.boot(vm, &check).await,
-            None if self.work.power_on || self.work.instant => self.start(vm).await,
-            None => Ok(()),
-        };
-        // A VM that does not boot is kept to be looked at, so its disks are completed, too.
-        if self.work.instant && matches!(booted, Ok(()) | Err(JobError::NotBooted(_))) {
-            self.fill(vm).await?;
-            self.progress.filled = true;
-            self.progress.keep(&self.target.folder).await?;
+        match self.work.instant {
+            true => self.run_lent(vm).await?,
+            false => self.start(vm).await?,
         }
-        booted?;
         self.remove_replaced(vm).await;
         // The removal of a test VM needs the file.
         if !self.work.discard {
@@ -121,16 +112,20 @@ impl<'a> Restore<'a> {
         Ok(vm)
     }
 
-    async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        self.context.phase("starting the VM");
-        match self.context.hypervisor.start_vm(&self.context.lease, vm).await {
-            Err(e) if self.work.instant && e.is_absent() => Err(self.removed()),
-            started => Ok(started?),
+    /// Starts the VM if that was asked for, and checks its boot if that was.
+    pub(super) async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        if let Some(check) = super::boot::asked(self.work) {
+            return self.boot(vm, &check).await;
         }
+        if self.work.power_on || self.work.instant {
+            self.context.phase("starting the VM");
+            self.context.hypervisor.start_vm(&self.context.lease, vm).await?;
+        }
+        Ok(())
     }
 
-    /// Completes a VM whose earlier attempt died right after realizing it.
-    async fn finish(&mut self, vm: VmGuid) -> Result<(), JobError> {
+    /// Repeats the steps that follow the realization of a VM.
+    pub(super) async fn finish(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (context, lease) = (self.context, &self.context.lease);
         lease.wait_to_mutate().await?;
         let mut new = self.new_vm(PathBuf::new());
@@ -209,6 +204,9 @@ impl<'a> Restore<'a> {
         let mut all = of_config(&self.manifest.config, DEFINITION);
         all.extend(checkpoints.flat_map(|c| of_config(&c.config, CHECKPOINTS)));
         all.extend(files::paths(&self.files, Path::new("")));
+        if self.work.instant {
+            all.extend(self.loan_files());
+        }
         all
     }
 
@@ -248,6 +246,7 @@ impl<'a> Restore<'a> {
             disks: self.disks_of(None),
             as_it_was: false,
             clustered: self.work.highly_available,
+            lent: self.work.instant && !self.progress.filled,
             group: self.manifest.machine.group.clone(),
             networks: Networks {
                 choices: self
@@ -286,6 +285,9 @@ impl<'a> Restore<'a> {
                 Ok(()) => hypervisor.made_in(&folder).await,
                 Err(e) => Err(e),
             };
+            if self.work.instant && matches!(looked, Ok(None)) {
+                self.end_loan().await;
+            }
             match looked {
                 Ok(Some(vm)) => self.made_after_all(vm).await,
                 Ok(None) if self.progress.replaced.is_none() => {

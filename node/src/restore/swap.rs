@@ -216,7 +216,7 @@ impl Restore<'_> {
         let (mut gone, mut kept) = (Vec::new(), Vec::new());
         for disk in &replaced.disks {
             let (slot, file) = disk;
-            if used.iter().any(|other| same_file(other, file)) {
+            if used.iter().any(|other| crate::paths::is_same(other, file)) {
                 tracing::warn!(vm = %made, slot, file = %file.display(), "a file of the replaced VM is another VM's disk, too: it stays");
                 continue;
             }
@@ -323,14 +323,6 @@ fn in_point(manifest: &Manifest, disks: &[DiskAside]) -> Vec<PathBuf> {
     disks.iter().filter(is_held).map(|disk| disk.file.clone()).collect()
 }
 
-/// Whether two paths refer to the same file on Windows, where case and the kind of slash do not
-/// matter. On other systems, this may treat two files as one; then a file is kept that could have
-/// been removed.
-fn same_file(a: &Path, b: &Path) -> bool {
-    let plain = |path: &Path| path.to_string_lossy().replace('/', "\\").to_lowercase();
-    plain(a) == plain(b)
-}
-
 pub(super) fn listed(disks: &[(String, PathBuf)]) -> String {
     let names: Vec<String> = disks.iter().map(|(_, file)| file.display().to_string()).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
@@ -369,12 +361,5 @@ mod tests {
         assert_eq!(in_point(&manifest, &disks), [PathBuf::from("moved.vhdx")]);
         let twice = [disk("os.vhdx", Some(held)), disk("a copy of it.vhdx", Some(held))];
         assert_eq!(in_point(&manifest, &twice), [] as [PathBuf; 0]);
-    }
-
-    #[test]
-    fn a_file_is_the_same_however_it_is_spelt() {
-        let same = |a: &str, b: &str| same_file(Path::new(a), Path::new(b));
-        assert!(same(r"C:\ClusterStorage\Volume1\Os.VHDX", r"c:\clusterstorage/volume1\os.vhdx"));
-        assert!(!same(r"C:\ClusterStorage\Volume1\os.vhdx", r"C:\ClusterStorage\Volume2\os.vhdx"));
     }
 }

@@ -1,7 +1,6 @@
 //! Lets another host of the cluster continue a restore if this one goes down while it writes the
 //! disks. Nothing of the restore is on this host until then, and its progress is on the shared volume.
 
-use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use outrider_proto::rpc::OfferRestoreRequest;
@@ -12,13 +11,6 @@ use crate::job::JobError;
 
 /// Time between two tries to reach the coordinators.
 const PAUSE: Duration = Duration::from_millis(500);
-
-/// Whether a folder is on one of these volumes. Windows ignores the case of paths.
-pub(super) fn is_on_one_of(folder: &Path, volumes: &[(PathBuf, u64)]) -> bool {
-    let lower = |path: &Path| PathBuf::from(path.to_string_lossy().to_lowercase());
-    !folder.components().any(|part| part == Component::ParentDir)
-        && volumes.iter().any(|(volume, _)| lower(folder).starts_with(lower(volume)))
-}
 
 impl Restore<'_> {
     /// Writes the disks. When this succeeds, no other host can take the restore over.
@@ -58,25 +50,6 @@ impl Restore<'_> {
                 answer => return Ok(answer?),
             }
             tokio::time::sleep(PAUSE).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_folders_below_a_shared_volume_are_on_it() {
-        let volumes = [(PathBuf::from("/csv/Volume1"), 0)];
-        let table = [
-            ("/csv/Volume1/web", true),
-            ("/csv/volume1/a/web", true),
-            ("/csv/Volume10/web", false),
-            ("/csv/Volume1/../../local/web", false),
-        ];
-        for (folder, expected) in table {
-            assert_eq!(is_on_one_of(Path::new(folder), &volumes), expected, "{folder}");
         }
     }
 }

@@ -195,7 +195,10 @@ fn root_for(
         return Ok(root.clone());
     }
     let of_original = original.and_then(|vm| vm.disks.first()).and_then(|disk| {
-        roots.iter().map(|(root, _)| root).find(|root| Path::new(&disk.path).starts_with(root))
+        roots
+            .iter()
+            .map(|(root, _)| root)
+            .find(|root| crate::paths::is_within(Path::new(&disk.path), root))
     });
     let widest = || roots.iter().max_by_key(|(_, free)| *free).map(|(root, _)| root);
     of_original.or_else(widest).cloned().ok_or_else(|| {

@@ -15,6 +15,7 @@ use super::swap::{as_it_was, listed};
 use super::{blocking, target, written};
 use crate::hypervisor::{Inventory, Power, VmSeen};
 use crate::job::{JobContext, JobError, Outcome};
+use crate::paths::is_within;
 
 pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) -> Outcome {
     context.phase("removing what the restore wrote");
@@ -71,7 +72,11 @@ async fn undo(
         ));
         progress.made = None;
         progress.keep(&folder).await?;
-    } else if let Some(vm) = made {
+    }
+    if work.instant {
+        hypervisor.end_loan(lease).await?;
+    }
+    if let Some(vm) = made.filter(|_| !work.instant || progress.filled) {
         notes.push(stays(work, &folder, vm, progress.replaced.as_ref()));
         ProgressFile::remove(&folder).await;
         return Ok(Some(vm));
@@ -113,7 +118,7 @@ fn reachable(folder: &str, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
         return roots.iter().try_for_each(|(root, _)| look(root));
     }
     let folder = Path::new(folder);
-    let volume = roots.iter().map(|(root, _)| root.as_path()).find(|root| folder.starts_with(root));
+    let volume = roots.iter().map(|(root, _)| root.as_path()).find(|root| is_within(folder, root));
     match volume.or_else(|| folder.ancestors().last()) {
         Some(volume) if !volume.as_os_str().is_empty() => look(volume),
         _ => Ok(()),

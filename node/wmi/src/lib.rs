@@ -30,6 +30,8 @@ pub const NS_CLUSTER: &str = r"root\MSCluster";
 pub const NS_CIM: &str = r"root\cimv2";
 /// The namespace of guardians and key protectors (vTPM, shielded VMs; Windows Server 2016 and later).
 pub const NS_HGS: &str = r"root\Microsoft\Windows\Hgs";
+/// The namespace of disks, and of the iSCSI initiator.
+pub const NS_STORAGE: &str = r"root\Microsoft\Windows\Storage";
 
 /// Answers WMI requests for one host.
 ///

@@ -6,7 +6,7 @@ mod facts;
 mod virtualization;
 
 use outrider_wmi::lab::wire::Refusal;
-use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_HGS, NS_VIRTUALIZATION, Object};
+use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_HGS, NS_STORAGE, NS_VIRTUALIZATION, Object};
 
 pub(crate) use cluster::{group_objects, nodes};
 pub(crate) use devices::{image_path, port_path, switch_of};
@@ -34,6 +34,8 @@ fn instances(
         facts::windows(state, host, class)
     } else if namespace.eq_ignore_ascii_case(NS_HGS) {
         state.hosts.get(host).and_then(|h| devices::guardians(h, class))
+    } else if namespace.eq_ignore_ascii_case(NS_STORAGE) {
+        state.hosts.get(host).and_then(|h| h.initiator.instances(class))
     } else {
         return Err(Refusal::NoNamespace(namespace.to_owned()));
     };

@@ -57,6 +57,7 @@ impl Cluster {
                 life: CancellationToken::new(),
                 wmi: CancellationToken::new(),
                 equipment: Equipment::of(name),
+                initiator: Default::default(),
             };
             (name.clone(), host)
         });

@@ -1,6 +1,6 @@
 //! Guests that write to their disks. Positions and content depend only on a seed.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -10,7 +10,8 @@ use crate::cluster::Cluster;
 use crate::control::GuestWrite;
 use crate::disks::locked;
 use crate::error::LabError;
-use crate::model::Power;
+use crate::model::{Disk, Power};
+use crate::shape::Device;
 
 /// A reproducible stream of random numbers (SplitMix64). They need not be unpredictable.
 #[derive(Debug, Clone)]
@@ -59,8 +60,8 @@ pub(crate) fn fill(seed: u64, offset: u64, buf: &mut [u8]) {
             word.copy_from_slice(&chance.next().to_le_bytes());
         }
         let line = format!("guest {seed:016x} wrote block {number:012x}\n");
-        for (to, from) in text.iter_mut().zip(line.bytes().cycle()) {
-            *to = from;
+        for part in text.chunks_mut(line.len()) {
+            part.copy_from_slice(&line.as_bytes()[..part.len()]);
         }
         let skip = (at % BLOCK) as usize;
         let n = (block.len() - skip).min(buf.len() - done);
@@ -136,8 +137,7 @@ pub(crate) async fn write(cluster: &Arc<Cluster>, write: GuestWrite) -> Result<u
         if vm.power != Power::Running {
             return Err(LabError::refused(&vm.name, 32775, "only running guests write"));
         }
-        let sizes =
-            vm.disks.iter().map(|d| if d.is_virtual() { d.size } else { 0 }).collect::<Vec<_>>();
+        let sizes = vm.disks.iter().map(Disk::writable).collect::<Vec<_>>();
         Ok((vm.id, sizes))
     })?;
     let plan = pieces(&write, &sizes);
@@ -157,12 +157,23 @@ fn write_pieces(
     for (place, offset, len) in plan {
         let part = &mut buf[..*len as usize];
         fill(seed, *offset, part);
-        let (io, disk) = cluster.read(|s| {
+        let (io, disk, of_host) = cluster.read(|s| {
             let vm = s.vm(vm)?;
             let disk = vm.disks.get(*place).ok_or_else(|| LabError::unknown("disk", place))?;
-            Ok::<_, LabError>((vm.io.clone(), disk.id))
+            let of_host = match disk.device {
+                Some(Device::OfHost(number)) => s.host_disk(&vm.host, number).cloned(),
+                _ => None,
+            };
+            Ok::<_, LabError>((vm.io.clone(), disk.id, of_host))
         })?;
-        locked(&io).write(disk, *offset, part)?;
+        match of_host {
+            Some(disk) => {
+                let mut session = disk.session.lock().unwrap_or_else(PoisonError::into_inner);
+                let written = session.write(disk.lun, *offset, part);
+                written.map_err(LabError::io("write to the iSCSI disk", &disk.serial))?;
+            }
+            None => locked(&io).write(disk, *offset, part)?,
+        }
         written += len;
     }
     Ok(written)

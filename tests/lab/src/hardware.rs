@@ -227,6 +227,13 @@ impl Vm {
                 self.name
             ));
         }
+        let is_gone = |disk: &crate::model::Disk| matches!(disk.device, Some(crate::shape::Device::OfHost(n)) if !host.initiator.disks.contains_key(&n));
+        if self.disks.iter().any(is_gone) {
+            return Some(format!(
+                "'{}' failed to start: a physical disk cannot be found",
+                self.name
+            ));
+        }
         if let Some(image) = hardware.missing_image() {
             return Some(format!(
                 "'{}' failed to start: Attachment '{}' failed to open because of error: 'The system cannot find the \

@@ -101,6 +101,7 @@ pub(crate) async fn crash(cluster: &Arc<Cluster>, name: &str) -> Result<(), LabE
         host.up = false;
         host.life.cancel();
         host.connections = 0;
+        (host.initiator.running, host.initiator.disks) = Default::default();
         s.open_files.retain(|_, f| f.host != name);
         for job in s.jobs.values_mut().filter(|j| j.host == name) {
             // The job can no longer be queried on any host.

@@ -403,8 +403,10 @@ pub(crate) fn validate(
                 ) => {
                     (!file.exists()).then(|| format!("disk {}: it cannot be found", file.display()))
                 }
-                Some(Device::FibreChannel) => None,
-                None => Some("the physical disk cannot be found on this host".to_owned()),
+                Some(Device::FibreChannel | Device::Empty) => None,
+                Some(Device::OfHost(_)) | None => {
+                    Some("the physical disk cannot be found on this host".to_owned())
+                }
             };
             problems.extend(missing.map(|text| (classes::disk_path(id, disk), text)));
         }

@@ -34,6 +34,7 @@ mod hardware;
 mod host;
 mod host_path;
 mod import;
+mod initiator;
 mod jobs;
 mod merge;
 mod methods;

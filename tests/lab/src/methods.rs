@@ -3,8 +3,10 @@
 
 mod args;
 mod cluster;
+mod drives;
 mod guest_files;
 mod image;
+mod initiator;
 mod security;
 mod snapshot;
 mod system;
@@ -13,7 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use outrider_wmi::lab::wire::Refusal;
-use outrider_wmi::{NS_CLUSTER, NS_HGS, NS_VIRTUALIZATION, Object, Value, embedded};
+use outrider_wmi::{
+    NS_CIM, NS_CLUSTER, NS_HGS, NS_STORAGE, NS_VIRTUALIZATION, Object, Value, embedded,
+};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -166,9 +170,17 @@ async fn perform(cluster: &Arc<Cluster>, call: Call, vm: Option<Uuid>) -> Result
 }
 
 async fn dispatch(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
+    let is_initiator = [NS_STORAGE, NS_CIM].iter().any(|n| call.namespace.eq_ignore_ascii_case(n));
+    if is_initiator && !call.path.contains('.') {
+        // A static method is called on its class.
+        return initiator::call(cluster, call, Object::new(call.path.as_str(), "")).await;
+    }
     // The provider of this host must have the object.
     let target =
         cluster.read(|s| crate::classes::get(s, &call.host, &call.namespace, &call.path))?;
+    if is_initiator {
+        return initiator::call(cluster, call, target).await;
+    }
     let unknown = || invalid(&call.method, "no such method on this class");
     let class = target.class.as_str();
     if call.namespace.eq_ignore_ascii_case(NS_CLUSTER) {

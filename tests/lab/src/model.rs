@@ -16,6 +16,7 @@ use crate::faults::{ActiveFault, Hold};
 use crate::gate::{Gate, OpenFile};
 use crate::guest::Chance;
 use crate::hardware::{Equipment, GroupSettings, Hardware};
+use crate::initiator::{HostDisk, Initiator};
 use crate::jobs::Job;
 use crate::shape::{Device, Shape, Surroundings};
 
@@ -73,6 +74,7 @@ pub(crate) struct Host {
     pub(crate) wmi: CancellationToken,
     /// Switches, versions, guardians.
     pub(crate) equipment: Equipment,
+    pub(crate) initiator: Initiator,
 }
 
 /// A VM's power.
@@ -194,6 +196,15 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn is_virtual(&self) -> bool {
         !self.chain.is_empty()
+    }
+
+    /// The size of a disk that the guest can write to, otherwise zero.
+    pub(crate) fn writable(&self) -> u64 {
+        if self.is_virtual() || matches!(self.device, Some(Device::OfHost(_))) {
+            self.size
+        } else {
+            0
+        }
     }
 
     pub(crate) fn leaf(&self) -> Option<&Path> {
@@ -362,6 +373,10 @@ impl State {
 
     pub(crate) fn host_mut(&mut self, name: &str) -> Result<&mut Host, LabError> {
         self.hosts.get_mut(name).ok_or_else(|| LabError::unknown("host", name))
+    }
+
+    pub(crate) fn host_disk(&self, host: &str, number: u64) -> Option<&HostDisk> {
+        self.hosts.get(host)?.initiator.disks.get(&number)
     }
 
     /// The VM that a file belongs to, found by its chains, checkpoints and folder.

@@ -216,4 +216,8 @@ pub(crate) enum Device {
     Shared(PathBuf),
     PersistentMemory(PathBuf),
     VhdSet(PathBuf),
+    /// A pass-through disk with this number on the host.
+    OfHost(u64),
+    /// A drive without a disk.
+    Empty,
 }

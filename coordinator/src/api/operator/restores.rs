@@ -28,6 +28,9 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
             "a VM that runs from its recovery point comes back without its checkpoints: choose one of the two",
         ));
     }
+    if let Some(check) = r.boot_check.as_ref().filter(|check| !check.port.is_empty()) {
+        check.port.parse::<outrider_proto::model::GuestPort>().map_err(Status::invalid_argument)?;
+    }
     let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
     let host = match (&r.to_host, state.vms.get(&point.vm)) {
         (host, _) if !host.is_empty() => host.clone(),
@@ -61,6 +64,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
             patience_ms: check.patience_ms,
             text: check.text,
             screen: check.screen,
+            port: check.port,
         }),
         instant: r.instant,
         test: None,
@@ -110,7 +114,7 @@ pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(),
     let Some(job) = state.jobs.get(job) else { return Ok(()) };
     match &job.work {
         Work::Restore(restore) if restore.instant && discard => {
-            // Older members would end the job, and nobody would remove the VM.
+            // Older members would end the job, and the VM would stay.
             match state.members.level >= levels::UNDONE {
                 true => Ok(()),
                 false => Err(Status::failed_precondition(

@@ -11,7 +11,7 @@ export const LADDER = ["viewer", "auditor", "operator", "restore-operator", "adm
 /** Who is logged in. */
 export const me = { name: "", role: "viewer" };
 
-/** Whether the role of whoever is logged in includes this one. */
+/** Whether the role of the current user includes this one. */
 export function may(role) {
   return LADDER.indexOf(me.role) >= LADDER.indexOf(role);
 }

@@ -105,11 +105,13 @@ impl Restore {
 }
 
 /// How to check whether a restored VM boots.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootCheck {
     pub(crate) patience_ms: u64,
     pub(crate) text: String,
     pub(crate) screen: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) port: String,
 }
 
 /// Files of a guest.

@@ -20,7 +20,7 @@ pub(crate) fn test_restore(point: PointId, host: &str) -> Work {
     Work::Restore(Box::new(Restore {
         disconnect: true,
         discard_saved_state: true,
-        boot_check: Some(BootCheck { patience_ms: 1, text: String::new(), screen: false }),
+        boot_check: Some(BootCheck { patience_ms: 1, ..BootCheck::default() }),
         test: Some(TestRestore::default()),
         ..Restore::copy(
             point,

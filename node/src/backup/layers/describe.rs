@@ -18,7 +18,7 @@ impl Layers {
             let frozen = disk.layers.iter().map(|layer| FrozenLayer {
                 checkpoint: self.checkpoints[layer.checkpoint].id,
                 file_name: find::name_of(layer.source.leaf()),
-                written: if layer.tells() {
+                written: if layer.is_conclusive() {
                     layer.source.stamps().iter().map(|s| s.written).collect()
                 } else {
                     Vec::new()

@@ -35,9 +35,9 @@ pub(super) struct TreeLayer {
 
 impl TreeLayer {
     /// Whether the stamps of all its files reveal writes.
-    pub(super) fn tells(&self) -> bool {
+    pub(super) fn is_conclusive(&self) -> bool {
         let stamps = self.source.stamps();
-        !stamps.is_empty() && stamps.iter().all(FileStamp::tells)
+        !stamps.is_empty() && stamps.iter().all(FileStamp::is_conclusive)
     }
 }
 

@@ -75,7 +75,7 @@ impl Layers {
         disk: &TreeDisk,
         layer: &TreeLayer,
     ) -> Option<ChunkId> {
-        if !layer.tells() {
+        if !layer.is_conclusive() {
             return None;
         }
         let written = layer.source.stamps().iter().map(|s| s.written);
@@ -96,7 +96,7 @@ impl Layers {
         disk: &TreeDisk,
         layer: usize,
     ) -> Vec<(u64, ChunkId)> {
-        let Some(adopted) = begun.adopted.filter(|_| disk.layers[layer].tells()) else {
+        let Some(adopted) = begun.adopted.filter(|_| disk.layers[layer].is_conclusive()) else {
             return Vec::new();
         };
         let layer = self.journalled(disk, &disk.layers[layer]);

@@ -276,7 +276,7 @@ impl HyperV {
 }
 
 /// The return value of a method; HRESULTs arrive as negative numbers.
-fn return_value(out: &Object) -> Option<u32> {
+pub(super) fn return_value(out: &Object) -> Option<u32> {
     match out.get("ReturnValue") {
         Value::Int(n) => codes::from_signed(*n),
         Value::UInt(n) => u32::try_from(*n).ok(),

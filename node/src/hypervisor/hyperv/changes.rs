@@ -52,7 +52,7 @@ impl HyperV {
         size: u64,
         tracking_id: &str,
     ) -> Result<RangeSet, HypervisorError> {
-        let doing = format!("tell what changed on {}", disk.display());
+        let doing = format!("list the changes of {}", disk.display());
         let mut changed: Vec<ByteRange> = Vec::new();
         let (mut offset, mut most, mut asked_again) = (0, size, false);
         while offset < size {

@@ -117,7 +117,7 @@ pub const CLASSES: &[Class] = &[
         remark: "the guest's operating system; the list of keys is not settled: OSName and OSVersion are read, the rest is left", source: "R B" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_ReplicationRelationship", need: Helps,
         properties: &[("InstanceID", Text), ("ReplicationState", Number), ("ReplicationHealth", Number)],
-        remark: "Hyper-V Replica; which side a VM is, its own ReplicationMode tells; that a log is being applied is in no state that is known: a refusal on the receiving side is taken for it", source: "R B" },
+        remark: "Hyper-V Replica; a VM's own ReplicationMode shows which side it is; that a log is being applied is in no state that is known: a refusal on the receiving side is taken for it", source: "R B" },
     Class { namespace: NS_CIM, name: "Win32_OperatingSystem", need: Helps, properties: &[("BuildNumber", Text), ("CSName", Text), ("LastBootUpTime", Text)], remark: "release of the host, its name, and whether it was started anew", source: "B" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_Cluster", need: Clustered, properties: &[("Name", Text), ("ClusterFunctionalLevel", Number)], remark: "", source: "C B O" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_Node", need: Clustered,
@@ -132,7 +132,7 @@ pub const CLASSES: &[Class] = &[
         remark: "networks of role 1 (cluster only) are not used; which ones live migration prefers is not read", source: "B" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_ClusterSharedVolume", need: Helps,
         properties: &[("Name", Text), ("VolumeName", Text), ("FaultState", Number)], remark: "redirected or not; FaultState speaks of the whole cluster and not of block redirection: a volume that only another node cannot reach counts as away here, too, and is waited for", source: "C B" },
-    Class { namespace: NS_CLUSTER, name: "MSCluster_DiskPartition", need: Helps, properties: &[("Path", Text), ("FreeSpace", Number)], remark: "free space, in MiB; Path, VolumeGuid or MountPoints are matched with the names of shared volumes, for which of them such a volume has is told nowhere", source: "C B" },
+    Class { namespace: NS_CLUSTER, name: "MSCluster_DiskPartition", need: Helps, properties: &[("Path", Text), ("FreeSpace", Number)], remark: "free space, in MiB; Path, VolumeGuid or MountPoints are matched with the names of shared volumes, for which of them such a volume has is not documented", source: "C B" },
 ];
 
 /// All methods, in the order of the document.
@@ -157,7 +157,8 @@ pub const METHODS: &[Method] = &[
     Method { class: "Msvm_VirtualSystemManagementService", name: "GetSummaryInformation", arguments: "SettingData[]: references; RequestedInformation[]: 0, 106, 121", answer: "SummaryInformation[]", unsure: "whether its elements come as objects or as texts: both are read", source: "R" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "ImportSystemDefinition", arguments: "SystemDefinitionFile; SnapshotFolder, for a VM with checkpoints; GenerateNewSystemIdentifier", answer: "4096 with a job that names the planned VM", unsure: "whether checkpoints of a VM that gets a new GUID get new ones, too: they are found by GUID, else by name", source: "R A" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "ImportSnapshotDefinitions", arguments: "PlannedSystem: reference; SnapshotFolder", answer: "4096 with a job", unsure: "that a definition captured with a backup checkpoint lists the user checkpoints", source: "R" },
-    Method { class: "Msvm_VirtualSystemManagementService", name: "ModifyResourceSettings", arguments: "ResourceSettings[]: texts", answer: "0 or 4096", unsure: "that it takes adapters of a planned VM's checkpoint: where it does not, that is told and the VM comes back", source: "R S A O" },
+    Method { class: "Msvm_VirtualSystemManagementService", name: "ModifyResourceSettings", arguments: "ResourceSettings[]: texts", answer: "0 or 4096", unsure: "that it takes adapters of a planned VM's checkpoint: where it does not, that is reported and the VM comes back", source: "R S A O" },
+    Method { class: "Msvm_VirtualSystemManagementService", name: "AddResourceSettings", arguments: "AffectedConfiguration: reference; ResourceSettings[]: text of the default settings of a drive or disk, with Parent, AddressOnParent, HostResource", answer: "0 or 4096", unsure: "where the new drive comes in the boot order of a generation 2 VM", source: "O" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "ValidatePlannedSystem", arguments: "PlannedSystem: reference", answer: "4096 with a job", unsure: "", source: "R S A" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "RealizePlannedSystem", arguments: "PlannedSystem: reference", answer: "4096 with a job", unsure: "", source: "R S A" },
     Method { class: "Msvm_VirtualSystemManagementService", name: "DestroySystem", arguments: "AffectedSystem: reference", answer: "0 or 4096", unsure: "", source: "R A O" },

@@ -62,10 +62,14 @@ impl HyperV {
         if seen.clustered {
             facts.group = self.group_facts(vm).await?;
         }
+        let mut status = (status(0), status(1));
         if let Some(settings) = self.active_settings(vm).await? {
             configured(&mut seen, &settings);
             let parts = self.components(&settings).await?;
             seen.disks = self.disks(&parts, false).await;
+            if super::lending::is_lent(&settings, &seen.disks).await {
+                status = (11, crate::hypervisor::FILLING);
+            }
             facts.scsi = Some(super::disks::has_scsi(&parts));
             facts.user_snapshots = UserSnapshots::of(settings.u64("UserSnapshotType"));
             facts.guest = self.guest(vm, &settings).await?;
@@ -74,7 +78,7 @@ impl HyperV {
             facts.checkpoints_beside_disks = beside(&settings, &seen.disks);
         }
         let volumes = self.volumes_of(&seen.disks).await?;
-        let (health, operation) = (status(0), status(1));
+        let (health, operation) = status;
         Ok(VmState { vm: seen, health, operation, facts, volumes })
     }
 

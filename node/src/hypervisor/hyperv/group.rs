@@ -138,7 +138,7 @@ impl HyperV {
             ));
         }
         if let Some(resource) = self.resource_of(vm, CONFIGURATION_RESOURCE).await? {
-            let doing = format!("tell the cluster where the files of VM {vm} are");
+            let doing = format!("update the cluster's paths of VM {vm}");
             let path = &resource.path;
             if let Err(e) =
                 self.cluster_change(lease, &doing, path, "UpdateVirtualMachine", vec![]).await

@@ -24,6 +24,11 @@ pub(super) fn obstacle(check: &BootCheck) -> Option<&'static str> {
             "Outrider does not read serial consoles of Hyper-V: leave --boot-text out, and the heartbeat service is looked at",
         );
     }
+    if check.port.is_some() {
+        return Some(
+            "Outrider cannot reach a disconnected VM of Hyper-V: leave --boot-port out, and the heartbeat service is looked at",
+        );
+    }
     check.screen.then_some(
         "Outrider does not look at screens of Hyper-V: leave --boot-screen out, and the heartbeat service is looked at",
     )

@@ -70,7 +70,7 @@ impl HyperV {
                 )),
             }
         }
-        if new.clustered {
+        if new.clustered && !new.lent {
             match self.make_highly_available(lease, vm, new.group.as_ref()).await {
                 Ok(notes) => mended.extend(notes),
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
@@ -244,7 +244,7 @@ impl HyperV {
         found.into_iter().next().map(|o| o.path).ok_or(HypervisorError::NoSuchVm { vm: planned })
     }
 
-    async fn manage(
+    pub(super) async fn manage(
         &self,
         lease: &Lease,
         doing: &str,
@@ -254,6 +254,21 @@ impl HyperV {
         let call =
             Call { doing: doing.to_owned(), service: SERVICE, path: String::new(), method, args };
         self.change(lease, &call).await
+    }
+
+    pub(super) async fn take_out(
+        &self,
+        lease: &Lease,
+        doing: &str,
+        parts: &[&Object],
+    ) -> Result<(), HypervisorError> {
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let paths: Vec<Value> = parts.iter().map(|o| Value::Ref(o.path.clone())).collect();
+        let args = vec![("ResourceSettings", Value::Array(paths))];
+        self.manage(lease, doing, "RemoveResourceSettings", args).await?;
+        Ok(())
     }
 
     pub(super) async fn request_state(

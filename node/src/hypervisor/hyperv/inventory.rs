@@ -176,7 +176,7 @@ pub(super) fn role(seen: &VmSeen, replications: &Replications) -> ReplicaRole {
 /// Converts EnabledState, in the numbers of v2 and those of v1 that v2 still reports in some
 /// places. For numbers above 32780, two lists contradict each other (facts, section 1.1), so they
 /// count as unknown.
-fn power(enabled_state: Option<u64>) -> Power {
+pub(super) fn power(enabled_state: Option<u64>) -> Power {
     match enabled_state {
         Some(2) => Power::Running,
         Some(3) => Power::Off,

@@ -8,6 +8,7 @@ use super::HyperV;
 use crate::hypervisor::DiskSeen;
 use crate::hypervisor::error::HypervisorError;
 use crate::hypervisor::facts::{Access, Format, Volume, bytes_taken};
+use crate::paths::is_within;
 
 /// How this host usually reaches each Cluster Shared Volume. Volumes on ReFS and Storage Spaces
 /// Direct are always redirected. A volume that was reached directly since the agent started is not
@@ -34,7 +35,7 @@ impl UsualAccess {
     pub(super) fn volumes(&self, disks: &[DiskSeen]) -> Vec<String> {
         let usual = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let volume = |disk: &DiskSeen| {
-            let on = usual.keys().filter(|csv| Path::new(&disk.path).starts_with(csv));
+            let on = usual.keys().filter(|csv| is_within(Path::new(&disk.path), csv));
             let csv = on.max_by_key(|csv| depth(csv)).map(|csv| csv.display().to_string());
             csv.or_else(|| root(&disk.path))
         };
@@ -77,7 +78,7 @@ impl HyperV {
         for disk in disks.iter().filter(|d| d.uncapturable.is_none() && d.format != Format::Device)
         {
             let Some(folder) = Path::new(&disk.path).parent() else { continue };
-            let on = |root: &Path| folder.starts_with(root);
+            let on = |root: &Path| is_within(folder, root);
             let csv = csvs.iter().filter(|c| on(&c.folder)).max_by_key(|c| depth(&c.folder));
             let shared = free.iter().filter(|(root, _)| on(root)).max_by_key(|(r, _)| depth(r));
             let (place, bytes) = match shared {

@@ -1,5 +1,5 @@
 //! Detects whether a VM boots: by its guest agent, by a serial console that QEMU records, and by
-//! its screen if requested.
+//! its screen or a TCP port if requested.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -15,6 +15,7 @@ use super::console::{Console, Transcript, consoles};
 use super::error::QemuError;
 use super::guest::GuestAgent;
 use super::machine::Machine;
+use super::port::{self, Probe};
 use super::process;
 use super::screen::{self, Settling};
 use crate::hypervisor::{BootCheck, Booting, HypervisorError, Sign};
@@ -103,16 +104,26 @@ impl Qemu {
         let mut settling = Settling::default();
         let mut agent = String::new();
         let mut booting = Booting::default();
-        loop {
-            lease.check()?;
+        let mut probe = None;
+        if let Some(guest) = check.port {
+            probe = Some(Probe::plug_in(&machine, guest).await);
+        }
+        // The loop is left without an early return, so that the probe is unplugged.
+        while lease.check().is_ok() {
             let left = check.patience.saturating_sub(began.elapsed());
-            booting.sign =
-                self.look(&machine, check, &mut readings, &mut settling, &mut agent, left).await;
+            booting.sign = match &mut probe {
+                Some(Ok(probe)) => probe.sign(&machine).await,
+                Some(Err(_)) => None,
+                None => {
+                    self.look(&machine, check, &mut readings, &mut settling, &mut agent, left).await
+                }
+            };
             if booting.sign.is_none() {
                 booting.ended = self.ended(&machine).await;
             }
             booting.watched = began.elapsed();
-            let blind = check.text.is_some() && readings.is_empty();
+            let blind =
+                check.text.is_some() && readings.is_empty() || matches!(probe, Some(Err(_)));
             if booting.sign.is_some()
                 || booting.ended.is_some()
                 || blind
@@ -122,8 +133,16 @@ impl Qemu {
             }
             tokio::time::sleep(LOOK.min(check.patience - booting.watched)).await;
         }
+        if probe.is_some() {
+            port::unplug(&machine).await;
+        }
+        lease.check()?;
         if booting.sign.is_none() {
-            booting.in_vain = in_vain(&machine, check, &readings, &agent);
+            booting.in_vain = match probe {
+                Some(Ok(probe)) => vec![probe.in_vain()],
+                Some(Err(why)) => vec![format!("its port cannot be checked: {why}")],
+                None => in_vain(&machine, check, &readings, &agent),
+            };
             booting.console = readings.iter().flat_map(|r| r.said.last()).collect();
             booting.picture =
                 screen::keep(&machine, &machine.qmp.socket().with_extension("screen")).await;

@@ -9,7 +9,9 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::manifest::DiskManifest;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -20,7 +22,7 @@ use super::nbd_server::{self, Export, Server};
 use super::new_disk::missing;
 use super::qmp::QmpError;
 use super::{Qemu, locked};
-use crate::hypervisor::{HypervisorError, LentDisk, Loan};
+use crate::hypervisor::{HypervisorError, Lending, LentDisk, Loan};
 use crate::lease::Lease;
 
 /// Begins the names of exports, by which disks are recognized that still need theirs.
@@ -33,14 +35,20 @@ const RECONNECT: u32 = 3600;
 pub(super) const LONGEST_SOCKET: usize = 107;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-impl Qemu {
-    /// Serves disks of a recovery point, and creates the images that read from them.
-    pub(super) async fn lend_disks(
+#[async_trait]
+impl Lending for Qemu {
+    fn lent_extension(&self, _disk: &DiskManifest) -> &'static str {
+        "qcow2"
+    }
+
+    async fn lend(
         &self,
         lease: &Lease,
-        job: JobId,
+        _folder: &Path,
         disks: Vec<LentDisk>,
-    ) -> Result<Loan, QemuError> {
+    ) -> Result<Loan, HypervisorError> {
+        lease.may_mutate()?;
+        let job = lease.job();
         // The images name this path, so it is the same in each attempt of the job.
         let socket = self.fleet.folder().join(format!("{job}.nbd"));
         let failed = |doing, path: &Path, reason: String| QemuError::File {
@@ -52,10 +60,10 @@ impl Qemu {
             let reason = format!(
                 "the path is longer than {LONGEST_SOCKET} bytes; choose a shorter [qemu] sockets"
             );
-            return Err(failed("listen at", &socket, reason));
+            return Err(failed("listen at", &socket, reason).into());
         }
         let name = |at: usize| format!("{EXPORT}{at}");
-        for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.create) {
+        for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.create.is_some()) {
             let size = outrider_disk::ReadDisk::info(&*disk.source).size;
             let made = create(&disk.image, size, &socket, &name(at)).await;
             made.map_err(|e| failed("create", &disk.image, e.to_string()))?;
@@ -73,9 +81,7 @@ impl Qemu {
         Ok(Loan::new(Lent { loans: self.loans.clone(), lease: lease.clone(), job }))
     }
 
-    /// Copies into the images what they still read from the recovery point. Returns when they are
-    /// complete.
-    pub(super) async fn fill_images(
+    async fn fill(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -104,7 +110,9 @@ impl Qemu {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
+}
 
+impl Qemu {
     /// Completes the images of a VM that is off. Returns false if it was started meanwhile.
     async fn fill_at_rest(&self, images: &[PathBuf]) -> Result<bool, QemuError> {
         for image in images {

@@ -320,7 +320,7 @@ impl Nbd {
             }
             Ok(())
         })?;
-        self.size = size.ok_or_else(|| odd("it does not tell the export's size"))?;
+        self.size = size.ok_or_else(|| odd("it does not report the export's size"))?;
         Ok(())
     }
 

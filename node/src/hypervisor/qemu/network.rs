@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 /// First number of the hubs for disconnected adapters. QEMU itself uses hub 0.
-const ALONE: usize = 1000;
+pub(super) const ALONE: usize = 1000;
 
 /// Gives a copy of a VM its own hardware addresses, so that they do not conflict with the
 /// original's.

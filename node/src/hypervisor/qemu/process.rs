@@ -70,7 +70,7 @@ pub(super) async fn start(
     let name = definition.name.clone();
     let stop = tasks.token();
     let ended = Arc::new(AtomicBool::new(false));
-    let tells = ended.clone();
+    let flag = ended.clone();
     tasks.spawn(&format!("process {name}"), async move {
         loop {
             tokio::select! {
@@ -84,7 +84,7 @@ pub(super) async fn start(
                 }
                 Err(_) => {}
             }
-            tells.store(true, Ordering::Release);
+            flag.store(true, Ordering::Release);
             return;
         }
     });

@@ -38,7 +38,11 @@ pub(super) fn windows(state: &State, host: &str, class: &str) -> Option<Vec<Obje
                 .with("State", "Running")
                 .with("StartMode", "Auto")
         };
-        ["vmms", "ClusSvc", "Winmgmt"].map(service).to_vec()
+        let mut all = ["vmms", "ClusSvc", "Winmgmt", "MSiSCSI"].map(service);
+        if state.hosts.get(host).is_some_and(|host| !host.initiator.running) {
+            all[3].set("State", "Stopped");
+        }
+        all.to_vec()
     } else {
         return None;
     })
@@ -212,6 +216,7 @@ pub(super) fn device(config: Uuid, disk: &Disk, drive: &str) -> Option<(&'static
     Some(match disk.device.as_ref()? {
         Device::Shared(path) | Device::VhdSet(path) => (slot, file(path, true)),
         Device::PersistentMemory(path) => (slot, file(path, false)),
+        Device::OfHost(_) | Device::Empty => return None,
         Device::FibreChannel => {
             let class = "Msvm_SyntheticFcPortSettingData";
             let port = Object::new(class, path_of(class, &[("InstanceID", &id)]))

@@ -8,13 +8,18 @@ use uuid::Uuid;
 use super::devices;
 use super::facts::{self, COMPONENTS, integration, summary};
 use crate::import::{CHECKPOINT_FOLDER, VM_FOLDER};
+use crate::initiator;
 use crate::jobs::{COMPLETED, Job, RUNNING, WARNINGS};
 use crate::model::{Checkpoint, Disk, Power, ReferencePoint, State, Vm, guid};
+use crate::shape::Device;
 use crate::wql::path_of;
 
 const VSSD: &str = "Msvm_VirtualSystemSettingData";
 pub(super) const SASD: &str = "Msvm_StorageAllocationSettingData";
 pub(super) const RASD: &str = "Msvm_ResourceAllocationSettingData";
+const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
+const PASS_THROUGH: &str = "Microsoft:Hyper-V:Physical Disk Drive";
+const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
 const REFERENCE_POINT: &str = "Msvm_VirtualSystemReferencePoint";
 
 /// Class and name of each service.
@@ -61,9 +66,21 @@ pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Ob
         let definitions = state.hosts.get(host).map(devices::definitions).unwrap_or_default();
         here().flat_map(of_vm).chain(planned().flat_map(of_planned)).chain(definitions).collect()
     } else if is(SASD) {
-        here().chain(planned()).flat_map(all_parts).filter(|o| o.class == SASD).collect()
+        here()
+            .chain(planned())
+            .flat_map(all_parts)
+            .filter(|o| o.class == SASD)
+            .chain([default_settings(SASD, DISK)])
+            .collect()
     } else if is(RASD) {
-        here().chain(planned()).flat_map(all_parts).filter(|o| o.class == RASD).collect()
+        here()
+            .chain(planned())
+            .flat_map(all_parts)
+            .filter(|o| o.class == RASD)
+            .chain([DRIVE, PASS_THROUGH].map(|kind| default_settings(RASD, kind)))
+            .collect()
+    } else if is(initiator::DRIVE) {
+        state.hosts.get(host).map(|host| host.initiator.drives()).unwrap_or_default()
     } else if is(devices::PORT) || is(devices::CONNECTION) || is(devices::SECURITY) {
         let parts = here().chain(planned()).flat_map(devices::all);
         parts.filter(|o| o.class.eq_ignore_ascii_case(class)).collect()
@@ -156,6 +173,13 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
         _ => {}
     }
     out
+}
+
+/// The settings from which a device of this kind is added.
+fn default_settings(class: &str, kind: &str) -> Object {
+    let id = format!("Microsoft:Definition\\{kind}\\Default");
+    let object = Object::new(class, path_of(class, &[("InstanceID", &id)]));
+    object.with("InstanceID", id).with("ResourceSubType", kind)
 }
 
 /// Object path of a VM.
@@ -295,24 +319,25 @@ fn disk_settings(config: Uuid, disk: &Disk, path: Option<&std::path::Path>) -> V
         };
     }
     let Some(path) = path else {
-        return vec![
-            slot.with("ResourceSubType", "Microsoft:Hyper-V:Physical Disk Drive").with(
-                "HostResource",
-                vec![r#"Msvm_DiskDrive.DeviceID="Microsoft:PhysicalDrive1""#],
-            ),
-        ];
+        let number = match disk.device {
+            Some(Device::Empty) => return vec![slot.with("ResourceSubType", DRIVE)],
+            Some(Device::OfHost(number)) => number,
+            _ => 1,
+        };
+        let slot = slot.with("ResourceSubType", PASS_THROUGH);
+        return vec![slot.with("HostResource", vec![initiator::drive_path(number)])];
     };
     let id = sasd_id(config, disk);
     let disk = Object::new(SASD, path_of(SASD, &[("InstanceID", &id)]))
         .with("InstanceID", id)
         .with("ResourceType", 31_u16)
-        .with("ResourceSubType", "Microsoft:Hyper-V:Virtual Hard Disk")
+        .with("ResourceSubType", DISK)
         .with("Parent", Value::Ref(drive_path))
         .with("Address", "")
         .with("HostResource", vec![path.display().to_string()])
         .with("PersistentReservationsSupported", false)
         .with("CachingMode", 2_u16);
-    vec![slot.with("ResourceSubType", "Microsoft:Hyper-V:Synthetic Disk Drive"), disk]
+    vec![slot.with("ResourceSubType", DRIVE), disk]
 }
 
 /// Object path of a disk's settings.

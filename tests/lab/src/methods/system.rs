@@ -25,6 +25,7 @@ pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome
         "DefineSystem" => define(cluster, call),
         "ImportSystemDefinition" => import_definition(cluster, call),
         "ImportSnapshotDefinitions" => import_checkpoints(cluster, call),
+        "AddResourceSettings" => super::drives::add(cluster, call),
         "RemoveResourceSettings" => remove_resources(cluster, call),
         "ValidatePlannedSystem" => validate(cluster, call),
         "RealizePlannedSystem" => realize(cluster, call),
@@ -147,6 +148,9 @@ fn remove_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
     let Some(parsed) = parsed.filter(|p| !p.is_empty()) else {
         return Ok(Outcome::code(INVALID));
     };
+    if cluster.read(|s| s.vms.contains_key(&parsed[0].0)) {
+        return Ok(super::drives::remove(cluster, call, parsed[0].0, ids));
+    }
     let vm = planned_with(cluster, parsed[0].0);
     let begun = cluster.change(|s| {
         s.planned

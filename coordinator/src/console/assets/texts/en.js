@@ -244,7 +244,7 @@ export default {
   object: "What",
   from: "From",
   refusedBecause: "refused: {why}",
-  noEntries: "Nobody has done anything yet.",
+  noEntries: "There are no entries yet.",
   older: "Older",
   noTokens: "No API token yet.",
   // Changing a group
@@ -397,7 +397,7 @@ export default {
   storageUnreadable: "No virtual machine can be restored now: storage nodes are offline.",
   noOtherAlarms: "None besides those about backups.",
   receivers: "Receivers of alerts",
-  noReceivers: "Nobody is notified. Add mail or a webhook under `[alerts]` in `coordinator.toml`.",
+  noReceivers: "No notifications are sent. Add mail or a webhook under `[alerts]` in `coordinator.toml`.",
   sendTest: "Send a test message",
   testSent: "Sent: {name}",
   // Statistics

@@ -129,21 +129,6 @@ impl HyperV {
         Ok(())
     }
 
-    async fn take_out(
-        &self,
-        lease: &Lease,
-        doing: &str,
-        parts: &[&Object],
-    ) -> Result<(), HypervisorError> {
-        if parts.is_empty() {
-            return Ok(());
-        }
-        let paths: Vec<Value> = parts.iter().map(|o| Value::Ref(o.path.clone())).collect();
-        let args = vec![("ResourceSettings", Value::Array(paths))];
-        self.manage(lease, doing, "RemoveResourceSettings", args).await?;
-        Ok(())
-    }
-
     async fn checkpoints_of_planned(
         &self,
         planned: VmGuid,

@@ -121,7 +121,7 @@ impl Restored {
 }
 
 fn check() -> BootCheck {
-    BootCheck { patience: DEADLINE, text: None, screen: false }
+    BootCheck { patience: DEADLINE, text: None, screen: false, port: None }
 }
 
 fn brief() -> BootCheck {
@@ -211,4 +211,35 @@ async fn a_vm_that_ends_while_it_is_watched_is_reported_at_once() {
     let names: Vec<_> = files.map(|f| f.file_name().to_string_lossy().into_owned()).collect();
     assert!(!names.iter().any(|name| name.starts_with("web.")), "{names:?}");
     assert!(other.exists());
+}
+
+/// The guest is stood in for by a second IP stack of QEMU on the VM's hub, which has a static address
+/// and hands connections to this test.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_counts_only_while_the_guest_accepts_connections_on_it() {
+    if qemu_is_missing() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let vm = Restored::new(dir.path(), &says("web login: "), &[]).await;
+    vm.agent.start_vm(&lease(), vm.vm).await.expect("it starts");
+    let machine = vm.agent.fleet.find(vm.vm).expect("it runs");
+    for device in [
+        json!({ "type": "user", "id": "guest", "net": "10.9.0.0/24", "host": "10.9.0.50", "dns": "10.9.0.51" }),
+        json!({ "type": "hubport", "id": "cable", "hubid": 1000, "netdev": "guest" }),
+    ] {
+        machine.qmp.execute("netdev_add", device).await.expect("added");
+    }
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let number = socket.local_addr().expect("an address").port();
+    let port = format!("10.9.0.50:{number}").parse().ok();
+    let seen = vm.boot(BootCheck { port, patience: Duration::from_secs(2), ..check() }).await;
+    assert!(seen.sign.is_none() && seen.sentence("web").contains("no connection"), "{seen:?}");
+    let _listening = socket.listen(8).expect("it listens");
+    assert_eq!(vm.boot(BootCheck { port, ..check() }).await.sign, Some(Sign::Port(number)));
+    let line = json!({ "command-line": "info network" });
+    let left = machine.qmp.execute("human-monitor-command", line).await.expect("answered");
+    assert!(!left.to_string().contains("outrider-probe"), "{left}");
+    vm.end().await;
 }

@@ -17,7 +17,9 @@ use super::super::Qemu;
 use super::jobs::{World, convert};
 use super::real::{Host, Vm, lease, qemu_is_missing, seen, until};
 use crate::fakes::{MemoryStore, sealer};
-use crate::hypervisor::{FILLING, HostView, HypervisorError, LentDisk, Lifecycle, NewVm, Power};
+use crate::hypervisor::{
+    FILLING, HostView, HypervisorError, Lending, LentDisk, Lifecycle, NewVm, Power,
+};
 use crate::pipeline::TreeReader;
 use crate::store::ChunkStore;
 
@@ -217,10 +219,10 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
     let disks = outrider_files::disks(source, sealer(), &stored.manifest, 1 << 20);
     let lent = images.iter().zip(disks).map(|(image, disk)| LentDisk {
         image: image.clone(),
-        create: true,
+        create: Some((stored.manifest.disks[0].clone(), false)),
         source: Arc::new(disk),
     });
-    let loan = agent.lend(&lease, JobId::random(), lent.collect()).await.expect("served");
+    let loan = agent.lend(&lease, &world.path("copy"), lent.collect()).await.expect("served");
     let slots = stored.manifest.disks.iter().map(|disk| disk.slot.clone());
     let definition = stored.host.folder.join("scratch/definitions").join(world.guid.to_string());
     let new = NewVm {

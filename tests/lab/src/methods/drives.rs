@@ -1,0 +1,128 @@
+//! Adds and removes the drives and disks of a VM that is off.
+
+use std::sync::Arc;
+
+use outrider_wmi::lab::wire::Refusal;
+use outrider_wmi::{Object, Value};
+use uuid::Uuid;
+
+use super::{Call, INVALID, Outcome, WRONG_STATE};
+use crate::cluster::Cluster;
+use crate::host_path::host_path;
+use crate::jobs::JobError;
+use crate::model::{Busy, Disk, Power, State};
+use crate::shape::Device;
+use crate::wql::ObjectPath;
+use crate::{disks, import, initiator};
+
+pub(super) fn add(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
+    let parts = call.args.embedded_array("ResourceSettings")?;
+    let host = call.host.clone();
+    let vm = cluster.read(|s| super::args::vm_of(s, call));
+    Ok(change(cluster, call, vm, move |s, vm| {
+        parts.iter().try_for_each(|p| add_part(s, &host, vm, p))
+    }))
+}
+
+/// A disk leaves its drive empty. Removing a drive frees its location.
+pub(super) fn remove(cluster: &Arc<Cluster>, call: &Call, vm: Uuid, ids: Vec<String>) -> Outcome {
+    change(cluster, call, Some(vm), move |s, vm| {
+        let disks = &mut s.vm_mut(vm)?.disks;
+        for id in &ids {
+            let at = disks
+                .iter()
+                .position(|disk| names(id, disk))
+                .ok_or_else(|| refused("no such drive"))?;
+            match (id.ends_with("\\L"), disks[at].is_virtual()) {
+                (true, _) => {
+                    (disks[at].chain, disks[at].device) = (Vec::new(), Some(Device::Empty));
+                }
+                (false, true) => return Err(refused("the drive still has its disk")),
+                (false, false) => drop(disks.remove(at)),
+            }
+        }
+        Ok(())
+    })
+}
+
+fn names(instance_id: &str, disk: &Disk) -> bool {
+    instance_id.split('\\').nth(1).and_then(|id| id.parse().ok()) == Some(disk.id)
+}
+
+fn refused(why: &str) -> JobError {
+    JobError::new(32773, why)
+}
+
+fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), JobError> {
+    let resource = part.array("HostResource").first().and_then(Value::as_str).unwrap_or_default();
+    let device = match part.str("ResourceSubType").unwrap_or_default() {
+        "Microsoft:Hyper-V:Synthetic Disk Drive" => Device::Empty,
+        "Microsoft:Hyper-V:Physical Disk Drive" => {
+            let disks = &s.host_mut(host)?.initiator.disks;
+            let found =
+                disks.iter().find(|(n, d)| d.offline && initiator::drive_path(**n) == resource);
+            Device::OfHost(*found.ok_or_else(|| refused("no such disk is offline on the host"))?.0)
+        }
+        _ => {
+            let parent = ObjectPath::parse(part.str("Parent").unwrap_or_default());
+            let id = parent.as_ref().and_then(|path| path.key("InstanceID")).unwrap_or_default();
+            let is_it = |d: &&mut Disk| names(id, d) && matches!(d.device, Some(Device::Empty));
+            let disk = s.vm_mut(vm)?.disks.iter_mut().find(is_it);
+            let (disk, path) =
+                (disk.ok_or_else(|| refused("no such empty drive"))?, host_path(resource));
+            let info = disks::info(&path)?;
+            (disk.size, disk.disk_id, disk.chain, disk.device) =
+                (info.size, info.disk_id, vec![path], None);
+            return Ok(());
+        }
+    };
+    let size = match device {
+        Device::OfHost(number) => s.host_disk(host, number).map_or(0, |disk| disk.size),
+        _ => 0,
+    };
+    let id = s.new_guid();
+    let disks = &mut s.vm_mut(vm)?.disks;
+    let location = part.str("AddressOnParent").and_then(|text| text.parse().ok());
+    let location = location.filter(|wanted| disks.iter().all(|disk| disk.location != *wanted));
+    let location = location.ok_or_else(|| refused("the location is in use"))?;
+    disks.push(Disk {
+        id,
+        location,
+        chain: Vec::new(),
+        device: Some(device),
+        size,
+        disk_id: Uuid::nil(),
+    });
+    disks.sort_by_key(|disk| disk.location);
+    Ok(())
+}
+
+fn change(
+    cluster: &Arc<Cluster>,
+    call: &Call,
+    vm: Option<Uuid>,
+    change: impl FnOnce(&mut State, Uuid) -> Result<(), JobError> + Send + 'static,
+) -> Outcome {
+    let begun = cluster.change(|s| {
+        let vm = vm.and_then(|id| s.vms.get(&id));
+        let vm = vm.filter(|vm| vm.host == call.host).ok_or(INVALID)?;
+        if let Some((code, _)) = s.obstacle(vm) {
+            return Err(code);
+        }
+        let id = (vm.power == Power::Off && vm.checkpoints.is_empty()).then_some(vm.id);
+        let id = id.ok_or(WRONG_STATE)?;
+        Ok((id, s.begin_job(&call.host, Some(id), &call.method, 20, Some(Busy::Modifying))))
+    });
+    let (vm, job) = match begun {
+        Ok(begun) => begun,
+        Err(code) => return Outcome::code(code),
+    };
+    Outcome::job(cluster.run_job(job, move |cluster| {
+        cluster.change(|s| {
+            change(s, vm)?;
+            import::write_vm_files(s.vm(vm)?)?;
+            s.announce_vm(vm);
+            Ok(Vec::new())
+        })
+    }))
+}

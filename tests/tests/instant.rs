@@ -1,0 +1,176 @@
+//! VMs that run from their recovery point on Hyper-V (R7). Their guests write over real iSCSI sessions.
+
+use outrider_disk::ReadDisk;
+use outrider_lab::{DiskSource, GuestWrite, HoldSpec, VmState, WaitFor, When};
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::fabric::MIB;
+use outrider_tests::restores::{copy_to, files_of_restores, in_place};
+use outrider_tests::wait::DEADLINE;
+use outrider_tests::{Fabric, Plan, eventually};
+
+const VM: &str = "ledger";
+
+async fn protected(plan: Plan) -> (Fabric, rpc::Point) {
+    let fabric = Fabric::start(plan).await;
+    let disks =
+        [12 * MIB, 5 * MIB + 1536].map(|size| DiskSource::Empty { size, block_size: 1 << 20 });
+    fabric.vm_with(VM, "alpha", disks.into()).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    (fabric, point)
+}
+
+/// Stops the agent of `alpha` after its next call of a method.
+async fn hold(fabric: &Fabric, method: &str) -> u64 {
+    let spec =
+        HoldSpec { method: method.into(), vm: None, host: Some("alpha".into()), when: When::After };
+    fabric.lab.hold(spec).await.expect("a hold")
+}
+
+async fn held(fabric: &Fabric, hold: u64) {
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the call is made");
+}
+
+async fn asks_for_a_shutdown(fabric: &Fabric, job: &str) {
+    waits_with(fabric, job, "shut the VM down once").await;
+}
+
+async fn waits_with(fabric: &Fabric, job: &str, reason: &str) {
+    eventually("the job gives the reason", async || {
+        let job = fabric.operator.job(job).await.map_err(|e| e.to_string())?;
+        job.reason.contains(reason).then_some(()).ok_or(format!("{job:?}"))
+    })
+    .await;
+}
+
+/// Both guests write the same, so the original shows what the copy must hold.
+async fn both_write(fabric: &Fabric, seed: u64) {
+    for vm in [VM, "now"] {
+        fabric
+            .lab
+            .guest_write(GuestWrite::scattered(vm, 2 * MIB + 700, seed))
+            .await
+            .expect("written");
+    }
+}
+
+fn contents(vm: &VmState) -> Vec<blake3::Hash> {
+    let hash = |disk: &outrider_lab::DiskState| {
+        let disk = outrider_disk::open_disk(disk.chain.last().expect("a file")).expect("a disk");
+        let mut bytes = vec![0; disk.info().size as usize];
+        disk.read_at(0, &mut bytes).expect("readable");
+        blake3::hash(&bytes)
+    };
+    vm.disks.iter().map(hash).collect()
+}
+
+async fn assert_nothing_is_lent(fabric: &Fabric) {
+    let calls = fabric.lab.call_log(Some("alpha")).await.expect("known");
+    let last =
+        |method: &str| calls.iter().rposition(|call| call.method == method && call.code == 0);
+    assert!(last("New") < last("Disconnect") && last("Disconnect") < last("Remove"), "{calls:?}");
+    let mut files = files_of_restores(fabric);
+    files.retain(|file| file.extension().is_some_and(|e| e == "copied" || e == "json"));
+    assert!(files.is_empty(), "{files:?}");
+}
+
+/// With `crashes`, the agent dies while the VM depends on it, and while it exchanges the disks.
+pub(crate) async fn a_copy_runs_at_once(plan: Plan, crashes: bool) {
+    let (mut fabric, point) = protected(plan).await;
+    let started = hold(&fabric, "RequestStateChange").await;
+    let request = rpc::RestoreRequest {
+        instant: true,
+        highly_available: true,
+        ..copy_to(&point, "alpha", "now")
+    };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    held(&fabric, started).await;
+    let vm = fabric.lab.vm("now").await.expect("it exists");
+    assert!(vm.enabled_state == 2 && vm.owner.is_none(), "it runs, and cannot move: {vm:?}");
+    // Nothing is copied yet.
+    both_write(&fabric, 11).await;
+    if crashes {
+        fabric.agent("alpha").kill();
+        fabric.agent("alpha").restart();
+    }
+    fabric.lab.release(started).await.expect("released");
+    both_write(&fabric, 12).await;
+    asks_for_a_shutdown(&fabric, &job).await;
+    both_write(&fabric, 13).await;
+
+    let exchanging = hold(&fabric, "AddResourceSettings").await;
+    fabric.lab.stop_vm("now").await.expect("shut down");
+    held(&fabric, exchanging).await;
+    if crashes {
+        fabric.agent("alpha").kill();
+        fabric.agent("alpha").restart();
+    }
+    fabric.lab.release(exchanging).await.expect("released");
+    let ended = fabric.operator.ended(&job).await;
+    assert!(ended.state.starts_with("completed") && ended.host_clean, "{ended:?}");
+    let vm = fabric.lab.vm("now").await.expect("it exists");
+    assert!(vm.enabled_state == 2 && vm.owner.is_some(), "it runs, in the cluster: {vm:?}");
+    assert_nothing_is_lent(&fabric).await;
+
+    both_write(&fabric, 14).await;
+    fabric.operator.backed_up("now", BackupKind::Full).await;
+    let mut both = Vec::new();
+    for name in [VM, "now"] {
+        fabric.assert_clean(name).await;
+        fabric.lab.stop_vm(name).await.expect("shut down");
+        both.push(contents(&fabric.lab.vm(name).await.expect("it exists")));
+    }
+    assert!(both[0].len() == 2 && both[0] == both[1], "{both:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_runs_before_its_disks_are_copied_and_loses_no_write_when_the_agent_dies() {
+    a_copy_runs_at_once(Plan::default(), true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn discarding_a_lent_vm_brings_back_the_one_it_replaced() {
+    let (fabric, point) = protected(Plan::default()).await;
+    let before = fabric.lab.vm(VM).await.expect("it exists");
+    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    asks_for_a_shutdown(&fabric, &job).await;
+    fabric.lab.guest_write(GuestWrite::scattered(VM, MIB, 5)).await.expect("written");
+    let discarded = fabric.operator.cli(&["instant", "discard", VM]);
+    assert_eq!(discarded.code, Some(0), "{discarded:?}");
+    let after = fabric.lab.vm(VM).await.expect("it is back");
+    assert!(after.enabled_state == 2 && after.owner.is_some(), "{after:?}");
+    assert_eq!(after.disks[0].chain[0], before.disks[0].chain[0]);
+    assert_nothing_is_lent(&fabric).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lent_vm_outlasts_a_crash_of_its_host_and_is_backed_up_only_with_its_disks() {
+    let (mut fabric, point) = protected(Plan::default()).await;
+    let started = hold(&fabric, "RequestStateChange").await;
+    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    held(&fabric, started).await;
+    both_write(&fabric, 11).await;
+    fabric.assert_clean(VM).await;
+    fabric.lab.stop_vm(VM).await.expect("shut down");
+    fabric.agent("alpha").kill();
+    fabric.lab.crash_host("alpha").await.expect("crashed");
+    let _ = fabric.lab.release(started).await;
+    fabric.lab.start_host("alpha").await.expect("started");
+    fabric.agent("alpha").restart();
+    asks_for_a_shutdown(&fabric, &job).await;
+    let backup = eventually("the VM is known", async || {
+        fabric.operator.try_backup("now", BackupKind::Full).await.map_err(|e| e.to_string())
+    })
+    .await;
+    waits_with(&fabric, &backup.job_id, "being copied from the recovery point").await;
+    fabric.operator.cancel(&backup.job_id).await.expect("cancelled");
+    fabric.operator.ended(&backup.job_id).await;
+    fabric.lab.stop_vm("now").await.expect("shut down");
+    let ended = fabric.operator.ended(&job).await;
+    assert!(ended.state.starts_with("completed") && ended.host_clean, "{ended:?}");
+    fabric.lab.stop_vm("now").await.expect("shut down");
+    let [original, copy] = [fabric.lab.vm(VM).await, fabric.lab.vm("now").await];
+    assert_eq!(contents(&original.expect("it exists")), contents(&copy.expect("it exists")));
+    assert_nothing_is_lent(&fabric).await;
+}
