@@ -283,7 +283,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
     println!("{} runs on {}", output::plain(&job.target_name), job.host);
     if !has_ended(job) {
         eprintln!(
-            "its disks are being copied, and it needs the recovery point until then: `outrider instant finish {}` waits for that",
+            "its disks are being copied, and it needs the recovery point until then: `outrider instant finish {}` waits for that. On Hyper-V, it then asks for one shutdown of the VM",
             job.job_id
         );
     }

@@ -54,13 +54,14 @@ async fn both_write(fabric: &Fabric, seed: u64) {
 }
 
 fn contents(vm: &VmState) -> Vec<blake3::Hash> {
-    let hash = |disk: &outrider_lab::DiskState| {
-        let disk = outrider_disk::open_disk(disk.chain.last().expect("a file")).expect("a disk");
-        let mut bytes = vec![0; disk.info().size as usize];
-        disk.read_at(0, &mut bytes).expect("readable");
-        blake3::hash(&bytes)
-    };
-    vm.disks.iter().map(hash).collect()
+    vm.disks.iter().map(|disk| content(disk.chain.last().expect("a file"))).collect()
+}
+
+fn content(file: &std::path::Path) -> blake3::Hash {
+    let disk = outrider_disk::open_disk(file).expect("a disk");
+    let mut bytes = vec![0; disk.info().size as usize];
+    disk.read_at(0, &mut bytes).expect("readable");
+    blake3::hash(&bytes)
 }
 
 async fn assert_nothing_is_lent(fabric: &Fabric) {
@@ -125,6 +126,30 @@ pub(crate) async fn a_copy_runs_at_once(plan: Plan, crashes: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_runs_before_its_disks_are_copied_and_loses_no_write_when_the_agent_dies() {
     a_copy_runs_at_once(Plan::default(), true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_disks_of_a_lent_vm_that_an_administrator_removes_are_completed_and_kept() {
+    let (fabric, point) = protected(Plan::default()).await;
+    let started = hold(&fabric, "RequestStateChange").await;
+    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
+    let job = fabric.operator.restore(request).await.expect("starts").job_id;
+    held(&fabric, started).await;
+    both_write(&fabric, 11).await;
+    fabric.lab.stop_vm("now").await.expect("shut down");
+    fabric.lab.delete_vm("now").await.expect("removed");
+    fabric.lab.release(started).await.expect("released");
+    let ended = fabric.operator.ended(&job).await;
+    assert!(ended.state == "failed" && ended.reason.contains("are complete"), "{ended:?}");
+    assert_nothing_is_lent(&fabric).await;
+    fabric.assert_clean(VM).await;
+    fabric.lab.stop_vm(VM).await.expect("shut down");
+    let mut kept = files_of_restores(&fabric);
+    kept.retain(|file| file.extension().is_some_and(|e| e == "vhdx"));
+    kept.retain(|file| file.iter().any(|part| part == "now"));
+    kept.sort();
+    let kept: Vec<_> = kept.iter().map(|file| content(file)).collect();
+    assert_eq!(kept, contents(&fabric.seen(VM).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

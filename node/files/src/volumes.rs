@@ -256,7 +256,9 @@ impl Volume {
     #[must_use]
     pub fn doubt(&self) -> Option<String> {
         match self.file_system().ok()?.doubt() {
-            Ok(doubt) => doubt,
+            Ok(doubt) => doubt.map(|doubt| {
+                format!("{doubt}; to see the files as the guest does, restore the VM and start it")
+            }),
             Err(error) => Some(format!("whether the file system is at rest is not known: {error}")),
         }
     }

@@ -129,6 +129,12 @@ pub enum HypervisorError {
         /// The reason, and what to do.
         reason: String,
     },
+    /// A VM was removed while its disks were lent. They are complete, with its writes.
+    #[error("VM {vm} was removed while it ran from its recovery point")]
+    Abandoned {
+        /// Id of the VM.
+        vm: VmGuid,
+    },
     /// An error of QEMU, its guest agent or its processes.
     #[cfg(unix)]
     #[error(transparent)]

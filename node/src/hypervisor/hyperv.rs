@@ -296,6 +296,10 @@ impl Lifecycle for HyperV {
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        // An earlier attempt may have started it, and Hyper-V refuses the state that a VM has.
+        if self.power(vm).await? == Power::Running {
+            return Ok(());
+        }
         // Start the VM through its cluster, which would otherwise consider it stopped.
         if self.bring_online(lease, vm).await? {
             return Ok(());
@@ -356,12 +360,10 @@ impl Lifecycle for HyperV {
     }
 
     async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        if self
-            .system(vm)
-            .await?
-            .is_some_and(|system| inventory::power(system.u64("EnabledState")) != Power::Off)
-        {
-            self.stop_vm(lease, vm).await?;
+        match self.power(vm).await {
+            Ok(Power::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
+            Ok(_) => self.stop_vm(lease, vm).await?,
+            Err(e) => return Err(e),
         }
         self.remove_vm(lease, vm).await
     }

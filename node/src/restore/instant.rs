@@ -83,14 +83,17 @@ impl Restore<'_> {
     /// Starts a VM whose disks are lent, and completes them.
     pub(super) async fn run_lent(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
-        let mut started = Ok(());
+        let attached =
+            if self.progress.filled { Ok(()) } else { hypervisor.attach(lease, vm).await };
+        let started = match attached {
+            Ok(()) => self.start(vm).await,
+            Err(e) => Err(e.into()),
+        };
         if !self.progress.filled {
-            started = match hypervisor.attach(lease, vm).await {
-                Ok(()) => self.start(vm).await,
-                Err(e) => Err(e.into()),
-            };
             match &started {
-                Err(JobError::Hypervisor(e)) if e.is_absent() => return Err(self.removed()),
+                Err(JobError::Hypervisor(e)) if e.is_absent() => {
+                    self.context.phase("writing disks")
+                }
                 Err(e) if e.retry() || e.is_superseded() => return started,
                 Ok(()) | Err(JobError::NotBooted(_)) => self.context.phase(RUNS_FROM_POINT),
                 Err(_) => self.context.phase("writing disks"),
@@ -102,6 +105,12 @@ impl Restore<'_> {
         }
         // It can join its cluster now.
         self.finish(vm).await?;
+        self.leave_loan().await?;
+        started
+    }
+
+    /// Ends the loan of complete disks, and removes its files.
+    async fn leave_loan(&mut self) -> Result<(), JobError> {
         self.end_loan().await;
         let files = self.loan_files().into_iter().map(|file| self.target.folder.join(file));
         let mut files: Vec<PathBuf> = files.collect();
@@ -110,7 +119,7 @@ impl Restore<'_> {
             files
         };
         self.stays(blocking(stay).await?);
-        started
+        Ok(())
     }
 
     pub(super) async fn end_loan(&mut self) {
@@ -143,6 +152,22 @@ impl Restore<'_> {
                 Ok(()) => break,
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(HypervisorError::NoSuchVm { .. }) => return Err(self.removed()),
+                Err(e @ HypervisorError::Abandoned { .. }) => {
+                    self.progress.filled = true;
+                    self.progress.keep(&self.target.folder).await?;
+                    self.leave_loan().await?;
+                    let replaced = self.progress.replaced.as_ref();
+                    self.notes.extend(replaced.map(|old| {
+                        format!(
+                            "the files of the VM that it replaced stay, too: {}",
+                            super::swap::listed(&old.disks)
+                        )
+                    }));
+                    return Err(JobError::Unfit(format!(
+                        "{e}. Its disks are complete, with all that it wrote, and stay in {}: make a VM with them, or remove the folder",
+                        self.target.folder.display()
+                    )));
+                }
                 Err(e) => {
                     tracing::warn!(error = %e, "the disks of a running VM are not complete yet");
                     lease.report_wait(&format!(

@@ -123,8 +123,12 @@ async fn over(timeout: Option<Duration>) {
 /// Describes a job that continues after the command has stopped waiting.
 fn goes_on(job: &rpc::Job) -> String {
     let reason = if job.reason.is_empty() { String::new() } else { format!(" ({})", job.reason) };
+    let stop = match job.instant {
+        true => "remove the VM with `outrider instant discard",
+        false => "stop it with `outrider job cancel",
+    };
     format!(
-        "the {} of {:?} continues: {}{reason}; follow it with `outrider job watch {}`, stop it with `outrider job cancel {}`",
+        "the {} of {:?} continues: {}{reason}; follow it with `outrider job watch {}`, {stop} {}`",
         job.kind, job.vm_name, job.state, job.job_id, job.job_id
     )
 }

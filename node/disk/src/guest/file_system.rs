@@ -224,7 +224,5 @@ pub(crate) fn fill(
 
 /// The doubt about a file system whose journal or log failed to replay.
 pub(super) fn not_replayed(what: &str, error: &GuestError) -> String {
-    format!(
-        "its {what} could not be replayed ({error}): newer changes are missing. To get them, restore the VM and start it"
-    )
+    format!("its {what} could not be replayed ({error}): newer changes are missing")
 }

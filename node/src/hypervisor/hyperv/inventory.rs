@@ -96,6 +96,11 @@ impl HyperV {
         self.system(vm).await?.map(drop).ok_or(HypervisorError::NoSuchVm { vm })
     }
 
+    pub(super) async fn power(&self, vm: VmGuid) -> Result<Power, HypervisorError> {
+        let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
+        Ok(power(system.u64("EnabledState")))
+    }
+
     pub(super) async fn active_settings(
         &self,
         vm: VmGuid,
@@ -176,7 +181,7 @@ pub(super) fn role(seen: &VmSeen, replications: &Replications) -> ReplicaRole {
 /// Converts EnabledState, in the numbers of v2 and those of v1 that v2 still reports in some
 /// places. For numbers above 32780, two lists contradict each other (facts, section 1.1), so they
 /// count as unknown.
-pub(super) fn power(enabled_state: Option<u64>) -> Power {
+fn power(enabled_state: Option<u64>) -> Power {
     match enabled_state {
         Some(2) => Power::Running,
         Some(3) => Power::Off,

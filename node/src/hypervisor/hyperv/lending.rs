@@ -69,6 +69,14 @@ struct Lent {
     _server: Option<Arc<Server>>,
 }
 
+impl Lent {
+    /// Closes all images, also after a failure.
+    async fn close(&self) -> Result<(), HypervisorError> {
+        let disks = self.disks.clone();
+        blocking(move || disks.iter().map(|disk| disk.close()).fold(Ok(()), Result::and)).await
+    }
+}
+
 /// The loans by job.
 #[derive(Default)]
 pub(super) struct Loans(Mutex<HashMap<JobId, Lent>>);
@@ -104,10 +112,11 @@ impl Lending for HyperV {
         disks: Vec<LentDisk>,
     ) -> Result<Loan, HypervisorError> {
         lease.may_mutate()?;
-        let (job, mut loans) = (lease.job(), self.loans.0.lock().await);
         if disks.iter().any(|disk| disk.create.is_some()) {
-            loans.remove(&job);
+            // An earlier attempt may have connected with another secret.
+            self.end_loan(lease).await?;
         }
+        let (job, mut loans) = (lease.job(), self.loans.0.lock().await);
         match loans.get(&job) {
             Some(lent) => {
                 lent.disks.iter().zip(disks).for_each(|(at, new)| at.read_from(new.source));
@@ -154,35 +163,27 @@ impl Lending for HyperV {
     ) -> Result<(), HypervisorError> {
         let lent = self.lent(lease).await?;
         if !read(&lent.folder).await?.returned {
-            self.copy(lease, vm, &lent, left).await?;
+            copy(lease, &lent, left).await?;
             left(0);
-        } else if self.power(vm).await? != Power::Off {
-            return self.places_of(vm, &lent.images).await.map(drop);
         }
-        let mut record = read(&lent.folder).await?;
-        while self.power(vm).await? != Power::Off {
-            lease.check()?;
-            if !std::mem::replace(&mut record.restarts, true) {
-                write(&lent.folder, &record).await?;
+        match self.exchange_at_shutdown(lease, vm, &lent).await {
+            // Removing a VM in Hyper-V never removes its disks.
+            Err(HypervisorError::NoSuchVm { .. }) => {
+                lent.close().await?;
+                Err(HypervisorError::Abandoned { vm })
             }
-            lease.report_wait(
-                "its disks are copied: shut the VM down once (Stop-VM). Outrider then attaches the disk files and starts it again",
-            );
-            tokio::time::sleep(LOOK_AGAIN).await;
+            done => done,
         }
-        lease.report_wait("");
-        self.give_back(lease, vm, &lent).await?;
-        if record.restarts { self.start_vm(lease, vm).await } else { Ok(()) }
     }
 
     async fn end_loan(&self, lease: &Lease) -> Result<(), HypervisorError> {
         // The initiator logs out first, so that it does not try to reconnect.
         let disconnected = self.disconnect(lease).await;
         let lent = self.loans.0.lock().await.remove(&lease.job());
-        let disks = lent.map(|lent| lent.disks).unwrap_or_default();
-        // The files were closed before, or they are about to be removed.
-        let _ =
-            blocking(move || disks.iter().map(|disk| disk.close()).fold(Ok(()), Result::and)).await;
+        if let Some(lent) = lent {
+            // The files were closed before, or they are about to be removed.
+            let _ = lent.close().await;
+        }
         disconnected
     }
 }
@@ -193,47 +194,30 @@ impl HyperV {
         lent.ok_or_else(|| unusable("the disks are not served"))
     }
 
-    async fn power(&self, vm: VmGuid) -> Result<Power, HypervisorError> {
-        let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
-        Ok(super::inventory::power(system.u64("EnabledState")))
-    }
-
-    /// Returns when the images are complete and durable.
-    async fn copy(
+    /// Waits until the VM is off, gives it its complete images, and starts it again if it ran.
+    async fn exchange_at_shutdown(
         &self,
         lease: &Lease,
         vm: VmGuid,
         lent: &Lent,
-        left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError> {
-        let sum = || {
-            let disks = lent.disks.clone();
-            blocking(move || Ok(disks.iter().map(|disk| disk.left()).sum::<u64>()))
-        };
-        let mut look = Instant::now();
-        loop {
-            for disk in &lent.disks {
-                let copies = futures::stream::iter(disk.steps()).map(|step| {
-                    let disk = disk.clone();
-                    blocking(move || disk.copy(step))
-                });
-                let mut copies = copies.buffer_unordered(AT_ONCE);
-                while copies.try_next().await?.is_some() {
-                    lease.check()?;
-                    if Instant::now() >= look {
-                        self.is_here(vm).await?;
-                        left(sum().await?);
-                        look = Instant::now() + LOOK_AGAIN;
-                    }
-                }
-                let disk = disk.clone();
-                blocking(move || disk.flush()).await?;
+        let mut record = read(&lent.folder).await?;
+        while self.power(vm).await? != Power::Off {
+            if record.returned {
+                return self.places_of(vm, &lent.images).await.map(drop);
             }
-            // A failed write of the guest discards the copies that were not durable.
-            if sum().await? == 0 {
-                return Ok(());
+            lease.check()?;
+            if !std::mem::replace(&mut record.restarts, true) {
+                write(&lent.folder, &record).await?;
             }
+            lease.report_wait(
+                "its disks are copied: shut the VM down once (Stop-VM). Outrider then attaches the disk files and starts it again",
+            );
+            tokio::time::sleep(LOOK_AGAIN).await;
         }
+        lease.report_wait("");
+        self.give_back(lease, vm, lent).await?;
+        if record.restarts { self.start_vm(lease, vm).await } else { Ok(()) }
     }
 
     /// Replaces the pass-through disks of a VM that is off with their complete images.
@@ -248,8 +232,7 @@ impl HyperV {
             for place in &record.places {
                 self.put_into(lease, vm, place, None).await?;
             }
-            let disks = lent.disks.clone();
-            blocking(move || disks.iter().try_for_each(|disk| disk.close())).await?;
+            lent.close().await?;
             record.returned = true;
             write(&lent.folder, &record).await?;
         }
@@ -257,6 +240,41 @@ impl HyperV {
             self.put_into(lease, vm, place, Some(Medium::File(image))).await?;
         }
         Ok(())
+    }
+}
+
+/// Returns when the images are complete and durable.
+async fn copy(
+    lease: &Lease,
+    lent: &Lent,
+    left: &(dyn Fn(u64) + Sync),
+) -> Result<(), HypervisorError> {
+    let sum = || {
+        let disks = lent.disks.clone();
+        blocking(move || Ok(disks.iter().map(|disk| disk.left()).sum::<u64>()))
+    };
+    let mut look = Instant::now();
+    loop {
+        for disk in &lent.disks {
+            let copies = futures::stream::iter(disk.steps()).map(|step| {
+                let disk = disk.clone();
+                blocking(move || disk.copy(step))
+            });
+            let mut copies = copies.buffer_unordered(AT_ONCE);
+            while copies.try_next().await?.is_some() {
+                lease.check()?;
+                if Instant::now() >= look {
+                    left(sum().await?);
+                    look = Instant::now() + LOOK_AGAIN;
+                }
+            }
+            let disk = disk.clone();
+            blocking(move || disk.flush()).await?;
+        }
+        // A failed write of the guest discards the copies that were not durable.
+        if sum().await? == 0 {
+            return Ok(());
+        }
     }
 }
 

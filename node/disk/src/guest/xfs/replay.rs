@@ -61,7 +61,7 @@ impl Replay {
     /// Why files may still differ from what the guest would see.
     pub(super) fn doubt(&self) -> Option<&'static str> {
         (!self.moves.is_empty())
-            .then_some("the guest was cloning or defragmenting a file, which may have old content; restore the VM and start it to get the new one")
+            .then_some("the guest was cloning or defragmenting a file, which may have old content")
     }
 
     /// Updates bytes that were read at `place`, a multiple of the sector size. Returns whether the log
