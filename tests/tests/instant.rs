@@ -87,6 +87,7 @@ pub(crate) async fn a_copy_runs_at_once(plan: Plan, crashes: bool) {
     held(&fabric, started).await;
     let vm = fabric.lab.vm("now").await.expect("it exists");
     assert!(vm.enabled_state == 2 && vm.owner.is_none(), "it runs, and cannot move: {vm:?}");
+    assert_eq!(vm.start_action, 2, "it must not start by itself with other disks");
     // Nothing is copied yet.
     both_write(&fabric, 11).await;
     if crashes {
@@ -110,6 +111,7 @@ pub(crate) async fn a_copy_runs_at_once(plan: Plan, crashes: bool) {
     assert!(ended.state.starts_with("completed") && ended.host_clean, "{ended:?}");
     let vm = fabric.lab.vm("now").await.expect("it exists");
     assert!(vm.enabled_state == 2 && vm.owner.is_some(), "it runs, in the cluster: {vm:?}");
+    assert_eq!(vm.start_action, 3);
     assert_nothing_is_lent(&fabric).await;
 
     both_write(&fabric, 14).await;

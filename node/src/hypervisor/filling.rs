@@ -125,10 +125,13 @@ impl FillingDisk {
 
     /// Makes everything durable that was copied.
     pub(super) fn flush(&self) -> Result<(), DiskError> {
+        if locked(&self.state).closed {
+            return Ok(());
+        }
         self.change(|state| self.commit(state))
     }
 
-    /// Closes the file, and fails all further reads and writes.
+    /// Closes a file that was flushed, and fails all further reads and writes.
     pub(super) fn close(&self) -> Result<(), DiskError> {
         let mut state = locked(&self.state);
         state.closed = true;

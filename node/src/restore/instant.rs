@@ -92,7 +92,7 @@ impl Restore<'_> {
         if !self.progress.filled {
             match &started {
                 Err(JobError::Hypervisor(e)) if e.is_absent() => {
-                    self.context.phase("writing disks")
+                    self.context.phase("writing disks");
                 }
                 Err(e) if e.retry() || e.is_superseded() => return started,
                 Ok(()) | Err(JobError::NotBooted(_)) => self.context.phase(RUNS_FROM_POINT),

@@ -286,6 +286,8 @@ impl Vm {
             io: Arc::default(),
             hardware: Hardware::default(),
             rights: true,
+            // It starts if it was running.
+            start_action: 3,
             group: GroupSettings::default(),
             cluster_failures: 0,
         }

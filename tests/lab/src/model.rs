@@ -155,6 +155,8 @@ pub(crate) struct Vm {
     pub(crate) hardware: Hardware,
     /// Whether its account may open its files.
     pub(crate) rights: bool,
+    /// AutomaticStartupAction.
+    pub(crate) start_action: u64,
     /// Settings of its cluster group, while it has one.
     pub(crate) group: GroupSettings,
     /// Number of unexpected stops that the cluster saw.

@@ -42,6 +42,8 @@ use crate::lease::Lease;
 /// The name of the [`Record`] in the VM's folder.
 const RECORD: &str = "outrider-loan.json";
 const PORT: u16 = 13260;
+/// A value of AutomaticStartupAction.
+const DO_NOT_START: u16 = 2;
 /// Parts of a disk that are copied at the same time.
 const AT_ONCE: usize = 4;
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -53,6 +55,8 @@ struct Record {
     secret: String,
     /// Where the VM had each image. Recorded before the images are taken out.
     places: Vec<Place>,
+    /// The VM's own action at the start of its host. Recorded before that is turned off.
+    start_action: Option<u16>,
     /// The images are complete and closed, and the VM may have them.
     returned: bool,
     /// The operator was asked to shut the VM down, so it is started again.
@@ -141,12 +145,15 @@ impl Lending for HyperV {
         }
         if record.places.is_empty() {
             record.places = self.places_of(vm, &lent.images).await?;
+            record.start_action = self.start_action(vm).await?;
             write(&lent.folder, &record).await?;
         }
         if record.returned {
             return self.give_back(lease, vm, &lent).await;
         }
-        // Windows numbers the disks anew when the host starts.
+        // Windows numbers the disks anew when the host starts. A VM that started by itself then
+        // might get the disks of another one.
+        self.set_start_action(lease, vm, DO_NOT_START).await?;
         let drives = self.connect(lease, &record.secret, lent.images.len()).await?;
         for (place, drive) in record.places.iter().zip(drives) {
             self.put_into(lease, vm, place, Some(Medium::Drive(&drive))).await?;
@@ -239,7 +246,10 @@ impl HyperV {
         for (place, image) in record.places.iter().zip(&lent.images) {
             self.put_into(lease, vm, place, Some(Medium::File(image))).await?;
         }
-        Ok(())
+        match record.start_action {
+            Some(action) => self.set_start_action(lease, vm, action).await,
+            None => Ok(()),
+        }
     }
 }
 
@@ -289,8 +299,17 @@ async fn begin(job: JobId, folder: &Path, disks: Vec<LentDisk>) -> Result<Lent, 
             &mut rand::rng(),
             16,
         );
-        write(folder, &Record { secret, places: Vec::new(), returned: false, restarts: false })
-            .await?;
+        write(
+            folder,
+            &Record {
+                secret,
+                places: Vec::new(),
+                start_action: None,
+                returned: false,
+                restarts: false,
+            },
+        )
+        .await?;
     }
     let record = read(folder).await?;
     if record.returned {

@@ -258,6 +258,7 @@ fn settings(vm: &Vm, id: Uuid, kind: &str, folder: &str) -> Object {
         .with("SwapFileDataRoot", other(&vm.hardware.swap_root))
         .with("Version", vm.version.as_str())
         .with("UserSnapshotType", vm.shape.user_snapshot_type)
+        .with("AutomaticStartupAction", vm.start_action)
         .with("IncrementalBackupEnabled", false)
         .with("IsSaved", vm.power == Power::Saved)
         .with("Architecture", "x64")

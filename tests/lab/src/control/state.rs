@@ -79,6 +79,9 @@ pub struct VmState {
     /// Whether its account may open its files.
     #[serde(default)]
     pub rights: bool,
+    /// What it does when its host starts: 2 nothing, 3 start if it ran, 4 start.
+    #[serde(default)]
+    pub start_action: u64,
     /// Its cluster group's settings; `None` when not clustered.
     #[serde(default)]
     pub group: Option<GroupSetup>,

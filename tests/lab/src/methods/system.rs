@@ -289,6 +289,10 @@ fn modify_settings(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refus
                 return Ok(Vec::new());
             }
             let found = s.vm_mut(vm)?;
+            if let Some(action) = settings.u64("AutomaticStartupAction").filter(|_| found.id == id)
+            {
+                found.start_action = action;
+            }
             let Some(name) = name else { return Ok(Vec::new()) };
             match found.checkpoints.iter_mut().find(|c| c.id == id) {
                 Some(checkpoint) => checkpoint.name = name,

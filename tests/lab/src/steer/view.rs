@@ -87,6 +87,7 @@ pub(super) fn describe_vm(s: &State) -> impl Fn(&Vm) -> VmState + '_ {
             .map(|root| root.and_then(Option::as_ref).unwrap_or(&vm.folder).clone())
             .collect(),
         rights: vm.rights,
+        start_action: vm.start_action,
         group: vm.owner.as_ref().map(|_| GroupSetup {
             values: vm.group.values.clone(),
             anti_affinity: vm.group.anti_affinity.clone(),

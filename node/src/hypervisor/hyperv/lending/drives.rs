@@ -13,6 +13,7 @@ use crate::hypervisor::hyperv::disks::PASS_THROUGH;
 use crate::hypervisor::hyperv::wql::{self, RESOURCE, SETTINGS, STORAGE, literal};
 use crate::lease::Lease;
 
+const START_ACTION: &str = "AutomaticStartupAction";
 const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
 const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
 
@@ -32,10 +33,9 @@ pub(super) enum Medium<'a> {
     File(&'a Path),
 }
 
-/// The devices of a VM.
+/// The settings and the devices of a VM.
 struct Parts {
-    /// Object path of the VM's settings.
-    settings: String,
+    settings: Object,
     all: Vec<Object>,
 }
 
@@ -85,10 +85,29 @@ impl HyperV {
         self.is_here(vm).await?;
         let path = wql::vm_path(vm);
         let found = self.associated(doing, &path, "Msvm_SettingsDefineState", SETTINGS);
-        let settings = found.await?.pop().ok_or(HypervisorError::NoSuchVm { vm })?.path;
-        let all = self.associated(doing, &settings, "Msvm_VirtualSystemSettingDataComponent", "");
+        let settings = found.await?.pop().ok_or(HypervisorError::NoSuchVm { vm })?;
+        let all =
+            self.associated(doing, &settings.path, "Msvm_VirtualSystemSettingDataComponent", "");
         let all = all.await?;
         Ok(Parts { settings, all })
+    }
+
+    /// What the VM does when its host starts.
+    pub(super) async fn start_action(&self, vm: VmGuid) -> Result<Option<u16>, HypervisorError> {
+        Ok(self.parts_of(vm).await?.settings.u64(START_ACTION).and_then(|n| n.try_into().ok()))
+    }
+
+    pub(super) async fn set_start_action(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        action: u16,
+    ) -> Result<(), HypervisorError> {
+        let settings = self.parts_of(vm).await?.settings.with(START_ACTION, action);
+        let args = vec![("SystemSettings", Value::Object(Box::new(settings)))];
+        self.manage(lease, "set the start action of the VM", "ModifySystemSettings", args)
+            .await
+            .map(drop)
     }
 
     /// Where the VM has each image.
@@ -165,7 +184,7 @@ impl HyperV {
 
     async fn add(&self, lease: &Lease, to: &Parts, part: Object) -> Result<(), HypervisorError> {
         let args = vec![
-            ("AffectedConfiguration", Value::Ref(to.settings.clone())),
+            ("AffectedConfiguration", Value::Ref(to.settings.path.clone())),
             ("ResourceSettings", Value::Array(vec![Value::Object(Box::new(part))])),
         ];
         self.manage(lease, "add a disk to the VM", "AddResourceSettings", args).await.map(drop)
