@@ -148,9 +148,9 @@ async fn disks_are_paired_by_identifier_and_pass_through_disks_are_left_out() {
     let rasd = agent
         .query("SELECT * FROM Msvm_ResourceAllocationSettingData WHERE ResourceSubType='Microsoft:Hyper-V:Physical Disk Drive'")
         .await;
-    // One for the VM, and one for the checkpoint. The checkpoint's definition lists the disk but
-    // holds none of its data.
-    assert_eq!(rasd.len(), 2, "{rasd:?}");
+    // One for the VM, one for the checkpoint, and the host's default settings. The checkpoint's
+    // definition lists the disk but holds none of its data.
+    assert_eq!(rasd.len(), 3, "{rasd:?}");
     lab.stop().await;
 }
 
