@@ -382,7 +382,9 @@ impl Leader {
     /// Proposes the changes that are due.
     async fn work(&self, term: u64) -> Result<(), ProposeError> {
         self.record_own().await?;
-        if self.holders_of_lost_data().is_empty()
+        // A storage node is in the state before it has a session, and only that shows its data.
+        if self.with_term(|term| !term.storage.is_empty()).unwrap_or_default()
+            && self.holders_of_lost_data().is_empty()
             && let Some(layout) = self
                 .member
                 .replica()
