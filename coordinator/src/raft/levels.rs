@@ -19,7 +19,7 @@ use crate::state::keeping::KeepingChange;
 use crate::state::people::{PeopleChange, UserRole};
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
-pub(crate) const LEVEL: u32 = 7;
+pub(crate) const LEVEL: u32 = 8;
 
 /// Since this level, changes are recorded in the audit log.
 pub(crate) const AUDITED: u32 = 2;
