@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
+use argon2::{Algorithm, Argon2, Params, Version};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -28,7 +28,7 @@ pub(crate) async fn hash(password: String) -> Result<String, Status> {
         )));
     }
     let hashed = work(move || {
-        let hashed = Argon2::default().hash_password(password.as_bytes());
+        let hashed = argon2id().hash_password(password.as_bytes());
         hashed.map(|hash: PasswordHash| hash.to_string())
     });
     hashed.await?.map_err(|error| Status::internal(format!("the password was not hashed: {error}")))
@@ -40,7 +40,7 @@ pub(crate) async fn hash(password: String) -> Result<String, Status> {
 /// Too many logins are running at the same time.
 pub(crate) async fn is_right(password: String, hash: Option<String>) -> Result<bool, Status> {
     work(move || {
-        let argon2 = Argon2::default();
+        let argon2 = argon2id();
         match hash {
             Some(hash) => argon2.verify_password(password.as_bytes(), hash.as_str()).is_ok(),
             None => {
@@ -50,6 +50,13 @@ pub(crate) async fn is_right(password: String, hash: Option<String>) -> Result<b
         }
     })
     .await
+}
+
+/// With the parameters that OWASP recommends: 19 MiB, two passes, one lane. A stored hash names its
+/// own.
+fn argon2id() -> Argon2<'static> {
+    let params = Params::new(19 * 1024, 2, 1, Some(32)).expect("within Argon2's limits");
+    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
 async fn work<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
@@ -66,7 +73,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_right_password_fits_and_short_ones_are_refused() {
         let hashed = hash("correct horse".into()).await.expect("long enough");
-        assert!(hashed.starts_with("$argon2id$"), "{hashed}");
+        assert!(hashed.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hashed}");
         assert_ne!(hash("correct horse".into()).await.expect("again"), hashed, "salted");
         assert!(is_right("correct horse".into(), Some(hashed.clone())).await.expect("checked"));
         assert!(!is_right("correct horsE".into(), Some(hashed)).await.expect("checked"));

@@ -188,7 +188,7 @@ fn a_role_that_its_dns_name_does_not_tell_is_nobody() {
         SanType::URI("outrider://fab-1/operator/evil".try_into().expect("ASCII")),
         SanType::DnsName("node.outrider.internal".try_into().expect("ASCII")),
     ];
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let cert = params.signed_by(&key, &issuer).expect("signed");
     let error = peer_of(std::slice::from_ref(cert.der())).expect_err("nobody");
     assert!(matches!(error, PeerError::Role { .. }), "{error}");

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType, SerialNumber,
-    SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
+    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    NameConstraints, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -63,7 +63,7 @@ impl FabricCa {
     /// # Errors
     /// [`IdentityError::Name`] for an unusable fabric id, [`IdentityError::Issue`].
     pub fn create(fabric: &str) -> Result<Self, IdentityError> {
-        let key = KeyPair::generate().map_err(IdentityError::Issue)?;
+        let key = generate_key()?;
         let now = SystemTime::now();
         Self::certify(fabric, key, now - BACKDATED, now + CA_VALIDITY)
     }
@@ -191,7 +191,7 @@ impl FabricCa {
     ) -> Result<IssuedIdentity, IdentityError> {
         let peer = checked(&self.fabric, role, name)?;
         let params = member_params(&peer, not_before, not_after)?;
-        let key = KeyPair::generate().map_err(IdentityError::Issue)?;
+        let key = generate_key()?;
         let issuer =
             Issuer::from_ca_cert_pem(&self.cert_pem, &self.key).map_err(IdentityError::Issue)?;
         let cert = params.signed_by(&key, &issuer).map_err(IdentityError::Issue)?;
@@ -264,7 +264,7 @@ impl FabricCa {
         kek: &KeyEncryptionKey,
     ) -> Result<SealedEnrolment, IdentityError> {
         let peer = checked(&self.fabric, Role::Coordinator, name)?;
-        let key = KeyPair::generate().map_err(IdentityError::Issue)?;
+        let key = generate_key()?;
         let now = SystemTime::now();
         let mut params = params(&peer, now - BACKDATED, now + CA_VALIDITY)?;
         params.distinguished_name = common_name(&format!("outrider {name} {}", self.fabric));
@@ -297,6 +297,11 @@ impl IssuedIdentity {
         fs::write_atomic(&dir.join(file::CA), self.ca_pem.as_bytes())?;
         Ok(fs::write_atomic(&dir.join(file::CERT), self.cert_pem.as_bytes())?)
     }
+}
+
+/// A new key on the curve P-256: the only kind that a recovery kit can hold.
+pub(super) fn generate_key() -> Result<KeyPair, IdentityError> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Issue)
 }
 
 pub(super) fn checked(fabric: &str, role: Role, name: &str) -> Result<PeerName, IdentityError> {
@@ -333,6 +338,8 @@ fn params(
     let uri = peer.to_uri().try_into().map_err(IdentityError::Issue)?;
     let mut params = CertificateParams::default();
     params.subject_alt_names = vec![SanType::URI(uri)];
+    // A CA that is recreated from a recovery kit must get the identifier that it had.
+    params.key_identifier_method = KeyIdMethod::Sha256;
     params.not_before = not_before.into();
     params.not_after = not_after.into();
     // RFC 5280, 4.1.2.2: positive and at most 20 octets.
@@ -342,8 +349,9 @@ fn params(
     Ok(params)
 }
 
+/// Issuers are matched by the bytes of their name, so its string type is part of the format.
 fn common_name(name: &str) -> DistinguishedName {
     let mut distinguished = DistinguishedName::new();
-    distinguished.push(DnType::CommonName, name);
+    distinguished.push(DnType::CommonName, DnValue::Utf8String(name.to_owned()));
     distinguished
 }

@@ -258,7 +258,7 @@ impl OwnKeys {
             return Self::load(dir);
         }
         fs::create_dir_durable(dir)?;
-        let key = KeyPair::generate().map_err(IdentityError::Issue)?;
+        let key = super::ca::generate_key()?;
         let sign = super::SigningKey::generate_pkcs8();
         fs::write_private(&dir.join(file::SIGN), sign.expose())?;
         let pem = SecretBytes::new(key.serialize_pem().into_bytes());
