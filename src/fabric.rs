@@ -18,6 +18,7 @@ mod kubernetes;
 pub(crate) mod member;
 mod renew;
 mod revoke;
+mod rollback;
 pub(crate) mod site;
 pub(crate) mod token;
 
@@ -38,6 +39,7 @@ use serde_json::json;
 
 use self::files::{Own, Places};
 use self::member::{Member, member};
+use self::rollback::{Rollback, is_vacant};
 use crate::cli::connect::Connection;
 use crate::cli::{Done, duration};
 use crate::output;
@@ -117,6 +119,9 @@ pub(crate) struct Issue {
 /// Folder of the enrolment authority.
 const ENROLMENT: &str = "enrolment";
 
+/// A file that is in a fabric's folder until `fabric init` has written everything else.
+const UNFINISHED: &str = "unfinished";
+
 /// Folders of identities.
 const FOLDERS: [(Role, &str); 4] = [
     (Role::Coordinator, "coordinators"),
@@ -155,11 +160,41 @@ pub(crate) struct Fabric {
 impl Fabric {
     /// Makes a fabric in a folder that is empty or not there.
     pub(crate) fn create(dir: &Path) -> Result<Self, Failure> {
-        let occupied = std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
-        if occupied {
-            return Err(Failure::refused(format!("{} is not empty; nothing was written", dir.display()))
-                .hint("Choose a new folder: a fabric's keys are never overwritten. `outrider fabric issue` adds members."));
+        Self::check_vacant(dir)?;
+        Self::generate(dir)
+    }
+
+    fn check_vacant(dir: &Path) -> Result<(), Failure> {
+        if is_vacant(dir) {
+            return Ok(());
         }
+        Self::check_finished(dir)?;
+        // An earlier release left no mark when it failed. But a complete fabric looks the same once
+        // its recovery kit and identities have been moved to where they belong.
+        let members = FOLDERS.iter().any(|(_, folder)| dir.join(folder).exists());
+        if dir.join("kek").exists() && !dir.join(kit::FILE).exists() && !members {
+            return Err(Failure::refused(format!(
+                "{} holds the keys of a fabric, but no recovery kit and no members, as a failed `fabric init` leaves it; nothing was written",
+                dir.display()
+            ))
+            .hint("Rename the folder, and run this command again. Delete the old folder only if no backup was ever made with its keys."));
+        }
+        Err(Failure::refused(format!("{} is not an empty folder; nothing was written", dir.display()))
+            .hint("Choose a new folder: a fabric's keys are never overwritten. `outrider fabric issue` adds members."))
+    }
+
+    fn check_finished(dir: &Path) -> Result<(), Failure> {
+        if !dir.join(UNFINISHED).exists() {
+            return Ok(());
+        }
+        Err(Failure::refused(format!(
+            "{} holds a part of a fabric: `fabric init` was interrupted, or is still running",
+            dir.display()
+        ))
+        .hint("Delete the folder, and run `outrider fabric init` again."))
+    }
+
+    fn generate(dir: &Path) -> Result<Self, Failure> {
         let id = FabricId::random();
         let ca = FabricCa::create(&id.to_string())?;
         fs::create_dir_durable(dir)?;
@@ -174,6 +209,7 @@ impl Fabric {
     }
 
     fn open(dir: &Path) -> Result<Self, Failure> {
+        Self::check_finished(dir)?;
         Ok(Self { dir: dir.to_owned(), ca: FabricCa::load(&dir.join("ca"))? })
     }
 
@@ -248,7 +284,30 @@ fn shell(path: &Path) -> String {
     if text.chars().all(plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-fn init(init: Init) -> Result<(Fabric, Vec<Issued>, PathBuf, Vec<String>), Failure> {
+/// A new fabric, its members, its recovery kit, and the storage addresses in that kit.
+type NewFabric = (Fabric, Vec<Issued>, PathBuf, Vec<String>);
+
+/// Makes a complete fabric, or leaves nothing behind.
+fn init(init: Init) -> Result<NewFabric, Failure> {
+    Fabric::check_vacant(&init.dir)?;
+    let mut rollback = Rollback::default();
+    rollback.fills(&init.dir);
+    let (dir, mark) = (init.dir.clone(), init.dir.join(UNFINISHED));
+    let marked = fs::create_dir_durable(&dir)
+        .and_then(|()| std::fs::File::create_new(&mark).map_err(fs::FsError::io("create", &mark)));
+    // Of two commands that run at once, the one without the mark must not remove the other's files.
+    if marked.is_err() {
+        Fabric::check_vacant(&init.dir)?;
+    }
+    let made = marked.map_err(Failure::from).and_then(|_| write_fabric(init)).and_then(|made| {
+        std::fs::remove_file(&mark)?;
+        fs::sync_dir(&dir)?;
+        Ok(made)
+    });
+    made.inspect_err(|_| rollback.run())
+}
+
+fn write_fabric(init: Init) -> Result<NewFabric, Failure> {
     let mut places = Places::default();
     let mut members = Vec::new();
     for (role, named) in [(Role::Coordinator, &init.coordinators), (Role::Storage, &init.storage)] {
@@ -261,7 +320,7 @@ fn init(init: Init) -> Result<(Fabric, Vec<Issued>, PathBuf, Vec<String>), Failu
     for (role, names) in [(Role::Node, &init.nodes), (Role::Operator, &init.operators)] {
         members.extend(names.iter().map(|name| (role, name.clone(), 0, String::new())));
     }
-    let fabric = Fabric::create(&init.dir)?;
+    let fabric = Fabric::generate(&init.dir)?;
     let storage = match init.storage_addresses {
         none if none.is_empty() => places.storage(),
         named => named,
@@ -420,6 +479,19 @@ mod tests {
             let mode = std::fs::metadata(&path).expect("is there").permissions().mode();
             assert_eq!(mode & 0o077, 0, "only its owner reads it");
         }
+    }
+
+    #[test]
+    fn a_half_made_folder_is_named_as_such_and_left_as_it_is() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let said =
+            |result: Result<Fabric, Failure>| result.expect_err("refused").to_json().to_string();
+        Fabric::create(dir.path()).expect("keys, and no recovery kit");
+        assert!(said(Fabric::create(dir.path())).contains("Rename the folder"));
+        std::fs::write(dir.path().join(UNFINISHED), "").expect("written");
+        assert!(said(Fabric::create(dir.path())).contains("was interrupted"));
+        assert!(said(Fabric::open(dir.path())).contains("was interrupted"));
+        assert!(dir.path().join("kek").exists());
     }
 
     #[test]

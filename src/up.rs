@@ -3,6 +3,7 @@
 //! Each member has its own configuration file, as in any fabric. So it can move to a process of its
 //! own later, and other machines can join as usual.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use crate::cli::Done;
 use crate::config::{Role, load};
 use crate::fabric::join::host_name;
 use crate::fabric::member::{Member, member};
-use crate::fabric::site::{Site, Wanted, prepare};
+use crate::fabric::site::{FirstStart, Site, Wanted, prepare};
 use crate::report::Failure;
 use crate::roles::{OfConsole, RoleArgs, Who, serve};
 
@@ -64,7 +65,8 @@ pub(crate) async fn run(options: Up) -> Done {
     };
     let wanted =
         Wanted { dir: &options.dir, storage: &options.storage, host: &host, address: &address };
-    let (site, is_new) = prepare(&wanted)?;
+    let (site, first_start) = prepare(&wanted)?;
+    let first_start = Cell::new(first_start);
     let who = Who { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
     let args = RoleArgs {
         config: options.dir,
@@ -72,13 +74,16 @@ pub(crate) async fn run(options: Up) -> Done {
         log_file: options.log_file,
         until_stdin_closes: options.until_stdin_closes,
     };
-    let members = Members::load(&site)?;
-    let announce = move |ready: Ready, addresses: Addresses| {
+    let announce = |ready: Ready, addresses: Addresses| {
+        let is_new = first_start.take().map(FirstStart::succeeded).is_some();
         greet(&site, is_new);
         addresses.into_iter().fold(ready, |ready, (name, address)| ready.with(&name, address))
     };
-    let run = |ready, token| members.run(ready, token);
-    Box::pin(serve(args, who, run, announce)).await
+    let served = async {
+        let members = Members::load(&site)?;
+        Box::pin(serve(args, who, |ready, token| members.run(ready, token), announce)).await
+    };
+    served.await.inspect_err(|_| first_start.take().into_iter().for_each(FirstStart::failed))
 }
 
 /// Prints the next steps for the operator.
@@ -165,7 +170,7 @@ impl Members {
                 Some(more) = starting.recv() => {
                     addresses.extend(more);
                     waiting -= 1;
-                    if waiting == 0 && let Some(ready) = ready.take() {
+                    if waiting == 0 && !leaving && let Some(ready) = ready.take() {
                         // The receiver may be gone.
                         let _ = ready.send(std::mem::take(&mut addresses));
                     }

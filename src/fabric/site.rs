@@ -8,16 +8,17 @@
 //! ```
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use outrider_process::config;
-use outrider_process::fs;
+use outrider_process::fs::{self, DirLock};
 use outrider_process::identity::Role;
 use serde::Deserialize;
 
 use super::Fabric;
 use super::files::{Own, Places};
 use super::member::Member;
+use super::rollback::Rollback;
 use crate::config::quoted;
 use crate::report::Failure;
 
@@ -26,6 +27,8 @@ const OPERATOR: &str = "admin";
 /// Validity of the first certificates. Members renew them automatically.
 const VALID: Duration = Duration::from_secs(365 * 24 * 3600);
 const FILE: &str = "site.toml";
+/// A first start that fails later than this keeps its fabric, which may be in use by then.
+const ROLLBACK_PERIOD: Duration = Duration::from_secs(30);
 
 /// Options for creating the fabric.
 #[derive(Debug)]
@@ -50,21 +53,83 @@ pub(crate) struct Site {
     pub(crate) operator: PathBuf,
 }
 
-/// Finds or creates the fabric of this machine. Returns `true` if it was created.
-pub(crate) fn prepare(wanted: &Wanted<'_>) -> Result<(Site, bool), Failure> {
-    let folder = wanted.dir.join("fabric");
-    let is_new = !folder.exists();
-    if is_new {
-        // The folder has another name until it is complete. So an interrupted start leaves no
-        // partial fabric.
-        let unfinished = wanted.dir.join("fabric.unfinished");
-        if unfinished.exists() {
-            std::fs::remove_dir_all(&unfinished)?;
-        }
-        fs::create_dir_durable(wanted.dir)?;
-        make(wanted, &unfinished)?;
-        std::fs::rename(&unfinished, &folder)?;
+/// A fabric that was just created. It is removed again if its members do not start, so that the
+/// next try can have other options.
+#[derive(Debug)]
+pub(crate) struct FirstStart {
+    rollback: Rollback,
+    began: Instant,
+    /// Keeps a second `outrider up` from using a fabric that may still be removed.
+    lock: DirLock,
+    locked: PathBuf,
+}
+
+impl FirstStart {
+    /// Keeps the fabric.
+    pub(crate) fn succeeded(self) {
+        self.unlock();
     }
+
+    /// Removes the fabric. Its members must have stopped.
+    pub(crate) fn failed(self) {
+        if self.began.elapsed() < ROLLBACK_PERIOD {
+            self.rollback.empty_folders();
+        }
+        self.unlock().remove_empty_folders();
+    }
+
+    fn unlock(self) -> Rollback {
+        drop(self.lock);
+        // A folder that stays is harmless.
+        let _ = std::fs::remove_dir_all(&self.locked);
+        self.rollback
+    }
+}
+
+/// Finds or creates the fabric of this machine.
+pub(crate) fn prepare(wanted: &Wanted<'_>) -> Result<(Site, Option<FirstStart>), Failure> {
+    let (folder, locked) = (wanted.dir.join("fabric"), wanted.dir.join("first-start"));
+    if !folder.exists() || locked.exists() {
+        let mut rollback = Rollback::default();
+        rollback.creates(wanted.dir);
+        fs::create_dir_durable(&locked)?;
+        let lock = DirLock::acquire(&locked)?;
+        let mut first = FirstStart { rollback, began: Instant::now(), lock, locked };
+        if !folder.exists() {
+            let made = create(wanted, &folder, &mut first.rollback).and_then(|()| load(&folder));
+            return match made {
+                Ok(site) => Ok((site, Some(first))),
+                Err(failure) => {
+                    first.failed();
+                    Err(failure)
+                }
+            };
+        }
+        first.succeeded();
+    }
+    let site = load(&folder)?;
+    has_folders(&site, wanted.storage)?;
+    Ok((site, None))
+}
+
+fn create(wanted: &Wanted<'_>, folder: &Path, rollback: &mut Rollback) -> Result<(), Failure> {
+    // The folder has another name until it is complete. So an interrupted start leaves no partial
+    // fabric.
+    let unfinished = wanted.dir.join("fabric.unfinished");
+    if unfinished.exists() {
+        std::fs::remove_dir_all(&unfinished)?;
+    }
+    for folder in wanted.storage.iter().map(PathBuf::as_path).chain([&*unfinished, folder]) {
+        rollback.fills(folder);
+    }
+    for name in ["images", "vms"] {
+        rollback.creates(&wanted.dir.join(name));
+    }
+    make(wanted, &unfinished)?;
+    Ok(std::fs::rename(&unfinished, folder)?)
+}
+
+fn load(folder: &Path) -> Result<Site, Failure> {
     let file = folder.join(FILE);
     if !file.exists() {
         return Err(Failure::refused(format!("{} was not made by `outrider up`", folder.display()))
@@ -75,10 +140,7 @@ pub(crate) fn prepare(wanted: &Wanted<'_>) -> Result<(Site, bool), Failure> {
     for path in files.chain(&mut site.storage).chain([&mut site.operator]) {
         *path = folder.join(&*path);
     }
-    if !is_new {
-        has_folders(&site, wanted.storage)?;
-    }
-    Ok((site, is_new))
+    Ok(site)
 }
 
 fn make(wanted: &Wanted<'_>, dir: &Path) -> Result<(), Failure> {
@@ -168,10 +230,12 @@ mod tests {
         let storage = [disk.clone()];
         let wanted = Wanted { dir: &base, storage: &storage, host: "kvm 1", address: &address };
         std::fs::create_dir_all(base.join("fabric.unfinished/ca")).expect("an interrupted start");
-        let (made, is_new) = prepare(&wanted).expect("made");
-        assert!(is_new);
-        let (found, is_new) = prepare(&Wanted { storage: &[], ..wanted }).expect("found");
-        assert_eq!((found, is_new), (made.clone(), false));
+        let (made, first) = prepare(&wanted).expect("made");
+        let second = prepare(&wanted).expect_err("the first start may still be rolled back");
+        assert!(second.sentence().contains("is in use"), "{second:?}");
+        first.expect("it is new").succeeded();
+        let (found, first) = prepare(&Wanted { storage: &[], ..wanted }).expect("found");
+        assert_eq!((found, first.is_some()), (made.clone(), false));
 
         let load =
             |path: &Path| -> outrider_storage::Config { config::load(path).expect("a file") };

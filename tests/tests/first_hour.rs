@@ -12,27 +12,27 @@ use outrider_tests::running::Running;
 use serde_json::Value;
 
 /// 12 MiB that are not compressible.
-fn content() -> Vec<u8> {
+pub(crate) fn content() -> Vec<u8> {
     let mut content = vec![0; 12 << 20];
     blake3::Hasher::new().update(b"a disk").finalize_xof().fill(&mut content);
     content
 }
 
 /// Runs commands as an operator whose configuration file is set in the environment.
-struct Shell(std::path::PathBuf);
+pub(crate) struct Shell(pub(crate) std::path::PathBuf);
 
 impl Shell {
-    fn run(&self, args: &[&str]) -> Outcome {
+    pub(crate) fn run(&self, args: &[&str]) -> Outcome {
         run(args, &[("OUTRIDER_CONFIG", self.0.as_os_str())])
     }
 
-    fn good(&self, args: &[&str]) -> Value {
+    pub(crate) fn good(&self, args: &[&str]) -> Value {
         let outcome = self.run(&[args, &["--json"]].concat());
         assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
         outcome.json()
     }
 
-    async fn knows(&self, vm: &str) {
+    pub(crate) async fn knows(&self, vm: &str) {
         eventually("the VM is known", async || {
             let vms = self.run(&["vm", "list", "--json"]);
             if vms.stdout.contains(vm) { Ok(()) } else { Err(format!("{vms:?}")) }
@@ -40,14 +40,14 @@ impl Shell {
         .await;
     }
 
-    fn back_up_and_restore(&self, vm: &str, copy: &str) {
+    pub(crate) fn back_up_and_restore(&self, vm: &str, copy: &str) {
         self.good(&["backup", "run", "--vm", vm, "--wait"]);
         self.good(&["restore", "--vm", vm, "--name", copy, "--wait"]);
     }
 }
 
 /// Asserts that the restored VM's disk equals the disk that was backed up.
-fn assert_restored(sockets: &Path, copy: &str, disk: &Path) {
+pub(crate) fn assert_restored(sockets: &Path, copy: &str, disk: &Path) {
     let definition = std::fs::read(sockets.join(format!("{copy}.json"))).expect("defined");
     let definition: Value = serde_json::from_slice(&definition).expect("JSON");
     let restored = definition["disks"][0]["path"].as_str().expect("a path");
@@ -170,6 +170,25 @@ async fn the_files_of_a_new_fabric_start_as_they_are() {
         }
     })
     .await;
+}
+
+#[test]
+fn a_failed_init_or_first_start_leaves_nothing_behind() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let at = |path: &str| dir.path().join(path).display().to_string();
+    let fails = |args: &[&str], why: &str| {
+        let outcome = run(args, &[]);
+        assert!(outcome.code != Some(0) && outcome.stderr.contains(why), "{outcome:?}");
+        let left: Vec<_> = std::fs::read_dir(dir.path()).expect("a folder").flatten().collect();
+        assert!(left.is_empty(), "{args:?} left {left:?}");
+    };
+    fails(&["fabric", "init", "--dir", &at("a/b"), "--node", "x", "--node", "../y"], "slashes");
+    fails(&["fabric", "init", "--dir", &at(""), "--node", "x", "--node", "x"], "exists");
+    fails(&["up", "--dir", &at("a/b"), "--address", "127.0.90.3", "--name", ".x"], "slashes");
+
+    let _taken = std::net::TcpListener::bind("127.0.90.3:9801").expect("a port");
+    let up = ["up", "--dir", &at("site"), "--storage-dir", &at("disk"), "--name", "kvm1"];
+    fails(&[&up[..], &["--address", "127.0.90.3"]].concat(), "127.0.90.3:9801");
 }
 
 #[test]
