@@ -77,7 +77,8 @@ spec:
       initContainers:
         - name: identity
           {{- include "outrider.job.container" $ | nindent 10 }}
-          command: [cp, -RLf, /etc/outrider/identities/$(OUTRIDER_NAME)/., /etc/outrider/identity]
+          # The copies belong to the pod's user, so its group must not be able to read them.
+          command: [sh, -c, 'umask 077 && exec cp -RLf "$0" "$1"', /etc/outrider/identities/$(OUTRIDER_NAME)/., /etc/outrider/identity]
           env:
             - name: OUTRIDER_NAME
               valueFrom:

@@ -172,7 +172,8 @@ pub fn addresses<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<String>, D::E
     }
 }
 
-/// Replaces `${NAME}` outside of comment lines. Line numbers do not change.
+/// Replaces `${NAME}` outside of comment lines. Line numbers do not change. A line break at
+/// the end of a value is dropped: files and Kubernetes Secrets often have one.
 ///
 /// # Errors
 /// [`ConfigError::Variable`] for the first variable without a value.
@@ -193,7 +194,7 @@ pub fn substitute(
                     variable: variable.to_owned(),
                 })?;
                 result.push_str(before);
-                escape_into(&mut result, &value);
+                escape_into(&mut result, value.trim_end_matches(['\r', '\n']));
                 rest = after;
             }
         }
@@ -416,6 +417,14 @@ mod tests {
             "storage.toml:1: the environment variable OUTRIDER_NAM is not set; \
              set it or remove ${OUTRIDER_NAM}"
         );
+    }
+
+    #[test]
+    fn a_line_break_at_the_end_of_a_variable_is_not_part_of_its_value() {
+        for (value, expected) in [("a\n", "a"), ("a\r\n", "a"), ("a\nb ", "a\\u000Ab ")] {
+            let text = substitute(Path::new("f"), "${X}", |_| Some(value.to_owned()));
+            assert_eq!(text.expect("it is set"), expected);
+        }
     }
 
     #[test]
