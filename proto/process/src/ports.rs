@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -93,22 +94,33 @@ pub fn bind_udp(address: SocketAddr, setting: &str) -> Result<UdpSocket, BindErr
 
 /// An address for a process that is about to start, free for TCP and UDP. Each call returns another
 /// port, from below the range that systems assign by themselves. So no outgoing connection takes it
-/// before the process listens, or while it restarts.
+/// before the process listens, or while it restarts. Neither does another program that calls this
+/// function: each reserves blocks of ports, by holding the first port of a block until it exits.
 ///
 /// # Errors
 /// No port is free.
 pub fn unused(ip: IpAddr) -> io::Result<SocketAddr> {
-    const FIRST: u16 = 20_000;
-    const COUNT: u32 = 10_000;
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
-    // Programs that run at the same time start at different ports.
-    let start = std::process::id().wrapping_mul(3_821);
-    let next = |_| start.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed)) % COUNT;
-    (0..COUNT)
-        .map(next)
-        .filter_map(|offset| Some(SocketAddr::new(ip, FIRST + u16::try_from(offset).ok()?)))
-        .find(|at| std::net::TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok())
-        .ok_or_else(|| io::Error::other(format!("no port between 20000 and 29999 of {ip} is free")))
+    const BLOCK: u16 = 20;
+    static RESERVED: Mutex<(Vec<UdpSocket>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let (held, ports) = &mut *reserved;
+    let is_free =
+        |at: &SocketAddr| std::net::TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
+    // A start that differs between programs avoids the ports that have just been in use.
+    let blocks = (20_000..30_000).step_by(BLOCK.into());
+    let start = std::process::id() as usize % blocks.len();
+    let mut blocks = blocks.clone().skip(start).chain(blocks.take(start));
+    let hold = |first: u16| Some((UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?, first));
+    loop {
+        if let Some(address) = ports.map(|port| SocketAddr::new(ip, port)).find(is_free) {
+            return Ok(address);
+        }
+        let (socket, first) = blocks.find_map(hold).ok_or_else(|| {
+            io::Error::other(format!("no port between 20000 and 29999 of {ip} is free"))
+        })?;
+        held.push(socket);
+        *ports = first + 1..first + BLOCK;
+    }
 }
 
 /// The content of the file that a process started with `--ready-file PATH` writes once it serves
