@@ -248,13 +248,12 @@ mod tests {
         std::fs::copy("/bin/true", &program).expect("a program");
         let file = dir.path().join(UNIT);
         std::fs::write(&file, unit(&program, &dir.path().join("node.toml"))).expect("written");
+        if !outrider_prerequisites::have(&["systemd-analyze"]) {
+            return;
+        }
         let verified =
             std::process::Command::new("systemd-analyze").arg("verify").arg(&file).output();
-        let Ok(output) = verified else {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "systemd-analyze is missing");
-            eprintln!("SKIPPED: no systemd-analyze here");
-            return;
-        };
+        let output = verified.expect("systemd-analyze runs");
         let said = String::from_utf8_lossy(&output.stderr);
         // Other broken units of this machine do not matter here.
         let ours: Vec<&str> = said.lines().filter(|line| line.contains("outrider")).collect();

@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
@@ -26,32 +26,10 @@ pub struct Browser {
     _profile: TempDir,
 }
 
-/// Whether Chromium and its driver are installed. If `OUTRIDER_CI` is set, they must be.
+/// Whether Chromium, its driver and curl are installed. If not, the test is reported as skipped.
 #[must_use]
 pub fn is_there() -> bool {
-    let works =
-        |tool: &str| Command::new(tool).arg("--version").output().is_ok_and(|o| o.status.success());
-    let found = works("chromium") && works("chromedriver");
-    if !found {
-        println!("SKIPPED: chromium and chromedriver are not installed");
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "chromium is not installed");
-    }
-    found
-}
-
-/// The file of axe-core, which `.ci/tools axe` fetches once.
-fn axe() -> Option<PathBuf> {
-    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/tools");
-    let fetched =
-        Command::new(tools).arg("axe").stdout(Stdio::null()).stderr(Stdio::null()).status();
-    let cache = outrider_qemulab::install::tools();
-    let file = cache?.join("axe/axe.min.js");
-    if fetched.is_ok_and(|status| status.success()) && file.exists() {
-        return Some(file);
-    }
-    assert!(std::env::var_os("OUTRIDER_CI").is_none(), ".ci/tools axe failed");
-    println!("SKIPPED in part: axe-core cannot be had here");
-    None
+    outrider_prerequisites::have(&["chromium", "chromedriver", "curl"])
 }
 
 /// The port that the driver has chosen, read from its output.
@@ -253,10 +231,11 @@ impl Browser {
     }
 
     /// What hinders people with disabilities on the page, as axe-core finds it: serious faults only.
-    /// `None` if axe-core cannot be had here.
+    /// `None` if axe-core is not installed.
     #[must_use]
     pub fn barriers(&self) -> Option<Vec<String>> {
-        let axe = std::fs::read_to_string(axe()?).expect("axe-core");
+        let axe = std::fs::read_to_string(outrider_prerequisites::cached("axe/axe.min.js")?)
+            .expect("axe-core");
         self.script(&axe).expect("it loads");
         let script = "const done = arguments[0]; axe.run().then((found) => done(found.violations.filter((one) => \
                       ['serious', 'critical'].includes(one.impact)).map((one) => `${one.id}: ${one.nodes[0].html}`)))";

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use outrider_qemulab::install::program;
+use outrider_prerequisites::have;
 
 /// The QEMU process. It ends when this value is dropped.
 #[derive(Debug)]
@@ -15,19 +15,17 @@ pub struct IdleVm {
 
 impl IdleVm {
     /// Starts a VM with a disk of this content, and its monitor in `sockets`. If QEMU is missing,
-    /// prints that the test is skipped and returns `None`; in CI it panics.
+    /// the test is reported as skipped.
     #[must_use]
     pub fn start(dir: &Path, sockets: &Path, name: &str, content: &[u8]) -> Option<Self> {
-        let Some(qemu) = program("qemu-system-x86_64") else {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "QEMU is missing");
-            println!("SKIPPED: QEMU is missing");
+        if !have(&["qemu-system-x86_64", "qemu-img", "qemu-nbd"]) {
             return None;
-        };
+        }
         let disk = dir.join(format!("{name}.raw"));
         std::fs::write(&disk, content).expect("a disk");
         std::fs::create_dir_all(sockets).expect("a folder");
         let monitor = sockets.join(format!("{name}.qmp"));
-        let child = Command::new(qemu)
+        let child = Command::new("qemu-system-x86_64")
             .args([
                 "-S",
                 "-M",

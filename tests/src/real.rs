@@ -17,18 +17,10 @@ use crate::fabric::{Core, Folder, MIB, Plan, settled};
 use crate::operator::Operator;
 use crate::process::Process;
 
-/// Finds everything that real VMs need. If something is missing, prints that the test is skipped
-/// and returns `None`; in CI it panics.
+/// Finds everything that real VMs need. If something is missing, the test is reported as skipped.
 #[must_use]
 pub fn installation() -> Option<Installation> {
-    match Installation::find(None) {
-        Ok(found) => Some(found),
-        Err(missing) => {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "{missing}");
-            println!("SKIPPED: {missing}");
-            None
-        }
-    }
+    Installation::for_test()
 }
 
 /// A fabric over real VMs.
@@ -78,7 +70,7 @@ impl RealFabric {
         let network = match Network::new(&hosts) {
             Ok(network) => Some(network),
             Err(reason) => {
-                println!("ON LOOPBACK: hosts cannot have namespaces here: {reason}");
+                outrider_prerequisites::unsupported(format!("network namespaces ({reason})"));
                 None
             }
         };

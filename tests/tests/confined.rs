@@ -30,6 +30,9 @@ async fn with_history(fabric: &Fabric, vm: &str, group: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_person_confined_to_groups_finds_no_trace_of_other_vms() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let mut fabric = Fabric::start(Plan::default()).await;
     let address = console(&mut fabric, 0).await;
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));

@@ -63,6 +63,9 @@ fn filled(path: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let mut fabric = Fabric::start(Plan::default()).await;
     let address = console(&mut fabric, 0).await;
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
@@ -150,6 +153,9 @@ async fn each_call_refuses_strangers_bad_input_and_roles_that_are_too_low() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_console_takes_connections_without_a_client_certificate() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let fabric = Fabric::start(Plan::default()).await;
     let address = fabric.addresses[0].parse().expect("an address");
     let client = Client::new(address, &fabric.identity(Role::Operator, "op"));
@@ -175,6 +181,9 @@ async fn only_the_console_takes_connections_without_a_client_certificate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_coordinator_answers_and_says_when_none_leads() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let mut fabric = Fabric::start(Plan { coordinators: 3, ..Plan::default() }).await;
     fabric.vm("web <i>1</i>", "alpha", 16 * MIB).await;
     let password = user(&fabric, "op", "operator").await;

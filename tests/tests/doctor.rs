@@ -76,6 +76,9 @@ async fn processes_that_run_are_healthy_and_one_without_the_others_is_not() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_qemu_host_is_reported_which_vms_are_backed_up() {
+    if !outrider_prerequisites::have(&["qemu-img", "qemu-nbd"]) {
+        return;
+    }
     let fabric = Fabric::start(Plan::default()).await;
     let vms = fabric.dir().join("vms");
     let (seen, hidden) = (vms.join("outrider"), vms.join("others"));

@@ -34,7 +34,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("outrider-lab", &["outrider-disk", "outrider-wmi", "outrider-process"]),
-    ("outrider-qemulab", &[]),
+    ("outrider-qemulab", &["outrider-prerequisites"]),
+    ("outrider-prerequisites", &[]),
 ];
 
 /// Third-party packages that must not become a dependency of a package, even indirectly, with the

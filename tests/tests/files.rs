@@ -81,7 +81,7 @@ async fn from_the_console(fabric: &Fabric, address: SocketAddr, point: &str, fst
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
-    if !have_tools() {
+    if !have_tools() || !outrider_prerequisites::have(&["curl"]) {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary folder");

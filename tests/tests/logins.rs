@@ -42,6 +42,9 @@ fn refusal(answer: &Answer) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_factor_is_asked_for_once_it_is_proven_and_each_code_is_good_once() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let mut fabric = Fabric::start(Plan::default()).await;
     let address = console(&mut fabric, 0).await;
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
@@ -160,6 +163,9 @@ fn by_provider(stranger: &Client, change: impl Fn(&mut Value)) -> Answer {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_identity_provider_lets_in_whom_it_proves_with_the_role_of_their_groups() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let provider = Provider::start();
     let (fabric, address) = with_provider(&provider).await;
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
@@ -201,6 +207,9 @@ async fn an_identity_provider_lets_in_whom_it_proves_with_the_role_of_their_grou
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_by_provider_cannot_be_taken_over_and_works_in_a_browser() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let provider = Provider::start();
     let (fabric, address) = with_provider(&provider).await;
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));

@@ -37,6 +37,8 @@ mod incremental;
 mod install;
 mod instant;
 mod keeping;
+#[cfg(target_os = "linux")]
+mod kubernetes;
 mod layout;
 mod leaving;
 mod logins;

@@ -81,9 +81,7 @@ impl Drop for Prometheus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
-    if Command::new("prometheus").arg("--version").output().is_err() {
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "prometheus is not installed");
-        eprintln!("SKIPPED: prometheus is not installed");
+    if !outrider_prerequisites::have(&["prometheus", "curl"]) {
         return;
     }
     let mut fabric = Fabric::start(Plan::default()).await;

@@ -22,18 +22,7 @@ const SWAP: (u64, u64) = (33 * MIB, 6 * MIB);
 const SIZE: u64 = 40 * MIB;
 
 pub(crate) fn have_tools() -> bool {
-    let here = |tool: &&&str| {
-        ["/usr/sbin", "/usr/bin", "/sbin"].iter().any(|d| Path::new(d).join(tool).exists())
-    };
-    let missing: Vec<_> = TOOLS.iter().filter(|t| !here(t)).collect();
-    assert!(
-        missing.is_empty() || std::env::var_os("OUTRIDER_CI").is_none(),
-        "missing: {missing:?}"
-    );
-    if !missing.is_empty() {
-        eprintln!("SKIPPED: needs {missing:?}");
-    }
-    missing.is_empty()
+    outrider_prerequisites::have(&TOOLS)
 }
 
 fn run(tool: &str, args: &[&str]) {

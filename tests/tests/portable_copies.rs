@@ -34,6 +34,9 @@ pub(crate) fn damage(dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removable_disk_and_the_recovery_kit_bring_a_vm_back_when_all_else_is_gone() {
+    if !outrider_prerequisites::have(&["qemu-img", "qemu-nbd"]) {
+        return;
+    }
     let mut fabric = Fabric::start(Plan::default()).await;
     let kit = fabric.recovery_kit().await;
     fabric.vm(VM, "alpha", 64 * MIB).await;

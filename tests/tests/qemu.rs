@@ -235,7 +235,7 @@ async fn a_guest_is_thawed_though_its_agent_hangs_and_frozen_points_need_no_repl
     fabric.vm_with(NewVm { name, host, disks, shape: Shape::Blockdev, agent: true }).await;
     let vm = fabric.cluster.vm("frozen").expect("it runs");
     if !vm.guest.ready().await.expect("it is up").agent {
-        println!("SKIPPED: no qemu-ga for the guest; `.ci/tools guest` gets it");
+        outrider_prerequisites::missing("qemu-ga for the guest");
         return;
     }
     vm.guest.write(1, 2 * MIB).await.expect("it writes");

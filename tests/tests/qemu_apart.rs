@@ -155,7 +155,7 @@ async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_
     let Some(installation) = installation() else { return };
     let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
     if fabric.cluster.network().is_none() {
-        println!("SKIPPED: there is no link to break");
+        // `start_apart` has reported the skip.
         return;
     }
     fabric.vm("castaway", "alpha", Shape::Blockdev).await;
@@ -189,7 +189,7 @@ async fn a_vm_whose_last_bytes_were_lost_in_a_migration_in_a_backup_continues_at
     let Some(installation) = installation() else { return };
     let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
     if fabric.cluster.network().is_none() {
-        println!("SKIPPED: there is no link to break");
+        // `start_apart` has reported the skip.
         return;
     }
     fabric.vm("limbo", "alpha", Shape::Blockdev).await;

@@ -48,7 +48,7 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
             "{reported}"
         );
     } else {
-        println!("SKIPPED: no qemu-ga for the guest; `.ci/tools guest` gets it");
+        outrider_prerequisites::missing("qemu-ga for the guest");
     }
 
     // The root file system of the next VM is damaged, so that its kernel panics.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use outrider_prerequisites::{cached, have, have_qemu_iscsi};
 use outrider_process::identity::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
@@ -14,6 +15,8 @@ use tokio::process::{Child, Command};
 
 use crate::keeping::{done, refused};
 use crate::portable_copies::text;
+
+const QEMU_TOOLS: [&str; 3] = ["qemu-img", "qemu-io", "qemu-nbd"];
 
 fn start(command: &mut Command) -> Child {
     command
@@ -90,11 +93,14 @@ async fn assert_holds(fabric: &Fabric, url: &str, expected: &[u8]) {
 
 /// Where `.ci/tools iscsi` unpacks tgt.
 fn tgt() -> PathBuf {
-    outrider_qemulab::install::tools().expect("a cache").join("tgt/usr/sbin")
+    outrider_prerequisites::tool_cache().expect("a cache").join("tgt/usr/sbin")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_killed() {
+    if !have(&QEMU_TOOLS) {
+        return;
+    }
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
     let point = fabric.operator.backed_up("web", BackupKind::Full).await;
@@ -132,10 +138,11 @@ async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_kille
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
     if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-        return eprintln!("SKIPPED: an iSCSI target needs root and FUSE");
+        return outrider_prerequisites::unsupported("root and FUSE");
     }
-    if !tgt().exists() && std::env::var_os("OUTRIDER_CI").is_none() {
-        return eprintln!("SKIPPED: run .ci/tools iscsi");
+    let gateway_runs = have(&QEMU_TOOLS) && have(&["nbdfuse", "fusermount3"]);
+    if !gateway_runs || cached("tgt").is_none() || !have_qemu_iscsi() {
+        return;
     }
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;

@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use outrider_lab::Comparison;
+use outrider_prerequisites::program;
 use outrider_process::identity::Role;
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_qemulab::install::program;
 use outrider_qemulab::process::Process;
 use outrider_tests::binary::outrider;
 use outrider_tests::fabric::{MIB, free_address};

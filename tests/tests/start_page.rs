@@ -39,9 +39,7 @@ fn the_commands_of_the_start_page_work() {
     let namespaces =
         Command::new("unshare").args(["--user", "--map-root-user", "--mount", "true"]).status();
     if !namespaces.is_ok_and(|status| status.success()) {
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "namespaces are not permitted here");
-        println!("SKIPPED: namespaces are not permitted here");
-        return;
+        return outrider_prerequisites::unsupported("the right to make user and mount namespaces");
     }
     let dir = tempfile::tempdir().expect("a folder");
     let (machines, tools) = (dir.path().join("machines"), dir.path().join("tools"));

@@ -72,11 +72,7 @@ async fn every_process_exposes_metrics_that_prometheus_understands_and_says_that
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("watched", "alpha", 16 * MIB).await;
     fabric.operator.backed_up("watched", BackupKind::Full).await;
-    let promtool = Command::new("promtool").arg("--version").output().is_ok();
-    if !promtool {
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "promtool is not installed");
-        eprintln!("SKIPPED in part: promtool is not installed; see docs/testing.md");
-    }
+    let promtool = outrider_prerequisites::have(&["promtool"]);
     let Fabric { coordinators, storage, agents, .. } = &mut fabric;
     for process in coordinators.iter_mut().chain(storage).chain(agents) {
         let name = process.name().to_owned();

@@ -1,6 +1,6 @@
 //! The agent as a Windows program (under Wine, or on Windows itself), with coordinators, storage
 //! nodes and the simulated cluster on this machine. `.ci/windows` builds the program and sets its
-//! path. Without it the tests are skipped.
+//! path. It runs these tests.
 
 use outrider_lab::DiskSource;
 use outrider_process::identity::Role;
@@ -10,25 +10,14 @@ use outrider_tests::fabric::{DAY, MIB, identity_dir};
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, http};
 
-/// The program, or `None` after printing why the test is skipped.
-fn windows_program(test: &str) -> Option<Program> {
-    let program = Program::windows();
-    if program.is_none() {
-        eprintln!("SKIPPED {test}: OUTRIDER_WINDOWS_EXE names no agent (run .ci/windows)");
-    }
-    program
-}
-
 /// Long leases, because Wine starts slowly and makes many calls slower.
 fn plan() -> Plan {
     Plan { lease_ms: [8000, 1000, 5000], ..Plan::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn a_windows_agent_backs_up_and_restores_a_vm_and_hands_over_to_a_linux_one() {
-    if windows_program("backup and restore").is_none() {
-        return;
-    }
     let fabric = Fabric::start(Plan { windows_hosts: vec!["alpha".into()], ..plan() }).await;
     let vm = "장부 books";
     let disks = vec![
@@ -50,24 +39,25 @@ async fn a_windows_agent_backs_up_and_restores_a_vm_and_hands_over_to_a_linux_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn a_windows_agent_restores_files_into_a_vm_and_onto_its_host() {
-    if windows_program("files").is_some() && crate::page_files::have_tools() {
+    if crate::page_files::have_tools() {
         crate::files_by_hosts::both_ways(Plan { windows_hosts: vec!["alpha".into()], ..plan() })
             .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn a_windows_agent_serves_the_disks_of_a_vm_that_runs_at_once() {
-    if windows_program("instant recovery").is_some() {
-        let plan = Plan { windows_hosts: vec!["alpha".into()], ..plan() };
-        crate::instant::a_copy_runs_at_once(plan, false).await;
-    }
+    let plan = Plan { windows_hosts: vec!["alpha".into()], ..plan() };
+    crate::instant::a_copy_runs_at_once(plan, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn on_a_windows_without_hyperv_the_agent_joins_and_says_what_is_missing() {
-    let Some(program) = windows_program("no Hyper-V") else { return };
+    let program = Program::windows().expect("OUTRIDER_WINDOWS_EXE names it");
     let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..plan() }).await;
     let dir = fabric.dir().to_owned();
     let identity = identity_dir(&dir, Role::Node, "omega");

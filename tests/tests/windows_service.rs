@@ -22,7 +22,7 @@ struct Machine {
 
 impl Machine {
     fn new(dir: &Path, program: PathBuf) -> Self {
-        let tools = outrider_qemulab::install::tools().expect("a cache");
+        let tools = outrider_prerequisites::tool_cache().expect("a cache");
         let prefix = dir.join("windows");
         let copied = Command::new("cp")
             .args([OsStr::new("-a"), OsStr::new("--reflink=auto")])
@@ -83,11 +83,9 @@ fn windows_path(path: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn the_agent_lives_and_leaves_as_a_service_of_windows() {
-    let Some(program) = std::env::var_os("OUTRIDER_WINDOWS_EXE").map(PathBuf::from) else {
-        eprintln!("SKIPPED: OUTRIDER_WINDOWS_EXE names no program; .ci/windows builds one");
-        return;
-    };
+    let program = PathBuf::from(std::env::var_os("OUTRIDER_WINDOWS_EXE").expect("it is named"));
     let plan = Plan { unmanned: vec!["gamma".to_owned()], ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;
     let machine = Machine::new(fabric.dir(), program);

@@ -70,7 +70,7 @@ mod tests {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(&content).expect("written");
         if read(&file, 0, BLOCK).is_none() {
-            return eprintln!("SKIPPED: this file system has no way past its cache");
+            return outrider_prerequisites::unsupported("a file system with direct I/O");
         }
         for range in [1..2, BLOCK - 1..BLOCK + 1, 7..content.len(), 3 * BLOCK..content.len()] {
             let found = read(&file, range.start as u64, range.len());

@@ -81,14 +81,7 @@ async fn a_taken_port_names_the_setting() {
 /// Uses a real Prometheus if one is installed; `.ci/tools` installs it.
 #[tokio::test]
 async fn prometheus_takes_what_we_expose() {
-    let installed = std::process::Command::new("prometheus")
-        .arg("--version")
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status();
-    if installed.is_err() {
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "prometheus is not installed");
-        eprintln!("SKIPPED: prometheus is not installed");
+    if !outrider_prerequisites::have(&["prometheus", "promtool"]) {
         return;
     }
     let group = TaskGroup::new("test");

@@ -26,7 +26,8 @@ const ADDRESSES: [&str; 6] =
     ["10.77.0.1/16", "10.78.0.1/16", "10.79.0.1/16", "fd77::1/64", "fd78::1/64", "fd79::1/64"];
 
 fn ip(args: &str) {
-    let status = Command::new("ip").args(args.split(' ')).status().expect("iproute2");
+    let program = outrider_prerequisites::program("ip").expect("found before");
+    let status = Command::new(program).args(args.split(' ')).status().expect("iproute2");
     assert!(status.success(), "ip {args}");
 }
 
@@ -40,10 +41,12 @@ fn in_namespace(test: &str) -> bool {
         }
         return true;
     }
+    if !outrider_prerequisites::have(&["ip", "unshare"]) {
+        return false;
+    }
     let permitted = Command::new("unshare").args(["-rn", "true"]).output();
     if !permitted.is_ok_and(|o| o.status.success()) {
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "unshare -rn is not permitted here");
-        eprintln!("SKIPPED: this user may not make network namespaces");
+        outrider_prerequisites::unsupported("the right to make network namespaces");
         return false;
     }
     let status = Command::new("unshare")

@@ -38,7 +38,7 @@ pub fn create(path: &Path, format: Format, size: u64) -> Result<(), Error> {
     let file = File::create(&raw).map_err(Error::file("making", &raw))?;
     file.set_len(size).map_err(Error::file("sizing", &raw))?;
     drop(file);
-    let mke2fs = crate::install::program("mke2fs").unwrap_or_else(|| "mke2fs".into());
+    let mke2fs = outrider_prerequisites::program("mke2fs").unwrap_or_else(|| "mke2fs".into());
     // Writes all tables now, because an idle guest must not write by itself.
     let options = "lazy_itable_init=0,lazy_journal_init=0,root_owner=0:0";
     run(Command::new(mke2fs).args(["-q", "-F", "-t", "ext4", "-E", options]).arg(&raw))?;
@@ -86,7 +86,7 @@ pub fn check_file_system(
     scratch: &Path,
 ) -> Result<Option<String>, Error> {
     snapshot(image, format, scratch)?;
-    let e2fsck = crate::install::program("e2fsck").unwrap_or_else(|| "e2fsck".into());
+    let e2fsck = outrider_prerequisites::program("e2fsck").unwrap_or_else(|| "e2fsck".into());
     // Replays the journal as a mount would. After that there must be nothing left to correct.
     let replay = run(Command::new(&e2fsck).args(["-E", "journal_only", "-p"]).arg(scratch));
     let checked = run(Command::new(&e2fsck).args(["-f", "-n"]).arg(scratch));

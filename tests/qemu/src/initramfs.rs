@@ -11,13 +11,18 @@ use crate::modules;
 /// The guest's static program; empty if it could not be built.
 const GUEST: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/guest"));
 
+/// Whether `build.rs` could compile the guest's program.
+pub(crate) fn has_guest() -> bool {
+    !GUEST.is_empty()
+}
+
 /// Builds the guest's initramfs for this installation: the guest's program, the kernel's modules,
 /// and the guest agent with its libraries.
 ///
 /// # Errors
 /// [`Error::Missing`] if this build has no guest program, and errors of the files.
 pub fn build(installation: &Installation) -> Result<Vec<u8>, Error> {
-    if GUEST.is_empty() {
+    if !has_guest() {
         return Err(Error::Missing {
             what: "the guest's program".to_owned(),
             remedy: "build outrider on x86-64 Linux with the static C library (package libc6-dev)"
@@ -156,9 +161,7 @@ mod tests {
             .stderr(Stdio::null())
             .spawn();
         let Ok(mut cpio) = started else {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "busybox-static is missing");
-            println!("SKIPPED: busybox is not installed");
-            return;
+            return outrider_prerequisites::missing("busybox");
         };
         cpio.stdin.take().expect("a pipe").write_all(&bytes).expect("written");
         let output = cpio.wait_with_output().expect("it ends");

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use outrider_prerequisites::{program, tool_cache};
+
 use crate::error::{Error, run};
 
 /// Oldest QEMU version that the tests were run with.
@@ -60,9 +62,29 @@ impl Installation {
             Some(file) => with_modules(file)?,
             None => search()?,
         };
-        let agent = tools().map(|t| t.join("guest/usr/sbin/qemu-ga")).filter(|p| p.exists());
+        let agent = tool_cache().map(|t| t.join("guest/usr/sbin/qemu-ga")).filter(|p| p.exists());
         let agent = agent.or_else(|| program("qemu-ga"));
         Ok(Self { qemu, version, kernel, release, modules, agent })
+    }
+
+    /// As [`Self::find`]. If something is missing, the calling test is reported as skipped.
+    #[must_use]
+    pub fn for_test() -> Option<Self> {
+        match Self::find(None) {
+            Ok(_) if !crate::initramfs::has_guest() => {
+                outrider_prerequisites::unsupported("x86-64 Linux with a static C library");
+                None
+            }
+            Ok(found) => Some(found),
+            Err(Error::Missing { what, .. }) => {
+                outrider_prerequisites::missing(what);
+                None
+            }
+            Err(error) => {
+                outrider_prerequisites::missing(format!("a working QEMU ({error})"));
+                None
+            }
+        }
     }
 }
 
@@ -70,23 +92,6 @@ fn major(version: &str) -> Option<u32> {
     let number =
         version.split_whitespace().find(|w| w.starts_with(|c: char| c.is_ascii_digit()))?;
     number.split('.').next()?.parse().ok()
-}
-
-/// Finds a program in PATH, or in the folders for system administration.
-#[must_use]
-pub fn program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let sbin = ["/usr/sbin", "/sbin"].map(PathBuf::from);
-    std::env::split_paths(&path).chain(sbin).map(|d| d.join(name)).find(|p| p.is_file())
-}
-
-/// The tool cache that `.ci/tools` fills.
-#[must_use]
-pub fn tools() -> Option<PathBuf> {
-    let named = std::env::var_os("OUTRIDER_TOOLS").map(PathBuf::from);
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let home = std::env::var_os("HOME").map(|h| PathBuf::from(h).join(".cache"));
-    named.or_else(|| cache.or(home).map(|c| c.join("outrider-tools")))
 }
 
 /// `DIR/boot/vmlinuz-RELEASE` has its modules in `DIR/lib/modules/RELEASE`.
@@ -109,7 +114,7 @@ fn with_modules(kernel: &Path) -> Result<(PathBuf, String, PathBuf), Error> {
 
 /// The newest readable kernel with modules, from the tool cache or else from this machine.
 fn search() -> Result<(PathBuf, String, PathBuf), Error> {
-    let folders = tools().map(|t| t.join("guest/boot")).into_iter().chain(["/boot".into()]);
+    let folders = tool_cache().map(|t| t.join("guest/boot")).into_iter().chain(["/boot".into()]);
     let mut reasons = Vec::new();
     for folder in folders {
         let entries = std::fs::read_dir(&folder).into_iter().flatten().flatten();
@@ -128,9 +133,10 @@ fn search() -> Result<(PathBuf, String, PathBuf), Error> {
     let why = reasons.first().map(|r| format!(" ({r})")).unwrap_or_default();
     Err(Error::Missing {
         what: format!("a Linux kernel for the guests that can be read{why}"),
-        remedy: "name one with its modules (--kernel DIR/boot/vmlinuz-RELEASE); on Debian: apt-get download \
-                 linux-image-cloud-amd64's package, dpkg -x it to DIR"
-            .to_owned(),
+        remedy:
+            "install one, on Debian with: apt-get install linux-image-cloud-amd64; or name one \
+                 with its modules (--kernel DIR/boot/vmlinuz-RELEASE)"
+                .to_owned(),
     })
 }
 

@@ -158,8 +158,9 @@ mod tests {
         let network = match Network::new(&["a", "b"]) {
             Ok(network) => network,
             Err(reason) => {
-                eprintln!("SKIPPED: {reason}");
-                return;
+                return outrider_prerequisites::unsupported(format!(
+                    "network namespaces ({reason})"
+                ));
             }
         };
         let b = network.address("b").expect("a host");

@@ -7,19 +7,6 @@ use serde_json::json;
 
 const MIB: u64 = 1 << 20;
 
-/// Finds what real VMs need. If something is missing, prints that the test is skipped and returns
-/// `None`; in CI it panics.
-fn installation() -> Option<Installation> {
-    match Installation::find(None) {
-        Ok(found) => Some(found),
-        Err(missing) => {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "{missing}");
-            println!("SKIPPED: {missing}");
-            None
-        }
-    }
-}
-
 fn two_disks(name: &str, shape: Shape) -> NewVm {
     NewVm {
         name: name.to_owned(),
@@ -32,7 +19,7 @@ fn two_disks(name: &str, shape: Shape) -> NewVm {
 
 #[tokio::test]
 async fn a_guest_keeps_its_word_across_migration_and_power_cut() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster =
         Cluster::new(dir.path(), &["alpha", "beta"], &installation).await.expect("a cluster");
@@ -94,11 +81,13 @@ async fn a_guest_keeps_its_word_across_migration_and_power_cut() {
 /// Flips bits in blocks that belong to the guest's data file, as located by ext4's own tool.
 fn spoil(image: &Path) {
     use std::os::unix::fs::FileExt;
-    let output = std::process::Command::new("/usr/sbin/debugfs")
-        .args(["-R", "blocks /data"])
-        .arg(image)
-        .output()
-        .expect("debugfs runs");
+    let output = std::process::Command::new(
+        outrider_prerequisites::program("debugfs").expect("it comes with mke2fs"),
+    )
+    .args(["-R", "blocks /data"])
+    .arg(image)
+    .output()
+    .expect("debugfs runs");
     let list = String::from_utf8_lossy(&output.stdout).into_owned();
     let blocks: Vec<u64> = list.split_whitespace().filter_map(|b| b.parse().ok()).collect();
     assert!(blocks.len() > 100, "{list} {}", String::from_utf8_lossy(&output.stderr));
@@ -116,7 +105,7 @@ fn spoil(image: &Path) {
 
 #[tokio::test]
 async fn a_migration_that_fails_returns_and_every_command_line_works() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster =
         Cluster::new(dir.path(), &["alpha", "beta"], &installation).await.expect("a cluster");
@@ -145,7 +134,7 @@ async fn a_migration_that_fails_returns_and_every_command_line_works() {
 
 #[tokio::test]
 async fn a_guest_at_rest_writes_nothing() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::new(dir.path(), &["alpha"], &installation).await.expect("a cluster");
     let vm = cluster.create(two_disks("web", Shape::Blockdev)).await.expect("it boots");

@@ -1,4 +1,5 @@
 #!/bin/busybox sh
+# shellcheck shell=dash
 # First process of the machines whose plug is pulled. What a machine is for stands in /job.
 /bin/busybox --install -s /bin
 mkdir -p /proc /sys /dev /tmp

@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use outrider_prerequisites::{have, program};
 use outrider_qemulab::initramfs::Archive;
-use outrider_qemulab::install::program;
 use outrider_qemulab::process::Process;
 use outrider_qemulab::{Error, Installation};
 
@@ -37,23 +37,14 @@ pub struct Tools {
 }
 
 impl Tools {
-    /// Finds the tools. If one is missing, prints that the test is skipped and returns `None`; in
-    /// CI it panics.
+    /// Finds the tools. If one is missing, the test is reported as skipped.
     #[must_use]
     pub fn find() -> Option<Self> {
         let installation = crate::real::installation()?;
-        let missing = |tool: &str| {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "{tool} is missing");
-            println!("SKIPPED: {tool} is not installed; `.ci/tools system` gets it");
-        };
-        let Some(busybox) = program("busybox") else {
-            missing("busybox");
-            return None;
-        };
-        if program("mkfs.xfs").is_none() {
-            missing("mkfs.xfs");
+        if !have(&["busybox", "mkfs.xfs"]) {
             return None;
         }
+        let busybox = program("busybox")?;
         Some(Self { installation, busybox })
     }
 

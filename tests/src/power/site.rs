@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use outrider_prerequisites::program;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::{Identity, Role};
 use outrider_process::secret::kek::KeyEncryptionKey;
-use outrider_qemulab::install::program;
 
 use super::disk::{Disk, History};
 use super::machine::{Attached, Machine, Port, Tools};

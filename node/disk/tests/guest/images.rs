@@ -1,31 +1,15 @@
 //! Creates images with external tools, and reads them.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 use outrider_disk::guest::{FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, path};
 use outrider_disk::{DiskError, DiskInfo, RangeSet, RawDisk, ReadDisk};
+pub(crate) use outrider_prerequisites::have;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-
-/// Whether these tools are installed. If not, the test reports it and is skipped; in CI it fails.
-pub(crate) fn have(tools: &[&str]) -> bool {
-    let missing: Vec<&&str> = tools.iter().filter(|t| find(t).is_none()).collect();
-    if missing.is_empty() {
-        return true;
-    }
-    assert!(std::env::var_os("OUTRIDER_CI").is_none(), "missing: {missing:?}; run .ci/tools");
-    eprintln!("SKIPPED: needs {missing:?}");
-    false
-}
-
-fn find(tool: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let more = ["/usr/sbin", "/sbin"].map(PathBuf::from);
-    std::env::split_paths(&path).chain(more).map(|d| d.join(tool)).find(|p| p.is_file())
-}
 
 /// Runs a tool that must succeed, and returns its output.
 pub(crate) fn run(tool: &str, args: &[&str]) -> String {
@@ -36,7 +20,7 @@ pub(crate) fn run(tool: &str, args: &[&str]) -> String {
 pub(crate) fn run_with(tool: &str, args: &[&str], input: &str) -> String {
     use std::io::Write;
     use std::process::Stdio;
-    let program = find(tool).expect("asked for with `have`");
+    let program = outrider_prerequisites::program(tool).expect("asked for with `have`");
     let mut child = Command::new(program)
         .args(args)
         .env("LC_ALL", "C.UTF-8")

@@ -1,5 +1,4 @@
-//! Other implementations that read and write virtual disks. If a tool is missing, the test reports
-//! `SKIPPED`; with `OUTRIDER_CI` set, it fails.
+//! Other implementations that read and write virtual disks.
 
 #![allow(dead_code, reason = "each test program uses some of it")]
 
@@ -27,27 +26,19 @@ with open(out, "wb") as raw:
             raw.write(data)
 "#;
 
-fn works(tool: &str, args: &[&str]) -> bool {
-    Command::new(tool).args(args).output().is_ok_and(|out| out.status.success())
-}
-
-fn is_there(what: &str, found: bool) -> bool {
-    if !found {
-        println!("SKIPPED: {what} is not installed");
-        assert!(std::env::var_os("OUTRIDER_CI").is_none(), "{what} is not installed");
-    }
-    found
-}
-
 /// Whether QEMU's tools are installed.
 pub(crate) fn qemu_is_there() -> bool {
-    let found = works("qemu-img", &["--version"]) && works("qemu-io", &["--version"]);
-    is_there("qemu-img (qemu-utils)", found)
+    outrider_prerequisites::have(&["qemu-img", "qemu-io"])
 }
 
 /// Whether libvhdi is installed.
 pub(crate) fn libvhdi_is_there() -> bool {
-    is_there("libvhdi (python3-libvhdi)", works("/usr/bin/python3", &["-c", "import pyvhdi"]))
+    let imported = Command::new("/usr/bin/python3").args(["-c", "import pyvhdi"]).output();
+    let found = imported.is_ok_and(|out| out.status.success());
+    if !found {
+        outrider_prerequisites::missing("python3-libvhdi");
+    }
+    found
 }
 
 /// Runs a tool that must succeed, and returns its output.

@@ -9,20 +9,7 @@ use std::sync::Arc;
 
 use outrider_disk::{RangeSet, RawDisk};
 use outrider_files::{Choice, GuestSource, Place, Volumes};
-
-/// Whether these tools are installed. If not, the test reports it and is skipped; in CI it fails.
-pub(crate) fn have(tools: &[&str]) -> bool {
-    let there = |tool: &str| {
-        ["/usr/bin", "/usr/sbin", "/bin", "/sbin"].iter().any(|d| Path::new(d).join(tool).is_file())
-    };
-    let missing: Vec<&&str> = tools.iter().filter(|tool| !there(tool)).collect();
-    if missing.is_empty() {
-        return true;
-    }
-    assert!(std::env::var_os("OUTRIDER_CI").is_none(), "missing: {missing:?}; run .ci/tools");
-    eprintln!("SKIPPED: needs {missing:?}");
-    false
-}
+pub(crate) use outrider_prerequisites::have;
 
 /// Runs a tool that must succeed.
 pub(crate) fn run(tool: &str, args: &[&str]) {

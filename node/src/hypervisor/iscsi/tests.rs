@@ -40,9 +40,7 @@ struct Served {
 impl Served {
     /// `None` if the test is skipped.
     async fn new() -> Option<Self> {
-        if Command::new("iscsi-ls").arg("--help").output().await.is_err() {
-            assert!(std::env::var_os("OUTRIDER_CI").is_none(), "libiscsi-bin is missing");
-            eprintln!("SKIPPED: needs libiscsi-bin");
+        if !outrider_prerequisites::have(&["iscsi-ls", "iscsi-test-cu"]) {
             return None;
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -84,6 +82,9 @@ async fn anyone_finds_the_target_and_only_the_secret_opens_it() {
 
 #[tokio::test]
 async fn qemu_writes_and_reads_a_disk_with_many_commands_at_once() {
+    if !outrider_prerequisites::have_qemu_iscsi() {
+        return;
+    }
     let Some(served) = Served::new().await else { return };
     let file = tempfile::NamedTempFile::new().expect("a file");
     let mut bytes = vec![0; 12 << 20];

@@ -38,14 +38,9 @@ fn qemu_at_target() -> OsString {
     std::env::var_os("OUTRIDER_QEMU_TARGET").unwrap_or_else(qemu)
 }
 
-/// Whether QEMU is missing. A test then reports that and passes, except in CI.
+/// Whether QEMU or its tools are missing. The test is then reported as skipped.
 pub(super) fn qemu_is_missing() -> bool {
-    let there = Command::new(qemu()).arg("--version").output().is_ok();
-    assert!(there || std::env::var_os("OUTRIDER_CI").is_none(), "qemu-system-x86_64 is missing");
-    if !there {
-        eprintln!("SKIPPED: qemu-system-x86_64 is not installed");
-    }
-    !there
+    !outrider_prerequisites::have(&[&qemu().to_string_lossy(), "qemu-img", "qemu-io", "qemu-nbd"])
 }
 
 pub(super) fn lease() -> Lease {
