@@ -34,6 +34,7 @@ use outrider_process::identity::Role;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_process::shell::quote;
 use outrider_proto::ids::FabricId;
 use serde_json::json;
 
@@ -269,19 +270,12 @@ struct Issued {
 impl Issued {
     /// The command that starts a process with this identity.
     fn command(&self) -> Option<String> {
-        let config = shell(self.config.as_ref()?);
+        let config = quote(self.config.as_ref()?.display());
         Some(match self.role {
             Role::Operator => format!("export OUTRIDER_CONFIG={config}"),
             role => format!("outrider {} --config {config}", role.as_str()),
         })
     }
-}
-
-/// A path, quoted for a shell.
-fn shell(path: &Path) -> String {
-    let text = path.display().to_string();
-    let plain = |c: char| c.is_alphanumeric() || "/._-:\\".contains(c);
-    if text.chars().all(plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// A new fabric, its members, its recovery kit, and the storage addresses in that kit.

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
+use outrider_process::shell::quote;
 use outrider_proto::rpc;
 use serde_json::json;
 
@@ -159,7 +160,10 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                     "created, but no VM matches now: VMs that match later are backed up. See `outrider vm list`"
                 );
             } else if !json {
-                eprintln!("created; run it now with `outrider backup run --group {name:?}`");
+                eprintln!(
+                    "created; run it now with `outrider backup run --group {}`",
+                    quote(&name)
+                );
             }
         }
         Command::Edit {

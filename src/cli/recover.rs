@@ -9,6 +9,7 @@ use outrider_coordinator::Config;
 use outrider_coordinator::recovery::{self, Found, RebuildError, Search};
 use outrider_process::identity::{Identity, Role};
 use outrider_process::kit::RecoveryKit;
+use outrider_process::shell::quote;
 use serde_json::json;
 
 use super::Done;
@@ -131,7 +132,10 @@ fn next(config: &Path, members: usize) {
     if std::path::absolute(config).is_ok_and(|file| file == config::Role::Coordinator.packaged()) {
         eprintln!("1. start this coordinator: systemctl start outrider-coordinator");
     } else {
-        eprintln!("1. start this coordinator: outrider coordinator --config {}", config.display());
+        eprintln!(
+            "1. start this coordinator: outrider coordinator --config {}",
+            quote(config.display())
+        );
     }
     if members > 1 {
         eprintln!(

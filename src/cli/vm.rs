@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use outrider_process::shell::quote;
 use outrider_proto::rpc;
 use serde_json::json;
 
@@ -147,7 +148,7 @@ async fn release(name: &str, connection: &Connection, json: bool) -> Done {
                 "the host of VM {:?} has not removed the change tracking yet; it continues",
                 vm.name
             ))
-            .hint(format!("See `outrider job list --vm {id}`.")));
+            .hint(format!("See `outrider job list --vm {}`.", quote(&id))));
         }
         tokio::time::sleep(LOOK).await;
         let found = operator.vms(&id).await?;

@@ -11,6 +11,7 @@ use outrider_process::config::load;
 use outrider_process::identity::Identity;
 use outrider_process::leader::LeaderClient;
 use outrider_process::network::Network;
+use outrider_process::shell::quote;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{RetireReply, RetireRequest, RetireStep};
 use outrider_proto::{error_code, status};
@@ -159,7 +160,7 @@ pub(super) async fn left_behind(config: &Path) -> Vec<String> {
         }
         Err(e) => left.push(format!("cannot determine what is left in the hypervisor: {e}")),
     }
-    left.push(format!("the name {name:?} stays taken, and its certificate good, until `outrider host forget {name} --force`"));
+    left.push(format!("the name {name:?} stays taken, and its certificate good, until `outrider host forget {} --force`", quote(&name)));
     left
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_process::shell::quote;
 use outrider_proto::ids::GroupId;
 
 use super::{Alarm, Code};
@@ -47,7 +48,8 @@ fn alarm(wanted: &Wanted<'_>, now_ms: u64) -> Option<Alarm> {
         let next = format!(
             "`outrider job show {}` has the details; try again with `outrider restore --vm {} --name NAME --boot-check --disconnect --wait`, \
              which keeps the VM for you to look at",
-            last.job, wanted.key
+            last.job,
+            quote(&wanted.key)
         );
         return Some(Alarm::new(Code::ProofFailed, object, what, next));
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_process::config::ByteSize;
+use outrider_process::shell::quote;
 use outrider_proto::rpc::StorageStatus;
 
 use super::{Alarm, Code};
@@ -40,7 +41,7 @@ pub(crate) fn seen(
                 object(),
                 format!("storage node {name} is not connected"),
                 format!(
-                    "start it, and check its network; if it is gone for good, run `outrider storage remove {name} --force`"
+                    "start it, and check its network; if it is gone for good, run `outrider storage remove {} --force`", quote(name)
                 ),
             ));
         }
@@ -76,7 +77,8 @@ pub(crate) fn seen(
                 format!("host/{name}"),
                 format!("host {name} is down"),
                 format!(
-                    "start it; if it is gone for good, run `outrider host forget {name} --force`"
+                    "start it; if it is gone for good, run `outrider host forget {} --force`",
+                    quote(name)
                 ),
             ));
         } else if settled && !live.attached.contains_key(name) {

@@ -11,6 +11,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use outrider_process::shell::quote;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
 use outrider_proto::model::LEFT_OUT;
 
@@ -159,8 +160,10 @@ impl Look<'_> {
         if let Some(since) = vm.gone_since_ms {
             let moved = self.lives_on(key).map(|heir| {
                 format!(
-                    "a VM with its id is in {:?}: if it moved there, let it continue this history with `outrider vm inherit {heir} --from {key}`",
-                    heir.realm
+                    "a VM with its id is in {:?}: if it moved there, let it continue this history with `outrider vm inherit {} --from {}`",
+                    heir.realm,
+                    quote(&heir),
+                    quote(key)
                 )
             });
             let passed = span(self.now_ms.saturating_sub(since));
@@ -172,17 +175,24 @@ impl Look<'_> {
                     Condition::Off,
                     why,
                     moved.unwrap_or_else(|| {
-                        format!("start it, or run `outrider vm forget {key}` if it was deleted")
+                        format!(
+                            "start it, or run `outrider vm forget {}` if it was deleted",
+                            quote(key)
+                        )
                     }),
                     None,
                 )
             } else {
                 let why = format!("has been on no host for {passed}; {newest}");
-                let forget = format!("run `outrider vm forget {key}` to take it off the list");
+                let forget =
+                    format!("run `outrider vm forget {}` to take it off the list", quote(key));
                 let next = match (moved, newest_ms) {
                     (Some(moved), _) => moved,
                     (None, Some(_)) => {
-                        format!("restore it with `outrider restore --vm {key}`, or {forget}")
+                        format!(
+                            "restore it with `outrider restore --vm {}`, or {forget}",
+                            quote(key)
+                        )
                     }
                     (None, None) => forget,
                 };
@@ -210,12 +220,15 @@ impl Look<'_> {
                     former.realm
                 );
                 let next = format!(
-                    "if it moved, `outrider vm inherit {key} --from {former}` gives it those recovery points and its place in the group"
+                    "if it moved, `outrider vm inherit {} --from {}` gives it those recovery points and its place in the group",
+                    quote(key),
+                    quote(&former)
                 );
                 return (Condition::Ungrouped, why, next, Some(Code::BackupMissing));
             }
             let why = format!("is in no protection group; {newest}");
-            let next = format!("add it to a group: `outrider group edit GROUP --vm {name:?}`");
+            let next =
+                format!("add it to a group: `outrider group edit GROUP --vm {}`", quote(name));
             return (Condition::Ungrouped, why, next, None);
         };
         if let Some(paused) = &group.paused {
@@ -225,7 +238,7 @@ impl Look<'_> {
                 group.name,
                 self.ago(paused.since_ms)
             );
-            let next = format!("resume it: `outrider group resume {:?}`", group.name);
+            let next = format!("resume it: `outrider group resume {}`", quote(&group.name));
             return (Condition::Paused, why, next, None);
         }
         if let Some(failed) = self.failure(key) {
@@ -258,7 +271,7 @@ impl Look<'_> {
         if found.undated {
             let why =
                 "has only recovery points of unknown age: a clock was ahead when they were taken";
-            let next = format!("run `outrider backup run --vm {name:?}`");
+            let next = format!("run `outrider backup run --vm {}`", quote(name));
             return (Condition::Late, why.to_owned(), next, missed.map(|_| Code::BackupLate));
         }
         match (newest_ms, missed) {
@@ -269,7 +282,8 @@ impl Look<'_> {
                 if let Some(closed) = job.and_then(|job| self.gates.holds(job, self.now_ms)) {
                     let begins = self.ahead(closed.opens_ms);
                     let why = format!("was never backed up; its hours for that begin {begins}");
-                    let next = format!("run `outrider backup run --vm {name:?}` to begin now");
+                    let next =
+                        format!("run `outrider backup run --vm {}` to begin now", quote(name));
                     return (Condition::Never, why, next, None);
                 }
                 // The hours that it waited for began recently.
@@ -289,7 +303,7 @@ impl Look<'_> {
                         group.name
                     ),
                 };
-                let next = format!("run `outrider backup run --vm {name:?}`");
+                let next = format!("run `outrider backup run --vm {}`", quote(name));
                 (Condition::Never, why, next, None)
             }
             (Some(_), Some(due)) => {
@@ -352,7 +366,7 @@ impl Look<'_> {
     fn look_at(&self, key: &VmKey, name: &str) -> String {
         match self.state.jobs.active(key) {
             Some(job) => format!("`outrider job show {}` says what it waits for", job.id),
-            None => format!("run `outrider backup run --vm {name:?} --wait`"),
+            None => format!("run `outrider backup run --vm {} --wait`", quote(name)),
         }
     }
 

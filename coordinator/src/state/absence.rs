@@ -5,6 +5,7 @@
 //! VM returns under its GUID, it was registered again: its base is given up and its duties are open
 //! again. So even a wrong proof costs only a base.
 
+use outrider_process::shell::quote;
 use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, JobId, VmKey};
 
@@ -38,8 +39,8 @@ impl LeftBehind<'_> {
     /// What the operator should do.
     pub(crate) fn next(&self) -> String {
         format!(
-            "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then say so: `outrider vm settle {:?}`. If it was exported, its duty is open again when it is imported",
-            self.vm.to_string()
+            "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then say so: `outrider vm settle {}`. If it was exported, its duty is open again when it is imported",
+            quote(&self.vm)
         )
     }
 

@@ -3,6 +3,7 @@
 //! renamed or retyped. A new command gets a level in `raft::levels`.
 
 use outrider_process::identity::Role;
+use outrider_process::shell::quote;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::ids::{
     DutyId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
@@ -259,7 +260,8 @@ pub(crate) enum Refusal {
     TokenName { id: String, wanted: String, found: String },
     #[error(
         "a {role} named {name:?} is a member already, with another key; if this machine is to take its place, make a \
-         token with `outrider fabric token create --role {role} --name {name:?} --replace`"
+         token with `outrider fabric token create --role {role} --name {} --replace`",
+        quote(.name)
     )]
     NameHeld { role: Role, name: String },
     #[error(

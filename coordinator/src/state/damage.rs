@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_process::shell::quote;
 use outrider_proto::ids::{PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
@@ -93,8 +94,8 @@ impl State {
                 )
             }
             (Some(vm), _) => format!(
-                "back the VM up: `outrider backup run --vm {:?}` reads what is lost from its disks and stores it again",
-                vm.name
+                "back the VM up: `outrider backup run --vm {}` reads what is lost from its disks and stores it again",
+                quote(&vm.name)
             ),
             (None, Some(whole)) => {
                 format!("the VM is gone: restore recovery point {}, which is whole", whole.id)

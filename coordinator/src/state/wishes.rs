@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_process::shell::quote;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::{Move, Source, StorageNode};
 use serde::{Deserialize, Serialize};
@@ -110,8 +111,9 @@ pub(crate) enum LayoutRefusal {
     )]
     TooManyDurable { durable: u8, copies: u8 },
     #[error(
-        "storage node {node} keeps copies of {groups} placement groups: move them away first with `outrider storage drain {node}`, or say \
-         --force if its machine is gone for good"
+        "storage node {node} keeps copies of {groups} placement groups: move them away first with `outrider storage drain {}`, or say \
+         --force if its machine is gone for good",
+        quote(.node)
     )]
     StillKeeps { node: String, groups: usize },
     #[error(

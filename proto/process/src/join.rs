@@ -24,6 +24,7 @@ use crate::identity::enrolment::{OwnKeys, save_certificate};
 use crate::identity::joining::{JOIN_SERVER_NAME, PinError, joining_client};
 use crate::identity::token::JoinToken;
 use crate::identity::{Identity, IdentityError, PeerName};
+use crate::shell::quote;
 
 /// Time limit for one coordinator; after that, the next one is tried.
 const ATTEMPT: Duration = Duration::from_secs(10);
@@ -50,7 +51,8 @@ pub enum JoinError {
     /// The token is for another machine.
     #[error(
         "the join token is for {wanted:?} alone, this machine is {found:?}; make a token for it with `outrider fabric token \
-         create --name {found:?}`, or give --name {wanted:?} if that is its name"
+         create --name {}`, or give --name {} if that is its name",
+        quote(.found), quote(.wanted)
     )]
     OtherName {
         /// Name in the token.

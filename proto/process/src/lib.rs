@@ -15,6 +15,7 @@
 //! | [`causes`] | an error with its causes, as one sentence |
 //! | [`config`] | TOML configuration that rejects unknown keys and reports the line of each error |
 //! | [`text`] | text files in the encodings that editors and Windows use |
+//! | [`shell`] | names in hints, quoted for sh and PowerShell |
 //! | [`fs`] | files that have either the old or the new content after a crash; directory locks |
 //! | [`uncached`] | bulk transfers that bypass the system's cache of files |
 //! | [`disk`] | the writes and syncs of segments and logs, replaceable in tests |
@@ -47,6 +48,7 @@ pub mod observability;
 pub mod ports;
 pub mod renewal;
 pub mod secret;
+pub mod shell;
 pub mod signals;
 pub mod tasks;
 pub mod telemetry;

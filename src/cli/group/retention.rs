@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use outrider_process::shell::quote;
 use outrider_proto::rpc;
 use serde_json::{Value, json};
 
@@ -76,8 +77,8 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
             } else {
                 println!("{}  keeps {}", group.group_name, words(group.rule.as_ref()));
                 eprintln!(
-                    "see what expires with `outrider group retention preview --group {:?}`",
-                    group.group_name
+                    "see what expires with `outrider group retention preview --group {}`",
+                    quote(&group.group_name)
                 );
             }
         }

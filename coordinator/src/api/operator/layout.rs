@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_process::shell::quote;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::layout::Move;
 use outrider_proto::rpc;
@@ -164,7 +165,7 @@ impl Shown<'_> {
             ),
             () if wish.leaving && groups > 0 => ("draining", String::new()),
             () if wish.leaving => {
-                ("drained", format!("stop it and run `outrider storage remove {name}`"))
+                ("drained", format!("stop it and run `outrider storage remove {}`", quote(name)))
             }
             () if storage.takes_part(name) => ("keeps copies", String::new()),
             () => ("new", "run `outrider storage layout apply` to give it its share".to_owned()),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use outrider_process::shell::quote;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::LEFT_OUT;
@@ -115,7 +116,7 @@ fn obstacles(
         } else if is_other {
             obstacles.push(format!(
                 "VM {name:?} on host {host} is another VM than that of the recovery point: choose another name, or replace it with \
-                 `--replace {key}`"
+                 `--replace {}`", quote(key)
             ));
         }
     }

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use outrider_process::shell::quote;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Switch;
 use outrider_wmi::{Object, Value};
@@ -351,8 +352,8 @@ fn connections(
                     } else {
                         format!(
                             "the adapter {name:?} was connected to the switch {:?}, which this host does not have: it was \
-                             left unconnected; connect it, or restore with --switch {:?}=NEW",
-                            asked.name, asked.name
+                             left unconnected; connect it, or restore with --switch {}",
+                            asked.name, quote(format!("{}=NEW", asked.name))
                         )
                     });
                     changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
