@@ -266,7 +266,7 @@ fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
     // PEM files may have passed through an editor. The signing key is binary.
     let bytes = match path.extension().is_some_and(|extension| extension == "pem") {
         true => crate::text::read(path).map(String::into_bytes),
-        false => std::fs::read(path),
+        false => crate::text::read_bytes(path),
     };
     bytes.map_err(|source| {
         if source.kind() == std::io::ErrorKind::NotFound {

@@ -68,7 +68,7 @@ impl SecretBytes {
     /// # Errors
     /// [`SecretError::Read`].
     pub fn from_file(path: &Path) -> Result<Self, SecretError> {
-        std::fs::read(path)
+        crate::text::read_bytes(path)
             .map(Self)
             .map_err(|source| SecretError::Read { path: path.to_owned(), source })
     }

@@ -1,15 +1,37 @@
 //! Reads text files in common encodings: UTF-8 and UTF-16, with or without a byte order mark. `>` in
 //! Windows PowerShell 5 writes UTF-16 with one.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
+
+/// Maximum size in bytes of a file that a person names: a configuration, a map, a kit, a key or
+/// certificates. Parsing TOML takes about 16 times its size in memory.
+pub const MAX_FILE_SIZE: u64 = 4 << 20;
 
 /// Reads a text file without its byte order mark.
 ///
 /// # Errors
-/// Any error of reading the file; [`io::ErrorKind::InvalidData`] if it has another encoding.
+/// As [`read_bytes`]; [`io::ErrorKind::InvalidData`] if it has another encoding.
 pub fn read(path: &Path) -> io::Result<String> {
-    decode(std::fs::read(path)?)
+    decode(read_bytes(path)?)
+}
+
+/// Reads a file of at most [`MAX_FILE_SIZE`] bytes. Also ends on a pipe or device without an end.
+///
+/// # Errors
+/// Any error of reading the file; [`io::ErrorKind::FileTooLarge`].
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    // With room for all of it, no reallocation leaves a copy of a key behind.
+    let mut bytes = Vec::with_capacity(file.metadata()?.len().min(MAX_FILE_SIZE) as usize + 1);
+    file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_SIZE {
+        let limit = MAX_FILE_SIZE >> 20;
+        let why = format!("the file is larger than the limit of {limit} MiB: check its name");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
 }
 
 /// Decodes text without its byte order mark.
@@ -73,5 +95,17 @@ mod tests {
         }
         let ansi = decode(b"name = \"b\xFCro\"".to_vec()).expect_err("another encoding");
         assert!(ansi.to_string().contains("UTF-8"), "{ansi}");
+    }
+
+    #[test]
+    fn a_file_above_the_limit_is_refused_without_being_read() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        file.as_file().set_len(MAX_FILE_SIZE).expect("room");
+        assert_eq!(read_bytes(file.path()).expect("at the limit").len() as u64, MAX_FILE_SIZE);
+        file.as_file().set_len(MAX_FILE_SIZE + 1).expect("room");
+        let refused = read(file.path()).expect_err("too large");
+        assert!(refused.to_string().contains("4 MiB"), "{refused}");
+        #[cfg(unix)]
+        assert_eq!(read(Path::new("/dev/zero")).expect_err("endless").kind(), refused.kind());
     }
 }

@@ -343,6 +343,7 @@ pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
         job_id: point.job.to_string(),
         taken_unix_ms: point.taken_ms,
         committed_unix_ms: point.committed_ms,
+        commit_number: point.number,
         consistency: wire::consistency(point.consistency).into(),
         kind: wire::backup_kind(point.kind).into(),
         stats: Some(wire::stats(&point.stats)),
