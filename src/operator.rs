@@ -374,6 +374,12 @@ impl Operator {
         ask!(self, StorageLayoutClient, change_layout, request)
     }
 
+    /// How many copies of a recovery point are reachable now.
+    pub(crate) async fn count_copies(&self, point: &str) -> Result<rpc::CountCopiesReply, Status> {
+        let request = rpc::CountCopiesRequest { point_id: point.to_owned() };
+        ask!(self, StorageLayoutClient, count_copies, request)
+    }
+
     /// The state of garbage collection.
     pub(crate) async fn collection(
         &self,

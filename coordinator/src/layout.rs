@@ -5,6 +5,7 @@
 //! The leader computes each layout and proposes the result, because floating-point results may
 //! differ between machines.
 
+pub(crate) mod guard;
 mod placement;
 pub(crate) mod steps;
 

@@ -35,6 +35,7 @@ use outrider_process::identity::Life;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::ids::{DutyId, FabricId, GroupId, JobId, PointId, VmKey};
 use outrider_proto::layout::Layout;
+use outrider_storage_client::transport::ChunkTransport;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -102,6 +103,8 @@ pub(crate) struct Leader {
     member: Member,
     settings: Settings,
     keys: OnceLock<Arc<KeyRing>>,
+    /// Connects to storage nodes.
+    pub(crate) transport: OnceLock<Arc<dyn ChunkTransport>>,
     term: Mutex<Option<LeaderTerm>>,
     progress: Mutex<BTreeMap<JobId, Progress>>,
     progressed: watch::Sender<u64>,
@@ -162,6 +165,7 @@ impl Leader {
             member,
             settings,
             keys: OnceLock::new(),
+            transport: OnceLock::new(),
             term: Mutex::default(),
             progress: Mutex::default(),
             progressed: watch::Sender::new(0),

@@ -59,6 +59,7 @@ mod passwords;
 mod raft;
 mod receipts;
 pub mod recovery;
+mod replica_count;
 mod retention;
 mod run;
 mod schedule;

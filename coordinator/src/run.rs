@@ -280,6 +280,7 @@ async fn run_once(
             &ClientLimits::default(),
         )?;
         let transport: Arc<dyn ChunkTransport> = Arc::new(transport);
+        leader.transport.get_or_init(|| Arc::clone(&transport));
         let copier = Copier {
             leader: Arc::clone(&leader),
             transport: Arc::clone(&transport),

@@ -17,6 +17,7 @@
 //! | list names (storage nodes only, from version 2) | `ListNames` | `Names` |
 //! | digests (storage nodes only, from version 4) | `AskDigests` | `Digests` |
 //! | list ids (storage nodes only, from version 4) | `ListIds` | `PgIds`... then `End` |
+//! | verify local (storage nodes only, from version 5) | `VerifyLocal` | `HaveAnswer` |
 //! | any | | `Refused` instead of the answer |
 
 mod coding;
@@ -31,8 +32,9 @@ use crate::wire::DecodeError;
 /// ALPN protocol id.
 pub const ALPN: &[u8] = b"outrider-chunk/1";
 /// Protocol version of this release. Version 2 added [`Frame::ListNames`] and [`Frame::Names`];
-/// version 3 removes old copies of the coordinators' state; version 4 added digests.
-pub const PROTOCOL_VERSION: u16 = 4;
+/// version 3 removes old copies of the coordinators' state; version 4 added digests; version 5
+/// added [`Frame::VerifyLocal`].
+pub const PROTOCOL_VERSION: u16 = 5;
 /// Oldest version that this release understands.
 pub const OLDEST_VERSION: u16 = 1;
 /// Largest frame: the largest record with its prefix, rounded up. Checked before anything is allocated.
@@ -269,8 +271,8 @@ pub enum Frame {
         /// Ids in order.
         ids: Vec<ChunkId>,
     },
-    /// Storage nodes only: asks whether ids are fsynced on this node alone. Answered with
-    /// `HaveAnswer`.
+    /// Storage nodes, and coordinators from version 5: asks whether ids are fsynced on this node
+    /// alone. Answered with `HaveAnswer`.
     HaveLocal {
         /// Ids of records.
         ids: Vec<ChunkId>,
@@ -304,6 +306,14 @@ pub enum Frame {
         after: ChunkId,
         /// The highest id that is wanted.
         last: ChunkId,
+    },
+    /// Storage nodes only, from version 5: asks a replica to read records from its disk and verify
+    /// them. Answered with `HaveAnswer`.
+    VerifyLocal {
+        /// Layout epoch at which the node must be a replica of the PGs of all ids.
+        layout_epoch: LayoutEpoch,
+        /// Ids of records.
+        ids: Vec<ChunkId>,
     },
     /// The request was refused.
     Refused {
@@ -364,6 +374,7 @@ impl Frame {
             Self::AskDigests { .. } => "AskDigests",
             Self::Digests { .. } => "Digests",
             Self::ListIds { .. } => "ListIds",
+            Self::VerifyLocal { .. } => "VerifyLocal",
             Self::Refused { .. } => "Refused",
         }
     }

@@ -4,6 +4,7 @@ mod copy;
 mod import;
 mod iscsi;
 mod keeping;
+mod reachable;
 mod serve;
 
 use std::process::ExitCode;
@@ -156,7 +157,8 @@ fn proven(proof: &rpc::Proof) -> String {
 }
 
 async fn show(id: &str, connection: Connection, json: bool) -> Done {
-    let points = connection.open()?.points("").await?;
+    let operator = connection.open()?;
+    let points = operator.points("").await?;
     let mut found = points.iter().filter(|p| id.len() >= 8 && begins(&p.point_id, id));
     let (Some(p), None) = (found.next(), found.next()) else {
         return Err(Failure::new(format!("not exactly one recovery point has the id {id:?}"))
@@ -164,8 +166,11 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
                 "List them with `outrider point list`. The first 8 characters of an id suffice.",
             ));
     };
+    let copies = operator.count_copies(&p.point_id).await;
     if json {
-        output::json(&json!({ "ok": true, "point": view::point(p) }));
+        let mut point = view::point(p);
+        point["copies"] = reachable::json(&copies);
+        output::json(&json!({ "ok": true, "point": point }));
         return Ok(ExitCode::SUCCESS);
     }
     let stats = p.stats.unwrap_or_default();
@@ -174,6 +179,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     println!("taken       {}", output::time(p.taken_unix_ms));
     println!("committed   {}", output::time(p.committed_unix_ms));
     println!("kind        {}", remarks(view::kind(p.kind()), p));
+    println!("copies      {}", reachable::text(&copies));
     if !p.damage.is_empty() {
         println!("damaged     {}", p.damage);
         println!("to do       {}", p.remedy);

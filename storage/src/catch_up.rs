@@ -1,6 +1,7 @@
 //! Fetches records that this node should have but lacks: after a start, after a layout change, and
 //! periodically.
 
+pub mod audit;
 mod compared;
 mod differences;
 pub mod followed;
@@ -106,7 +107,10 @@ impl CatchUp {
                 complete = false;
             }
         }
-        self.followed.send_modify(|now| now.names = compared.through(&layout, &self.name));
+        self.followed.send_modify(|now| {
+            now.names = compared.through(&layout, &self.name);
+            now.compared = layout.epoch;
+        });
         complete &= self.take_over(&layout).await;
         self.metrics.catching_up.set(0);
         complete

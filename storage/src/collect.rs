@@ -22,6 +22,7 @@ pub(crate) mod marks;
 mod pages;
 pub mod removal;
 mod roots;
+mod surplus;
 mod unfinished;
 mod walk;
 
@@ -297,7 +298,7 @@ impl Collector {
             (false, false) => Share::Unsure,
         };
         let groups = groups.map(share).collect();
-        let condemned = Arc::new(Condemned { boundary, marks, groups });
+        let condemned = Arc::new(Condemned::new(boundary, marks, groups));
         self.survey(order, &condemned, &work.layout, &census, &give_way).await?;
         work.condemned = Some(condemned);
         self.reached(Step::Mark, "marked");
@@ -371,7 +372,7 @@ impl Collector {
                 let (all, garbage) = groups.entry(group).or_default();
                 *all += u64::from(at.len);
                 census.count(id, u64::from(at.len), &mut counted);
-                if condemned.holds(id, at) {
+                if condemned.holds(id, at) || condemned.is_surplus(id, at) {
                     *garbage += u64::from(at.len);
                 }
             }
@@ -410,6 +411,7 @@ impl Collector {
             let Some((last, _)) = entries.last() else { break };
             after = *last;
             self.count(entries.len());
+            self.release_surplus(&work.layout, &condemned, &entries).await;
             let (gone, kept): (Vec<_>, Vec<_>) =
                 entries.into_iter().partition(|(id, at)| condemned.holds(id, at));
             kept.iter().for_each(|(_, at)| live.add(at));

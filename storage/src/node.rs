@@ -22,6 +22,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::catch_up::CatchUp;
+use crate::catch_up::audit::Auditor;
 use crate::catch_up::followed::Followed;
 use crate::collect::locks::Locks;
 use crate::collect::removal::Remover;
@@ -303,6 +304,16 @@ impl StorageServer {
             rate: limits.scrub_rate.as_u64(),
         };
         tasks.spawn("scrub", scrub.run(tasks.token()));
+        let auditor = Auditor {
+            name: config.name.clone(),
+            store: Arc::clone(&store),
+            peers: Arc::clone(&peers),
+            layout: layout_view.clone(),
+            followed: followed_sender.clone(),
+            read_only: config.read_only,
+            rate: limits.catch_up_rate.as_u64(),
+        };
+        tasks.spawn("audit", auditor.run(tasks.token()));
         let catch_up = CatchUp {
             name: config.name.clone(),
             store: Arc::clone(&store),

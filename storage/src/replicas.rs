@@ -1,6 +1,7 @@
-//! Reads records from the other replicas of their placement groups.
+//! Reads records from other nodes: the replicas of their placement groups first, then the rest,
+//! which may still hold a copy from an earlier layout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::{Layout, StorageNode};
@@ -12,15 +13,15 @@ use crate::peers::Peers;
 /// The result of asking the other replicas for an id.
 #[derive(Debug)]
 pub(crate) enum Copy {
-    /// A replica has a valid copy.
+    /// A node has a valid copy.
     Found(Record),
-    /// All replicas were asked, and none has a copy.
+    /// All nodes of the layout were asked, and none has a copy.
     Nowhere,
-    /// A replica that may have a copy could not be reached.
+    /// A node that may have a copy could not be reached.
     Unknown { node: String, source: TransportError },
 }
 
-/// Asks the other replicas one after the other for the records that are still missing. Returns one
+/// Asks the other nodes one after the other for the records that are still missing. Returns one
 /// result per id.
 pub(crate) async fn fetch(
     peers: &Peers,
@@ -67,11 +68,16 @@ pub(crate) async fn fetch(
     copies
 }
 
-/// The replicas of a placement group, followed by its previous replicas, which may still have
-/// records that the new ones lack.
+/// All nodes, each once, in the order in which they are likely to have records of a placement group:
+/// its replicas, the sources of its move, the others.
 fn holders(layout: &Layout, pg: PgId) -> impl Iterator<Item = &StorageNode> {
-    let former = layout.move_of(pg).into_iter().flat_map(|one| &one.sources);
-    let former =
-        former.flat_map(|source| &source.nodes).filter_map(|n| layout.nodes.get(usize::from(*n)));
-    layout.replicas_of(pg).chain(former.filter(move |node| !layout.keeps(&node.name, pg)))
+    let current = layout.pgs.get(usize::from(pg.0)).into_iter().flatten();
+    let sources = layout.move_of(pg).into_iter().flat_map(|one| &one.sources);
+    let likely = current.chain(sources.flat_map(|source| &source.nodes));
+    let mut seen = BTreeSet::new();
+    likely
+        .map(|place| usize::from(*place))
+        .chain(0..layout.nodes.len())
+        .filter(move |place| seen.insert(*place))
+        .filter_map(|place| layout.nodes.get(place))
 }

@@ -6,7 +6,7 @@
 //! | `Scrub` | reads all segments within `scrub_interval`, or immediately when an operator requests it |
 //! | `pace`, `place` | the read rate, and the position from which to continue after a restart |
 //! | `part` | reads a part of a segment and finds the records in damaged ranges |
-//! | [`early`] | looks for missing records after a start, and samples new recovery points |
+//! | [`early`] | looks for missing root records after a start, and samples new recovery points |
 //! | [`mend`] | fetches damaged records from other replicas; finds the recovery points that need lost ones |
 //! | `trace` | walks the trees of recovery points to find them |
 //! | [`verify`] | operators' verification requests and their progress |

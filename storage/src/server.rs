@@ -299,6 +299,9 @@ async fn answer(
                 read::have(context, access, head, ids, &mut send).await
             }
             Frame::HaveLocal { ids } => read::have_local(context, access, &ids, &mut send).await,
+            Frame::VerifyLocal { layout_epoch, ids } => {
+                read::verify_local(context, access, layout_epoch, &ids, &mut send).await
+            }
             Frame::Get { ids } => read::get(context, access, ids, &mut send).await,
             Frame::AskDigests { ranges } => read::digests(context, access, ranges, &mut send).await,
             Frame::ListIds { after, last } => {

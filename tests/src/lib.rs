@@ -21,6 +21,7 @@
 //! | [`install`] | the command line that installs an agent |
 //! | [`lost`] | loss and recovery of coordinators |
 //! | [`judge`] | checks that restores are exact and hosts are clean |
+//! | [`oracle`] | counts the copies of a recovery point in the segment files |
 //! | [`random`] | random operation, judged by what VMs had on their disks |
 //! | [`real`] | a fabric with real VMs: QEMU instead of the simulated cluster |
 //! | [`restores`] | restore requests and their results |
@@ -42,6 +43,7 @@ pub mod install;
 pub mod judge;
 pub mod lost;
 pub mod operator;
+pub mod oracle;
 #[cfg(target_os = "linux")]
 pub mod power;
 pub mod process;

@@ -39,6 +39,7 @@ mod instant;
 mod keeping;
 #[cfg(target_os = "linux")]
 mod kubernetes;
+mod last_copy;
 mod layout;
 mod leaving;
 mod logins;

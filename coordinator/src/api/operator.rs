@@ -7,6 +7,7 @@ mod hosts;
 mod imports;
 mod jobs;
 mod layout;
+mod layout_guard;
 mod names;
 mod offline;
 mod orphans;

@@ -3,7 +3,7 @@
 //! | a PG's phase | `pgs` names | it ends when |
 //! | --- | --- | --- |
 //! | copying | the old replicas | each new replica has copied what it lacked from enough old ones |
-//! | closing | the new replicas | each new replica has compared itself once more after the switch |
+//! | closing | the new replicas | each new replica has compared itself once more after the switch: with all old ones, or with enough of them and with the trees of all recovery points |
 //!
 //! In both phases, a commit needs receipts from the replicas in `pgs`. What was committed before
 //! the switch is on old replicas, which keep it until the last comparison has found it on the new
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::layout::{Move, Source};
 
+use super::guard::{Statuses, is_unconfirmed};
 use super::placement::{Site, place};
 use crate::state::layout::{Slots, Storage};
 
@@ -221,16 +222,21 @@ fn let_go(storage: &Storage, reports: &Reports) -> Option<Slots> {
     Some(next)
 }
 
-/// The number of PGs that cannot be copied because too few nodes of a source are attached, and the
-/// names of the missing nodes.
-pub(crate) fn blocked(storage: &Storage, attached: impl Fn(&str) -> bool) -> (usize, Vec<String>) {
+/// The number of PGs whose move waits for nodes that are not attached, and the names of these nodes:
+/// too few of a source remain, or a new replica lacks records that they may have.
+pub(crate) fn blocked(storage: &Storage, statuses: &Statuses) -> (usize, Vec<String>) {
+    let attached = |name: &str| statuses.contains_key(name);
     let now = &storage.layout;
     let name = |node: &u16| &now.nodes[usize::from(*node)];
     let mut missing = Vec::new();
     let mut groups = 0;
     for m in &now.moves {
+        let lacks =
+            m.switched && m.to.iter().any(|node| is_unconfirmed(statuses, name(node), m.pg));
         let short = |source: &&Source| {
-            source.nodes.iter().filter(|n| attached(name(n))).count() < usize::from(source.enough)
+            lacks
+                || source.nodes.iter().filter(|n| attached(name(n))).count()
+                    < usize::from(source.enough)
         };
         let away = m.sources.iter().filter(short).flat_map(|source| &source.nodes);
         let before = missing.len();

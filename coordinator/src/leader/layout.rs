@@ -148,9 +148,8 @@ impl Leader {
 
     pub(super) fn layout_alarms(&self) -> Vec<Alarm> {
         let statuses = self.storage_statuses();
-        let attached = |name: &str| statuses.contains_key(name);
         let (groups, missing) =
-            self.member.replica().read(|state| blocked(&state.storage, attached));
+            self.member.replica().read(|state| blocked(&state.storage, &statuses));
         if groups == 0 {
             return Vec::new();
         }

@@ -2,15 +2,11 @@
 //!
 //! A job writes the root record after storage has confirmed every chunk and page of the point, and
 //! before it commits. A job that died in between leaves a root without a commit. So the whole tree
-//! is checked on the storage nodes: a point is added only if each of its chunks is durable on as
-//! many replicas as a commit needs.
+//! is checked on the storage nodes: a point is added only if each of its chunks is on at least one
+//! of them. Asking for more would hide the newest points after the loss of a node.
 
-use std::collections::HashSet;
-
-use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, DomainId, PointId, WriterId};
 use outrider_proto::manifest::{Manifest, ManifestError};
-use outrider_proto::page::{Link, Links};
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::seal::{SealError, Sealer};
@@ -18,20 +14,16 @@ use outrider_proto::wire::DecodeError;
 use outrider_storage_client::{JobStore, StoreError};
 
 use crate::keys::{KeyRing, KeysError};
+use crate::replica_count::{CountError, count};
 use crate::state::domains::Keys;
 use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
 use crate::state::points::Point;
-
-/// Maximum number of ids in one request.
-const IDS: usize = 8192;
-/// Number of pages that are read at a time.
-const PAGES: usize = 256;
 
 /// Why a root record is not accepted as a recovery point.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotAPoint {
     /// Some data is missing, as far as the storage nodes know.
-    #[error("chunk {} of it is not durable on enough storage nodes", .0.short())]
+    #[error("chunk {} of it is on none of the storage nodes that answer: start the others", .0.short())]
     Lacking(ChunkId),
     /// The bytes of the root record cannot be parsed.
     #[error("its root record is malformed")]
@@ -61,6 +53,15 @@ impl From<StoreError> for NotAPoint {
         match error {
             StoreError::Missing { id, .. } => Self::Lacking(id),
             other => Self::Storage(other),
+        }
+    }
+}
+
+impl From<CountError> for NotAPoint {
+    fn from(error: CountError) -> Self {
+        match error {
+            CountError::Storage(error) => error.into(),
+            CountError::Page(error) => error.into(),
         }
     }
 }
@@ -97,13 +98,13 @@ pub(crate) async fn from_root(
 ) -> Result<Point, NotAPoint> {
     keys.sealer(record.header().domain)?.open(record)?;
     let root = Root::decode(record.clear())?;
-    durable(store, &[root.manifest]).await?;
     let manifest = store.get(&[root.manifest]).await?.remove(0);
-    let links = Links::decode(manifest.clear())?;
     let reason = "taken in from its root record on the storage nodes: the coordinators had lost it";
     let point = from_records(keys, record, &manifest, reason.to_owned())?;
-    whole(store, links.children().collect()).await?;
-    Ok(point)
+    match count(store, root.manifest, None).await?.missing {
+        Some(id) => Err(NotAPoint::Lacking(id)),
+        None => Ok(point),
+    }
 }
 
 /// The point that a root record and its manifest describe, with the `reason` why it is listed.
@@ -123,45 +124,6 @@ pub(crate) fn from_records(
     }
     opened.reasons.push(reason);
     Ok(Point { domain: keys.own(domain), ..point(root, opened) })
-}
-
-/// Checks that everything below these links is durable. Pages that disks and layers share are
-/// checked once.
-async fn whole(store: &JobStore, mut pages: Vec<Link>) -> Result<(), NotAPoint> {
-    let mut seen = HashSet::new();
-    let mut chunks = Vec::new();
-    loop {
-        chunks.extend(pages.extract_if(.., |link| link.level == 0).map(|link| link.id));
-        let all_read = pages.is_empty();
-        while chunks.len() >= IDS || all_read && !chunks.is_empty() {
-            let part = chunks.split_off(chunks.len().saturating_sub(IDS));
-            durable(store, &part).await?;
-        }
-        if all_read {
-            return Ok(());
-        }
-        // Take the last pages first, so that the list stays as short as the trees are high.
-        let now = pages.split_off(pages.len().saturating_sub(PAGES));
-        let ids: Vec<ChunkId> =
-            now.iter().map(|link| link.id).filter(|id| seen.insert(*id)).collect();
-        if ids.is_empty() {
-            continue;
-        }
-        // A page that can be read from one replica may be missing on the others.
-        durable(store, &ids).await?;
-        for record in store.get(&ids).await? {
-            let links = Links::decode(record.clear())?;
-            pages.extend(links.children().filter(|link| !link.id.is_hole()));
-        }
-    }
-}
-
-async fn durable(store: &JobStore, ids: &[ChunkId]) -> Result<(), NotAPoint> {
-    let answers = store.have(ids).await?;
-    match answers.iter().position(|answer| *answer != Presence::Yes) {
-        Some(at) => Err(NotAPoint::Lacking(ids[at])),
-        None => Ok(()),
-    }
 }
 
 fn point(root: Root, manifest: Manifest) -> Point {

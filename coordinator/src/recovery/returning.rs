@@ -70,13 +70,12 @@ impl Returning {
         }
     }
 
-    /// Whether keys and a layout exist, and every storage node has had time to attach.
+    /// Whether keys and a layout exist, and a storage node is attached.
     fn is_ready(&self) -> bool {
         let layout = self.leader.layout();
         self.leader.keys().is_some()
             && !layout.pgs.is_empty()
-            && layout.nodes.iter().filter(|node| node.online).count()
-                >= usize::from(layout.min_durable.max(1))
+            && layout.nodes.iter().any(|node| node.online)
     }
 
     /// Compares once. Returns whether every root record could be judged.

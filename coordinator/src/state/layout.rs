@@ -43,6 +43,14 @@ impl Slots {
     pub(crate) fn place(&self, name: &str) -> Option<u16> {
         self.nodes.iter().zip(0u16..).find(|(node, _)| *node == name).map(|(_, place)| place)
     }
+
+    /// Whether a node is or will be a replica of a PG, or is a source of its move.
+    pub(crate) fn involves(&self, node: u16, pg: usize) -> bool {
+        let in_move =
+            |m: &Move| m.to.contains(&node) || m.sources.iter().any(|s| s.nodes.contains(&node));
+        self.pgs[pg].contains(&node)
+            || self.moves.iter().find(|m| usize::from(m.pg.0) == pg).is_some_and(in_move)
+    }
 }
 
 /// A layout that is to take effect.

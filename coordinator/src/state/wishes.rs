@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::LayoutEpoch;
-use outrider_proto::layout::{Move, Source, StorageNode};
+use outrider_proto::layout::{Source, StorageNode};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{NewLayout, Slots, Storage};
@@ -203,14 +203,7 @@ impl Storage {
     /// Number of PGs of which the node is, or will be, a replica.
     pub(crate) fn groups_of(&self, name: &str) -> usize {
         let Some(place) = self.layout.place(name) else { return 0 };
-        let moves = |pg: usize| self.layout.moves.iter().find(|m| usize::from(m.pg.0) == pg);
-        let has = |pg: usize| {
-            let source = |m: &Move| {
-                m.to.contains(&place) || m.sources.iter().any(|s| s.nodes.contains(&place))
-            };
-            self.layout.pgs[pg].contains(&place) || moves(pg).is_some_and(source)
-        };
-        (0..self.layout.pgs.len()).filter(|pg| has(*pg)).count()
+        (0..self.layout.pgs.len()).filter(|pg| self.layout.involves(place, *pg)).count()
     }
 
     /// Applies a change of the wishes. Also used on a copy, to preview its effect.

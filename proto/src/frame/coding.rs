@@ -54,6 +54,10 @@ impl Frame {
             Self::Get { ids } | Self::PgIds { ids } | Self::HaveLocal { ids } => {
                 put_ids(&mut out, ids);
             }
+            Self::VerifyLocal { layout_epoch, ids } => {
+                out.put_u64(layout_epoch.0);
+                put_ids(&mut out, ids);
+            }
             Self::Missing { id } => out.extend_from_slice(&id.0),
             Self::Barrier { job, session, window, layout_epoch, pgs, traceparent } => {
                 window_head(&mut out, *job, *session, *window, *layout_epoch);
@@ -251,7 +255,8 @@ impl Frame {
             24 => Self::AskDigests { ranges: read_ranges(&mut r)? },
             25 => Self::Digests { digests: read_digests(&mut r)? },
             26 => Self::ListIds { after: ChunkId(r.array()?), last: ChunkId(r.array()?) },
-            n => return Err(value("frame type", n, "1 to 26")),
+            40 => Self::VerifyLocal { layout_epoch: LayoutEpoch(r.u64()?), ids: read_ids(&mut r)? },
+            n => return Err(value("frame type", n, "a type of this protocol version")),
         };
         r.finish()?;
         Ok(frame)
@@ -285,6 +290,7 @@ impl Frame {
             Self::AskDigests { .. } => 24,
             Self::Digests { .. } => 25,
             Self::ListIds { .. } => 26,
+            Self::VerifyLocal { .. } => 40,
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::operator::Operator;
 use crate::output::{self, bytes};
+use crate::report::Failure;
 
 /// Polling interval while data moves.
 const LOOK: Duration = Duration::from_millis(250);
@@ -207,12 +208,44 @@ async fn change(
     json: bool,
 ) -> Done {
     let operator = connection.open()?;
+    let drains = matches!(request.action(), LayoutAction::Drain | LayoutAction::Replace);
+    let node = request.node.clone();
     let mut now = operator.change_layout(request).await?;
-    if wait {
-        now = wait_until(&operator, now, json, |now| now.moving_pgs == 0).await?;
+    if wait && drains {
+        now = wait_for_copies(&operator, now, json).await?;
+        if now.nodes.iter().any(|place| place.name == node && place.pgs > 0) {
+            return Err(Failure::new(format!(
+                "storage node {node} still keeps copies: its drain was cancelled"
+            ))
+            .hint("`outrider audit` shows by whom."));
+        }
+    } else if wait {
+        now = wait_until(&operator, now, json, has_moved).await?;
     }
     show(&now, json);
     Ok(ExitCode::SUCCESS)
+}
+
+fn has_moved(now: &rpc::LayoutReply) -> bool {
+    !now.unplanned && now.moving_pgs == 0
+}
+
+/// Waits until all data has moved, and the replicas confirm that they hold what recovery points need.
+pub(super) async fn wait_for_copies(
+    operator: &Operator,
+    now: rpc::LayoutReply,
+    json: bool,
+) -> Result<rpc::LayoutReply, Failure> {
+    let confirmed = |now: &rpc::LayoutReply| has_moved(now) && now.unconfirmed_pgs == 0;
+    let now = wait_until(operator, now, json, confirmed).await?;
+    if now.lost_pgs == 0 {
+        return Ok(now);
+    }
+    Err(Failure::new(format!(
+        "the data has moved, but recovery points need records of {} placement groups that none of the remaining storage nodes has",
+        now.lost_pgs
+    ))
+    .hint("`outrider point list` shows the damaged points. Keep the data folders of drained storage nodes: `outrider storage drain NODE --cancel` copies back what one of them still has."))
 }
 
 /// Waits for a state of the layout. Prints the reasons for waiting whenever they change.
@@ -221,7 +254,7 @@ pub(super) async fn wait_until(
     mut now: rpc::LayoutReply,
     json: bool,
     is_reached: impl Fn(&rpc::LayoutReply) -> bool,
-) -> Result<rpc::LayoutReply, crate::report::Failure> {
+) -> Result<rpc::LayoutReply, Failure> {
     let mut said = Vec::new();
     while !is_reached(&now) {
         if !json && now.waits != said {
@@ -310,6 +343,7 @@ fn view(now: &rpc::LayoutReply) -> Value {
     json!({
         "ok": true, "epoch": now.epoch, "copies": now.copies, "min_durable": now.min_durable,
         "moving_groups": now.moving_pgs, "left_bytes": now.left_bytes, "waits": now.waits,
+        "unconfirmed_groups": now.unconfirmed_pgs, "lost_groups": now.lost_pgs,
         "nodes": nodes.collect::<Vec<_>>(), "groups": groups.collect::<Vec<_>>(),
     })
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use outrider_proto::rpc::{LayoutAction, LayoutReply, StoragePlace};
 
-use super::layout::{of, show, wait_until};
+use super::layout::{of, show, wait_for_copies, wait_until};
 use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::report::Failure;
@@ -73,13 +73,15 @@ async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, Failure> {
         ))
         .hint("Keep more nodes, or first run `outrider storage layout apply --copies N`."));
     }
+    let drains = !leaving.is_empty();
     for node in leaving {
         operator.change_layout(of(LayoutAction::Drain, node.name.clone())).await?;
     }
-    wait_until(&operator, now, json, |now| {
+    let now = wait_until(&operator, now, json, |now| {
         now.nodes.iter().filter(leaves).all(|node| !node.in_layout)
     })
-    .await
+    .await?;
+    if drains { wait_for_copies(&operator, now, json).await } else { Ok(now) }
 }
 
 async fn grow(set: &Set, from: u32, json: bool) -> Result<LayoutReply, Failure> {

@@ -1,6 +1,7 @@
 //! The store of one job: puts, presence checks, barriers and claims.
 
 mod barrier;
+mod counting;
 mod folding;
 mod named;
 mod read;

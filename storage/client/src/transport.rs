@@ -127,8 +127,19 @@ pub trait ChunkSession: Send + Sync + 'static {
         ids: Vec<ChunkId>,
     ) -> Result<Vec<Presence>, TransportError>;
 
-    /// Checks whether ids are durable on this node alone (storage nodes only).
+    /// Checks whether ids are durable on this node alone. Storage nodes only, and coordinators if
+    /// [`Opened::version`] is at least 5.
     async fn have_local(&self, ids: Vec<ChunkId>) -> Result<Vec<Presence>, TransportError>;
+
+    /// Checks whether this node is a replica of the ids at a layout epoch, and can read them from
+    /// its disk. Storage nodes only. A session that cannot ask this answers `Unknown`.
+    async fn verify_local(
+        &self,
+        _layout_epoch: LayoutEpoch,
+        ids: Vec<ChunkId>,
+    ) -> Result<Vec<Presence>, TransportError> {
+        Ok(vec![Presence::Unknown; ids.len()])
+    }
 
     /// Reads records; `None` if this node has no readable copy. The caller has to verify them.
     async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError>;

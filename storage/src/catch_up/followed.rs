@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::rpc;
 
+use super::audit::Audit;
+
 /// The results of the checks so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Followed {
@@ -21,6 +23,10 @@ pub struct Followed {
     pub done_permille: u32,
     /// Bytes fetched for these moves.
     pub copied_bytes: u64,
+    /// Layout epoch at which this node last compared itself with all nodes that it could reach.
+    pub compared: LayoutEpoch,
+    /// The PGs of which this node is known to hold everything.
+    pub audit: Audit,
 }
 
 impl From<&Followed> for rpc::LayoutSeen {
@@ -33,6 +39,7 @@ impl From<&Followed> for rpc::LayoutSeen {
             wanted_pgs: now.wanted,
             done_permille: now.done_permille,
             copied_bytes: now.copied_bytes,
+            audit: Some((&now.audit).into()),
         }
     }
 }

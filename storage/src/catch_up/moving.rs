@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{ChunkId, PgId};
-use outrider_proto::layout::{Layout, Move};
+use outrider_proto::layout::{Layout, Move, Source};
 
+use super::audit::Audit;
 use super::{CatchUp, CatchUpError};
 
 impl CatchUp {
@@ -52,8 +53,7 @@ impl CatchUp {
         complete
     }
 
-    /// Returns true if enough nodes of each source were reached that no record can have been
-    /// missed.
+    /// Fetches what the sources have. Returns true if the move may take its next step.
     async fn look_at_sources(&self, layout: &Layout, m: &Move, me: u16) -> bool {
         let mut asked = BTreeSet::from([me]);
         let all: BTreeSet<u16> = m.sources.iter().flat_map(|s| s.nodes.iter().copied()).collect();
@@ -83,10 +83,7 @@ impl CatchUp {
                 }
             }
         }
-        m.sources.iter().all(|source| {
-            source.nodes.iter().filter(|node| asked.contains(node)).count()
-                >= usize::from(source.enough)
-        })
+        may_advance(m, &asked, &self.followed.borrow().audit)
     }
 
     /// Updates the progress of PGs that are new on this node. `at_work` is the PG being copied and
@@ -109,6 +106,19 @@ impl CatchUp {
     }
 }
 
+/// Whether a move may take its next step, after this node has fetched from the nodes in `asked`.
+///
+/// The switch only redirects writes, so a quorum of each source suffices. The end of the move gives
+/// the sources up, and a quorum proves nothing there: any of its nodes may have lost its disk, or a
+/// part of it. So a source that was not reached is given up only if the audit shows that this node
+/// holds all that recovery points need.
+fn may_advance(m: &Move, asked: &BTreeSet<u16>, audit: &Audit) -> bool {
+    let reached = |source: &Source| source.nodes.iter().filter(|n| asked.contains(n)).count();
+    let quorum = m.sources.iter().all(|source| reached(source) >= usize::from(source.enough));
+    let all = m.sources.iter().all(|source| reached(source) == source.nodes.len());
+    quorum && (!m.switched || all || audit.is_complete_since(m.pg, m.since))
+}
+
 /// Whether a PG moves to a node that did not hold it before.
 fn is_new(layout: &Layout, m: &Move, me: u16) -> bool {
     let kept = m.sources.iter().any(|source| source.nodes.contains(&me));
@@ -121,4 +131,32 @@ fn share(pg: PgId, pg_count: usize, id: &ChunkId) -> f64 {
     head.copy_from_slice(&id.0[..8]);
     let place = u64::from_be_bytes(head) as f64 / 2f64.powi(64) * pg_count as f64;
     (place - f64::from(pg.0)).clamp(0.0, 1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::LayoutEpoch;
+
+    use super::*;
+
+    #[test]
+    fn an_unreachable_source_is_given_up_only_after_an_audit_that_followed_the_switch() {
+        let audited =
+            |epoch| Audit { complete: [(PgId(0), LayoutEpoch(epoch))].into(), ..Audit::default() };
+        let cases = [
+            (false, vec![1, 2, 3], Audit::default(), true),
+            (true, vec![1, 2, 3], Audit::default(), false),
+            (true, vec![1, 2, 3], audited(4), false),
+            (true, vec![1, 2, 3], audited(5), true),
+            (true, vec![0, 1, 2, 3], Audit::default(), true),
+            (true, vec![2, 3], audited(5), false),
+        ];
+        for (switched, asked, audit, expected) in cases {
+            let sources = vec![Source::new(vec![0, 1, 2], 2)];
+            let m =
+                Move { pg: PgId(0), sources, to: vec![1, 2, 3], switched, since: LayoutEpoch(5) };
+            let found = may_advance(&m, &asked.iter().copied().collect(), &audit);
+            assert_eq!(found, expected, "switched: {switched}, reached {asked:?}, {audit:?}");
+        }
+    }
 }

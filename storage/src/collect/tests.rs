@@ -372,7 +372,7 @@ async fn placement_groups_that_the_node_does_not_keep_are_left_alone() {
     let boundary = world.store().boundary().await.expect("synced");
     let marks = Arc::new(Marks::new(0, 0, 1));
     let groups = vec![Share::Kept, Share::Elsewhere, Share::Unsure, Share::Unsure];
-    let condemned = Condemned { boundary, marks, groups };
+    let condemned = Condemned::new(boundary, marks, groups);
     for (id, at) in world.store().entries(ChunkId::HOLE, 100).expect("listed") {
         assert_eq!(condemned.holds(&id, &at), !foreign.contains(&id));
     }

@@ -206,6 +206,9 @@ impl Walk<'_> {
             if let Some(census) = self.census {
                 census.note(id, owner);
             }
+        } else if self.store.is_indexed(id).unwrap_or(true) {
+            // A copy from an earlier layout, which may be the last one.
+            self.marks.mark(id);
         }
     }
 

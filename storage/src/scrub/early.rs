@@ -1,7 +1,8 @@
 //! Checks that cannot wait for the scrub, which takes weeks.
 //!
-//! - After a start, the node looks for all records that the coordinators' recovery points need. Its
+//! - After a start, the node looks for the root records of the coordinators' recovery points. Its
 //!   disk may have been reset to an older state, together with those of the other nodes.
+//!   [`crate::catch_up::audit`] then looks for their data.
 //! - After an incremental backup, it reads a sample of the new point. If a record is bad, it reads
 //!   the whole point.
 //!
@@ -100,9 +101,7 @@ impl EarlyChecks {
                 self.store.losses().note(manifest);
             }
         }
-        self.caught_up().await;
-        let layout = self.layout.borrow().clone();
-        self.trace(&layout).with_absent().all().await.map(drop)
+        Ok(())
     }
 
     /// Finds the points whose root records this node lacks, and records them in the losses.

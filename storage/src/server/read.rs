@@ -6,7 +6,7 @@ use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use outrider_proto::digest::IdRange;
 use outrider_proto::frame::{Frame, MAX_IDS, Presence, Refusal};
-use outrider_proto::ids::{ChunkId, PgId};
+use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::ticket::Operations;
 use outrider_storage_client::frame_io::{finish, finish_with, write_frame};
@@ -108,6 +108,11 @@ async fn here(
     if !access.ticket().is_some_and(|t| t.operations.allows(Operations::COMPARE)) {
         return ids.iter().map(|id| context.store.contains(id)).collect();
     }
+    intact(context, ids).await
+}
+
+/// Whether this node keeps the ids, and their records verify when they are read from the disk.
+async fn intact(context: &RequestContext, ids: &[ChunkId]) -> Result<Vec<bool>, StoreError> {
     let read = |id: &ChunkId| {
         let id = *id;
         async move { Ok(context.store.contains(&id)? && context.store.get(id).await?.is_some()) }
@@ -122,13 +127,37 @@ pub(super) async fn have_local(
     ids: &[ChunkId],
     send: &mut SendStream,
 ) -> Result<(), Ending> {
-    access.storage_only()?;
+    if !access.is_coordinator() {
+        access.storage_only()?;
+    }
     let mut answers = Vec::with_capacity(ids.len());
     for id in ids {
-        let here = context.store.contains(id)? && !context.store.losses().doubts(id);
-        answers.push(if here { Presence::Yes } else { Presence::No });
+        let doubted = !access.is_coordinator() && context.store.losses().doubts(id);
+        answers.push(presence(context.store.contains(id)? && !doubted));
     }
     Ok(finish_with(send, &Frame::HaveAnswer { answers }).await?)
+}
+
+/// Confirms copies to a node that is about to remove its own. Only a replica confirms, so two nodes
+/// with different layouts cannot each rely on the other.
+pub(super) async fn verify_local(
+    context: &RequestContext,
+    access: &Access,
+    layout_epoch: LayoutEpoch,
+    ids: &[ChunkId],
+    send: &mut SendStream,
+) -> Result<(), Ending> {
+    access.storage_only()?;
+    let layout = layout_of(context, layout_epoch)?;
+    for pg in ids.iter().filter_map(|id| layout.pg_of(id)) {
+        keeps(context, &layout, pg)?;
+    }
+    let answers = intact(context, ids).await?.into_iter().map(presence).collect();
+    Ok(finish_with(send, &Frame::HaveAnswer { answers }).await?)
+}
+
+fn presence(here: bool) -> Presence {
+    if here { Presence::Yes } else { Presence::No }
 }
 
 /// Sends records in the order of the request.

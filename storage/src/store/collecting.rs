@@ -6,8 +6,8 @@
 //! position beyond the boundary. The fsync that makes it durable therefore also protects it, and no
 //! list of condemned ids is needed that a crash could make outdated.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
 use outrider_format::entry::{EntryHead, Name};
@@ -54,7 +54,7 @@ impl Boundary {
 pub(crate) enum Share {
     /// The node holds a replica, so marked records are kept.
     Kept,
-    /// Other nodes hold all replicas.
+    /// Other nodes are the replicas. Marked records are kept until all of them confirm their copies.
     Elsewhere,
     /// The records on this node may still be needed for a layout change.
     Unsure,
@@ -67,21 +67,45 @@ pub(crate) struct Condemned {
     pub(crate) marks: Arc<Marks>,
     /// Indexed by placement group.
     pub(crate) groups: Vec<Share>,
+    /// Surplus records whose replicas have confirmed their copies: the batch that is being removed.
+    released: RwLock<HashSet<ChunkId>>,
 }
 
 impl Condemned {
+    pub(crate) fn new(boundary: Boundary, marks: Arc<Marks>, groups: Vec<Share>) -> Self {
+        Self { boundary, marks, groups, released: RwLock::default() }
+    }
+
+    /// Whether a record is needed, but belongs on other nodes.
+    pub(crate) fn is_surplus(&self, id: &ChunkId, at: &Location) -> bool {
+        self.share(id) == Some(Share::Elsewhere)
+            && self.marks.contains(id)
+            && self.boundary.covers(at)
+    }
+
+    /// Condemns these surplus records in place of the previous batch.
+    pub(crate) fn release(&self, ids: HashSet<ChunkId>) {
+        *self.released.write().unwrap_or_else(PoisonError::into_inner) = ids;
+    }
+
     pub(crate) fn holds(&self, id: &ChunkId, at: &Location) -> bool {
         self.is_unwanted(id) && self.boundary.covers(at)
     }
 
     /// Whether a record is condemned if it lies before the boundary.
     pub(super) fn is_unwanted(&self, id: &ChunkId) -> bool {
-        let group = pg_of(id, self.groups.len()).map(|pg| self.groups[usize::from(pg.0)]);
-        match group {
+        match self.share(id) {
             Some(Share::Kept) => !self.marks.contains(id),
-            Some(Share::Elsewhere) => true,
+            Some(Share::Elsewhere) => {
+                !self.marks.contains(id)
+                    || self.released.read().unwrap_or_else(PoisonError::into_inner).contains(id)
+            }
             Some(Share::Unsure) | None => false,
         }
+    }
+
+    fn share(&self, id: &ChunkId) -> Option<Share> {
+        pg_of(id, self.groups.len()).map(|pg| self.groups[usize::from(pg.0)])
     }
 }
 
@@ -151,6 +175,12 @@ impl Store {
     /// The position of a chunk, even if it is condemned.
     pub(crate) fn place(&self, id: &ChunkId) -> Result<Option<Location>, StoreError> {
         self.shared.index.get(id).map_err(|e| self.shared.tables(&e))
+    }
+
+    /// Whether the store has a chunk, even if it is condemned. Unlike [`Store::place`], this rarely
+    /// reads the disk.
+    pub(crate) fn is_indexed(&self, id: &ChunkId) -> Result<bool, StoreError> {
+        self.shared.index.contains(id).map_err(|e| self.shared.tables(&e))
     }
 
     /// Removes chunks that are still condemned at these positions. Returns how many were removed.

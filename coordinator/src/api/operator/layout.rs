@@ -12,10 +12,13 @@ use outrider_proto::rpc::LayoutAction;
 use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutServer};
 use tonic::{Request, Response, Status};
 
-use super::OperatorService;
+use super::refusals::named;
+use super::{OperatorService, names};
+use crate::layout::guard::{Shortfall, approval, shortfall};
 use crate::layout::steps::{blocked, plan};
 use crate::leader::Leader;
 use crate::raft::levels;
+use crate::replica_count;
 use crate::state::layout::Storage;
 use crate::state::wishes::LayoutChange;
 use crate::state::{Change, Refusal};
@@ -59,6 +62,7 @@ impl StorageLayout for OperatorService {
         let r = request.into_inner();
         let dry_run = r.dry_run;
         let change = self.read(|state| read(r, &state.storage))?;
+        self.check_layout_change(&change).await?;
         if dry_run {
             let statuses = self.leader.storage_statuses();
             let mut storage = self.read(|state| state.storage.clone());
@@ -68,7 +72,14 @@ impl StorageLayout for OperatorService {
             return Ok(Response::new(shown.all()));
         }
         tracing::info!(operator = peer.name, ?change, "the layout is to change");
+        let approval = self.read(|state| approval(&state.storage, &change));
+        if let Some(what) = &approval {
+            self.approved(what, &peer.name).await?;
+        }
         self.propose(Change::Layout(Box::new(change))).await?;
+        if let Some(what) = &approval {
+            self.settled(what).await?;
+        }
         self.leader.wake();
         let until = tokio::time::Instant::now() + PLANNED;
         let planned =
@@ -77,6 +88,17 @@ impl StorageLayout for OperatorService {
             tokio::time::sleep(LOOK).await;
         }
         Ok(Response::new(self.layout_now()))
+    }
+
+    async fn count_copies(
+        &self,
+        request: Request<rpc::CountCopiesRequest>,
+    ) -> Result<Response<rpc::CountCopiesReply>, Status> {
+        self.enter(&request).await?;
+        let id = request.into_inner().point_id;
+        let manifest = self.read_copy(|state| names::point(state, &id, "").map(|p| p.manifest));
+        let counted = replica_count::now(&self.leader, manifest.map_err(named)?);
+        Box::pin(counted).await.map(Response::new)
     }
 }
 
@@ -141,14 +163,18 @@ impl Shown<'_> {
                 .to_owned(),
             }
         });
+        let shortfall = shortfall(self.storage, self.statuses);
         rpc::LayoutReply {
+            unplanned: layout.planned != self.storage.wishes.revision,
+            unconfirmed_pgs: count(shortfall.unconfirmed),
+            lost_pgs: count(shortfall.lost),
             epoch: layout.epoch.0,
             copies: self.storage.copies().0.into(),
             min_durable: self.storage.copies().1.into(),
             pgs: pgs.collect(),
             moving_pgs: count(layout.moves.len()),
             left_bytes: nodes.iter().map(|node| node.left_bytes).sum(),
-            waits: if self.begun { self.waits() } else { Vec::new() },
+            waits: if self.begun { self.waits(&shortfall) } else { Vec::new() },
             nodes,
         }
     }
@@ -233,12 +259,19 @@ impl Shown<'_> {
     }
 
     /// What prevents the moves from finishing.
-    fn waits(&self) -> Vec<String> {
+    fn waits(&self, shortfall: &Shortfall) -> Vec<String> {
         let layout = &self.storage.layout;
-        if layout.moves.is_empty() {
-            return Vec::new();
-        }
         let mut waits = Vec::new();
+        if !shortfall.lacking.is_empty() {
+            let names: Vec<&str> = shortfall.lacking.iter().map(String::as_str).collect();
+            waits.push(format!(
+                "recovery points need records that {} cannot get: start the storage nodes that are down",
+                names.join(", ")
+            ));
+        }
+        if layout.moves.is_empty() {
+            return waits;
+        }
         for (name, status) in layout.nodes.iter().map(|name| (name, self.statuses.get(name))) {
             let takes = layout
                 .place(name)
@@ -254,7 +287,7 @@ impl Shown<'_> {
                 _ => {}
             }
         }
-        let (groups, missing) = blocked(self.storage, |name| self.statuses.contains_key(name));
+        let (groups, missing) = blocked(self.storage, self.statuses);
         if groups > 0 {
             waits.push(format!(
                 "{groups} placement groups cannot be copied before {} is back: start it",

@@ -1,5 +1,5 @@
 //! Reads and verifies records. If a replica's copy is missing or damaged, the next replica is
-//! tried.
+//! tried, and at last the other nodes, which may still hold a copy from an earlier layout.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use outrider_proto::ids::{ChunkId, PgId};
+use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 
@@ -43,8 +44,12 @@ impl JobStore {
                 let tried = tried.entry(pg).or_default();
                 let session = match self.inner.any_session(&layout, pg, tried, &mut last).await {
                     Ok(session) => session,
-                    Err(StoreError::NoReplica { last, .. }) => {
-                        return Err(StoreError::Missing { id: ids[index], pg, last });
+                    Err(StoreError::NoReplica { last: failure, .. }) => {
+                        let Some(other) = self.any_other(&layout, tried).await else {
+                            return Err(StoreError::Missing { id: ids[index], pg, last: failure });
+                        };
+                        last = failure;
+                        other
                     }
                     Err(error) => return Err(error),
                 };
@@ -95,6 +100,24 @@ impl JobStore {
         state.stats.got_bytes += records.iter().map(|r| r.bytes().len() as u64).sum::<u64>();
         drop(state);
         Ok(records)
+    }
+
+    /// A session with any node that has not been tried.
+    async fn any_other(
+        &self,
+        layout: &Layout,
+        tried: &mut Vec<String>,
+    ) -> Option<Arc<NodeSession>> {
+        for node in &layout.nodes {
+            if tried.contains(&node.name) {
+                continue;
+            }
+            match self.inner.sessions.with(node, layout.epoch).await {
+                Ok(session) => return Some(session),
+                Err(_) => tried.push(node.name.clone()),
+            }
+        }
+        None
     }
 }
 

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::{Frame, Presence, Space, close};
-use outrider_proto::ids::{ChunkId, PgId};
+use outrider_proto::ids::{ChunkId, LayoutEpoch, PgId};
 use outrider_proto::record::Record;
 use quinn::{Connection, SendStream};
 
@@ -187,6 +187,17 @@ impl ChunkSession for QuicSession {
 
     async fn have_local(&self, ids: Vec<ChunkId>) -> Result<Vec<Presence>, TransportError> {
         self.answers(Frame::HaveLocal { ids }).await
+    }
+
+    async fn verify_local(
+        &self,
+        layout_epoch: LayoutEpoch,
+        ids: Vec<ChunkId>,
+    ) -> Result<Vec<Presence>, TransportError> {
+        if self.opened().version < 5 {
+            return Ok(vec![Presence::Unknown; ids.len()]);
+        }
+        self.answers(Frame::VerifyLocal { layout_epoch, ids }).await
     }
 
     async fn get(&self, ids: Vec<ChunkId>) -> Result<Vec<Option<Record>>, TransportError> {

@@ -1,0 +1,115 @@
+use outrider_proto::rpc::LayoutSeen;
+
+use super::*;
+use crate::state::layout::Slots;
+
+/// A layout of one PG on the nodes `s1` to `sN`, and the drained node `old`.
+fn storage(copies: u8, durable: u8) -> Storage {
+    let layout = Slots {
+        replicas: copies,
+        min_durable: durable,
+        nodes: (1..=copies).map(|n| format!("s{n}")).collect(),
+        pgs: vec![(0..u16::from(copies)).collect()],
+        ..Slots::default()
+    };
+    let mut storage = Storage { layout, ..Storage::default() };
+    storage.wishes.nodes.insert("old".into(), Wish { leaving: true, ..Wish::default() });
+    storage
+}
+
+/// One letter for each of `s1`, `s2`, ...: complete, pending, unconfirmed, lost, an earlier release,
+/// or `-` for detached.
+fn statuses(letters: &str) -> Statuses {
+    let attached = letters.chars().zip(1..).filter(|(letter, _)| *letter != '-');
+    let status = |(letter, n): (char, u32)| {
+        let pg_if = |letters: &str| if letters.contains(letter) { vec![0] } else { vec![] };
+        let audit = ReplicaAudit {
+            complete_pg: pg_if("c"),
+            unconfirmed_pg: pg_if("ul"),
+            lost_pg: pg_if("l"),
+        };
+        let seen = LayoutSeen { audit: (letter != 'e').then_some(audit), ..LayoutSeen::default() };
+        (format!("s{n}"), Some(StorageStatus { layout: Some(seen), ..StorageStatus::default() }))
+    };
+    attached.map(status).collect()
+}
+
+fn remove(node: &str, force: bool, lose_data: bool) -> LayoutChange {
+    LayoutChange::Remove { node: node.into(), force, lose_data }
+}
+
+fn apply(copies: u8, durable: u8) -> LayoutChange {
+    LayoutChange::Apply { copies: Some((copies, durable)) }
+}
+
+#[test]
+fn a_node_is_removed_only_when_enough_other_replicas_are_complete() {
+    for (durable, nodes, node, force, expected) in [
+        (2, "-c", "s1", true, true),
+        (2, "-e", "s1", true, true),
+        (2, "-p", "s1", true, false),
+        (2, "cu", "s1", true, false),
+        (2, "-cc", "s1", true, true),
+        (2, "-c-", "s1", true, false),
+        (2, "-cu", "s1", true, false),
+        (2, "cc", "old", false, true),
+        (2, "cp", "old", false, false),
+        (2, "cp", "old", true, true),
+        (2, "cc-", "old", false, true),
+        (1, "l", "old", true, false),
+        (1, "-", "never-used", false, true),
+    ] {
+        let storage = storage(nodes.len() as u8, durable);
+        let found = check_copies(&storage, &statuses(nodes), node, force);
+        assert_eq!(found.is_ok(), expected, "{node} of {nodes}, force: {force}: {found:?}");
+    }
+}
+
+#[test]
+fn locked_points_keep_their_copies_on_nodes_that_are_alive() {
+    for (nodes, locked, change, expected) in [
+        ("ccc", 1, apply(2, 2), false),
+        ("ccc", 0, apply(1, 1), true),
+        ("ccc", 1, apply(3, 1), true),
+        ("cc-", 1, apply(2, 2), true),
+        ("cc-", 1, apply(1, 1), false),
+        ("ccc", 1, remove("s3", true, true), false),
+        ("ccc", 1, remove("s3", true, false), false),
+        ("ccc", 0, remove("s3", true, true), true),
+        ("cc-", 1, remove("s3", true, true), true),
+        ("ccc", 1, remove("old", true, true), true),
+        ("lll", 1, remove("old", true, true), false),
+    ] {
+        let statuses = statuses(nodes);
+        let mut alive: BTreeSet<String> = statuses.keys().cloned().collect();
+        alive.extend(matches!(change, LayoutChange::Remove { .. }).then(|| "old".to_owned()));
+        let found = check_locks(&storage(3, 2), &statuses, &change, locked, &alive);
+        assert_eq!(found.is_ok(), expected, "{change:?} with {nodes}, {locked} locks: {found:?}");
+    }
+}
+
+#[test]
+fn only_changes_that_give_up_copies_need_a_second_operator() {
+    for (change, expected) in [
+        (apply(2, 2), true),
+        (apply(3, 1), true),
+        (apply(4, 3), false),
+        (LayoutChange::Apply { copies: None }, false),
+        (LayoutChange::Drain { node: "s1".into(), leaving: true }, false),
+        (remove("s1", true, false), true),
+        (remove("old", false, false), false),
+        (remove("old", true, true), true),
+    ] {
+        assert_eq!(approval(&storage(3, 2), &change).is_some(), expected, "{change:?}");
+    }
+}
+
+#[test]
+fn a_drain_waits_for_audits_but_not_for_records_that_are_lost() {
+    let of = |nodes| {
+        let found = shortfall(&storage(2, 2), &statuses(nodes));
+        (found.unconfirmed, found.lost, found.lacking.len())
+    };
+    let expected = [(0, 0, 0), (0, 0, 0), (1, 0, 0), (1, 0, 1), (0, 1, 0)];
+    assert_eq!(["cc", "c-", "cp", "cu", "pl"].map(of), expected);
+}

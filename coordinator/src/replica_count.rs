@@ -1,0 +1,142 @@
+//! Counts the copies of a recovery point by asking the storage nodes for each record of its tree.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_process::causes::with_causes;
+use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
+use outrider_proto::page::Links;
+use outrider_proto::status::status;
+use outrider_proto::wire::DecodeError;
+use outrider_proto::{error_code, rpc};
+use outrider_storage_client::{JobAccess, JobStore, JobTicket, Limits, StoreClient, StoreError};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::leader::Leader;
+
+/// Maximum number of ids in one request.
+const IDS: usize = 8192;
+/// Number of pages that are read at a time.
+const PAGES: usize = 64;
+/// How long an operator waits for a node, and for the count. Ids are spread evenly over the nodes, so
+/// a part of a large point is a fair sample.
+const INTERACTIVE: Duration = Duration::from_secs(2);
+/// How long connections may take to close.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// Why a tree could not be walked.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CountError {
+    #[error(transparent)]
+    Storage(#[from] StoreError),
+    #[error("a page of the recovery point is malformed")]
+    Page(#[from] DecodeError),
+}
+
+/// The copies of a recovery point.
+#[derive(Debug, Default)]
+pub(crate) struct Count {
+    /// The number of copies of the record that has the fewest.
+    fewest: Option<u8>,
+    /// A record that no reachable node has. The walk ends there.
+    pub(crate) missing: Option<ChunkId>,
+    records: u64,
+    /// Whether the time ran out.
+    sampled: bool,
+    unreachable: BTreeSet<String>,
+}
+
+/// Counts the copies of a point for an operator who waits for the answer.
+pub(crate) async fn now(
+    leader: &Leader,
+    manifest: ChunkId,
+) -> Result<rpc::CountCopiesReply, Status> {
+    let transport = leader.transport.get();
+    let transport = transport.ok_or_else(|| Status::unavailable("the coordinator is starting"))?;
+    let layout = leader.layout();
+    let wanted = layout.replicas.into();
+    let (_layout, seen) = watch::channel(layout);
+    let client = StoreClient::over(Arc::clone(transport), seen, Limits::default());
+    let store = client.open_job(JobAccess {
+        job: JobId::random(),
+        ticket: JobTicket::default(),
+        lease_epoch: LeaseEpoch(0),
+    });
+    let counted = count(&store, manifest, Some(INTERACTIVE)).await;
+    drop(store);
+    client.shutdown(GRACE).await;
+    let count =
+        counted.map_err(|error| status(&error_code::STORAGE_UNREACHABLE, with_causes(&error)))?;
+    Ok(rpc::CountCopiesReply {
+        reachable: count.fewest.unwrap_or(0).into(),
+        wanted,
+        checked_records: count.records,
+        sampled: count.sampled,
+        unreachable: count.unreachable.into_iter().collect(),
+    })
+}
+
+/// Walks the tree below a manifest; all of it unless there is a `time_limit`. Pages that disks and
+/// layers share are checked once.
+pub(crate) async fn count(
+    store: &JobStore,
+    manifest: ChunkId,
+    time_limit: Option<Duration>,
+) -> Result<Count, CountError> {
+    let timeout = time_limit.unwrap_or(Limits::default().request);
+    let (mut count, mut pages, mut seen) = (Count::default(), vec![manifest], HashSet::new());
+    let mut deadline = None;
+    while !pages.is_empty() && count.missing.is_none() {
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            count.sampled = true;
+            break;
+        }
+        // The last pages first, so that the list stays as short as the trees are high.
+        let ids = pages.split_off(pages.len().saturating_sub(PAGES));
+        count.add(store, &ids, timeout).await?;
+        if count.missing.is_some() {
+            break;
+        }
+        // The wait for unreachable nodes does not count.
+        deadline = deadline.or_else(|| time_limit.map(|limit| Instant::now() + limit));
+        let records = match store.get(&ids).await {
+            Err(StoreError::Missing { id, .. }) => {
+                (count.fewest, count.missing) = (Some(0), Some(id));
+                break;
+            }
+            read => read?,
+        };
+        let mut chunks = Vec::new();
+        for record in records {
+            for link in Links::decode(record.clear())?.children() {
+                if link.level == 0 {
+                    chunks.push(link.id);
+                } else if seen.insert(link.id) {
+                    pages.push(link.id);
+                }
+            }
+        }
+        for part in chunks.chunks(IDS) {
+            count.add(store, part, timeout).await?;
+        }
+    }
+    Ok(count)
+}
+
+impl Count {
+    async fn add(
+        &mut self,
+        store: &JobStore,
+        ids: &[ChunkId],
+        timeout: Duration,
+    ) -> Result<(), StoreError> {
+        let copies = store.count_copies(ids, &mut self.unreachable, timeout).await?;
+        self.records += ids.len() as u64;
+        self.fewest = self.fewest.into_iter().chain(copies.iter().copied()).min();
+        self.missing = self.missing.or(copies.iter().position(|n| *n == 0).map(|at| ids[at]));
+        Ok(())
+    }
+}

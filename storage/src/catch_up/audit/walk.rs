@@ -1,0 +1,190 @@
+//! One audit: walks the trees of all recovery points, and fetches the records that this node should
+//! hold but lacks from any node that has them. Each page is read once.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use outrider_format::entry::Provenance;
+use outrider_proto::frame::Space;
+use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId};
+use outrider_proto::layout::Layout;
+use outrider_proto::page::Links;
+use outrider_proto::record::Record;
+use outrider_proto::removal::REMOVAL_FENCE;
+use outrider_proto::root::Root;
+
+use crate::error::StoreError;
+use crate::replicas::{self, Copy};
+use crate::store::Append;
+
+use super::Auditor;
+
+/// Number of names read at once.
+const NAMES: usize = 1024;
+/// Number of records read or fetched at once.
+const RECORDS: usize = 32;
+
+/// The result of one audit.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// PGs of this node that still lack a record.
+    pub(super) lacking: BTreeSet<PgId>,
+    /// Those among them that lack a record which no node has.
+    pub(super) lost: BTreeSet<PgId>,
+    /// Whether a root record or a page could not be reached. Any PG may lack what it refers to.
+    pub(super) partial: bool,
+}
+
+struct Walk<'a> {
+    auditor: &'a Auditor,
+    layout: &'a Layout,
+    kept: &'a BTreeSet<PgId>,
+    findings: Findings,
+    /// PGs for which no more data is fetched, because a node that may have it is unreachable, or
+    /// because it cannot be stored.
+    stalled: BTreeSet<PgId>,
+}
+
+impl Auditor {
+    pub(super) async fn walk(&self, layout: &Layout, kept: &BTreeSet<PgId>) -> Findings {
+        let (findings, stalled) = (Findings::default(), BTreeSet::new());
+        let mut walk = Walk { auditor: self, layout, kept, findings, stalled };
+        if let Err(error) = walk.all().await {
+            tracing::warn!(%error, "the audit failed; will retry");
+            walk.findings.partial = true;
+        }
+        walk.findings
+    }
+}
+
+impl Walk<'_> {
+    async fn all(&mut self) -> Result<(), StoreError> {
+        let store = &self.auditor.store;
+        let mut pages = self.manifests().await?;
+        // Half of an id is enough to tell pages apart.
+        let mut seen: HashSet<[u8; 16]> = HashSet::new();
+        while !pages.is_empty() {
+            // The last pages first, so that the list stays short.
+            let ids = pages.split_off(pages.len().saturating_sub(RECORDS));
+            let mut absent = BTreeSet::new();
+            for record in self.pages(&ids).await? {
+                let Ok(links) = Links::decode(record.clear()) else { continue };
+                for link in links.children() {
+                    if link.level > 0 {
+                        if link.id.0.first_chunk().is_some_and(|half| seen.insert(*half)) {
+                            pages.push(link.id);
+                        }
+                    } else if self.pg_here(&link.id).is_some() && !store.is_indexed(&link.id)? {
+                        absent.insert(link.id);
+                    }
+                }
+            }
+            for part in Vec::from_iter(absent).chunks(RECORDS) {
+                let goes_on =
+                    |id: &ChunkId| self.pg_here(id).is_some_and(|pg| !self.stalled.contains(&pg));
+                let wanted: Vec<ChunkId> = part.iter().copied().filter(goes_on).collect();
+                self.fetch(&wanted).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// The manifests of this node's root records, and of the points in the leader's catalogue whose
+    /// root records it lacks.
+    async fn manifests(&mut self) -> Result<Vec<ChunkId>, StoreError> {
+        let Auditor { store, followed, read_only, .. } = self.auditor;
+        // Too few nodes were reached to know all root records.
+        self.findings.partial |= !read_only && followed.borrow().names == LayoutEpoch(0);
+        let (mut manifests, mut after) = (Vec::new(), Vec::new());
+        // First, so that a root record that arrives meanwhile is not missed.
+        for (point, manifest) in store.losses().rootless().unwrap_or_default() {
+            if store.find_named(Space::Root, &point.to_bytes())?.is_none() {
+                manifests.push(manifest);
+            }
+        }
+        loop {
+            let names = store.list_names(Space::Root, &after, NAMES)?;
+            let Some(last) = names.last() else { return Ok(manifests) };
+            after.clone_from(&last.key);
+            for entry in names.iter().filter(|entry| entry.fence != REMOVAL_FENCE) {
+                match store.get_named(Space::Root, entry).await {
+                    Some(record) => {
+                        manifests.extend(Root::decode(record.clear()).map(|root| root.manifest));
+                    }
+                    None => self.findings.partial = true,
+                }
+            }
+        }
+    }
+
+    /// Reads pages from this node, then from the others. Omits those that cannot be read.
+    async fn pages(&mut self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
+        let own = self.auditor.store.get_all(ids).await?;
+        let absent = ids.iter().zip(&own).filter(|(_, record)| record.is_none());
+        let absent: Vec<ChunkId> = absent.map(|(id, _)| *id).collect();
+        let mut pages: Vec<Record> = own.into_iter().flatten().collect();
+        for copy in self.fetch(&absent).await {
+            match copy {
+                Copy::Found(record) => pages.push(record),
+                Copy::Unknown { .. } => self.findings.partial = true,
+                // Its own replicas report it.
+                Copy::Nowhere => {}
+            }
+        }
+        Ok(pages)
+    }
+
+    /// Asks the other nodes for records. Stores those that belong on this node, or records that they
+    /// are missing.
+    async fn fetch(&mut self, ids: &[ChunkId]) -> Vec<Copy> {
+        let Auditor { name, store, peers, rate, .. } = self.auditor;
+        let copies = replicas::fetch(peers, self.layout, name, ids).await;
+        let mut appends = Vec::new();
+        for (id, copy) in ids.iter().zip(&copies) {
+            let Some(pg) = self.pg_here(id) else { continue };
+            match copy {
+                Copy::Found(record) => {
+                    let provenance = Provenance {
+                        layout_epoch: self.layout.epoch,
+                        incarnation: store.incarnation(),
+                        job: JobId::from_bytes([0; 16]),
+                        pg,
+                    };
+                    appends.push(Append { provenance, record: record.clone() });
+                }
+                Copy::Unknown { .. } => self.stall(pg),
+                Copy::Nowhere => {
+                    // The mender reports the recovery points that need it.
+                    store.losses().note(*id);
+                    self.findings.lacking.insert(pg);
+                    self.findings.lost.insert(pg);
+                }
+            }
+        }
+        if appends.is_empty() {
+            return copies;
+        }
+        let pgs: Vec<PgId> = appends.iter().map(|append| append.provenance.pg).collect();
+        let bytes: usize = appends.iter().map(|append| append.record.bytes().len()).sum();
+        let stored = async {
+            store.append(appends).await?;
+            store.sync().await
+        };
+        if let Err(error) = stored.await {
+            tracing::debug!(%error, "missing records were not stored");
+            pgs.into_iter().for_each(|pg| self.stall(pg));
+        }
+        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / (*rate).max(1) as f64)).await;
+        copies
+    }
+
+    fn stall(&mut self, pg: PgId) {
+        self.findings.lacking.insert(pg);
+        self.stalled.insert(pg);
+    }
+
+    /// The PG of an id, if this node is one of its replicas.
+    fn pg_here(&self, id: &ChunkId) -> Option<PgId> {
+        self.layout.pg_of(id).filter(|pg| self.kept.contains(pg))
+    }
+}
