@@ -207,6 +207,8 @@ fn proposal(
         kind: wire::to_backup_kind(r.kind()),
         stats: wire::to_stats(r.stats),
         reasons: r.reasons.clone(),
+        omitted: r.omitted.iter().map(Into::into).collect(),
+        disks_only: r.disks_only.clone(),
         checkpoint: r.checkpoint_id.clone(),
         tracking_unproven: r.tracking_unproven,
         disks: r.disks.iter().cloned().map(wire::to_disk).collect(),

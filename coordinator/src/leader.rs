@@ -451,8 +451,13 @@ impl Leader {
                 let by = format!("the fabric: host {host} is leaving it");
                 self.propose(Change::Cancel { job, by }).await?;
             }
-            Decision::Skip { job, why } => {
-                self.propose(Change::Cancel { job, by: why }).await?;
+            Decision::Skip { job, why: by, code } => {
+                let level = self.member.replica().read(|state| state.members.level);
+                let change = match code.filter(|_| level >= levels::TYPED_FACTS) {
+                    Some(code) => Change::CancelWithCode { job, by, error_code: code.to_owned() },
+                    None => Change::Cancel { job, by },
+                };
+                self.propose(change).await?;
             }
             Decision::TakeOver { job, host } => {
                 tracing::info!(job_id = %job, host, "the host of a restore is down; this one continues");

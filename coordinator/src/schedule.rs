@@ -24,7 +24,6 @@ use crate::state::facts::BackupKind;
 use crate::state::jobs::{Job, Stage, Work};
 use crate::state::vms::Vm;
 use futile::Futile;
-pub(crate) use futile::NOT_THERE;
 use hours::{Closed, Gates};
 use load::Load;
 use queue::{Passed, Queue};
@@ -100,7 +99,7 @@ pub(crate) enum Decision {
     /// The job waits for a host that is being drained.
     Drop { job: JobId, host: String },
     /// The job waits in vain: its VM is off or gone, or its group is paused or deleted.
-    Skip { job: JobId, why: String },
+    Skip { job: JobId, why: String, code: Option<&'static str> },
     /// The host of a restore is down, and this one continues it.
     TakeOver { job: JobId, host: String },
     /// Lease the job to the host.
@@ -197,7 +196,9 @@ impl Planner {
         let futile = Futile::new(state, now_ms);
         let mut jobs =
             state.jobs.unfinished_from(self.unchecked.unwrap_or(JobId::from_bytes([0; 16])));
-        let skip = |job: &Job| Some(Decision::Skip { job: job.id, why: futile.why(job)? });
+        let skip = |job: &Job| {
+            futile.why(job).map(|(why, code)| Decision::Skip { job: job.id, why, code })
+        };
         let skips = jobs.by_ref().take(PER_TICK).filter_map(skip).collect();
         self.unchecked = jobs.next().map(|job| job.id);
         skips

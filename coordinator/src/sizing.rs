@@ -197,6 +197,8 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[Disk]) ->
         kind: BackupKind::Incremental,
         stats: Stats { read_bytes: 1 << 30, sent_bytes: 1 << 28, ..Stats::default() },
         reasons: vec!["the guest's writers took part".into()].into(),
+        omitted: Vec::new(),
+        disks_only: String::new(),
         checkpoint: VmGuid::random().to_string(),
         tracking_unproven: false,
         disks: disks.into(),

@@ -97,14 +97,15 @@ impl Space {
         free < self.alarm_below
     }
 
-    /// The text of the alarm, if there is too little space.
-    pub(crate) fn alarm(&self) -> Option<String> {
+    /// What is wrong and what to do, if there is too little space.
+    pub(crate) fn alarm(&self) -> Option<(String, &'static str)> {
         let free = self.free().filter(|free| *free < self.alarm_below)?;
-        Some(format!(
-            "the data folder {} has {} free: this coordinator ends when it is full; free some space, or enlarge the file system",
+        let what = format!(
+            "the data folder {} has {} free: this coordinator ends when it is full",
             self.dir.display(),
             ByteSize(free)
-        ))
+        );
+        Some((what, "free some space, or enlarge the file system"))
     }
 
     /// Removes the reserve, so that the process has space for what it writes while it ends.
@@ -125,8 +126,8 @@ impl Space {
             // A file system that hangs must not block the runtime.
             let _ = tokio::task::spawn_blocking(move || space.look()).await;
             let alarm = self.alarm();
-            if let Some(alarm) = alarm.as_ref().filter(|_| !reported) {
-                tracing::warn!("{alarm}");
+            if let Some((what, next)) = alarm.as_ref().filter(|_| !reported) {
+                tracing::warn!("{what}; {next}");
             }
             reported = alarm.is_some();
             tokio::select! {
@@ -178,6 +179,6 @@ mod tests {
         config.alarm_below = ByteSize(u64::MAX);
         let space = Space::keep(dir.path(), &config).expect("there is room again");
         assert_eq!(size(), Some(3 << 20));
-        assert!(space.alarm().expect("little is free").contains("free some space"));
+        assert!(space.alarm().expect("little is free").1.contains("free some space"));
     }
 }

@@ -47,7 +47,7 @@ pub(crate) mod wishes;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use outrider_proto::ids::{DomainId, DutyId, GroupId, PointId, VmKey};
@@ -127,6 +127,9 @@ pub(crate) struct State {
     /// Why a VM has no base, if a specific reason is known.
     #[serde(with = "pairs")]
     pub(crate) unbased: BTreeMap<VmKey, String>,
+    /// VMs that have not been read in full since the coordinators were recovered.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unread_since_recovery: BTreeSet<VmKey>,
     /// Conditions on hosts that should be temporary but persist, such as long merges.
     #[serde(with = "pairs")]
     pub(crate) lasting: BTreeMap<VmKey, Lasting>,
@@ -217,6 +220,9 @@ impl State {
             }
             Change::SourcesClosed { job, epoch } => self.sources_closed(job, epoch),
             Change::Cancel { job, by } => self.cancel(job, &by, now),
+            Change::CancelWithCode { job, by, error_code } => {
+                self.cancel_with_code(job, &by, error_code, now)
+            }
             Change::Finish { job, epoch, report, retry_at_ms } => {
                 self.finish(job, epoch, *report, retry_at_ms, now)
             }
@@ -247,6 +253,11 @@ impl State {
             Change::AlertSent(sent) => self.alert_sent(*sent),
             Change::Revocation(change) => self.change_revocation(*change, now),
         }
+    }
+
+    /// Whether all members know the fields that replace the texts of `model::legacy`.
+    fn stores_typed_facts(&self) -> bool {
+        self.members.level >= crate::raft::levels::TYPED_FACTS
     }
 
     /// Applies the change and adds its entry to the audit log.

@@ -10,10 +10,10 @@ pub(crate) mod replica;
 use std::path::Path;
 
 use outrider_proto::error_code::{self, ErrorCode};
-use outrider_proto::model::LEFT_OUT;
+use outrider_proto::model::OmittedDisk;
 
 use crate::hypervisor::facts::{Access, Format, Release, UserSnapshots};
-use crate::hypervisor::{Checkpoint, FILLING, VmState};
+use crate::hypervisor::{Checkpoint, DiskSeen, FILLING, VmState};
 
 /// Minimum free space for a checkpoint in bytes, for disks of any size.
 const LEAST_FREE: u64 = 1 << 30;
@@ -365,20 +365,33 @@ fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Opti
                 disk.slot, disk.path
             ));
         }
-        let Some(why) = disk.uncapturable else { continue };
-        let sentence = format!(
-            "disk {} ({}) of VM {vm:?} cannot be captured from the host: {why}; protect it from inside the guest",
-            disk.slot, disk.path
-        );
+        let Some(sentence) = uncapturable(vm, disk) else { continue };
         if require_all {
             return refused(
                 error_code::DISK_UNSUPPORTED,
                 format!("{sentence}, or allow the group to leave it out"),
             );
         }
-        warnings.push(format!("{sentence}; {LEFT_OUT}"));
+        warnings.push(OmittedDisk::new(&disk.slot, &disk.path, &sentence).message);
     }
     None
+}
+
+/// The disks that a checkpoint of the VM lacks.
+pub(crate) fn omitted_disks(state: &VmState) -> Vec<OmittedDisk> {
+    let omitted = |disk: &DiskSeen| {
+        Some(OmittedDisk::new(&disk.slot, &disk.path, &uncapturable(&state.vm.name, disk)?))
+    };
+    state.vm.disks.iter().filter_map(omitted).collect()
+}
+
+/// Why the host cannot capture the disk, and what to do; `None` if it can.
+fn uncapturable(vm: &str, disk: &DiskSeen) -> Option<String> {
+    let why = disk.uncapturable?;
+    Some(format!(
+        "disk {} ({}) of VM {vm:?} cannot be captured from the host: {why}; protect it from inside the guest",
+        disk.slot, disk.path
+    ))
 }
 
 /// Warnings for the operator about a run that continues.

@@ -22,6 +22,7 @@ use crate::manifest::{
     CheckpointFacts, ClusterGroup, ConfigFile, DiskManifest, FormerDisk, FrozenLayer, Guardian,
     Image, ImageFormat, Layer, Machine, Manifest, Nic, SavedCheckpoint, Security, Switch, Tree,
 };
+use crate::model::OmittedDisk;
 use crate::page::Links;
 use crate::receipt::{NamedReceipt, PgReceipt, Receipt};
 use crate::record::{Kind, Record};
@@ -75,6 +76,8 @@ fn manifest() -> Manifest {
         chunk_size: 256 << 10,
         consistency: "APPLICATION".into(),
         reasons: vec!["first backup".into()],
+        omitted: Vec::new(),
+        disks_only: String::new(),
         tracking_unproven: true,
         config: vec![ConfigFile {
             name: "vm.vmcx".into(),
@@ -218,6 +221,7 @@ fn journal() -> (JournalClear, JournalEntry) {
         consistency: "CRASH".into(),
         kind: 1,
         reasons: vec!["asked".into()],
+        omitted: Vec::new(),
         parent: Some((PointId::from_bytes([1; 16]), ChunkId([4; 32]))),
         disks: vec![JournalDisk {
             disk_id: DiskId::from_bytes([7; 16]),
@@ -286,6 +290,28 @@ fn golden_manifests_of_other_disk_formats_open_to_the_same_bytes_for_ever() {
     assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
     let body = sealer.open(&sealed).expect("opens");
     compare("manifests-v2-formats.txt", &[("manifest-formats".to_owned(), body)]);
+}
+
+#[test]
+fn golden_records_with_omitted_disks_open_to_the_same_bytes_for_ever() {
+    let sealer = sealer();
+    let omitted =
+        vec![OmittedDisk { slot: "0/1".into(), path: "q.vhdx".into(), message: "shared".into() }];
+    let manifest =
+        Manifest { omitted: omitted.clone(), disks_only: "no definition".into(), ..manifest() };
+    let sealed = manifest.seal(&sealer).expect("seals");
+    assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
+    let mut samples = vec![("manifest".to_owned(), sealer.open(&sealed).expect("opens"))];
+
+    let (clear, JournalEntry::Start(start)) = journal() else { panic!("a start") };
+    for (name, excluded) in [("journal", vec![]), ("journal-excluded", vec![vec![(0, 4096)]])] {
+        let omitted = omitted.clone();
+        let entry = JournalEntry::Start(JournalStart { omitted, excluded, ..start.clone() });
+        let sealed = entry.seal(&sealer, &clear).expect("seals");
+        assert_eq!(JournalEntry::open(&sealer, &sealed).expect("opens").1, entry);
+        samples.push((name.to_owned(), sealer.open(&sealed).expect("opens")));
+    }
+    compare("omitted-disks.txt", &samples);
 }
 
 #[test]

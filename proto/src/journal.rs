@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{CheckpointId, ChunkId, DiskId, JobId, LeaseEpoch, PointId};
+use crate::model::OmittedDisk;
 use crate::record::{Kind, Record};
 use crate::seal::{SealError, Sealer};
 use crate::wire::{DecodeError, Put, Reader};
@@ -108,6 +109,10 @@ pub struct JournalStart {
     /// Empty if no disk has any (version 1), otherwise one list per disk.
     #[serde(skip)]
     pub excluded: Vec<Vec<(u64, u64)>>,
+    /// Disks of the VM that the checkpoint lacks. They follow `excluded`, where version 0.1.0
+    /// ignores them.
+    #[serde(skip)]
+    pub omitted: Vec<OmittedDisk>,
 }
 
 /// A disk of the job.
@@ -199,19 +204,24 @@ impl JournalEntry {
     pub fn seal(&self, sealer: &Sealer, clear: &JournalClear) -> Result<Record, JournalError> {
         let clear = clear.encode();
         let failed = |e: postcard::Error| JournalError::Body(e.to_string());
-        let excluded = match self {
-            Self::Start(start) if !start.excluded.is_empty() => Some(&start.excluded),
+        let extended = match self {
+            Self::Start(s) if !s.excluded.is_empty() || !s.omitted.is_empty() => Some(s),
             _ => None,
         };
         let mut body = Vec::new();
-        body.put_u16(match (self, excluded) {
+        body.put_u16(match (self, extended) {
             (Self::Layers(_), _) => VERSION_OF_LAYERS,
             (_, Some(_)) => VERSION_WITH_EXCLUDED,
             (_, None) => JOURNAL_VERSION,
         });
         let mut body = postcard::to_extend(self, body).map_err(failed)?;
-        if let Some(excluded) = excluded {
+        if let Some(start) = extended {
+            let nothing = vec![Vec::new(); start.disks.len()];
+            let excluded = if start.excluded.is_empty() { &nothing } else { &start.excluded };
             body = postcard::to_extend(excluded, body).map_err(failed)?;
+            if !start.omitted.is_empty() {
+                body = postcard::to_extend(&start.omitted, body).map_err(failed)?;
+            }
         }
         let id = sealer.id_of(Kind::Journal, &clear, &body);
         sealer.seal(Kind::Journal, id, &clear, &body).map_err(JournalError::Seal)
@@ -234,9 +244,16 @@ impl JournalEntry {
             postcard::take_from_bytes(r.rest()).map_err(failed)?;
         match &mut entry {
             Self::Start(start) if version == VERSION_WITH_EXCLUDED => {
-                start.excluded = postcard::from_bytes(rest).map_err(failed)?;
+                let omitted;
+                (start.excluded, omitted) = postcard::take_from_bytes(rest).map_err(failed)?;
                 if start.excluded.len() != start.disks.len() {
                     return Err(JournalError::Body("excluded ranges of other disks".into()));
+                }
+                if !omitted.is_empty() {
+                    start.omitted = postcard::from_bytes(omitted).map_err(failed)?;
+                    if start.excluded.iter().all(Vec::is_empty) {
+                        start.excluded.clear();
+                    }
                 }
             }
             Self::Layers(_) if version == VERSION_OF_LAYERS && rest.is_empty() => {}

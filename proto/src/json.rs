@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use crate::backup_options::BackupOptions;
-use crate::model::{self, LEFT_OUT};
+use crate::model::{self, OmittedDisk};
 use crate::rpc;
 
 /// `realm/guid`, followed by the role unless it is the primary.
@@ -93,6 +93,7 @@ pub fn job(j: &rpc::Job) -> Value {
         "restored_vm": vm_key(j.restored_vm.as_ref()), "commands": commands, "why": j.why,
         "consistency": consistency(j.consistency()), "point_kind": kind(j.point_kind()), "reasons": j.reasons,
         "target_name": j.target_name, "instant": j.instant,
+        "runs_from_point": j.is_running_from_point(), "omitted_disks": omitted_disks(&j.omitted_disks()),
     })
 }
 
@@ -105,6 +106,7 @@ pub fn point(p: &rpc::Point) -> Value {
         "reasons": p.reasons, "incarnation": p.incarnation, "checkpoint_id": p.checkpoint_id,
         "tracking_unproven": p.tracking_unproven, "disks": disks(&p.disks), "hosts": p.hosts,
         "parent_point_id": p.parent_point_id, "missing": missing(p), "damage": p.damage, "remedy": p.remedy, "suspicion": p.suspicion,
+        "omitted_disks": omitted_disks(&p.omitted_disks()), "disks_only": p.disks_only_reason(),
         "proof": p.proof.as_ref().map(proof), "verified": p.verified.iter().map(verification).collect::<Vec<_>>(),
     })
 }
@@ -131,8 +133,12 @@ fn proves(disks_only: bool) -> &'static str {
 }
 
 /// Disks of the VM that the recovery point lacks because they could not be captured.
-pub fn missing(p: &rpc::Point) -> Vec<&str> {
-    p.reasons.iter().map(String::as_str).filter(|reason| reason.ends_with(LEFT_OUT)).collect()
+pub fn missing(p: &rpc::Point) -> Vec<String> {
+    p.omitted_disks().into_iter().map(|disk| disk.message).collect()
+}
+
+fn omitted_disks(disks: &[OmittedDisk]) -> Value {
+    disks.iter().map(|d| json!({ "slot": d.slot, "path": d.path, "message": d.message })).collect()
 }
 
 /// A VM's condition as text for operators.

@@ -19,6 +19,7 @@ pub use tree::{CheckpointFacts, FormerDisk, FrozenLayer, SavedCheckpoint, Tree};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{CheckpointId, ChunkId, DiskId, JobId, PointId, VmIncarnation, VmKey};
+use crate::model::OmittedDisk;
 use crate::page::{Link, Links, root_level};
 use crate::record::{Kind, Record};
 use crate::seal::{SealError, Sealer};
@@ -67,6 +68,13 @@ pub struct Manifest {
     /// The user checkpoints of the VM (section 2).
     #[serde(skip)]
     pub tree: Tree,
+    /// Disks of the VM that the point lacks (section 6). Version 0.1.0 names them only in the
+    /// reasons: see [`OmittedDisk::resolve`].
+    #[serde(skip)]
+    pub omitted: Vec<OmittedDisk>,
+    /// Why no VM can be created from the point; empty if one can (section 7).
+    #[serde(skip)]
+    pub disks_only: String,
 }
 
 /// A file of the VM's configuration (`.vmcx`, `.vmrs`, `.vmgs`), stored as chunks.

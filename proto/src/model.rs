@@ -3,6 +3,9 @@
 //!
 //! Messages that are only displayed, such as lists for operators, have no counterpart.
 
+pub mod legacy;
+mod omitted;
+
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -13,10 +16,26 @@ use crate::layout::{Layout, Move, Source, StorageNode};
 use crate::rpc;
 use crate::seal::{DomainKeys, Key32};
 
-/// Suffix of a recovery point's reason that names a disk which the point does not hold.
-pub const LEFT_OUT: &str = "it is not part of this recovery point";
+pub use omitted::{OmittedDisk, disks_only};
+
 /// Phase of a restore whose VM runs from the recovery point.
 pub const RUNS_FROM_POINT: &str = "copying disks while the VM runs";
+
+impl rpc::JobProgress {
+    /// Whether the restored VM runs from the recovery point, whichever release sent the message.
+    #[must_use]
+    pub fn is_running_from_point(&self) -> bool {
+        self.runs_from_point || self.phase == legacy::RUNS_FROM_POINT_PHASE
+    }
+}
+
+impl rpc::Job {
+    /// Whether the restored VM runs from the recovery point, whichever release sent the message.
+    #[must_use]
+    pub fn is_running_from_point(&self) -> bool {
+        self.runs_from_point || self.phase == legacy::RUNS_FROM_POINT_PHASE
+    }
+}
 
 /// A message field with an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -332,6 +332,8 @@ fn of_one(disk: DiskManifest) -> Manifest {
         chunk_size: CHUNK as u32,
         consistency: "CRASH".into(),
         reasons: vec![],
+        omitted: Vec::new(),
+        disks_only: String::new(),
         tracking_unproven: false,
         config: vec![],
         disks: vec![disk],

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::rpc;
 use serde_json::json;
 
@@ -147,8 +146,8 @@ fn chosen(jobs: &[rpc::Job], wanted: &str) -> Result<String, Failure> {
 fn show(jobs: &[rpc::Job]) {
     let rows = jobs.iter().map(|job| {
         let read = job.stats.unwrap_or_default().read_bytes;
-        let copied = match (job.state.as_str(), job.total_bytes) {
-            (RUNS_FROM_POINT, total) if total > 0 => format!("{} of {}", bytes(read), bytes(total)),
+        let copied = match (job.is_running_from_point(), job.total_bytes) {
+            (true, total) if total > 0 => format!("{} of {}", bytes(read), bytes(total)),
             _ => "-".to_owned(),
         };
         let began = job.attempts.first().map_or(0, |attempt| attempt.started_unix_ms);

@@ -208,7 +208,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     }
     let missing = view::missing(p);
     for reason in &p.reasons {
-        let what = if missing.contains(&reason.as_str()) { "missing" } else { "because" };
+        let what = if missing.contains(reason) { "missing" } else { "because" };
         println!("{what:<12}{reason}");
     }
     Ok(ExitCode::SUCCESS)

@@ -11,7 +11,6 @@ use clap::{Args as ClapArgs, ValueEnum};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use outrider_node::restore::ImageKind;
-use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::rpc;
 use serde_json::json;
 
@@ -270,7 +269,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
     let request = args.request();
     warn(&operator, &request).await;
     let ids = [operator.restore(request).await?.job_id];
-    let runs = |job: &rpc::Job| job.phase == RUNS_FROM_POINT || has_ended(job);
+    let runs = |job: &rpc::Job| job.is_running_from_point() || has_ended(job);
     let jobs =
         operator.watch(&ids, |job| if runs(job) { Follow::Stop } else { Follow::On }).await?;
     let Some(job) = jobs.first().filter(|job| !has_ended(job) || has_succeeded(job)) else {

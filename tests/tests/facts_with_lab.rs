@@ -269,8 +269,10 @@ async fn disks_that_cannot_be_captured_are_named_and_left_out_or_refused() {
     world.refused(insisting, "OUT-N-0007", "cannot be captured").await;
     // `judge` compares only the disks that exist.
     world.vm.disks.truncate(1);
-    let (_, end) = world.done(work()).await;
+    let (commit, end) = world.done(work()).await;
+    assert_eq!(commit.omitted.len(), 4, "{:?}", commit.omitted);
     for kind in ["pass-through", "Fibre Channel", "shared between VMs", "persistent memory"] {
+        assert!(commit.omitted.iter().any(|d| d.message.contains(kind) && !d.slot.is_empty()));
         assert!(end.warnings.iter().any(|w| w.contains(kind)), "{kind}: {:?}", end.warnings);
     }
     world.lab.add_disk(&world.name(), DiskSource::VhdSet { size: MIB }).await.expect("added");

@@ -489,6 +489,7 @@ async fn heard(leader: &Leader, session: &AgentSession, what: What) -> Result<()
         What::Progress(p) => {
             let (job, epoch) = wire::held("JobProgress", &p.job_id, p.lease_epoch)?;
             let progress = Progress {
+                runs_from_point: p.is_running_from_point(),
                 phase: p.phase,
                 stats: wire::to_stats(p.stats),
                 total_bytes: p.total_bytes,

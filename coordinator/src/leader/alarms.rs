@@ -21,9 +21,8 @@ impl Leader {
     pub(crate) fn own_alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.board().standing();
         alarms.extend(self.own_certificate_alarms());
-        alarms.extend(self.member().space().alarm().map(|text| {
+        alarms.extend(self.member().space().alarm().map(|(what, next)| {
             let object = format!("coordinator/{}", self.settings().id);
-            let (what, next) = text.split_once("; ").unwrap_or((&text, "free some space"));
             Alarm::new(Code::DiskSpace, object, what, next)
         }));
         if !self.has_leader() {

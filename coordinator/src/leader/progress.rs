@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use outrider_proto::ids::JobId;
-use outrider_proto::model::RUNS_FROM_POINT;
 use tokio::sync::watch;
 
 use super::Leader;
@@ -24,6 +23,8 @@ pub(crate) struct Outlook {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
     pub(crate) phase: String,
+    /// The restored VM runs from the recovery point now.
+    pub(crate) runs_from_point: bool,
     pub(crate) stats: Stats,
     pub(crate) total_bytes: u64,
     /// What the job waits for and how to resolve it. Empty if the job is not waiting.
@@ -52,7 +53,7 @@ impl Leader {
         let now_ms = self.member.clock().unix_millis();
         let mut all = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let known = all.get(&job).and_then(|known| known.runs_since_ms);
-        progress.runs_since_ms = known.or((progress.phase == RUNS_FROM_POINT).then_some(now_ms));
+        progress.runs_since_ms = known.or(progress.runs_from_point.then_some(now_ms));
         all.insert(job, progress);
         drop(all);
         self.progressed.send_modify(|count| *count += 1);

@@ -21,6 +21,8 @@ use crate::state::people::{PeopleChange, UserRole};
 /// The highest level that this release understands. Raise it with the first new command after a release.
 pub(crate) const LEVEL: u32 = 8;
 
+/// Since this level, the state has fields for the facts that earlier levels mark only by a text.
+pub(crate) const TYPED_FACTS: u32 = 8;
 /// Since this level, changes are recorded in the audit log.
 pub(crate) const AUDITED: u32 = 2;
 /// Since this level, VMs can be forgotten.
@@ -147,6 +149,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
             _ => KEEPING,
         },
         Change::Import(_) => IMPORTS,
+        Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,
         Change::Layout(_) => LAYOUT,
         Change::Damage { .. } => DAMAGE,

@@ -149,6 +149,8 @@ fn point(root: Root, manifest: Manifest) -> Point {
         kind: BackupKind::Incremental,
         stats: Stats { disk_bytes, ..Stats::default() },
         reasons: manifest.reasons.into(),
+        omitted: manifest.omitted,
+        disks_only: manifest.disks_only,
         checkpoint: manifest.checkpoint.to_string(),
         tracking_unproven: manifest.tracking_unproven,
         disks: manifest

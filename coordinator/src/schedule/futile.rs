@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 
+use outrider_proto::error_code::VM_NOT_THERE;
 use outrider_proto::ids::{GroupId, VmKey};
 
 use super::TRAVELS_MS;
@@ -9,9 +10,6 @@ use super::hours::Gates;
 use crate::state::State;
 use crate::state::groups::roster::Roster;
 use crate::state::jobs::{Job, Work};
-
-/// How the reason begins for which the fabric cancels the backup of a VM that is off or gone.
-pub(crate) const NOT_THERE: &str = "the fabric: VM";
 
 pub(super) struct Futile<'s> {
     state: &'s State,
@@ -25,9 +23,10 @@ impl<'s> Futile<'s> {
         Self { state, now_ms, gates: Gates::new(state), roster: OnceCell::new() }
     }
 
-    /// Why an unfinished job is to be cancelled.
-    pub(super) fn why(&self, job: &Job) -> Option<String> {
-        self.without_vm(job).or_else(|| self.unwanted(job).map(str::to_owned))
+    /// Why an unfinished job is to be cancelled, with the error code if the reason has one.
+    pub(super) fn why(&self, job: &Job) -> Option<(String, Option<&'static str>)> {
+        let without_vm = self.without_vm(job).map(|why| (why, Some(VM_NOT_THERE.code)));
+        without_vm.or_else(|| Some((self.unwanted(job)?.to_owned(), None)))
     }
 
     /// A backup that has not started, and whose VM has been on no host for longer than a move takes.
@@ -39,7 +38,7 @@ impl<'s> Futile<'s> {
         let passed = self.now_ms.saturating_sub(vm.gone_since_ms?);
         let what = if self.state.is_off(vm) { "is off" } else { "is on no host" };
         (passed >= TRAVELS_MS)
-            .then(|| format!("{NOT_THERE} {:?} {what}; start it and back it up then", vm.name))
+            .then(|| format!("the fabric: VM {:?} {what}; start it and back it up then", vm.name))
     }
 
     /// A scheduled backup that waits, and whose group was paused or deleted or has lost the VM.

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
-use outrider_proto::model::LEFT_OUT;
 
 use super::hours::Gates;
 use super::timing::{self, span};
@@ -125,7 +124,7 @@ impl Look<'_> {
                 undated = true;
             } else {
                 newest_ms = Some(taken);
-                left_out = point.reasons.iter().filter(|why| why.ends_with(LEFT_OUT)).count();
+                left_out = point.omitted_disks().len();
                 break;
             }
         }

@@ -152,7 +152,7 @@ fn a_backup_that_has_not_begun_ends_when_its_vm_is_off_or_gone_and_others_go_on_
     let skipped = |now: u64| {
         let decided = decide(&w.state, &all(), &Limits::default(), now).into_iter();
         let skipped = decided.filter_map(|d| match d {
-            Decision::Skip { job, why } => Some((job, why)),
+            Decision::Skip { job, why, .. } => Some((job, why)),
             _ => None,
         });
         skipped.collect::<Vec<_>>()

@@ -79,6 +79,7 @@ impl State {
         };
         let vm = job.vm.clone();
         self.unbased.remove(&vm);
+        self.unread_since_recovery.remove(&vm);
         self.bases.insert(vm, base);
         Outcome::Bound
     }

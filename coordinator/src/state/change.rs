@@ -122,6 +122,8 @@ pub(crate) enum Change {
     SourcesClosed { job: JobId, epoch: LeaseEpoch },
     /// An operator cancels a job.
     Cancel { job: JobId, by: String },
+    /// The leader cancels a job for a reason that has an error code.
+    CancelWithCode { job: JobId, by: String, error_code: String },
     /// The holder ends its attempt. Without `retry_at_ms` a failure is final.
     Finish { job: JobId, epoch: LeaseEpoch, report: Box<Report>, retry_at_ms: Option<u64> },
     /// Records a duty before its checkpoint is created.

@@ -110,6 +110,7 @@ impl State {
         self.vms.remove(key);
         self.bases.remove(key);
         self.unbased.remove(key);
+        self.unread_since_recovery.remove(key);
         self.cleanups.remove(key);
         self.lasting.remove(key);
         self.proofs.remove(key);

@@ -180,6 +180,9 @@ pub(crate) struct Attempt {
     /// How the attempt ended: `moved`, `lost: ...`, `failed: ...`, `cancelled`, `done`. Empty while
     /// it runs.
     pub(crate) end: String,
+    /// The attempt ended because its lease was lost, so its host could not clean up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lease_lost: bool,
 }
 
 /// What the holder reports at the end of an attempt.
@@ -412,6 +415,7 @@ impl Jobs {
         let Some(job) = self.get_mut(id) else { return };
         job.lease_epoch = lease.epoch;
         job.attempts.push(Attempt {
+            lease_lost: false,
             number: job.attempts.last().map_or(0, |a| a.number).saturating_add(1),
             host: lease.host.clone(),
             boot_id: lease.boot_id,

@@ -6,6 +6,7 @@ use outrider_proto::ids::{
     ChunkId, DomainId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch, PointId,
     VmIncarnation, VmKey,
 };
+use outrider_proto::model::{self, OmittedDisk};
 use serde::{Deserialize, Serialize};
 
 use super::facts::{BackupKind, Consistency, Disk, Stats};
@@ -42,9 +43,25 @@ pub(crate) struct Point {
     /// The dedup domain whose keys open the point. `None`: the fabric's first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) domain: Option<DomainId>,
+    /// Empty for points of version 0.1.0, so read it through [`Point::omitted_disks`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) omitted: Vec<OmittedDisk>,
+    /// Empty for points of version 0.1.0, so read it through [`Point::disks_only`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) disks_only: String,
 }
 
 impl Point {
+    /// Why no VM can be created from the point, so that only its disks can be restored.
+    pub(crate) fn disks_only(&self) -> Option<&str> {
+        model::disks_only(&self.disks_only, &self.reasons)
+    }
+
+    /// The disks of the VM that the point lacks.
+    pub(crate) fn omitted_disks(&self) -> Vec<OmittedDisk> {
+        OmittedDisk::resolve(&self.omitted, &self.reasons)
+    }
+
     /// The VM that was backed up. Its root record and its manifest name this one.
     pub(crate) fn origin(&self) -> &VmKey {
         self.taken_of.as_ref().unwrap_or(&self.vm)
@@ -71,6 +88,10 @@ pub(crate) struct Proposal {
     pub(crate) kind: BackupKind,
     pub(crate) stats: Stats,
     pub(crate) reasons: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) omitted: Vec<OmittedDisk>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) disks_only: String,
     pub(crate) checkpoint: String,
     pub(crate) tracking_unproven: bool,
     pub(crate) disks: Vec<Disk>,
@@ -142,6 +163,8 @@ impl State {
             parent: p.parent,
             taken_of: None,
             domain: job.domain,
+            omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
+            disks_only: if self.stores_typed_facts() { p.disks_only } else { String::new() },
         };
         point.number = self.next_number();
         let vm = point.vm.clone();

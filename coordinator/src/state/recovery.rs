@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{DutyId, JobId, PointId, VmKey};
+use outrider_proto::model::legacy::NO_BASE_AFTER_RECOVERY;
 use serde::{Deserialize, Serialize};
 
 use super::duties::Duty;
@@ -15,7 +16,7 @@ use super::jobs::End;
 use super::points::Point;
 use super::{Outcome, State};
 
-/// Why VMs have no base after a recovery. [`State::must_check`] compares with this text.
+/// Why VMs have no base after a recovery.
 pub(crate) const UNBASED: &str =
     "the coordinators were recovered, and what the hosts did meanwhile is not known";
 
@@ -67,7 +68,9 @@ impl State {
             self.duties.insert(duty.id, duty);
         }
         let known = self.vms.keys().chain(self.points.values().map(|point| &point.vm));
-        self.unbased.extend(known.map(|vm| (vm.clone(), UNBASED.to_owned())));
+        self.unread_since_recovery = known.cloned().collect();
+        let unread = self.unread_since_recovery.iter();
+        self.unbased.extend(unread.map(|vm| (vm.clone(), UNBASED.to_owned())));
         // The former members are gone, and this fabric refuses what they promised because its
         // generation is newer. So their numbers are free.
         self.advertised.clear();
@@ -76,7 +79,8 @@ impl State {
 
     /// Whether the VM has not been read in full since a recovery.
     pub(crate) fn must_check(&self, vm: &VmKey) -> bool {
-        self.unbased.get(vm).is_some_and(|why| why == UNBASED)
+        self.unread_since_recovery.contains(vm)
+            || self.unbased.get(vm).is_some_and(|why| why == NO_BASE_AFTER_RECOVERY)
     }
 
     /// Whether nothing may be deleted because no operator has confirmed a recovered state.
@@ -114,6 +118,9 @@ impl State {
         }
         if self.recovery.is_some() && !self.bases.contains_key(&point.vm) {
             self.unbased.insert(point.vm.clone(), UNBASED.to_owned());
+            if self.stores_typed_facts() {
+                self.unread_since_recovery.insert(point.vm.clone());
+            }
         }
         if point.job == job_of(point.id) {
             self.hold_imported(point.id, point.committed_ms);

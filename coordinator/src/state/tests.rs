@@ -183,6 +183,8 @@ impl World {
             kind: BackupKind::Full,
             stats: Stats::default(),
             reasons: Vec::new(),
+            omitted: Vec::new(),
+            disks_only: String::new(),
             checkpoint: "cp".into(),
             tracking_unproven: false,
             disks: Vec::new(),

@@ -147,7 +147,7 @@ impl Agent {
             phase: phase.into(),
             stats: Some(rpc::JobStats { read_bytes, ..Default::default() }),
             total_bytes: 8192,
-            waits: String::new(),
+            ..Default::default()
         }))
         .await;
     }

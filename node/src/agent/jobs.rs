@@ -9,6 +9,7 @@ use futures::FutureExt;
 use outrider_process::tasks::{TaskGroup, panic_text};
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
+use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::model::parse;
 use outrider_proto::rpc::{self, job_lease::Work};
 use outrider_proto::seal::{DomainKeys, Sealer};
@@ -112,6 +113,7 @@ impl Jobs {
                     job_id: job.to_string(),
                     lease_epoch: r.lease.epoch().0,
                     phase: now.phase.to_owned(),
+                    runs_from_point: now.phase == RUNS_FROM_POINT,
                     stats: Some(now.stats.into()),
                     total_bytes: now.total_bytes,
                     waits: r.waits.borrow_and_update().clone(),

@@ -266,6 +266,8 @@ mod tests {
                 chunk_size: CHUNK,
                 consistency: "CRASH".into(),
                 reasons: vec![],
+                omitted: Vec::new(),
+                disks_only: String::new(),
                 tracking_unproven: false,
                 config: vec![],
                 disks: vec![DiskManifest {

@@ -46,6 +46,8 @@ pub(super) struct Captured {
     pub(super) layers: Option<Box<Layers>>,
     /// Notes about the user checkpoints and the VM's definition, for the point's report.
     pub(super) said: Vec<String>,
+    /// Why no VM can be created from the point; empty if one can.
+    pub(super) disks_only: String,
 }
 
 /// Reads the missing parts of the checkpoint into storage.
@@ -124,11 +126,13 @@ pub(super) async fn run(
     let mut sets = ConfigSets::new(start.chunk_size);
     let config = sets.save(context, &open.checkpoint, &pipeline).await?;
     let mut said = Vec::new();
+    let mut disks_only = String::new();
     if let Some(why) = context.hypervisor.definition_obstacle(&open.checkpoint).await? {
         let sentence =
             format!("only the disks of this point can be restored, no VM can be made of it: {why}");
         warnings.push(sentence.clone());
         said.push(sentence);
+        disks_only = why;
     } else if !config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name))) {
         warnings.push(
             "the checkpoint has no file that defines the VM (.vmcx): this point restores as disks alone (outrider export); see \
@@ -183,6 +187,7 @@ pub(super) async fn run(
         journal,
         layers,
         said,
+        disks_only,
     })
 }
 

@@ -2,6 +2,7 @@
 
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc;
 use tokio::time::Instant;
 
@@ -30,6 +31,7 @@ pub(super) struct How {
     pub(super) taken_unix_ms: u64,
     /// Why change tracking cannot be used, now and for the next run.
     pub(super) untracked: Option<String>,
+    pub(super) omitted: Vec<OmittedDisk>,
 }
 
 /// Whether a checkpoint has one of Outrider's names.
@@ -136,7 +138,8 @@ pub(super) async fn make(
     let untracked = untracked(&state, work);
     let duty =
         update_duty(context, &duty, rpc::DutyState::Created, Some(&checkpoint), None).await?;
-    Ok(Made { checkpoint, duty, how: How { way, taken_unix_ms, untracked }, warnings })
+    let omitted = precheck::omitted_disks(&state);
+    Ok(Made { checkpoint, duty, how: How { way, taken_unix_ms, untracked, omitted }, warnings })
 }
 
 /// Ends the duty of a checkpoint that could not be made, if certainly nothing of it exists. While

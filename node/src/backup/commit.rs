@@ -70,6 +70,8 @@ pub(super) async fn run(
             stats: Some(stats.snapshot().into()),
             achieved: consistency::from_text(&captured.start.consistency).into(),
             reasons: manifest.reasons.clone(),
+            omitted: manifest.omitted.iter().map(Into::into).collect(),
+            disks_only: manifest.disks_only.clone(),
             kind: captured.start.kind,
             taken_unix_ms: captured.start.taken_unix_ms,
             checkpoint_id: open.checkpoint.id.to_string(),
@@ -159,6 +161,8 @@ fn manifest(
         disks,
         machine: captured.machine.clone(),
         tree,
+        omitted: captured.start.omitted.clone(),
+        disks_only: captured.disks_only.clone(),
     }
 }
 

@@ -195,6 +195,7 @@ mod tests {
                 consistency: "CRASH".into(),
                 kind: 1,
                 reasons: vec!["old way".into(), "why".into()],
+                omitted: Vec::new(),
                 parent,
                 disks: vec![JournalDisk {
                     disk_id: disk,

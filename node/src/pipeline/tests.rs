@@ -305,6 +305,7 @@ async fn an_adopted_leaf_is_neither_read_nor_sent_again() {
         consistency: "CRASH".into(),
         kind: 2,
         reasons: vec![],
+        omitted: Vec::new(),
         parent: None,
         disks: vec![],
         excluded: vec![],

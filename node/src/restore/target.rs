@@ -350,6 +350,8 @@ pub(super) mod tests {
             chunk_size: 256 << 10,
             consistency: "CRASH".into(),
             reasons: vec![],
+            omitted: Vec::new(),
+            disks_only: String::new(),
             tracking_unproven: false,
             config: vec![],
             disks: vec![],

@@ -14,6 +14,8 @@ const TREE: u16 = 2;
 const FORMATS: u16 = 3;
 const CHECKPOINT_FACTS: u16 = 4;
 const FORMER_DISKS: u16 = 5;
+const OMITTED_DISKS: u16 = 6;
+const DISKS_ONLY: u16 = 7;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +59,12 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
             .map(|f| (&f.disk, f.disk.format as u8, f.layers.as_slice()))
             .collect();
         sections.push((FORMER_DISKS, postcard::to_stdvec(&former)?));
+    }
+    if !manifest.omitted.is_empty() {
+        sections.push((OMITTED_DISKS, postcard::to_stdvec(&manifest.omitted)?));
+    }
+    if !manifest.disks_only.is_empty() {
+        sections.push((DISKS_ONLY, postcard::to_stdvec(&manifest.disks_only)?));
     }
     Ok(sections)
 }
@@ -104,6 +112,8 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
                 manifest.tree.former.push(FormerDisk { disk, layers });
             }
         }
+        OMITTED_DISKS => manifest.omitted = postcard::from_bytes(content).map_err(failed)?,
+        DISKS_ONLY => manifest.disks_only = postcard::from_bytes(content).map_err(failed)?,
         // Written by a later release and not needed by this one.
         _ => {}
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use outrider_proto::model::LEFT_OUT;
 use outrider_proto::rpc;
 
 use super::{results, view};
@@ -35,8 +34,10 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
         line("point", point(job));
         line("damage", job.point_damage.clone());
     }
+    let omitted = job.omitted_disks();
     for reason in &job.reasons {
-        line(if reason.ends_with(LEFT_OUT) { "missing" } else { "because" }, reason.clone());
+        let is_omitted = omitted.iter().any(|disk| disk.message == *reason);
+        line(if is_omitted { "missing" } else { "because" }, reason.clone());
     }
     for warning in job.warnings.iter().filter(|warning| !job.reasons.contains(warning)) {
         line("warning", warning.clone());

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use outrider_process::shell::quote;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::VmKey;
-use outrider_proto::model::LEFT_OUT;
 use outrider_proto::rpc;
 use outrider_proto::rpc::plans_server::{Plans, PlansServer};
 use tonic::{Request, Response, Status};
@@ -140,8 +139,7 @@ fn obstacles(
 
 /// Remarks about the point for the operator.
 fn remarks(point: &Point) -> Vec<String> {
-    let left_out = point.reasons.iter().filter(|reason| reason.ends_with(LEFT_OUT));
-    let mut remarks: Vec<String> = left_out.cloned().collect();
+    let mut remarks: Vec<String> = point.omitted_disks().into_iter().map(|d| d.message).collect();
     match point.consistency {
         Consistency::Crash => {
             remarks

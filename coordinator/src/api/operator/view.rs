@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use outrider_proto::error_code;
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::model::legacy;
 use outrider_proto::rpc;
 
 use super::wire;
@@ -236,6 +237,8 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
             (ended_word(job, *end).to_owned(), job.message.clone(), last_host(), *at_ms)
         }
     };
+    let runs_from_point =
+        !phase.is_empty() && progress.as_ref().is_some_and(|progress| progress.runs_from_point);
     let (stats, total_bytes) =
         progress.map_or((job.stats, 0), |progress| (progress.stats, progress.total_bytes));
     let (point_id, backup_kind) = match &job.work {
@@ -269,6 +272,8 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         consistency: point.map_or(0, |point| wire::consistency(point.consistency).into()),
         point_kind: point.map_or(0, |point| wire::backup_kind(point.kind).into()),
         reasons: point.map(|point| point.reasons.to_vec()).unwrap_or_default(),
+        omitted: point.map(omitted).unwrap_or_default(),
+        runs_from_point,
         point_damage: point
             .and_then(|point| state.harm(point))
             .map(|(what, next)| format!("{what}; {next}"))
@@ -290,11 +295,10 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         point_id,
         backup_kind: backup_kind.into(),
         warnings: job.warnings.clone(),
-        error_code: match job.message.strip_prefix("cancelled by ") {
-            Some(by) if by.starts_with(schedule::NOT_THERE) => {
-                error_code::VM_NOT_THERE.code.to_owned()
-            }
-            _ => job.error_code.clone(),
+        error_code: if job.message.starts_with(legacy::VM_NOT_THERE_PREFIX) {
+            error_code::VM_NOT_THERE.code.to_owned()
+        } else {
+            job.error_code.clone()
         },
         restored_vm: job.restored_vm.as_ref().map(Into::into),
         phase,
@@ -302,6 +306,10 @@ pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         target_name,
         instant,
     }
+}
+
+fn omitted(point: &Point) -> Vec<rpc::OmittedDisk> {
+    point.omitted_disks().iter().map(Into::into).collect()
 }
 
 /// The status of an ended job. If the host is not clean, the job has not fully succeeded.
@@ -348,6 +356,8 @@ pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
         kind: wire::backup_kind(point.kind).into(),
         stats: Some(wire::stats(&point.stats)),
         reasons: point.reasons.to_vec(),
+        omitted: omitted(point),
+        disks_only: point.disks_only().unwrap_or_default().to_owned(),
         incarnation: point.incarnation.0,
         checkpoint_id: point.checkpoint.clone(),
         tracking_unproven: point.tracking_unproven,

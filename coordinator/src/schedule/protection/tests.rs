@@ -53,7 +53,7 @@ fn disks_that_the_newest_point_leaves_out_are_mentioned() {
     back_up(&mut w, &vm);
     assert_eq!(seen(&w, &vm).why, "");
     let mut point = w.state.history(&vm)[0].clone();
-    point.reasons = [format!("a disk is shared; {LEFT_OUT}")].into();
+    point.omitted = vec![outrider_proto::model::OmittedDisk::new("0/1", "q.vhdx", "it is shared")];
     w.state.points = State::default().points;
     w.state.points.insert(point.id, point);
     assert_eq!(seen(&w, &vm).why, "is backed up without 1 of its disks");

@@ -132,6 +132,12 @@ impl State {
             Some(job) if job.current(epoch).is_none() => Outcome::Superseded(job.superseded(epoch)),
             Some(_) => {
                 self.jobs.release(id, &format!("lost: {why}"), not_before_ms, now);
+                if self.stores_typed_facts()
+                    && let Some(job) = self.jobs.get_mut(id)
+                    && let Some(attempt) = job.attempts.last_mut()
+                {
+                    attempt.lease_lost = true;
+                }
                 Outcome::Done
             }
         }
@@ -174,6 +180,20 @@ impl State {
         }
         self.jobs.end(id, End::Cancelled, "cancelled", now);
         Outcome::Done
+    }
+
+    pub(in crate::state) fn cancel_with_code(
+        &mut self,
+        id: JobId,
+        by: &str,
+        error_code: String,
+        now: u64,
+    ) -> Outcome {
+        let outcome = self.cancel(id, by, now);
+        if let (Outcome::Done, Some(job)) = (&outcome, self.jobs.get_mut(id)) {
+            job.error_code = error_code;
+        }
+        outcome
     }
 
     pub(in crate::state) fn finish(

@@ -2,6 +2,7 @@
 //! the job is leased to it again for that, and ends afterwards.
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
+use outrider_proto::model::legacy::LEASE_LOST_PREFIX;
 
 use super::{End, Job, Report, Work};
 use crate::raft::levels;
@@ -22,7 +23,7 @@ impl Job {
     fn may_have_left_files(&self) -> bool {
         matches!(self.work, Work::Restore(_))
             && self.restored_vm.is_none()
-            && self.attempts.iter().any(|attempt| attempt.end.starts_with("lost"))
+            && self.attempts.iter().any(|a| a.lease_lost || a.end.starts_with(LEASE_LOST_PREFIX))
     }
 }
 

@@ -83,6 +83,8 @@ fn manifest(layer: Layer) -> Manifest {
         chunk_size: CHUNK,
         consistency: "CRASH".into(),
         reasons: Vec::new(),
+        omitted: Vec::new(),
+        disks_only: String::new(),
         tracking_unproven: false,
         config: Vec::new(),
         disks: vec![DiskManifest {

@@ -140,6 +140,7 @@ pub(super) async fn plan_reads(
         parent: binding.filter(|_| any_incremental).map(|b| (b.point, b.manifest)),
         disks: out,
         excluded: exclusion.journalled(),
+        omitted: how.omitted.clone(),
     })
 }
 

@@ -1,0 +1,131 @@
+//! What a recovery point does not contain: disks of the VM, or a usable definition of it.
+
+use serde::{Deserialize, Serialize};
+
+use super::legacy;
+use crate::rpc;
+
+/// A disk that the host could not capture, such as a pass-through or shared disk.
+///
+/// Manifests and journals store it with postcard, so its fields cannot change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OmittedDisk {
+    /// Controller and position at which the disk is attached.
+    pub slot: String,
+    /// The disk's file or device on the host.
+    pub path: String,
+    /// The cause and the remedy, for display only. It is also one of the point's reasons.
+    pub message: String,
+}
+
+impl OmittedDisk {
+    /// A disk whose message also marks it as omitted for coordinators of version 0.1.0.
+    #[must_use]
+    pub fn new(slot: &str, path: &str, explanation: &str) -> Self {
+        let message = format!("{explanation}; {}", legacy::OMITTED_DISK_SUFFIX);
+        Self { slot: slot.to_owned(), path: path.to_owned(), message }
+    }
+
+    /// The omitted disks of a point: those that it records, or, for a point of version 0.1.0, those
+    /// that its reasons name.
+    #[must_use]
+    pub fn resolve(recorded: &[Self], reasons: &[String]) -> Vec<Self> {
+        if !recorded.is_empty() {
+            return recorded.to_vec();
+        }
+        reasons.iter().filter_map(|reason| Self::from_legacy(reason)).collect()
+    }
+
+    fn from_legacy(reason: &str) -> Option<Self> {
+        let explanation = reason.strip_suffix(legacy::OMITTED_DISK_SUFFIX)?;
+        let (slot, path) = explanation
+            .strip_prefix("disk ")
+            .and_then(|rest| rest.split_once(") of VM \"")?.0.split_once(" ("))
+            .unwrap_or_default();
+        Some(Self { slot: slot.to_owned(), path: path.to_owned(), message: reason.to_owned() })
+    }
+}
+
+impl From<&OmittedDisk> for rpc::OmittedDisk {
+    fn from(disk: &OmittedDisk) -> Self {
+        let OmittedDisk { slot, path, message } = disk.clone();
+        Self { slot, path, message }
+    }
+}
+
+impl From<&rpc::OmittedDisk> for OmittedDisk {
+    fn from(disk: &rpc::OmittedDisk) -> Self {
+        let rpc::OmittedDisk { slot, path, message } = disk.clone();
+        Self { slot, path, message }
+    }
+}
+
+/// Why no VM can be created from a point: what it records, or, for a point of version 0.1.0, what
+/// its reasons say.
+#[must_use]
+pub fn disks_only<'p>(recorded: &'p str, reasons: &'p [String]) -> Option<&'p str> {
+    if !recorded.is_empty() {
+        return Some(recorded);
+    }
+    reasons.iter().find_map(|r| r.strip_prefix(legacy::DISKS_ONLY_PREFIX)?.strip_prefix(": "))
+}
+
+fn resolve(recorded: &[rpc::OmittedDisk], reasons: &[String]) -> Vec<OmittedDisk> {
+    OmittedDisk::resolve(&recorded.iter().map(Into::into).collect::<Vec<_>>(), reasons)
+}
+
+impl rpc::Point {
+    /// Why no VM can be created from the point, whichever release sent the message.
+    #[must_use]
+    pub fn disks_only_reason(&self) -> Option<&str> {
+        disks_only(&self.disks_only, &self.reasons)
+    }
+
+    /// The disks that the point lacks, whichever release sent the message.
+    #[must_use]
+    pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
+        resolve(&self.omitted, &self.reasons)
+    }
+}
+
+impl rpc::Job {
+    /// The disks that the job's point lacks, whichever release sent the message.
+    #[must_use]
+    pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
+        resolve(&self.omitted, &self.reasons)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_without_a_definition_is_known_by_its_field_or_by_the_old_sentence() {
+        let old =
+            ["only the disks of this point can be restored, no VM can be made of it: x".into()];
+        assert_eq!(disks_only("y", &[]), Some("y"));
+        assert_eq!(disks_only("", &old), Some("x"));
+        assert_eq!(disks_only("", &["first backup".into()]), None);
+    }
+
+    #[test]
+    fn a_recorded_disk_counts_whatever_its_message_says() {
+        let disk = OmittedDisk { slot: "0/1".into(), path: "x".into(), message: "anders".into() };
+        assert_eq!(OmittedDisk::resolve(std::slice::from_ref(&disk), &["anders".into()]), [disk]);
+    }
+
+    #[test]
+    fn the_sentence_of_version_0_1_0_is_still_read() {
+        let sentence = "disk SCSI 0:1 (C:\\VMs (old)\\q.vhdx) of VM \"sql\" cannot be captured from the host: it is \
+                        shared; protect it from inside the guest; it is not part of this recovery point";
+        let reasons = ["first backup".to_owned(), sentence.to_owned()];
+        let expected = OmittedDisk {
+            slot: "SCSI 0:1".into(),
+            path: "C:\\VMs (old)\\q.vhdx".into(),
+            message: sentence.into(),
+        };
+        assert_eq!(OmittedDisk::resolve(&[], &reasons), [expected]);
+        assert_eq!(OmittedDisk::resolve(&[], &reasons[..1]), []);
+    }
+}
