@@ -46,6 +46,8 @@ pub mod doctor;
 mod enrolment;
 mod folder;
 mod follow;
+#[cfg(test)]
+mod golden;
 pub mod guest_files;
 mod keys;
 mod layout;

@@ -29,6 +29,8 @@ mod state_machine;
 mod store;
 
 #[cfg(test)]
+mod golden;
+#[cfg(test)]
 mod tests;
 
 pub(crate) use joining::settle;

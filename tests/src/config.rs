@@ -7,6 +7,7 @@ use outrider_lab::site::{Member, Site, text};
 use outrider_process::identity::Role;
 use toml::{Table, toml};
 
+use crate::binary::Program;
 use crate::fabric::{Plan, identity_dir};
 
 /// Any free loopback port.
@@ -86,8 +87,7 @@ impl Ground<'_> {
             raft = { heartbeat = "100ms", election_min = "500ms", election_max = "1000ms" }
             limits = { back_off = "100ms", back_off_max = "1s" }
         });
-        // An earlier release rejects this key.
-        if !plan.earlier {
+        if !plan.earlier || !Program::earlier().is_first_release() {
             more.extend(toml! { console = { listen = "127.0.0.1:0" } });
         }
         let wishes = plan.storage_settings;

@@ -190,8 +190,13 @@ impl Core {
     /// Starts the processes, and issues identities for the plan's hosts.
     pub(crate) async fn start(plan: &Plan) -> Self {
         let dir = tempfile::Builder::new().prefix("outrider-").tempdir().expect("a folder");
-        let ca = FabricCa::create(&uuid::Uuid::new_v4().to_string()).expect("a fabric");
-        let kek = KeyEncryptionKey::generate();
+        Self::start_in(plan, dir, &uuid::Uuid::new_v4().to_string(), KeyEncryptionKey::generate())
+            .await
+    }
+
+    /// Like [`Self::start`], in a folder that may hold data of this fabric. The CA is always new.
+    async fn start_in(plan: &Plan, dir: TempDir, fabric: &str, kek: KeyEncryptionKey) -> Self {
+        let ca = FabricCa::create(fabric).expect("a fabric");
         outrider_process::fs::write_private(&dir.path().join("kek"), kek.to_text().expose())
             .expect("the folder is writable");
         let names = |prefix: &str, count: usize| -> Vec<String> {
@@ -271,7 +276,15 @@ pub(crate) async fn settled(operator: &Operator, plan: &Plan) {
 impl Fabric {
     /// Starts all processes, and waits until all hosts are up and the layout exists.
     pub async fn start(plan: Plan) -> Self {
-        let core = Core::start(&plan).await;
+        Self::around(Core::start(&plan).await, plan).await
+    }
+
+    /// Starts a fabric whose data folders are in `dir`, with new certificates and addresses.
+    pub async fn reopen(plan: Plan, dir: TempDir, fabric: &str, kek: KeyEncryptionKey) -> Self {
+        Self::around(Core::start_in(&plan, dir, fabric, kek).await, plan).await
+    }
+
+    async fn around(core: Core, plan: Plan) -> Self {
         let ground = core.ground(&plan);
         let mut lab_process = Process::start("lab", "cluster", core.dir(), &ground.lab());
         let lab_address = only_address(&mut lab_process).await;

@@ -49,6 +49,7 @@ fn the_demo_tells_its_whole_story_on_given_disks_and_gives_them_back_unchanged()
     let result: serde_json::Value =
         serde_json::from_slice(&output.stdout).expect("one JSON object on standard output");
     assert_eq!(result["ok"], true, "{result}");
+    crate::interfaces::assert_keeps_its_keys("demo", &result);
     let steps = result["steps"].as_array().expect("steps");
     for name in [
         "first-backup",

@@ -213,12 +213,15 @@ async fn members_of_an_earlier_release_work_on_while_the_layout_changes() {
         if outcome.code == Some(0) { Ok(()) } else { Err(outcome.stderr) }
     })
     .await;
-    eventually("the old storage node is named", async || {
-        let now = done(&fabric, &["storage", "layout", "show"]);
-        let waits = now["waits"].to_string();
-        if waits.contains("s3 runs an older release") { Ok(()) } else { Err(now.to_string()) }
-    })
-    .await;
+    // Storage nodes of later releases take part in moves.
+    if Program::earlier().is_first_release() {
+        eventually("the old storage node is named", async || {
+            let now = done(&fabric, &["storage", "layout", "show"]);
+            let waits = now["waits"].to_string();
+            if waits.contains("s3 runs an older release") { Ok(()) } else { Err(now.to_string()) }
+        })
+        .await;
+    }
     let second = fabric.assert_next_incremental_is_exact(VM, 7).await;
 
     fabric.write(VM, 12 * MIB, 8).await;

@@ -21,7 +21,7 @@ use crate::console_pages::{is_open_to_all, log_in, picture};
 use provider::{CLIENT, Next, Provider, SECRET};
 
 /// The code that an authenticator app shows `later` steps of 30 seconds from now.
-fn code(secret: &str, later: u64) -> String {
+pub(crate) fn code(secret: &str, later: u64) -> String {
     const BASE32: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
     let values = secret.chars().map(|letter| BASE32.find(letter).expect("Base32"));
     let bits: String = values.map(|value| format!("{value:05b}")).collect();

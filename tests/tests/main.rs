@@ -36,6 +36,7 @@ mod imports;
 mod incremental;
 mod install;
 mod instant;
+mod interfaces;
 mod keeping;
 #[cfg(target_os = "linux")]
 mod kubernetes;
@@ -61,6 +62,7 @@ mod qemu_measures;
 mod recovery;
 mod recovery_parts;
 mod refusals;
+mod released_fabric;
 mod replicas;
 mod restore;
 mod restore_failures;

@@ -1,7 +1,7 @@
 //! Members of an earlier release and of this one work together while backups run, whichever is
 //! upgraded first.
 //!
-//! `OUTRIDER_EARLIER` is the path of the earlier release's program: see
+//! `OUTRIDER_EARLIER` is the path of the earlier release's program, built from 50ea187 or 3a40f23: see
 //! `docs/operations/upgrades.md`.
 
 use outrider_lab::{GateSpec, WaitFor};
@@ -15,6 +15,8 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 const VM: &str = "archive";
+/// The level of Raft commands that 3a40f23 understands.
+const LAST_LEVEL_OF_0_1_0: u32 = 7;
 
 /// A process of the fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +58,15 @@ async fn whole(fabric: &Fabric) {
         Err(format!("{:?}", status.members))
     })
     .await;
+}
+
+/// The highest level to which a command in a coordinator's log raises the fabric.
+fn level_in_log(data_dir: &std::path::Path) -> u32 {
+    let files = std::fs::read_dir(data_dir.join("raft")).expect("a folder").flatten();
+    let bytes: Vec<u8> = files.flat_map(|f| std::fs::read(f.path()).unwrap_or_default()).collect();
+    let log = String::from_utf8_lossy(&bytes);
+    let commands = log.split(r#""RaiseLevel":{"level":"#).skip(1);
+    commands.filter_map(|rest| rest.split_once('}')?.0.parse().ok()).max().unwrap_or(0)
 }
 
 fn plan() -> Plan {
@@ -117,14 +128,16 @@ async fn an_upgrade_can_be_taken_back_until_the_last_coordinator_has_it() {
         replace(&mut fabric, member, Program::earlier()).await;
         whole(&fabric).await;
     }
-    // The database has a new format, and the earlier release reports that.
     let coordinator = &mut fabric.coordinators[0];
     coordinator.replace(Program::earlier()).await;
-    let refusal = coordinator.try_ready().await.expect_err("it does not know the format");
-    assert!(refusal.contains("use the release that wrote it"), "{refusal}");
-    // The other coordinators send the state to an empty one.
-    std::fs::remove_dir_all(fabric.dir().join("coordinator-c1")).expect("removed");
-    fabric.coordinators[0].restart();
+    if Program::earlier().is_first_release() {
+        // The database has a new format, and the earlier release reports that.
+        let refusal = coordinator.try_ready().await.expect_err("it does not know the format");
+        assert!(refusal.contains("use the release that wrote it"), "{refusal}");
+        // The other coordinators send the state to an empty one.
+        std::fs::remove_dir_all(fabric.dir().join("coordinator-c1")).expect("removed");
+        fabric.coordinators[0].restart();
+    }
     fabric.coordinators[0].ready().await;
     whole(&fabric).await;
 
@@ -150,6 +163,11 @@ async fn an_older_coordinator_harms_nobody_once_what_is_new_was_used() {
         let hold = ["point", "hold", &point.point_id, "--why", "an upgrade"];
         let held = tokio::task::block_in_place(|| fabric.operator.cli(&hold));
         if held.code == Some(0) { Ok(()) } else { Err(held.stderr) }
+    })
+    .await;
+    eventually("the log has a level that the earlier release lacks", async || {
+        let level = level_in_log(&fabric.coordinator_dir(0));
+        (level > LAST_LEVEL_OF_0_1_0).then_some(()).ok_or(format!("level {level}"))
     })
     .await;
 

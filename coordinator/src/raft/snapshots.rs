@@ -26,7 +26,7 @@ pub(super) type Meta = SnapshotMeta<u64, BasicNode>;
 
 /// The current snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Current {
+pub(super) struct Current {
     /// The file is `state-NUMBER.json`. Numbers grow.
     number: u64,
     len: u64,

@@ -21,7 +21,7 @@ use super::snapshots::{SnapshotError, Snapshots};
 use super::state_machine::StateMachine;
 use super::{Entry, LogId};
 
-/// Format version of what this release stores. Release 0.1 wrote format 1.
+/// Format version of what this release stores. Commit 50ea187 wrote format 1.
 pub(super) const FORMAT: u32 = 2;
 
 /// The member's folder in the data folder.

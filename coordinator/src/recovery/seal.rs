@@ -208,6 +208,11 @@ mod tests {
     use crate::keys;
 
     #[test]
+    fn golden_heads_of_state_backups_keep_every_field() {
+        crate::golden::check::<Head>("state-backup-head");
+    }
+
+    #[test]
     fn a_state_of_several_parts_comes_back_and_opens_with_its_own_key_only() {
         let (fabric, kek) = (FabricId::random(), KeyEncryptionKey::generate());
         let sealer = CopySealer::new(fabric, &kek, "c1");
