@@ -6,6 +6,7 @@
 //! the log has a line when an alarm begins and when it ends.
 
 pub(crate) mod backups;
+pub(crate) mod comparisons;
 pub(crate) mod damage;
 pub(crate) mod members;
 pub(crate) mod proofs;
@@ -95,6 +96,8 @@ codes! {
     ProofLate = "proof-late",
     /// A part of a recovery point is lost on all storage nodes.
     PointDamaged = "point-damaged",
+    /// A comparison with the source found a change that change tracking missed.
+    TrackingMismatch = "tracking-mismatch",
     /// Two hosts run a VM of one identity.
     VmTwice = "vm-twice",
     /// A VM was deleted during a backup.

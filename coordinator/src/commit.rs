@@ -12,8 +12,9 @@ use tokio::sync::Semaphore;
 use crate::api::wire;
 use crate::leader::Leader;
 use crate::metrics::Word;
-use crate::raft::ProposeError;
+use crate::raft::{ProposeError, levels};
 use crate::receipts::{Claims, Evidence, Lacking, WindowClaim, fold as fold_claims, verify};
+use crate::state::comparisons::{Comparison, Mismatch};
 use crate::state::points::Proposal;
 use crate::state::{Change, Outcome, Refusal, State};
 
@@ -75,6 +76,10 @@ async fn decide(
         return Ok(reply);
     }
     let mut proposal = proposal(job, epoch, &request)?;
+    if replica.read(|state| state.members.level < levels::COMPARISONS) {
+        // Members of older releases would ignore it. The job's warning still reports a mismatch.
+        proposal.comparison = None;
+    }
     let evidence = Arc::new(Evidence {
         claims: claims(leader, job, &request.windows)?,
         point: proposal.point,
@@ -215,6 +220,14 @@ fn proposal(
         parent: parse_optional("CommitRequest", "parent_point_id", &r.parent_point_id)?,
         layout: outrider_proto::ids::LayoutEpoch(0),
         witnesses: Vec::new(),
+        comparison: r.comparison.as_ref().map(|found| Comparison {
+            in_full_ms: found.in_full_unix_ms,
+            mismatch: found.mismatch.as_ref().map(|m| Mismatch {
+                slot: m.slot.clone(),
+                offset: m.offset,
+                matched_ms: m.matched_unix_ms,
+            }),
+        }),
     })
 }
 

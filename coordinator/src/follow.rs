@@ -6,18 +6,22 @@
 //! module is pure: events and state in, changes out.
 
 mod absence;
+mod clones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::{VmKey, VmRole};
+use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 
 use crate::raft::levels;
+use crate::state::images::Images;
 use crate::state::vms::{Sighting, Traits, Vm, is_placed, is_primary};
 use crate::state::{Change, State};
 
 use absence::Absence;
 pub(crate) use absence::{MOST_SOUGHT, Searched};
+use clones::Clones;
+pub(crate) use clones::Hints;
 
 /// A VM instance as one agent reports it.
 #[derive(Debug, Clone, PartialEq)]
@@ -27,6 +31,7 @@ pub(crate) struct Instance {
     pub(crate) realized: bool,
     /// The owner that the cluster database names, as read by this agent.
     pub(crate) owner: Option<String>,
+    pub(crate) hints: Hints,
 }
 
 /// What an agent reports.
@@ -55,6 +60,8 @@ pub(crate) enum Event {
     Forgotten { host: String },
     /// A host's answer to a search for VMs that no host reports.
     Searched(Searched),
+    /// The state has changed which instances are clones.
+    Review,
 }
 
 /// What agents reported to this leader.
@@ -69,6 +76,7 @@ pub(crate) struct Follow {
     clusters: BTreeSet<String>,
     /// Answers of hosts to searches for VMs that no host reports.
     absence: Absence,
+    clones: Clones,
     /// Time between the two checks of all hosts that prove that a VM no longer exists.
     grace: Duration,
     clock: u64,
@@ -108,8 +116,30 @@ impl Follow {
 
     /// Records an event and returns the changes that follow from it.
     pub(crate) fn apply(&mut self, event: Event, state: &State) -> Vec<Change> {
+        let events = self.clones.filter(event, state, &self.silent);
+        events.into_iter().flat_map(|event| self.apply_filtered(event, state)).collect()
+    }
+
+    /// Whether [`Event::Review`] would change anything.
+    pub(crate) fn needs_review(&self, state: &State) -> bool {
+        self.clones.needs_review(state, &self.silent)
+    }
+
+    /// Calls `send` with each host that runs a clone and does not know the original's images yet.
+    /// `send` returns whether the message is on its way.
+    pub(crate) fn announce_originals(
+        &mut self,
+        state: &State,
+        send: impl FnMut(&str, VmGuid, &[String]) -> bool,
+    ) {
+        self.clones.announce_originals(state, send);
+    }
+
+    /// Applies an event in which clones have ids of their own.
+    fn apply_filtered(&mut self, event: Event, state: &State) -> Vec<Change> {
         let mut changes = Vec::new();
         match event {
+            Event::Review => {}
             // The report was under way when the host was removed.
             Event::Inventory { host, .. } | Event::Seen { host, .. }
                 if !state.hosts.contains_key(&host) => {}
@@ -262,6 +292,7 @@ impl Follow {
         let known = state.vms.get(&key);
         if !realized {
             if known.is_none() && is_defined(&facts, host, state) {
+                facts.traits.images = Images::default();
                 changes.push(Change::VmSeen(Box::new(facts)));
                 changes.push(Change::VmPlaced { vm: key.clone(), host: host.to_owned() });
                 changes.push(Change::VmGone { vm: key });
@@ -278,6 +309,7 @@ impl Follow {
                         && self.claims(&key).any(|(claimant, _)| claimant == host)
             }
         };
+        let images = std::mem::take(&mut facts.traits.images);
         // An agent of an older release does not report them, and no agent can read them while the VM
         // leaves its host. The VM stays in its group.
         if facts.traits.folders.is_empty()
@@ -286,6 +318,12 @@ impl Follow {
         {
             facts.traits.clone_from(&vm.traits);
         }
+        facts.traits.images = match known {
+            _ if state.members.level < levels::IMAGES => Images::default(),
+            Some(vm) if images.is_empty() => vm.traits.images.clone(),
+            _ if images.is_empty() => Images::default(),
+            _ => Images { host: host.to_owned(), ..images },
+        };
         // A host that is cut off from its cluster cannot read the name.
         if let Some(vm) = known.filter(|_| clustered && facts.traits.cluster_group.is_empty()) {
             facts.traits.cluster_group.clone_from(&vm.traits.cluster_group);

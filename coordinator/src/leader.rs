@@ -400,6 +400,7 @@ impl Leader {
         self.end_leases(term).await?;
         self.listen_for_silence(term);
         self.note_copies().await?;
+        self.review_clones(term);
         self.push_renewals(term).await?;
         self.look_at_hosts();
         self.note_damage().await?;

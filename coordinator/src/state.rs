@@ -12,6 +12,7 @@ pub(crate) mod audit;
 pub(crate) mod bindings;
 pub(crate) mod catalogue;
 pub(crate) mod change;
+pub(crate) mod comparisons;
 pub(crate) mod damage;
 pub(crate) mod departures;
 pub(crate) mod distrust;
@@ -23,6 +24,7 @@ pub(crate) mod facts;
 mod forget;
 pub(crate) mod groups;
 pub(crate) mod hosts;
+pub(crate) mod images;
 pub(crate) mod imports;
 mod inheriting;
 pub(crate) mod jobs;
@@ -137,6 +139,9 @@ pub(crate) struct State {
     pub(crate) points: Points,
     /// Recovery points with missing data.
     pub(crate) damage: Damage,
+    /// Results of comparisons with the source disks.
+    #[serde(skip_serializing_if = "comparisons::Comparisons::is_empty")]
+    pub(crate) comparisons: comparisons::Comparisons,
     /// Results of the last test restores.
     #[serde(with = "pairs", skip_serializing_if = "OrdMap::is_empty")]
     pub(crate) proofs: OrdMap<VmKey, Proof>,

@@ -112,6 +112,8 @@ pub struct Limits {
     /// slowly pause between reads.
     #[serde(with = "humantime_serde")]
     pub slow_read: Option<Duration>,
+    /// Bytes per second that one backup reads for the rolling comparison; 0 means no limit.
+    pub compare_rate: ByteCount,
 }
 
 impl Default for Limits {
@@ -121,6 +123,7 @@ impl Default for Limits {
             in_flight: ByteCount(32 << 20),
             workers: 0,
             slow_read: None,
+            compare_rate: ByteCount(100 << 20),
         }
     }
 }

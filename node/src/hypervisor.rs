@@ -25,6 +25,7 @@ mod foreign_image;
 mod frozen;
 #[cfg(windows)]
 mod gateway_windows;
+pub mod history;
 pub mod hyperv;
 mod inventory;
 mod iscsi;
@@ -48,8 +49,8 @@ pub use frozen::{FrozenSource, open_chain};
 #[cfg(windows)]
 pub use gateway_windows::Gateway;
 pub use inventory::{
-    Change, DiskSeen, FILLING, Found, HeldBack, HostView, Inventory, Power, ReplicaRole, VmSeen,
-    VmState,
+    Change, DiskSeen, FILLING, Found, HeldBack, HostView, Inventory, Power, ReplicaRole, VmImages,
+    VmSeen, VmState,
 };
 pub use lifecycle::Lifecycle;
 pub use loan::{Lending, LentDisk, Loan};

@@ -37,6 +37,8 @@ pub struct Adopted {
     /// Layers of user checkpoints that were begun. Their leaves are numbered after the disks of
     /// `start`.
     pub layers: Vec<JournalLayer>,
+    /// The history of each disk of `start`, as JSON; empty if none was journalled.
+    pub histories: Vec<String>,
     /// Leaf pages by (disk, leaf).
     pub leaves: HashMap<(usize, u64), ChunkId>,
     /// Manifest of a commit that was about to be made.
@@ -100,6 +102,7 @@ impl Journal {
                     found = Some(Adopted {
                         start: start.clone(),
                         layers: Vec::new(),
+                        histories: Vec::new(),
                         leaves: HashMap::new(),
                         manifest: None,
                         before_conversion: None,
@@ -112,6 +115,9 @@ impl Journal {
                 }
                 (JournalEntry::Layers(layers), Some(adopted)) => {
                     adopted.layers.extend(layers.iter().cloned());
+                }
+                (JournalEntry::Histories(histories), Some(adopted)) => {
+                    adopted.histories.clone_from(histories);
                 }
                 (JournalEntry::Committing { manifest }, Some(adopted)) => {
                     adopted.manifest = Some(*manifest);

@@ -14,11 +14,15 @@
 //! | `tree_reader` | reads a tree in storage, along the requested paths only |
 //! | `recheck` | after storage lost receipts: query, read and send again |
 //! | `sample` | checks a sample of the ranges that change tracking reports as unchanged |
+//! | `coverage` | when each range of a disk was last read, and which slice is compared next (pure) |
+//! | `compare` | compares ranges of a disk with the parent's tree, and two trees with each other |
 //! | `adopt` | leaves that an earlier attempt on the same checkpoint has stored |
 //! | `stats` | counters |
 
 mod adopt;
 mod buffers;
+pub mod compare;
+pub mod coverage;
 mod downloads;
 mod effort;
 mod leaf;

@@ -8,6 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::rpc;
 
+/// Default period within which incremental backups compare every allocated byte with its source.
+pub const COMPARE_WITHIN_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+
+/// The stored form of a period of the rolling comparison. The default is stored as `None`, so that
+/// setting it does not count as a change.
+#[must_use]
+pub fn stored_compare_within(period_ms: u64) -> Option<u64> {
+    (period_ms != COMPARE_WITHIN_MS).then_some(period_ms)
+}
+
 macro_rules! options {
     ($($(#[$attribute:meta])* $field:ident: $type:ty,)*) => {
         /// Options of a backup, stored as fields of a group's policy.
@@ -60,4 +70,7 @@ options! {
     after_command: String,
     /// Fail the backup if the command before the checkpoint fails.
     command_failure_fails: bool,
+    /// Period of the rolling comparison, milliseconds; 0: off. `None`: [`COMPARE_WITHIN_MS`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compare_within_ms: Option<u64>,
 }

@@ -99,6 +99,7 @@ fn manifest() -> Manifest {
         }],
         machine: Machine::default(),
         tree: Tree::default(),
+        tracking: Vec::new(),
     }
 }
 
@@ -455,6 +456,21 @@ fn golden_journals_with_layers_open_to_the_same_bytes_for_ever() {
     let body = sealer.open(&sealed).expect("opens");
     assert_eq!(JournalEntry::open(&sealer, &sealed).expect("opens"), (clear, entry));
     compare("journal-v3.txt", &[("journal-layers".to_owned(), body)]);
+}
+
+#[test]
+fn golden_records_of_change_tracking_never_change() {
+    let (sealer, record) = (sealer(), r#"{"history":null}"#.to_owned());
+    let tracking = vec![(DiskId::from_bytes([7; 16]), record.clone())];
+    let manifest = Manifest { tracking, ..manifest() };
+    let sealed = manifest.seal(&sealer).expect("seals");
+    assert_eq!(Manifest::open(&sealer, &sealed).expect("opens"), manifest);
+    let (clear, entry) = (journal().0, JournalEntry::Histories(vec![record]));
+    let journalled = entry.seal(&sealer, &clear).expect("seals");
+    assert_eq!(JournalEntry::open(&sealer, &journalled).expect("opens"), (clear, entry));
+    let samples = [("manifest-tracking", sealed), ("journal-histories", journalled)]
+        .map(|(name, record)| (name.to_owned(), sealer.open(&record).expect("opens")));
+    compare("tracking-v1.txt", &samples);
 }
 
 #[test]

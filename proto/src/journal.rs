@@ -21,6 +21,8 @@ const VERSION_WITH_EXCLUDED: u16 = 2;
 /// Version of a [`JournalEntry::Layers`]. An older release skips the entry and the leaves that
 /// belong to it. It then reads the checkpoints again, or does not keep them.
 const VERSION_OF_LAYERS: u16 = 3;
+/// Version of a [`JournalEntry::Histories`]. An older release skips the entry.
+const VERSION_OF_HISTORIES: u16 = 4;
 
 /// One entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +50,9 @@ pub enum JournalEntry {
     /// Layers of user checkpoints that are about to be read. In the journal, their leaves use the
     /// disk indexes that follow those of the start entry and of earlier `Layers` entries.
     Layers(Vec<JournalLayer>),
+    /// The history of each disk of the start entry, as JSON. If the checkpoint is lost, a later
+    /// attempt uses it to check that change tracking has continued.
+    Histories(Vec<String>),
 }
 
 /// A layer of a user checkpoint: a disk as the checkpoint froze it.
@@ -211,6 +216,7 @@ impl JournalEntry {
         let mut body = Vec::new();
         body.put_u16(match (self, extended) {
             (Self::Layers(_), _) => VERSION_OF_LAYERS,
+            (Self::Histories(_), _) => VERSION_OF_HISTORIES,
             (_, Some(_)) => VERSION_WITH_EXCLUDED,
             (_, None) => JOURNAL_VERSION,
         });
@@ -236,7 +242,7 @@ impl JournalEntry {
         let plain = sealer.open(record).map_err(JournalError::Seal)?;
         let mut r = Reader::new("journal body", &plain);
         let version = r.u16().map_err(|e| JournalError::Body(e.to_string()))?;
-        if !(JOURNAL_VERSION..=VERSION_OF_LAYERS).contains(&version) {
+        if !(JOURNAL_VERSION..=VERSION_OF_HISTORIES).contains(&version) {
             return Err(JournalError::Body(format!("version {version}")));
         }
         let failed = |e: postcard::Error| JournalError::Body(e.to_string());
@@ -257,6 +263,7 @@ impl JournalEntry {
                 }
             }
             Self::Layers(_) if version == VERSION_OF_LAYERS && rest.is_empty() => {}
+            Self::Histories(_) if version == VERSION_OF_HISTORIES && rest.is_empty() => {}
             _ if !rest.is_empty() || version != JOURNAL_VERSION => {
                 return Err(JournalError::Body("trailing bytes".into()));
             }

@@ -180,6 +180,7 @@ pub fn vm(v: &rpc::Vm) -> Value {
         "condition": v.condition, "condition_why": v.condition_why, "condition_next": v.condition_next,
         "proof": v.proof.as_ref().map(proof), "notes": v.notes, "folders": v.folders,
         "cluster_group": v.cluster_group,
+        "compared_unix_ms": v.compared_unix_ms,
     })
 }
 
@@ -206,6 +207,7 @@ fn policy(p: &rpc::Policy) -> Value {
         before_command,
         after_command,
         command_failure_fails,
+        compare_within_ms,
     } = BackupOptions::from(p);
     json!({
         "every_ms": p.every_ms, "wanted": consistency(p.wanted()), "minimum": consistency(p.minimum()),
@@ -214,6 +216,7 @@ fn policy(p: &rpc::Policy) -> Value {
         "skip_page_files": skip_page_files, "before_command": before_command,
         "after_command": after_command, "before_must_succeed": command_failure_fails,
         "check_within_ms": p.check_within_ms,
+        "compare_within_ms": compare_within_ms.unwrap_or(crate::backup_options::COMPARE_WITHIN_MS),
         "checkpoint_space": checkpoint_space,
         "checkpoints": if flat_checkpoints { "flat" } else { "tree" },
         "prove": p.proof.as_ref().filter(|rule| rule.every_ms > 0).map(|rule| json!({

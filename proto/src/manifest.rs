@@ -75,6 +75,10 @@ pub struct Manifest {
     /// Why no VM can be created from the point; empty if one can (section 7).
     #[serde(skip)]
     pub disks_only: String,
+    /// For each disk, the agent's record of its history and of the rolling comparison, as JSON
+    /// (section 8). Only the next backup reads it.
+    #[serde(skip)]
+    pub tracking: Vec<(DiskId, String)>,
 }
 
 /// A file of the VM's configuration (`.vmcx`, `.vmrs`, `.vmgs`), stored as chunks.

@@ -339,6 +339,7 @@ fn of_one(disk: DiskManifest) -> Manifest {
         disks: vec![disk],
         machine: Machine::default(),
         tree: Tree::default(),
+        tracking: Vec::new(),
     }
 }
 

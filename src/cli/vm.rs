@@ -184,6 +184,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Done
             v.points.to_string(),
             output::time(v.last_point_unix_ms),
             proof(v),
+            if v.compared_unix_ms == 0 { "-".to_owned() } else { output::ago(v.compared_unix_ms) },
             note(v),
             view::vm_key(v.key.as_ref()),
         ]
@@ -198,6 +199,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Done
         "points",
         "last point",
         "proven",
+        "compared",
         "note",
         "id",
     ];

@@ -18,13 +18,18 @@ impl IdleVm {
     /// the test is reported as skipped.
     #[must_use]
     pub fn start(dir: &Path, sockets: &Path, name: &str, content: &[u8]) -> Option<Self> {
+        let disk = dir.join(format!("{name}.raw"));
+        std::fs::write(&disk, content).expect("a disk");
+        Self::start_as(name, uuid::Uuid::new_v4(), disk, &sockets.join(format!("{name}.qmp")))
+    }
+
+    /// Like [`Self::start`], with a UUID, a raw image that exists, and the path of the monitor.
+    #[must_use]
+    pub fn start_as(name: &str, uuid: uuid::Uuid, disk: PathBuf, monitor: &Path) -> Option<Self> {
         if !have(&["qemu-system-x86_64", "qemu-img", "qemu-nbd"]) {
             return None;
         }
-        let disk = dir.join(format!("{name}.raw"));
-        std::fs::write(&disk, content).expect("a disk");
-        std::fs::create_dir_all(sockets).expect("a folder");
-        let monitor = sockets.join(format!("{name}.qmp"));
+        std::fs::create_dir_all(monitor.parent().expect("a folder")).expect("a folder");
         let child = Command::new("qemu-system-x86_64")
             .args([
                 "-S",
@@ -38,7 +43,7 @@ impl IdleVm {
                 "none",
                 "-nodefaults",
             ])
-            .args(["-name", name, "-uuid", &uuid::Uuid::new_v4().to_string()])
+            .args(["-name", name, "-uuid", &uuid.to_string()])
             .arg("-blockdev")
             .arg(format!(
                 "driver=raw,node-name=disk0,file.driver=file,file.filename={}",

@@ -9,6 +9,8 @@ mod backup_with_lab;
 mod bandwidth;
 mod chart;
 mod checkpoint_trees;
+#[cfg(target_os = "linux")]
+mod clones;
 mod commands;
 mod confined;
 mod console;
@@ -77,6 +79,7 @@ mod shares;
 mod soak;
 mod start_page;
 mod status;
+mod tracking;
 mod upgrades;
 mod verify;
 mod vhd_disks;

@@ -1,12 +1,13 @@
 //! Converts between the state and gRPC messages.
 
 use outrider_proto::ids::{DutyId, JobId, LeaseEpoch};
-use outrider_proto::model::{FieldError, parse};
+use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
 
-use crate::follow::Instance;
+use crate::follow::{Hints, Instance};
 use crate::state::duties::{Duty, DutyState};
 use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
+use crate::state::images::{Image, Images};
 use crate::state::jobs::CommandRun;
 use crate::state::vms::{Sighting, Traits};
 
@@ -113,7 +114,26 @@ pub(crate) fn to_disk(disk: rpc::DiskIdentity) -> Disk {
 /// A VM as an agent reported it.
 pub(crate) fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
     let vm = outrider_proto::model::vm_key("VmFacts", facts.vm.as_ref())?;
+    let reported = facts.images.unwrap_or_default();
+    let files = |backing: bool| -> Vec<Image> {
+        let files = reported.files.iter().filter(|file| file.backing == backing);
+        files
+            .map(|f| Image { path: f.path.clone(), inode: f.inode, created_ns: f.created_ns })
+            .collect()
+    };
+    let images = Images {
+        top: files(false),
+        backing: files(true),
+        host: String::new(),
+        process: reported.process.clone(),
+        clone_of: parse_optional("VmImages", "clone_of", &reported.clone_of)?,
+    };
     Ok(Instance {
+        hints: Hints {
+            arrived: reported.arrived,
+            leaving: reported.leaving,
+            previous_missing: reported.previous_missing,
+        },
         realized: facts.realized,
         owner: (!facts.cluster_owner.is_empty()).then_some(facts.cluster_owner),
         facts: Sighting {
@@ -129,6 +149,7 @@ pub(crate) fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
                 folders: facts.folders,
                 volumes: facts.volumes,
                 cluster_group: facts.cluster_group,
+                images,
             },
             held_back: facts.held_back,
             is_copy: facts.is_copy,

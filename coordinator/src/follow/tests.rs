@@ -6,6 +6,7 @@ use super::*;
 use crate::state::tests::{World, key, sighting};
 
 mod absence;
+mod clones;
 
 /// A world whose VMs are followed as by a leader.
 struct Lead {
@@ -60,7 +61,12 @@ impl Lead {
 }
 
 fn clustered(vm: &VmKey, owner: &str) -> Instance {
-    Instance { facts: sighting(vm, "vm"), realized: true, owner: Some(owner.into()) }
+    Instance {
+        facts: sighting(vm, "vm"),
+        realized: true,
+        owner: Some(owner.into()),
+        hints: Hints::default(),
+    }
 }
 
 fn planned(vm: &VmKey, owner: &str) -> Instance {
@@ -68,7 +74,12 @@ fn planned(vm: &VmKey, owner: &str) -> Instance {
 }
 
 fn alone(vm: &VmKey) -> Instance {
-    let mut instance = Instance { facts: sighting(vm, "vm"), realized: true, owner: None };
+    let mut instance = Instance {
+        facts: sighting(vm, "vm"),
+        realized: true,
+        owner: None,
+        hints: Hints::default(),
+    };
     instance.facts.clustered = false;
     instance
 }

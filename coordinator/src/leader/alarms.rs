@@ -47,6 +47,7 @@ impl Leader {
             alarms.extend(backups::seen(state, &overview));
             alarms.extend(proofs::seen(state, &overview, now_ms));
             alarms.extend(damage::seen(state));
+            alarms.extend(crate::alarms::comparisons::seen(state));
         });
         alarms.extend(self.certificate_alarms());
         alarms.extend(self.rival_alarms());

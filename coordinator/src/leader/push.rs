@@ -192,6 +192,14 @@ impl Leader {
         ticket: Vec<u8>,
     ) -> rpc::JobLease {
         let policy = state.policy_of(&job.vm).cloned().unwrap_or_default();
+        let mut work = work(&job.work, &policy);
+        if let WireWork::Backup(backup) = &mut work {
+            backup.images =
+                state.vms.get(&job.vm).map(|vm| vm.traits.images.paths()).unwrap_or_default();
+            let group = state.group_of(&job.vm).filter(|(_, group)| group.paused.is_none());
+            let next_run_ms = group.and_then(|(_, group)| group.next_run_ms).unwrap_or(0);
+            backup.next_run_in_ms = next_run_ms.saturating_sub(self.member.clock().unix_millis());
+        }
         rpc::JobLease {
             job_id: job.id.to_string(),
             attempt: job.attempts.last().map_or(0, |a| a.number),
@@ -212,7 +220,7 @@ impl Leader {
             binding: state.bases.get(&job.vm).map(|base| (&base.binding).into()),
             no_base: state.unbased.get(&job.vm).cloned().unwrap_or_default(),
             expected_change: churn::expected(state, &job.vm),
-            work: Some(work(&job.work, &policy)),
+            work: Some(work),
             stop_after_ms: Gates::new(state).time_left(job, self.member.clock().unix_millis()),
             layout: None,
             beat: 0,

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use outrider_proto::ids::VmKey;
+use outrider_proto::rpc::{self, agent_down::What};
 
 use super::Leader;
 use crate::alarms::{Alarm, Code};
+use crate::follow::Event;
 use crate::raft::ProposeError;
 use crate::raft::levels;
 use crate::state::{Change, State};
@@ -43,6 +45,25 @@ impl Leader {
             self.propose(Change::Many(new)).await?;
         }
         Ok(())
+    }
+
+    /// Lets follow decide again where the state has changed what is a clone, and tells hosts with
+    /// clones which images the originals have. If a queue is full, the next step tries again.
+    pub(super) fn review_clones(&self, term: u64) {
+        self.with_term(|leader_term| {
+            let super::LeaderTerm { follow, agents, .. } = leader_term;
+            self.member().replica().read(|state| {
+                if follow.needs_review(state) {
+                    let _ = self.events.try_send((term, Event::Review));
+                }
+                follow.announce_originals(state, |host, guid, paths| {
+                    let original =
+                        rpc::OriginalImages { guid: guid.to_string(), paths: paths.to_vec() };
+                    let message = rpc::AgentDown { what: Some(What::Original(original)) };
+                    agents.get(host).is_some_and(|agent| agent.down.try_send(Ok(message)).is_ok())
+                });
+            });
+        });
     }
 
     pub(super) fn twin_alarms(&self) -> Vec<Alarm> {

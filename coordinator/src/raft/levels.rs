@@ -68,6 +68,10 @@ pub(crate) const LOGINS: u32 = 7;
 pub(crate) const INHERITING: u32 = 7;
 /// Since this level, the state knows copies of VMs that run on other hosts.
 pub(crate) const COPIES: u32 = 7;
+/// Since this level, the state records comparisons of recovery points with their source disks.
+pub(crate) const COMPARISONS: u32 = 8;
+/// Since this level, the state knows QEMU VMs by their images.
+pub(crate) const IMAGES: u32 = 8;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.
@@ -80,6 +84,7 @@ const PORTS: u32 = 7;
 pub(crate) fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
+        Change::Commit(proposal) if proposal.comparison.is_some() => COMPARISONS,
         Change::CreateKeys(_)
         | Change::Advertise { .. }
         | Change::SetEnrolmentAuthority(_)
@@ -114,6 +119,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         | Change::RaiseIncarnation { .. }
         | Change::StorageSeen(_)
         | Change::SetLayout(_) => 0,
+        Change::VmSeen(facts) if !facts.traits.images.is_empty() => IMAGES,
         Change::VmSeen(facts) if !facts.traits.is_empty() || !facts.held_back.is_empty() => TRAITS,
         Change::VmSeen(_) => 0,
         Change::CreateGroup(group) => of_policy(&group.policy),
@@ -164,7 +170,9 @@ pub(crate) fn level_of(change: &Change) -> u32 {
 
 /// The level of a command that sets this policy.
 fn of_policy(policy: &Policy) -> u32 {
-    if policy.options.checkpoint_space > 0 {
+    if policy.options.compare_within_ms.is_some() {
+        COMPARISONS
+    } else if policy.options.checkpoint_space > 0 {
         GROUPS
     } else if policy.proof.is_some() {
         PROOFS

@@ -49,6 +49,7 @@ impl State {
     /// Whether the point is complete beyond doubt.
     pub(crate) fn is_good(&self, point: &Point) -> bool {
         !point.tracking_unproven
+            && !self.comparisons.marked.contains_key(&point.id)
             && self.missing(&point.id) == 0
             && self.incident_of(point).is_none()
     }

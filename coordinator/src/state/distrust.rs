@@ -109,9 +109,11 @@ impl State {
         })
     }
 
-    /// Why a point may be forged, and what to do.
+    /// Why a point may be forged or lack writes, and what to do.
     pub(crate) fn suspicion(&self, point: &Point) -> Option<String> {
-        let Incident { host, vms, .. } = self.incident_of(point)?;
+        let Some(Incident { host, vms, .. }) = self.incident_of(point) else {
+            return self.mismatch_of(point);
+        };
         Some(match vms.contains(point.origin()) {
             true => format!(
                 "distrusted host {host} has worked on this VM and may have forged its content; restore an older point, or inspect the restored VM"

@@ -39,8 +39,11 @@ impl State {
             verified: Verified { points: self.verified.points.clone(), ..Verified::default() },
             ..Self::default()
         };
+        excerpt.comparisons.marked = self.comparisons.marked.clone();
         for (key, vm) in members {
             excerpt.vms.insert(key.clone(), vm.clone());
+            let compared = self.comparisons.in_full.get(key);
+            excerpt.comparisons.in_full.extend(compared.map(|ms| (key.clone(), *ms)));
             excerpt.bases.extend(self.bases.get(key).map(|base| (key.clone(), base.clone())));
             excerpt.proofs.extend(self.proofs.get(key).map(|proof| (key.clone(), proof.clone())));
             excerpt.tallies.extend(self.tallies.get(key).map(|sums| (key.clone(), sums.clone())));

@@ -115,6 +115,7 @@ impl State {
         self.lasting.remove(key);
         self.proofs.remove(key);
         self.verified.restores.remove(key);
+        self.comparisons.forget(key);
     }
 
     /// The first incarnation of a VM. It is higher than those of the points that the VM left when

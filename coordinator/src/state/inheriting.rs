@@ -12,6 +12,9 @@ impl State {
     /// Gives the recovery points of `from` to `heir`, and its place in its group. `from` goes off the
     /// list.
     pub(super) fn inherit(&mut self, heir: &VmKey, from: &VmKey) -> Outcome {
+        if self.is_clone_of(heir, from) {
+            return self.accept_clone(heir, from);
+        }
         if let Some(refusal) = self.cannot_inherit(heir, from) {
             return refusal.into();
         }

@@ -100,6 +100,8 @@ pub(crate) struct Proposal {
     pub(crate) layout: LayoutEpoch,
     /// Nodes whose receipts count, with their incarnations at that time.
     pub(crate) witnesses: Vec<(String, NodeIncarnation)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) comparison: Option<super::comparisons::Comparison>,
 }
 
 impl State {
@@ -167,6 +169,9 @@ impl State {
             disks_only: if self.stores_typed_facts() { p.disks_only } else { String::new() },
         };
         point.number = self.next_number();
+        if let Some(comparison) = p.comparison {
+            self.note_comparison(&point, comparison);
+        }
         let vm = point.vm.clone();
         self.points.insert(point.id, point);
         self.lock_new_point(p.point, &vm, now);

@@ -173,6 +173,7 @@ impl World {
             _ => PointId::random(),
         };
         Proposal {
+            comparison: None,
             job,
             epoch,
             placement: self.state.vms[&found.vm].placement,

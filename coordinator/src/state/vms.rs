@@ -6,6 +6,7 @@ use outrider_proto::ids::{PlacementEpoch, VmGuid, VmIncarnation, VmKey, VmRole};
 use serde::{Deserialize, Serialize};
 
 use super::facts::Disk;
+use super::images::Images;
 use super::moves::Move;
 use super::{Outcome, Refusal, State};
 use crate::raft::levels;
@@ -57,6 +58,8 @@ pub(crate) struct Traits {
     /// Name of its group (role) in the failover cluster. Empty: it has none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) cluster_group: String,
+    #[serde(skip_serializing_if = "Images::is_empty")]
+    pub(crate) images: Images,
 }
 
 impl Traits {

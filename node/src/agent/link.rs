@@ -208,6 +208,12 @@ async fn attach(
                 Some(agent_down::What::Layout(layout)) => accept_layout(agent, Some(&layout)),
                 Some(agent_down::What::Survey(request)) => surveys.asked(request),
                 Some(agent_down::What::Room(question)) => rooms.asked(question),
+                Some(agent_down::What::Original(original)) => {
+                    if let Ok(vm) = original.guid.parse() {
+                        let images = original.paths.into_iter().map(Into::into).collect();
+                        agent.hypervisor.set_original(vm, images).await;
+                    }
+                }
                 Some(agent_down::What::Clock(question)) => {
                     let answer = rpc::ClockAnswer {
                         number: question.number,

@@ -4,7 +4,7 @@ use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc;
 
 use crate::hypervisor::leftovers::{CheckpointKind, VmLeftovers};
-use crate::hypervisor::{Change, Inventory, ReplicaRole, VmSeen};
+use crate::hypervisor::{Change, Inventory, ReplicaRole, VmImages, VmSeen};
 
 /// Turns facts into messages of one realm.
 #[derive(Debug, Clone)]
@@ -47,6 +47,7 @@ impl Wire {
             volumes: vm.volumes.clone(),
             held_back: vm.held_back.as_ref().map(|held| held.why.clone()).unwrap_or_default(),
             is_copy: vm.held_back.as_ref().is_some_and(|held| held.is_copy),
+            images: vm.images.as_ref().map(images),
         }
     }
 
@@ -110,5 +111,24 @@ impl Wire {
             Change::Lost => return None,
         };
         Some(rpc::VmChange { what: Some(what) })
+    }
+}
+
+fn images(images: &VmImages) -> rpc::VmImages {
+    let top = images.top.iter().map(|image| (image, false));
+    let all = top.chain(images.backing.iter().map(|image| (image, true)));
+    let files = all.map(|(image, backing)| rpc::ImageFile {
+        path: image.path.clone(),
+        inode: image.inode,
+        created_ns: image.created_ns,
+        backing,
+    });
+    rpc::VmImages {
+        files: files.collect(),
+        process: images.process.clone(),
+        clone_of: images.clone_of.map(|vm| vm.to_string()).unwrap_or_default(),
+        arrived: images.arrived,
+        leaving: images.leaving,
+        previous_missing: images.previous_missing,
     }
 }

@@ -285,6 +285,7 @@ mod tests {
                 }],
                 machine: Machine::default(),
                 tree: Tree::default(),
+                tracking: Vec::new(),
             }),
             disks: vec![DiskFacts { disk, size: SIZE, slot: "a\\0\\0\\D".into() }],
             wanted: BackupKind::Incremental,

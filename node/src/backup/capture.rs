@@ -4,6 +4,7 @@
 mod disks;
 mod machine;
 mod read_plan;
+mod tracking;
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -30,6 +31,7 @@ use disks::same_disks;
 pub(super) use disks::{SourceFacts, open_disks};
 use machine::machine;
 use read_plan::{parent_root, plan_reads, reuse};
+use tracking::{Checked, Tracking, mismatch_warning};
 
 /// The result after everything was read and sent: the input of the manifest.
 pub(super) struct Captured {
@@ -41,6 +43,7 @@ pub(super) struct Captured {
     pub(super) sets: ConfigSets,
     pub(super) machine: Machine,
     pub(super) tracking_unproven: bool,
+    pub(super) checked: Checked,
     pub(super) journal: SharedJournal,
     /// The user checkpoints, if they are stored.
     pub(super) layers: Option<Box<Layers>>,
@@ -62,6 +65,7 @@ pub(super) async fn run(
     context.phase("opening the disks");
     let frozen = context.hypervisor.checkpoint_disks(&open.checkpoint).await?;
     let disks = open_disks(context, frozen).await?;
+    let mut tracking = Tracking::begin(attempt, open, binding, &disks).await?;
     let mut appender = JournalWriter::after(
         journal,
         context.store.clone(),
@@ -85,17 +89,25 @@ pub(super) async fn run(
         Origin::Made(how, reusable) => {
             context.phase("querying changes");
             let reused = match reusable {
-                Some(reusable) => reuse(attempt, open, binding, how, reusable, &disks).await?,
+                Some(reusable) => {
+                    reuse(attempt, open, binding, how, reusable, &disks, &tracking.histories)
+                        .await?
+                }
                 None => None,
             };
             let (start, leaves) = match reused {
                 Some(reused) => (reused.start, reused.leaves),
                 None => {
-                    let start = plan_reads(attempt, open, binding, how, &disks, warnings).await?;
+                    let start =
+                        plan_reads(attempt, open, binding, how, &disks, &mut tracking, warnings)
+                            .await?;
                     (start, HashMap::new())
                 }
             };
             appender.append(&JournalEntry::Start(start.clone())).await?;
+            if context.hypervisor.point_of(open.checkpoint.id).is_some() {
+                appender.append(&JournalEntry::Histories(tracking.journalled())).await?;
+            }
             let list: Vec<(u32, u64, ChunkId)> = leaves
                 .iter()
                 .map(|((disk, leaf), page)| {
@@ -148,6 +160,12 @@ pub(super) async fn run(
     let pipeline = pipeline.with_journal(journal.clone(), journalled).resumed(resumed);
     // The commit calls this again. It then has nothing to do unless storage lost something.
     let roots = pipeline.capture().boxed().await?;
+    let checked = tracking.finish(attempt, &start, &disks, &roots).boxed().await?;
+    if let Some(sentence) = checked.comparison.mismatch.as_ref().map(mismatch_warning) {
+        tracing::error!(sentence, "change tracking missed a change");
+        warnings.push(sentence.clone());
+        said.push(sentence);
+    }
     let begun = layers::Begun {
         vm,
         open,
@@ -184,6 +202,7 @@ pub(super) async fn run(
         sets,
         machine,
         tracking_unproven,
+        checked,
         journal,
         layers,
         said,

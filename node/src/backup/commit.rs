@@ -76,6 +76,7 @@ pub(super) async fn run(
             taken_unix_ms: captured.start.taken_unix_ms,
             checkpoint_id: open.checkpoint.id.to_string(),
             tracking_unproven: captured.tracking_unproven,
+            comparison: Some(captured.checked.comparison.clone()),
             disks: captured
                 .disks
                 .iter()
@@ -163,6 +164,7 @@ fn manifest(
         tree,
         omitted: captured.start.omitted.clone(),
         disks_only: captured.disks_only.clone(),
+        tracking: captured.checked.records.clone(),
     }
 }
 

@@ -19,6 +19,7 @@ use outrider_proto::page::FANOUT;
 
 use super::base::DiskFacts;
 use super::exclude::Exclusion;
+use crate::hypervisor::history::{Continuity, DiskHistory};
 use crate::hypervisor::{HypervisorError, ReferencePoint};
 use crate::job::{JobContext, JobError};
 use crate::journal::{Adopted, Journal};
@@ -80,6 +81,9 @@ pub(super) enum NotReusable {
     /// The disk has no bitmap.
     #[error("disk {0} was not tracked")]
     Untracked(String),
+    /// The bitmap may be another one of the same name.
+    #[error("the images of disk {0} have changed")]
+    OtherImages(String),
     /// The changes since the lost checkpoint cannot be determined.
     #[error(transparent)]
     Changes(HypervisorError),
@@ -96,12 +100,18 @@ pub(super) async fn reuse(
     context: &JobContext,
     reusable: &Reusable,
     new: &NewCheckpoint<'_>,
+    histories: &[DiskHistory],
 ) -> Result<Result<Reused, NotReusable>, JobError> {
     let mut changed = Vec::with_capacity(new.disks.len());
-    for (facts, path) in &new.disks {
+    for (i, ((facts, path), history)) in new.disks.iter().zip(histories).enumerate() {
         let Some(tracking) = reusable.point.tracking_of(&facts.slot) else {
             return Ok(Err(NotReusable::Untracked(facts.slot.clone())));
         };
+        let lost = reusable.adopted.histories.get(i);
+        let lost = lost.and_then(|text| serde_json::from_str::<DiskHistory>(text).ok());
+        if lost.is_none_or(|lost| history.since(Some(&lost), tracking) != Continuity::Intact) {
+            return Ok(Err(NotReusable::OtherImages(facts.slot.clone())));
+        }
         match context.hypervisor.changes(path, facts.size, tracking).await {
             Ok(ranges) => changed.push(ranges.align_out(new.chunk_size.into(), facts.size)),
             Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
@@ -206,6 +216,7 @@ mod tests {
                 excluded: vec![],
             },
             layers: vec![],
+            histories: vec![],
             leaves: [((0, 0), page(1)), ((0, 1), page(2)), ((0, 2), page(3))].into(),
             manifest: None,
             before_conversion: None,

@@ -18,6 +18,7 @@ pub(crate) fn state(power: Power, guest_answers: bool) -> VmState {
     VmState {
         vm: VmSeen {
             held_back: None,
+            images: None,
             guid: VmGuid::random(),
             name: "vm".into(),
             power,

@@ -9,6 +9,7 @@ use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{Machine, Security};
 
 use super::frozen::{FrozenSource, open_chain};
+use super::history::DiskHistory;
 use super::{HostView, HypervisorError};
 use crate::lease::Lease;
 
@@ -192,6 +193,29 @@ pub trait Capture: HostView {
         size: u64,
         tracking_id: &str,
     ) -> Result<RangeSet, HypervisorError>;
+
+    /// Like [`Self::changes`], when `overlays` images were added above the one that tracks changes.
+    ///
+    /// # Errors
+    /// As [`Self::changes`].
+    async fn changes_below(
+        &self,
+        disk: &Path,
+        _tracking_id: &str,
+        _overlays: usize,
+    ) -> Result<RangeSet, HypervisorError> {
+        let reason = "overlays were added to the disk".into();
+        Err(HypervisorError::TrackingLost { disk: disk.to_owned(), reason })
+    }
+
+    /// The history of each of these disks of a checkpoint, without the facts that are read from the
+    /// disk's own files.
+    async fn histories(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Result<Vec<DiskHistory>, HypervisorError>;
 
     /// The VM's reference points, of all products.
     ///

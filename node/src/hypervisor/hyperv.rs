@@ -60,6 +60,7 @@ use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
 
+use super::history::DiskHistory;
 use super::{
     BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, Found, FrozenDisk,
     FrozenSource, HostFacts, HostView, HypervisorError, Inventory, Lifecycle, NewVm, Power,
@@ -197,6 +198,15 @@ impl Capture for HyperV {
         tracking_id: &str,
     ) -> Result<RangeSet, HypervisorError> {
         self.disk_changes(disk, size, tracking_id).await
+    }
+
+    async fn histories(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Result<Vec<DiskHistory>, HypervisorError> {
+        Ok(vec![DiskHistory::HyperV(self.history_at(vm, checkpoint).await?); disks.len()])
     }
 
     async fn reference_points(&self, vm: VmGuid) -> Result<Vec<ReferencePoint>, HypervisorError> {

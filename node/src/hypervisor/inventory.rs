@@ -11,6 +11,7 @@ use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
 
 use super::facts::{Format, VmFacts, Volume};
+use super::history::ImageFile;
 use super::leftovers::VmLeftovers;
 use super::{HostFacts, HypervisorError};
 
@@ -86,6 +87,27 @@ pub struct VmSeen {
     pub notes: String,
     /// Set if no backup of the VM can be made, whatever its disks are.
     pub held_back: Option<HeldBack>,
+    /// What tells a QEMU VM from a clone with its UUID.
+    pub images: Option<VmImages>,
+}
+
+/// The image files of a running QEMU VM, and what explains why they may be other ones than before.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VmImages {
+    /// The images that the VM writes to.
+    pub top: Vec<ImageFile>,
+    /// Their backing files.
+    pub backing: Vec<ImageFile>,
+    /// Differs for each QEMU process of a host; empty: unknown.
+    pub process: String,
+    /// The UUID that the VM was started with, if it is held back as a clone.
+    pub clone_of: Option<VmGuid>,
+    /// Whether the process received the VM by migration.
+    pub arrived: bool,
+    /// Whether the process is migrating the VM away, or has done so.
+    pub leaving: bool,
+    /// Whether the images that the VM's last backup on this host read no longer exist.
+    pub previous_missing: bool,
 }
 
 /// Maximum length of the notes that are reported, characters.
@@ -243,6 +265,9 @@ pub trait HostView: Send + Sync + 'static {
     async fn host_started(&self) -> Result<Option<u64>, HypervisorError> {
         Ok(None)
     }
+
+    /// Learns from the coordinators which images the original has, of VMs that share this GUID.
+    async fn set_original(&self, _vm: VmGuid, _images: Vec<PathBuf>) {}
 
     /// Lists all VMs and cluster members.
     async fn inventory(&self) -> Result<Inventory, HypervisorError>;

@@ -4,10 +4,11 @@
 //! | --- | --- |
 //! | `qmp`, `guest` | clients of the monitor and of the guest agent |
 //! | `fleet`, `machine`, `twins` | the QEMU processes of this host, their identity, state and changes |
+//! | `unmonitored` | processes whose monitor the agent cannot reach |
 //! | `blocks`, `names` | QEMU's answers about disks; the names of Outrider's nodes and bitmaps (pure) |
 //! | `checkpoint`, `scratch`, `server` | a consistent moment of all disks: filters, scratch files, exports |
 //! | `build`, `removal`, `upkeep` | creating a checkpoint, removing it, and maintaining it in between |
-//! | `bitmaps` | dirty bitmaps as reference points |
+//! | `bitmaps`, `chain` | dirty bitmaps as reference points; the images that hold them |
 //! | `leftovers` | leftovers of backups, of all products |
 //! | `freeze` | freezing guests, and guaranteeing that they are thawed |
 //! | `nbd`, `frozen` | reading the exported disks |
@@ -23,6 +24,7 @@ mod bitmaps;
 mod blocks;
 mod boot;
 mod build;
+mod chain;
 mod checkpoint;
 mod console;
 mod definition;
@@ -56,6 +58,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod twins;
+mod unmonitored;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -82,6 +85,7 @@ use self::lending::Loans;
 use self::machine::Machine;
 use self::names::Bitmaps;
 use super::facts::{Access, Guest, GuestKind, Service, VmFacts, Volume, bytes_taken};
+use super::history::DiskHistory;
 use super::{
     BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, DiskSeen, FILLING,
     FrozenDisk as Frozen, FrozenSource, HostView, HypervisorError, Inventory, Lifecycle, NewDisk,
@@ -185,6 +189,26 @@ impl Qemu {
         Ok((machine, open))
     }
 
+    /// The disk of an open checkpoint that jobs read under this path.
+    async fn exported(
+        &self,
+        disk: &Path,
+    ) -> Result<(Arc<Machine>, Open, OpenDisk), HypervisorError> {
+        let known = locked(&self.exports).get(disk).cloned();
+        let lost = |reason: &str| HypervisorError::TrackingLost {
+            disk: disk.to_owned(),
+            reason: reason.into(),
+        };
+        let known = known.ok_or_else(|| lost("the checkpoint is not open any more"))?;
+        let machine = self.machine(known.vm)?;
+        let open = self.checkpoints_of().list(&machine).await.map_err(QemuError::from)?;
+        let open = open.into_iter().find(|o| o.id == known.checkpoint);
+        let open = open.ok_or_else(|| lost("the checkpoint is not open any more"))?;
+        let of: Option<OpenDisk> = open.disks.iter().find(|d| d.index == known.index).cloned();
+        let of = of.ok_or_else(|| lost("the disk is not part of the checkpoint"))?;
+        Ok((machine, open, of))
+    }
+
     /// Removes a checkpoint; its bitmap remains.
     async fn end(&self, machine: &Machine, id: CheckpointId) -> Result<(), HypervisorError> {
         locked(&self.exports).retain(|_, known| known.checkpoint != id);
@@ -225,11 +249,15 @@ impl HostView for Qemu {
                 }
             }
         }
-        vms.extend(self.fleet.without_uuid());
+        vms.extend(self.fleet.without_machine());
         for defined in self.defined_only(&vms) {
             vms.push(defined);
         }
         Ok(Inventory { vms, ..Inventory::default() })
+    }
+
+    async fn set_original(&self, vm: VmGuid, images: Vec<PathBuf>) {
+        self.fleet.set_original(vm, images);
     }
 
     async fn watch(&self) -> Result<mpsc::Receiver<Change>, HypervisorError> {
@@ -367,19 +395,34 @@ impl Capture for Qemu {
         _size: u64,
         tracking_id: &str,
     ) -> Result<RangeSet, HypervisorError> {
-        let known = locked(&self.exports).get(disk).cloned();
-        let lost = |reason: &str| HypervisorError::TrackingLost {
-            disk: disk.to_owned(),
-            reason: reason.into(),
-        };
-        let known = known.ok_or_else(|| lost("the checkpoint is not open any more"))?;
-        let machine = self.machine(known.vm)?;
-        let open = self.checkpoints_of().list(&machine).await.map_err(QemuError::from)?;
-        let open = open.into_iter().find(|o| o.id == known.checkpoint);
-        let open = open.ok_or_else(|| lost("the checkpoint is not open any more"))?;
-        let of: Option<OpenDisk> = open.disks.iter().find(|d| d.index == known.index).cloned();
-        let of = of.ok_or_else(|| lost("the disk is not part of the checkpoint"))?;
-        self.checkpoints_of().changes(&machine, &open, &of, tracking_id, disk).await
+        self.changes_below(disk, tracking_id, 0).await
+    }
+
+    async fn changes_below(
+        &self,
+        disk: &Path,
+        tracking_id: &str,
+        overlays: usize,
+    ) -> Result<RangeSet, HypervisorError> {
+        let (machine, open, of) = self.exported(disk).await?;
+        self.checkpoints_of().changes(&machine, &open, &of, tracking_id, overlays, disk).await
+    }
+
+    async fn histories(
+        &self,
+        _vm: VmGuid,
+        _checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Result<Vec<DiskHistory>, HypervisorError> {
+        let mut histories = Vec::with_capacity(disks.len());
+        for disk in disks {
+            let (machine, _, of) = self.exported(disk).await?;
+            // QEMU sends no event for a snapshot, and the coordinators know the VM by its images.
+            self.fleet.tell_news(&machine).await;
+            let history = self.checkpoints_of().history(&machine, &of.disk).await;
+            histories.push(DiskHistory::Qemu(history.map_err(QemuError::from)?));
+        }
+        Ok(histories)
     }
 
     async fn reference_points(&self, vm: VmGuid) -> Result<Vec<ReferencePoint>, HypervisorError> {

@@ -84,6 +84,17 @@ pub enum JobError {
         /// Name of the VM.
         vm: String,
     },
+    /// The process with the VM's UUID has other images than the coordinators know for the VM.
+    #[error(
+        "the QEMU process with the UUID of VM {vm:?} has none of its images ({images}), so it may be a clone and is not backed \
+         up; the run is retried when the VM is here again"
+    )]
+    OtherImages {
+        /// Name of the VM.
+        vm: String,
+        /// The VM's images.
+        images: String,
+    },
     /// The coordinator has assigned the job to another host.
     #[error("the commit was refused as superseded: {reason}")]
     Superseded {
@@ -229,7 +240,9 @@ impl JobError {
             Self::Coordinator(_) => error_code::NO_LEADER,
             Self::Precheck(obstacle) => obstacle.code,
             Self::Consistency(_) => error_code::CONSISTENCY_UNREACHABLE,
-            Self::CheckpointGone { .. } | Self::VmEnded { .. } => error_code::CHECKPOINT_GONE,
+            Self::CheckpointGone { .. } | Self::VmEnded { .. } | Self::OtherImages { .. } => {
+                error_code::CHECKPOINT_GONE
+            }
             Self::HoursOver { .. } => error_code::HOURS_OVER,
             Self::ReceiptsLacking { .. } => error_code::RECEIPTS_LACKING,
             Self::Command { .. } => error_code::COMMAND_FAILED,

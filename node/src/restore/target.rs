@@ -357,6 +357,7 @@ pub(super) mod tests {
             disks: vec![],
             machine: Machine::default(),
             tree: Tree::default(),
+            tracking: Vec::new(),
         }
     }
 

@@ -16,6 +16,7 @@ const CHECKPOINT_FACTS: u16 = 4;
 const FORMER_DISKS: u16 = 5;
 const OMITTED_DISKS: u16 = 6;
 const DISKS_ONLY: u16 = 7;
+const TRACKING: u16 = 8;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +67,9 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if !manifest.disks_only.is_empty() {
         sections.push((DISKS_ONLY, postcard::to_stdvec(&manifest.disks_only)?));
     }
+    if !manifest.tracking.is_empty() {
+        sections.push((TRACKING, postcard::to_stdvec(&manifest.tracking)?));
+    }
     Ok(sections)
 }
 
@@ -114,6 +118,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         }
         OMITTED_DISKS => manifest.omitted = postcard::from_bytes(content).map_err(failed)?,
         DISKS_ONLY => manifest.disks_only = postcard::from_bytes(content).map_err(failed)?,
+        TRACKING => manifest.tracking = postcard::from_bytes(content).map_err(failed)?,
         // Written by a later release and not needed by this one.
         _ => {}
     }

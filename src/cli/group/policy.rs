@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
+use outrider_proto::backup_options::stored_compare_within;
 use outrider_proto::rpc;
 
 use crate::report::Failure;
@@ -49,6 +50,10 @@ pub(in crate::cli) struct PolicyArgs {
     /// After a host crash, run one full verification read within this time [default: 7days]; 0s for the next run
     #[arg(long, value_parser = crate::cli::duration, value_name = "TIME")]
     check_within: Option<Duration>,
+    /// Incremental backups re-read successive slices of each disk, so that every allocated byte is compared with its backup
+    /// within this time [default: 30days]; 0s turns that off
+    #[arg(long, value_parser = crate::cli::duration, value_name = "TIME")]
+    compare_within: Option<Duration>,
     /// Size of a chunk, a power of two from 64 KiB to 4 MiB; another size than that of existing points means that nothing is
     /// shared with them. 0 for the fabric's own size
     #[arg(long, value_name = "SIZE")]
@@ -144,6 +149,9 @@ impl PolicyArgs {
         self.apply_proof(policy)?;
         if let Some(within) = self.check_within {
             policy.check_within_ms = Some(millis(within));
+        }
+        if let Some(within) = self.compare_within {
+            policy.compare_within_ms = stored_compare_within(millis(within));
         }
         if let Some(size) = self.chunk_size {
             // A value that does not fit becomes `u32::MAX`, which is refused like any other invalid

@@ -6,6 +6,7 @@ use outrider_disk::DiskWriter;
 use uuid::Uuid;
 
 use crate::cluster::{Cluster, now};
+use crate::control::FaultKind;
 use crate::disks::{VmIo, locked};
 use crate::error::LabError;
 use crate::import;
@@ -233,9 +234,7 @@ pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<
         let moved = applied.disks.iter().filter_map(|frozen| {
             let disk = vm.disk(frozen.disk)?;
             let old = disk.leaf()?.to_owned();
-            // If the VM already continues from this checkpoint, the leaf keeps its name.
-            let stays = vm.current == Some(checkpoint);
-            let new = if stays { old.clone() } else { child_path(disk, fresh)? };
+            let new = child_path(disk, fresh)?;
             Some(Moved { disk: disk.id, chain: frozen.chain.clone(), old, new })
         });
         Ok(moved.collect::<Vec<_>>())
@@ -246,7 +245,9 @@ pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<
         DiskWriter::create_child(&moved.new, frozen, None)?.close()?;
         io.changed(moved.disk);
     }
-    io.forget_all();
+    if !cluster.read(|s| s.ails(Some(vm_id), None, |k| *k == FaultKind::IdsSurviveApply)) {
+        io.forget_all();
+    }
     cluster.change_vm(vm_id, |vm| {
         for moved in moves {
             for disk in vm.disks.iter_mut().filter(|d| d.id == moved.disk) {

@@ -147,12 +147,14 @@ impl Groups for OperatorService {
         let (vm, from) = self
             .read(|state| Ok((names::vm(state, &r.vm)?, names::former_vm(state, &r.from)?)))
             .map_err(named)?;
+        // A clone continues under the id of the VM whose place it takes.
+        let heir = if self.read(|state| state.is_clone_of(&vm, &from)) { &from } else { &vm };
         self.propose(Change::InheritVm { vm: vm.clone(), from: from.clone() }).await?;
         tracing::info!(operator = peer.name, %vm, %from, "a VM continues the history of another one");
         Ok(Response::new(self.read(|state| rpc::InheritVmReply {
-            name: state.vms.get(&vm).map(|vm| vm.name.clone()).unwrap_or_default(),
-            points: state.points.of(&vm).count() as u64,
-            group: state.group_of(&vm).map(|(_, group)| group.name.clone()).unwrap_or_default(),
+            name: state.vms.get(heir).map(|vm| vm.name.clone()).unwrap_or_default(),
+            points: state.points.of(heir).count() as u64,
+            group: state.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
         })))
     }
 }

@@ -99,8 +99,10 @@ pub(super) fn vm(state: &State, text: &str) -> Result<VmKey, NameError> {
         let fits = |key: &&VmKey| state.vms.get(*key).is_some_and(|vm| wanted(key, vm));
         all.iter().filter(fits).cloned().collect()
     };
-    let primary = those(|key, vm| is_primary(key) && !vm.duplicate);
-    let living = those(|key, vm| is_primary(key) && !vm.duplicate && vm.gone_since_ms.is_none());
+    let primary = those(|key, vm| is_primary(key) && !vm.duplicate && !vm.is_copy);
+    let living = those(|key, vm| {
+        is_primary(key) && !vm.duplicate && !vm.is_copy && vm.gone_since_ms.is_none()
+    });
     let meant = [living, primary, all.clone()].into_iter().find(|found| !found.is_empty());
     one("VM", text, meant.unwrap_or_default())?.ok_or_else(|| NameError::UnknownVm(text.to_owned()))
 }

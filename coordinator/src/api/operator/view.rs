@@ -99,6 +99,7 @@ pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<r
                 notes: vm.traits.notes.clone(),
                 folders: vm.traits.folders.clone(),
                 cluster_group: vm.traits.cluster_group.clone(),
+                compared_unix_ms: state.compared_in_full_ms(&key).unwrap_or_default(),
             })
         })
         .collect()

@@ -1,5 +1,6 @@
 //! Changes of a group's policy, with the names that [`outrider_proto::json::group`] gives.
 
+use outrider_proto::backup_options::stored_compare_within;
 use outrider_proto::json;
 use outrider_proto::rpc;
 use serde::Deserialize;
@@ -30,6 +31,8 @@ pub(super) struct PolicyChange {
     after_command: Option<String>,
     before_must_succeed: Option<bool>,
     check_within_ms: Option<u64>,
+    /// Period of the rolling comparison. 0: off.
+    compare_within_ms: Option<u64>,
     /// Bytes that a volume must have free for a checkpoint. 0: as measured.
     checkpoint_space: Option<u64>,
     /// `tree` or `flat`.
@@ -96,6 +99,7 @@ impl PolicyChange {
         set(&mut policy.after_command, self.after_command);
         set(&mut policy.command_failure_fails, self.before_must_succeed);
         policy.check_within_ms = self.check_within_ms.or(policy.check_within_ms);
+        set(&mut policy.compare_within_ms, self.compare_within_ms.map(stored_compare_within));
         if let Some(Prove { every_ms, host, folder, how }) = self.prove {
             let mut rule = policy.proof.take().unwrap_or_default();
             set(&mut rule.every_ms, every_ms);

@@ -102,6 +102,7 @@ fn manifest(layer: Layer) -> Manifest {
         }],
         machine: Machine::default(),
         tree: Tree::default(),
+        tracking: Vec::new(),
     }
 }
 

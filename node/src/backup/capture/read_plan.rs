@@ -4,14 +4,16 @@
 use std::sync::Arc;
 
 use outrider_disk::{RangeSet, ReadDisk};
-use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
+use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::Binding;
 use outrider_proto::rpc::{self, BackupKind};
+use tokio::time::Instant;
 
 use super::disks::SourceFacts;
-use super::{fetch_manifest, pairs, ranges};
+use super::pairs;
+use super::tracking::{DiskBase, Tracking, allocated, tree};
 use crate::backup::base::{BaseDecision, DiskFacts, Known, plan_base};
 use crate::backup::checkpoint::How;
 use crate::backup::exclude::{self, Exclusion};
@@ -19,8 +21,11 @@ use crate::backup::reuse_after_loss;
 use crate::backup::{Attempt, Open};
 use crate::consistency;
 use crate::hypervisor::HypervisorError;
+use crate::hypervisor::history::{Continuity, DiskHistory};
 use crate::job::{JobContext, JobError};
-use crate::pipeline::{DiskPlan, Stats, TreeReader, plan, sample};
+use crate::pipeline::compare::Comparer;
+use crate::pipeline::coverage::Timing;
+use crate::pipeline::{DiskPlan, Stats, sample};
 
 /// The data of a lost checkpoint that this one reuses. `None` when there is none; the reason is
 /// logged.
@@ -31,6 +36,7 @@ pub(super) async fn reuse(
     how: &How,
     reusable: &reuse_after_loss::Reusable,
     disks: &[SourceFacts],
+    histories: &[DiskHistory],
 ) -> Result<Option<reuse_after_loss::Reused>, JobError> {
     let Attempt { context, message, work, .. } = attempt;
     let excluded = exclusion(context, work, open, how, disks).await?;
@@ -44,7 +50,7 @@ pub(super) async fn reuse(
         binding,
         disks: disks.iter().map(|d| (&d.facts, d.path.as_path())).collect(),
     };
-    match reuse_after_loss::reuse(context, reusable, &new).await? {
+    match reuse_after_loss::reuse(context, reusable, &new, histories).await? {
         Ok(reused) => {
             tracing::info!(
                 pages = reused.leaves.len(),
@@ -66,33 +72,12 @@ pub(super) async fn plan_reads(
     binding: Option<&Binding>,
     how: &How,
     disks: &[SourceFacts],
-    warnings: &mut Vec<String>,
+    tracking: &mut Tracking,
+    warnings: &[String],
 ) -> Result<JournalStart, JobError> {
-    let Attempt { context, message, vm, work, stats, .. } = attempt;
-    let points = context.hypervisor.reference_points(vm.guid).await?;
-    let parent = match binding {
-        Some(binding) => match fetch_manifest(context, binding.manifest).await {
-            Ok(manifest) => Some(manifest),
-            Err(e) if e.is_superseded() => return Err(e),
-            Err(e) => {
-                tracing::warn!(error = %e, "the bound point's manifest cannot be read: no incremental");
-                None
-            }
-        },
-        None => None,
-    };
+    let Attempt { context, message, work, .. } = attempt;
     let facts: Vec<DiskFacts> = disks.iter().map(|d| d.facts.clone()).collect();
-    let known = Known {
-        wanted: work.kind(),
-        why: &work.why,
-        untracked: how.untracked.as_deref(),
-        no_base: &message.no_base,
-        binding,
-        reference_points: &points,
-        parent: parent.as_ref(),
-        incarnation: VmIncarnation(message.incarnation),
-        chunk_size: message.chunk_size,
-    };
+    let known = Known { untracked: how.untracked.as_deref(), ..tracking.known(attempt, binding) };
     let plan = plan_base(known, &facts);
     let mut reasons = vec![how.way.reason.clone()];
     reasons.extend(plan.reasons.iter().cloned());
@@ -103,27 +88,44 @@ pub(super) async fn plan_reads(
     reasons.extend(exclusion.reasons.iter().cloned());
     let mut kind = plan.kind;
     let mut out = Vec::with_capacity(disks.len());
-    for ((disk, decision), excluded) in disks.iter().zip(&plan.disks).zip(&exclusion.ranges) {
-        let list =
-            list_of(context, message.chunk_size, disk, decision, excluded, &mut reasons).await?;
-        out.push(list);
+    let timing = tracking.timing(work, how.taken_unix_ms);
+    // The rolling comparison leaves at least half of the backup window to the backup itself.
+    let now = Instant::now();
+    let deadline = attempt.ends.map(|end| now + end.saturating_duration_since(now) / 2);
+    let mut mismatch = false;
+    for (i, (disk, excluded)) in disks.iter().zip(&exclusion.ranges).enumerate() {
+        let is_wanted = matches!(plan.disks[i], BaseDecision::Changes { .. }) && !mismatch;
+        let changed = match tracking.bases[i].as_mut().filter(|_| is_wanted) {
+            Some(base) => {
+                match checked_changes(attempt, disk, excluded, base, timing, deadline).await? {
+                    Ok(changed) => Some(changed),
+                    Err(why) => {
+                        mismatch = base.mismatch.is_some();
+                        tracing::warn!(slot = disk.facts.slot, why, "the disk is read in full");
+                        reasons.push(format!("disk {} is read in full: {why}", disk.facts.slot));
+                        None
+                    }
+                }
+            }
+            None => None,
+        };
+        out.push(match changed {
+            Some(changed) => JournalDisk {
+                disk_id: disk.facts.disk,
+                size: disk.facts.size,
+                to_read: pairs(&changed),
+                incremental: true,
+            },
+            None => everything(context, disk, excluded).await?,
+        });
     }
-    if let Some(mismatch) = sample_unchanged(
-        context,
-        message.chunk_size,
-        disks,
-        &out,
-        &exclusion,
-        parent.as_ref(),
-        stats,
-    )
-    .await?
-    {
-        warnings.push(mismatch.clone());
-        reasons.push(mismatch);
+    // Whatever made tracking miss a change may have affected the VM's other disks, too.
+    if mismatch {
         kind = BackupKind::ConsistencyCheck;
         for ((disk, journal), excluded) in disks.iter().zip(&mut out).zip(&exclusion.ranges) {
-            *journal = everything(context, disk, excluded).await?;
+            if journal.incremental {
+                *journal = everything(context, disk, excluded).await?;
+            }
         }
     }
     let any_incremental = out.iter().any(|d| d.incremental);
@@ -167,38 +169,67 @@ async fn exclusion(
     exclude::find(context, how.way.gives, carries_memory, sources.collect()).await
 }
 
-/// The ranges of one disk that have to be read.
-async fn list_of(
-    context: &JobContext,
-    chunk_size: u32,
+/// The ranges that an incremental reads of one disk, or why change tracking cannot be trusted.
+async fn checked_changes(
+    attempt: Attempt<'_>,
     disk: &SourceFacts,
-    decision: &BaseDecision,
     excluded: &RangeSet,
-    reasons: &mut Vec<String>,
-) -> Result<JournalDisk, JobError> {
-    let BaseDecision::Changes { tracking_id, parent_excluded, .. } = decision else {
-        return everything(context, disk, excluded).await;
+    base: &mut DiskBase,
+    timing: Timing,
+    deadline: Option<Instant>,
+) -> Result<Result<RangeSet, String>, JobError> {
+    let Attempt { context, message, stats, .. } = attempt;
+    if let Continuity::Broken(why) = &base.continuity {
+        return Ok(Err(why.clone()));
+    }
+    let mut changed = match base.changes(attempt, disk, excluded).await {
+        Ok(changed) => changed,
+        Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
+        Err(e) => return Ok(Err(e.to_string())),
     };
-    match context.hypervisor.changes(&disk.path, disk.facts.size, tracking_id).await {
-        Ok(changed) => {
-            let before = ranges(parent_excluded);
-            let changed = plan::to_look_at(&changed, &before, excluded)
-                .align_out(chunk_size.into(), disk.facts.size);
-            Ok(JournalDisk {
-                disk_id: disk.facts.disk,
-                size: disk.facts.size,
-                to_read: pairs(&changed),
-                incremental: true,
-            })
-        }
-        Err(HypervisorError::Lease(lost)) => Err(lost.into()),
-        // If change tracking is in doubt, read the whole disk.
-        Err(e) => {
-            tracing::warn!(slot = disk.facts.slot, error = %e, "the disk is read in full");
-            reasons.push(format!("disk {} is read in full: {e}", disk.facts.slot));
-            everything(context, disk, excluded).await
+    let (size, chunk_size) = (disk.facts.size, message.chunk_size);
+    let plan = DiskPlan::incremental(size, chunk_size, &changed, base.root);
+    let allocated = allocated(attempt, disk, excluded).await?;
+    // Ranges that the parent excluded are zeros in its tree. Where the exclusions differ from the
+    // current ones, the range is read anyway.
+    let source = exclude::masked(disk.disk.clone(), &pairs(excluded));
+    let mut comparer = Comparer {
+        source: source.clone(),
+        plan: &plan,
+        allocated: &allocated,
+        parent: tree(context, base.root, &plan),
+        sealer: &context.sealer,
+        pool: &context.pool,
+        lease: &context.lease,
+        stats,
+        rate: 0,
+    };
+    if let Continuity::Merged(held) = &base.continuity {
+        let found = comparer.compare(&held.align_out(chunk_size.into(), size), None).await?;
+        if found.mismatch.is_some() || !found.stale.is_empty() {
+            return Ok(
+                Err("a checkpoint was applied and deleted since the previous backup".into()),
+            );
         }
     }
+    let parent = &mut comparer.parent;
+    let sampled =
+        sample::compare(&source, &plan, &allocated, parent, &context.sealer, &context.pool).await?;
+    Stats::add(&stats.sampled_chunks, sampled.chunks);
+    Stats::add(&stats.read_bytes, sampled.bytes);
+    base.mismatch = sampled.mismatch;
+    let slice = base.coverage.slice(&allocated, chunk_size, timing);
+    if base.mismatch.is_none() && !slice.is_empty() {
+        context.phase("comparing unchanged data");
+        comparer.rate = context.limits.compare_rate.0;
+        let found = comparer.compare(&slice, deadline).await?;
+        changed = changed.union(&found.stale);
+        (base.compared, base.mismatch) = (found.done, found.mismatch);
+    }
+    Ok(match base.mismatch {
+        Some(offset) => Err(format!("change tracking missed a change at offset {offset}")),
+        None => Ok(changed),
+    })
 }
 
 async fn everything(
@@ -214,51 +245,6 @@ async fn everything(
         to_read: pairs(&allocated),
         incremental: false,
     })
-}
-
-/// Compares a sample of the ranges that tracking reports as unchanged with the parent point;
-/// returns a sentence about the first mismatch.
-async fn sample_unchanged(
-    context: &JobContext,
-    chunk_size: u32,
-    disks: &[SourceFacts],
-    lists: &[JournalDisk],
-    exclusion: &Exclusion,
-    parent: Option<&Manifest>,
-    stats: &Arc<Stats>,
-) -> Result<Option<String>, JobError> {
-    let Some(parent) = parent else { return Ok(None) };
-    for ((disk, list), excluded) in disks.iter().zip(lists).zip(&exclusion.ranges) {
-        if !list.incremental {
-            continue;
-        }
-        let Some(root) = parent_root(parent, list.disk_id) else { continue };
-        // Ranges that the parent excluded are zeros in its tree. Where the exclusions differ from
-        // the current ones, the range is read anyway.
-        let source = exclude::masked(disk.disk.clone(), &pairs(excluded));
-        let plan = DiskPlan::incremental(list.size, chunk_size, &ranges(&list.to_read), root);
-        let allocated = {
-            let source = source.clone();
-            context.pool.read(0, move || source.allocated()).await?.0?
-        };
-        let mut tree =
-            TreeReader::new(context.store.clone(), context.sealer.clone(), root, plan.root_level());
-        let found =
-            sample::compare(&source, &plan, &allocated, &mut tree, &context.sealer, &context.pool)
-                .await?;
-        Stats::add(&stats.sampled_chunks, found.chunks);
-        Stats::add(&stats.read_bytes, found.bytes);
-        if let Some(offset) = found.mismatch {
-            let sentence = format!(
-                "change tracking called the chunk at offset {offset} of disk {} unchanged, but it differs from the parent \
-                 point: tracking is not trusted, all that is allocated was read and compared",
-                disk.facts.slot
-            );
-            tracing::error!(sentence, "change tracking missed a change");
-            return Ok(Some(sentence));
-        }
-    }
-    Ok(None)
 }
 
 /// The root of a disk's tree in the parent point.

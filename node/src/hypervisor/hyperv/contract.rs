@@ -199,7 +199,8 @@ mod tests {
 
     /// Classes that are only associations, are only written, or are read from another class's
     /// answer.
-    const NOT_QUERIED: [&str; 11] = [
+    const NOT_QUERIED: [&str; 12] = [
+        "Msvm_LastAppliedSnapshot",
         "Msvm_RegisteredGuestService",
         "Msvm_CopyFileToGuestSettingData",
         "Msvm_VirtualSystemSettingDataComponent",

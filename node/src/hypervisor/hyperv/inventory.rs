@@ -145,6 +145,7 @@ pub(super) fn seen(system: &Object, vm: VmGuid, view: &ClusterView) -> VmSeen {
     let (clustered, owner) = view.owner_of(vm);
     VmSeen {
         held_back: None,
+        images: None,
         guid: vm,
         name: system.str("ElementName").unwrap_or_default().to_owned(),
         power: power(system.u64("EnabledState")),

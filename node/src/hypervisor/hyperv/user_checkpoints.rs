@@ -14,6 +14,7 @@ use super::HyperV;
 use super::snapshot::checkpoint;
 use super::wql::{self, SETTINGS, literal};
 use crate::hypervisor::error::HypervisorError;
+use crate::hypervisor::history::CheckpointHistory;
 use crate::hypervisor::{Checkpoint, UserCheckpoint, UserCheckpoints};
 
 /// VirtualSystemType of a checkpoint that an administrator made.
@@ -34,6 +35,29 @@ impl HyperV {
         let mut found = self.query("list the user checkpoints of a VM", &wql).await?;
         found.retain(|o| o.str("VirtualSystemType").is_some_and(|t| t.contains(":Snapshot:")));
         Ok(tree(&found, at.id))
+    }
+
+    /// The part of a disk's history that Hyper-V reports for the whole VM.
+    pub(super) async fn history_at(
+        &self,
+        vm: VmGuid,
+        at: &Checkpoint,
+    ) -> Result<CheckpointHistory, HypervisorError> {
+        let UserCheckpoints { all, current } = self.tree_at(vm, at).await?;
+        if all.is_empty() {
+            return Ok(CheckpointHistory::default());
+        }
+        let find = |id: CheckpointId| all.iter().find(|c| c.checkpoint.id == id);
+        let ancestors = std::iter::successors(current.and_then(find), |c| c.parent.and_then(find));
+        let ancestors: Vec<CheckpointId> = ancestors.map(|c| c.checkpoint.id).collect();
+        let branches =
+            all.iter().map(|c| c.checkpoint.id).filter(|id| !ancestors.contains(id)).collect();
+        let doing = "find the checkpoint that was applied last";
+        let applied =
+            self.associated(doing, &wql::vm_path(vm), "Msvm_LastAppliedSnapshot", SETTINGS).await?;
+        let mut applied = applied.iter().filter_map(wql::settings_guid).map(CheckpointId);
+        let applied = applied.find(|id| find(*id).is_some());
+        Ok(CheckpointHistory { applied, branches, ..CheckpointHistory::default() })
     }
 
     pub(super) async fn security_of(

@@ -7,9 +7,10 @@ use std::path::Path;
 
 use outrider_disk::RangeSet;
 use outrider_proto::ids::CheckpointId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::blocks::Disk;
+use super::chain::modified_ns;
 use super::checkpoint::{Checkpoints, Open, OpenDisk};
 use super::error::QemuError;
 use super::frozen::extents;
@@ -18,6 +19,7 @@ use super::names::{self, Node, Ours};
 use super::nbd::{self, Nbd};
 use super::qmp::QmpError;
 use super::server;
+use crate::hypervisor::history::ImageHistory;
 use crate::hypervisor::{HypervisorError, ReferencePoint};
 
 /// Granularity of Outrider's bitmaps and their copies, in bytes.
@@ -71,14 +73,41 @@ impl Checkpoints {
         Ok(found.into_iter().map(point).collect())
     }
 
+    /// The history of a disk of an open checkpoint.
+    pub(super) async fn history(
+        &self,
+        machine: &Machine,
+        disk: &Disk,
+    ) -> Result<ImageHistory, QmpError> {
+        let jobs = machine.block_jobs();
+        let mut images = Vec::new();
+        for link in machine.block_graph().await?.chain(disk) {
+            let mut image = machine.identify(&link).await;
+            if !images.is_empty() {
+                image.modified_ns = modified_ns(image.path.clone()).await;
+            }
+            let ours = link.bitmaps.iter().filter_map(|b| match self.bitmaps.parse(&b.name)? {
+                Ours::Since(id) => Some(id.to_string()),
+                Ours::Changes(_) => None,
+            });
+            image.bitmaps = ours.collect();
+            images.push(image);
+        }
+        Ok(ImageHistory { images, raw: disk.format == "raw", jobs })
+    }
+
     /// The ranges of a disk of an open checkpoint that changed since another checkpoint. May
     /// include unchanged ranges.
+    ///
+    /// The bitmap is that of the image below `overlays` others. Their own bitmaps are not used,
+    /// because a block pull between two of them loses bits; all that they hold counts as changed.
     pub(super) async fn changes(
         &self,
         machine: &Machine,
         open: &Open,
         of: &OpenDisk,
         since: &str,
+        overlays: usize,
         file: &Path,
     ) -> Result<RangeSet, HypervisorError> {
         let lost = |reason: String| HypervisorError::TrackingLost { disk: file.to_owned(), reason };
@@ -86,7 +115,9 @@ impl Checkpoints {
             .parse()
             .map_err(|_| lost(format!("{since:?} is not one of Outrider's bitmaps")))?;
         let (original, copy) = (self.bitmaps.since(since), self.bitmaps.changes(since));
-        match of.disk.bitmap(&original) {
+        let chain = machine.block_graph().await.map_err(QemuError::from)?.chain(&of.disk);
+        let holder = chain.get(overlays).ok_or_else(|| lost("its backing chain changed".into()))?;
+        match holder.bitmaps.iter().find(|b| b.name == original) {
             None => return Err(lost("the dirty bitmap is gone: QEMU ended without storing it, or the image was replaced".into())),
             Some(b) if b.inconsistent => {
                 return Err(lost("the dirty bitmap is inconsistent: QEMU was killed before it could store it".into()));
@@ -100,10 +131,15 @@ impl Checkpoints {
             { "type": "block-dirty-bitmap-add",
               "data": { "node": node, "name": copy, "granularity": GRANULARITY, "disabled": true } },
             { "type": "block-dirty-bitmap-merge",
-              "data": { "node": node, "target": copy, "bitmaps": [original] } },
+              "data": { "node": node, "target": copy, "bitmaps": [{ "node": holder.node, "name": original }] } },
         ] });
         machine.qmp.execute("transaction", copied).await.map_err(QemuError::from)?;
-        let read = self.read_copy(machine, open, of, &copy).await;
+        let export = json!({
+            "node-name": names::node(Node::Access, of.index, open.id), "bitmaps": [{ "node": node, "name": copy }],
+        });
+        let context = format!("qemu:dirty-bitmap:{copy}");
+        let is_dirty = |flags| flags & nbd::DIRTY != 0;
+        let read = self.read_map(machine, open, of, export, context, is_dirty).await;
         let removed = machine
             .qmp
             .execute("block-dirty-bitmap-remove", json!({ "node": node, "name": copy }))
@@ -112,28 +148,40 @@ impl Checkpoints {
             tracing::warn!(vm = machine.name, error = %e, "a copy of a bitmap stays until the next checkpoint");
         }
         let mut changed = read?;
+        if overlays > 0 {
+            let export = json!({ "node-name": node, "allocation-depth": true });
+            let context = "qemu:allocation-depth".to_owned();
+            // Depth 1 is the top image; 0 means that no image holds the range.
+            let in_overlay = move |depth: u32| (1..=overlays).contains(&(depth as usize));
+            let held = self.read_map(machine, open, of, export, context, in_overlay).await?;
+            changed = changed.union(&held);
+        }
         changed.clamp(of.disk.size);
         Ok(changed)
     }
 
-    async fn read_copy(
+    /// Adds a temporary export with these options, and reads the wanted extents of an NBD metadata
+    /// context.
+    async fn read_map(
         &self,
         machine: &Machine,
         open: &Open,
         of: &OpenDisk,
-        copy: &str,
+        mut export: Value,
+        context: String,
+        wanted: impl Fn(u32) -> bool + Send + 'static,
     ) -> Result<RangeSet, QemuError> {
         let name = format!("{}-changes", names::nbd_export(of.index, open.id));
         let id = format!("outrider-{name}");
-        let export = json!({
-            "type": "nbd", "id": id, "node-name": names::node(Node::Access, of.index, open.id),
-            "name": name, "writable": false, "bitmaps": [{ "node": of.disk.base, "name": copy }],
-        });
+        export["type"] = json!("nbd");
+        export["id"] = json!(id);
+        export["name"] = json!(name);
+        export["writable"] = json!(false);
         machine.qmp.execute("block-export-add", export).await?;
-        let (socket, context) = (server::socket(machine), format!("qemu:dirty-bitmap:{copy}"));
+        let socket = server::socket(machine);
         let read = tokio::task::spawn_blocking(move || {
             let mut nbd = Nbd::connect(&socket, &name, Some(&context))?;
-            let changed = extents(&mut nbd, |flags| flags & nbd::DIRTY != 0)?;
+            let changed = extents(&mut nbd, wanted)?;
             nbd.disconnect()?;
             Ok::<_, std::io::Error>(changed)
         })

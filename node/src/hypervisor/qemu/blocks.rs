@@ -1,6 +1,6 @@
 //! Derives a VM's disks from QEMU's answers. Pure.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use outrider_proto::ids::{DiskId, VmGuid};
 use serde_json::Value;
@@ -54,10 +54,9 @@ impl Disk {
         PathBuf::from(format!("{stem}.{extension}"))
     }
 
-    /// The image, unless VMs may share it, as they share the code of their firmware.
-    pub(super) fn own_image(&self) -> Option<&Path> {
-        let is_own = !self.read_only && !self.is_firmware() && !self.image.as_os_str().is_empty();
-        is_own.then_some(self.image.as_path())
+    /// Whether the image belongs to this VM alone. VMs may share read-only images and firmware.
+    pub(super) fn is_own(&self) -> bool {
+        !self.read_only && !self.is_firmware()
     }
 
     fn is_firmware(&self) -> bool {
@@ -67,10 +66,6 @@ impl Disk {
     /// The id of this disk.
     pub(super) fn id(&self, vm: VmGuid) -> DiskId {
         disk_id(vm, &self.slot)
-    }
-
-    pub(super) fn bitmap(&self, name: &str) -> Option<&Bitmap> {
-        self.bitmaps.iter().find(|b| b.name == name)
     }
 }
 
@@ -160,7 +155,7 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> Disk {
     disk
 }
 
-fn bitmaps(node: &Value) -> Vec<Bitmap> {
+pub(super) fn bitmaps(node: &Value) -> Vec<Bitmap> {
     let list = node["dirty-bitmaps"].as_array().map(Vec::as_slice).unwrap_or_default();
     let one = |b: &Value| {
         Some(Bitmap {
@@ -210,7 +205,7 @@ pub(super) fn is_filter(driver: &str) -> bool {
     )
 }
 
-fn file_of_json(json: &str) -> Option<PathBuf> {
+pub(super) fn file_of_json(json: &str) -> Option<PathBuf> {
     let value: Value = serde_json::from_str(json).ok()?;
     let mut at = &value;
     for _ in 0..8 {
@@ -222,8 +217,8 @@ fn file_of_json(json: &str) -> Option<PathBuf> {
     None
 }
 
-/// The pairs (parent, child) of the block graph whose edge is named `file`.
-pub(super) fn below(graph: &Value) -> Vec<(String, String)> {
+/// The pairs (parent, child) of the block graph whose edge has this name.
+pub(super) fn edges(graph: &Value, role: &str) -> Vec<(String, String)> {
     let list = |key: &str| graph[key].as_array().cloned().unwrap_or_default();
     let names: Vec<(u64, String)> = list("nodes")
         .iter()
@@ -233,7 +228,7 @@ pub(super) fn below(graph: &Value) -> Vec<(String, String)> {
         |id: &Value| names.iter().find(|(i, _)| Some(*i) == id.as_u64()).map(|(_, n)| n.clone());
     list("edges")
         .iter()
-        .filter(|e| e["name"].as_str() == Some("file"))
+        .filter(|e| e["name"].as_str() == Some(role))
         .filter_map(|e| Some((name(&e["parent"])?, name(&e["child"])?)))
         .collect()
 }
@@ -272,7 +267,7 @@ mod tests {
         assert_eq!((disk.slot.as_str(), disk.base.as_str(), disk.size), ("disk0", "d0", 1_000_448));
         assert!(disk.persistent && disk.uncapturable.is_none());
         assert_eq!(disk.file_name(), PathBuf::from("web.qcow2"));
-        assert!(disk.bitmap("c").is_some_and(|b| b.inconsistent && !b.recording));
+        assert!(disk.bitmaps.iter().any(|b| b.name == "c" && b.inconsistent && !b.recording));
         let vm = VmGuid::random();
         assert_eq!(disk.id(vm), disk.clone().id(vm));
         assert_ne!(disk.id(vm), disk.id(VmGuid::random()));
@@ -313,7 +308,7 @@ mod tests {
         let nodes =
             json!([node("code", "raw", ""), node("seed", "raw", ""), node("disk0", "raw", "")]);
         let found = disks(&devices, &nodes, &[]);
-        let own: Vec<bool> = found.iter().map(|disk| disk.own_image().is_some()).collect();
+        let own: Vec<bool> = found.iter().map(Disk::is_own).collect();
         assert_eq!(own, [false, false, true]);
     }
 }

@@ -14,16 +14,19 @@ use outrider_process::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::VmGuid;
 use tokio::sync::{mpsc, watch};
 
-use super::blocks::Disk;
+use super::chain::blocking;
 use super::checkpoint::Checkpoints;
 use super::error::QemuError;
-use super::machine::{Machine, is_leaving, stem};
+use super::machine::{Machine, is_leaving, stem, top_images};
 use super::qmp::{QmpError, QmpEvent};
 use super::twins::{self, Copy, Twins};
+use super::unmonitored::{self, Unmonitored};
 use crate::hypervisor::{Change, HeldBack, Power, ReplicaRole, VmSeen};
 
 /// How often the folder is checked, and a socket without a listener is retried.
 const LOOK: Duration = Duration::from_millis(500);
+/// How often the host's processes are searched for VMs whose monitor is out of reach.
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the scratch files of an open checkpoint are checked.
 const SCRATCH: Duration = Duration::from_secs(1);
 /// How long the start waits for the first answers. The agent then continues without the VMs that
@@ -51,6 +54,8 @@ struct Inner {
     twins: Twins,
     /// VMs without a UUID, by socket.
     without_uuid: Mutex<BTreeMap<PathBuf, VmSeen>>,
+    /// VMs whose monitor is out of reach.
+    unmonitored: Mutex<Vec<VmSeen>>,
     listeners: Mutex<Vec<mpsc::Sender<Change>>>,
     /// Sockets with a task, and whether each has been tried at least once.
     watched: watch::Sender<BTreeMap<PathBuf, bool>>,
@@ -69,6 +74,7 @@ impl Fleet {
             open: tokio::sync::Mutex::default(),
             twins: Twins::open(&checkpoints.scratch),
             without_uuid: Mutex::default(),
+            unmonitored: Mutex::default(),
             unreadable: AtomicBool::new(false),
             checkpoints,
             machines: Mutex::default(),
@@ -89,6 +95,17 @@ impl Fleet {
                 }
                 looking.look();
                 report_libvirt(&mut reported);
+            }
+        });
+        let (scanning, stop) = (fleet.clone(), tasks.token());
+        tasks.spawn("processes", async move {
+            let mut unmonitored = Unmonitored::default();
+            loop {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    () = tokio::time::sleep(SCAN_INTERVAL) => {}
+                }
+                scanning.show_unmonitored(&mut unmonitored).await;
             }
         });
         let mut watched = fleet.inner.watched.subscribe();
@@ -195,9 +212,12 @@ impl Fleet {
     /// back.
     async fn identified(&self, mut machine: Machine) -> Arc<Machine> {
         let (vm, twins) = (machine.vm, &self.inner.twins);
-        let disks = machine.disks().await.unwrap_or_default();
-        let images = disks.iter().filter_map(Disk::own_image);
-        let images: Vec<PathBuf> = images.map(Path::to_owned).collect();
+        let images = machine.seen().await.map(|seen| top_images(&seen)).unwrap_or_default();
+        let previous = twins.backed_up(vm);
+        let is_missing =
+            |image: &PathBuf| image.is_absolute() && matches!(image.try_exists(), Ok(false));
+        let missing = blocking(move || !previous.is_empty() && previous.iter().all(is_missing));
+        machine.previous_missing = missing.await.unwrap_or(false);
         let mut open = self.inner.open.lock().await;
         open.retain(|(other, _)| !other.qmp.is_closed());
         let mut is_copy = twins.knows(vm, &images);
@@ -205,7 +225,7 @@ impl Fleet {
         let is_twin = open.iter().any(|(other, _)| other.vm == vm);
         if !is_copy && is_twin && machine.is_here().await {
             for (other, theirs) in open.iter().filter(|(other, _)| other.vm == vm) {
-                let copy = twins::copy_of(&images, theirs, &twins.backed_up(vm));
+                let copy = twins::copy_of(&images, theirs, &twins.original(vm));
                 if copy == Copy::None || !other.is_here().await {
                     continue;
                 }
@@ -217,36 +237,69 @@ impl Fleet {
                     twins.note(vm, theirs);
                     // Its monitor is opened again, and it is known as a copy then.
                     locked(&self.inner.machines).remove(other.qmp.socket());
-                    other.is_copy.cancel();
+                    other.qmp.close();
                 }
             }
         }
         if is_copy {
-            machine.hold_back(twins::stand_in(vm.0, &images), twins.held_back());
+            machine.hold_back(twins::stand_in(vm.0, &images), twins::held_back());
         }
         let machine = Arc::new(machine);
         open.push((machine.clone(), images));
         machine
     }
 
+    /// Learns which images an original has. If it was held back as the copy, its monitor is opened
+    /// again, and it is identified anew.
+    pub(super) fn set_original(&self, vm: VmGuid, images: Vec<PathBuf>) {
+        self.inner.twins.set_original(vm, images.clone());
+        for machine in locked(&self.inner.machines).values().filter(|m| m.uuid == vm && m.vm != vm)
+        {
+            if machine.last().is_some_and(|seen| twins::has_one_of(&top_images(&seen), &images)) {
+                machine.qmp.close();
+            }
+        }
+    }
+
+    /// Whether another process of this host runs a VM with this one's UUID and other images.
+    fn has_twin(&self, machine: &Arc<Machine>) -> bool {
+        let images = machine.last().map(|seen| top_images(&seen)).unwrap_or_default();
+        let all = locked(&self.inner.machines);
+        let others =
+            all.values().filter(|other| other.vm == machine.vm && !Arc::ptr_eq(other, machine));
+        others.filter_map(|other| other.last()).any(|other| {
+            let stays =
+                other.realized && other.images.as_ref().is_some_and(|theirs| !theirs.leaving);
+            stays && twins::copy_of(&images, &top_images(&other), &[]) != Copy::None
+        })
+    }
+
+    /// Shows the VMs whose monitor is out of reach, and reports those that have ended as gone.
+    async fn show_unmonitored(&self, unmonitored: &mut Unmonitored) {
+        let folder = self.inner.folder.clone();
+        let Some(processes) = blocking(move || unmonitored::scan(&folder)).await else { return };
+        let mut connected: BTreeMap<PathBuf, Option<i32>> =
+            locked(&self.inner.without_uuid).keys().map(|socket| (socket.clone(), None)).collect();
+        let peers = |(socket, m): (&PathBuf, &Arc<Machine>)| (socket.clone(), m.qmp.peer());
+        connected.extend(locked(&self.inner.machines).iter().map(peers));
+        let now = unmonitored.update(&processes, &connected).into_iter().map(|(process, why)| {
+            let place = [process.socket, process.pid.to_string().into()];
+            unreachable_vm(&place, process.name, why)
+        });
+        let now: Vec<VmSeen> = now.collect();
+        let before = std::mem::replace(&mut *locked(&self.inner.unmonitored), now.clone());
+        for ended in before.iter().filter(|vm| now.iter().all(|other| other.guid != vm.guid)) {
+            self.tell(Change::Gone(ended.guid, ReplicaRole::None));
+        }
+        for seen in now.into_iter().filter(|vm| !before.contains(vm)) {
+            self.tell(Change::Seen(Box::new(seen)));
+        }
+    }
+
     /// Shows a VM that has no UUID.
     fn has_no_uuid(&self, socket: &Path, why: &QemuError) {
-        let seen = VmSeen {
-            guid: twins::stand_in(uuid::Uuid::nil(), &[socket.to_owned()]),
-            name: stem(socket),
-            power: Power::Running,
-            replica: ReplicaRole::None,
-            realized: true,
-            clustered: false,
-            cluster_owner: None,
-            cluster_group: None,
-            generation: 0,
-            version: String::new(),
-            disks: Vec::new(),
-            volumes: Vec::new(),
-            notes: String::new(),
-            held_back: Some(HeldBack { why: why.to_string(), is_copy: false }),
-        };
+        let why = HeldBack { why: why.to_string(), is_copy: false };
+        let seen = unreachable_vm(&[socket.to_owned()], stem(socket), why);
         if locked(&self.inner.without_uuid).insert(socket.to_owned(), seen.clone()).is_none() {
             self.tell(Change::Seen(Box::new(seen)));
         }
@@ -259,9 +312,11 @@ impl Fleet {
         }
     }
 
-    /// VMs that cannot be backed up because they have no UUID.
-    pub(super) fn without_uuid(&self) -> Vec<VmSeen> {
-        locked(&self.inner.without_uuid).values().cloned().collect()
+    /// VMs that cannot be backed up because they have no UUID, or their monitor is out of reach.
+    pub(super) fn without_machine(&self) -> Vec<VmSeen> {
+        let mut all = locked(&self.inner.unmonitored).clone();
+        all.extend(locked(&self.inner.without_uuid).values().cloned());
+        all
     }
 
     fn tell_gone(&self, machine: &Machine) {
@@ -298,18 +353,26 @@ impl Fleet {
         }
         self.tried(&socket);
         hint_at_bitmaps(machine).await;
+        let is_here = || machine.last().is_some_and(|seen| seen.realized);
+        let mut is_arriving = !is_here();
         let mut tick = tokio::time::interval(SCRATCH);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 // The agent shuts down, not the VM, so no change is reported.
                 () = stop.cancelled() => return,
-                () = machine.is_copy.cancelled() => break,
                 event = events.recv() => match event {
                     Some(event) => self.happened(machine, event).await,
                     None => break,
                 },
                 _ = tick.tick() => {
+                    // A VM that arrives by migration can be told from its twin only afterwards.
+                    if is_arriving && is_here() {
+                        is_arriving = false;
+                        if self.has_twin(machine) {
+                            machine.qmp.close();
+                        }
+                    }
                     if machine.has_new_notes() {
                         self.tell_news(machine).await;
                     }
@@ -331,9 +394,8 @@ impl Fleet {
                 machine.set_migrating(leaving);
                 if leaving {
                     self.inner.checkpoints.give_way(machine).await;
-                } else {
-                    self.tell_news(machine).await;
                 }
+                self.tell_news(machine).await;
             }
             // This may be one of the agent's own short stops, or the end of a migration. The events
             // that follow are decisive.
@@ -345,6 +407,10 @@ impl Fleet {
                 if event.name == "RESUME" {
                     machine.ask_for_migration().await;
                 }
+                self.tell_news(machine).await;
+            }
+            "BLOCK_JOB_COMPLETED" => {
+                machine.block_job_ended(event.data["type"].as_str().unwrap_or_default());
                 self.tell_news(machine).await;
             }
             "BLOCK_IMAGE_CORRUPTED" => {
@@ -360,7 +426,8 @@ impl Fleet {
         machine.run_state().await.is_ok_and(|s| s == "inmigrate")
     }
 
-    async fn tell_news(&self, machine: &Machine) {
+    /// Reports the VM if it has changed.
+    pub(super) async fn tell_news(&self, machine: &Machine) {
         match machine.news().await {
             Ok(Some(seen)) => {
                 let known = locked(&self.inner.machines).contains_key(machine.qmp.socket());
@@ -414,6 +481,27 @@ impl Fleet {
     /// Spawns the backend's tasks.
     pub(super) fn tasks(&self) -> &TaskSpawner {
         &self.inner.tasks
+    }
+}
+
+/// A running VM whose disks are unknown, under an id that follows from `place`.
+fn unreachable_vm(place: &[PathBuf], name: String, why: HeldBack) -> VmSeen {
+    VmSeen {
+        guid: twins::stand_in(uuid::Uuid::nil(), place),
+        name,
+        power: Power::Running,
+        replica: ReplicaRole::None,
+        realized: true,
+        clustered: false,
+        cluster_owner: None,
+        cluster_group: None,
+        generation: 0,
+        version: String::new(),
+        disks: Vec::new(),
+        volumes: Vec::new(),
+        notes: String::new(),
+        held_back: Some(why),
+        images: None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! One running QEMU: its identity, its state and its disks.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +9,6 @@ use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::VmGuid;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::blocks::{self, Disk};
@@ -16,8 +16,9 @@ use super::error::QemuError;
 use super::qmp::{Qmp, QmpError, QmpEvent};
 use super::{mounts, names};
 use crate::hypervisor::facts::Format;
+use crate::hypervisor::history::{BlockJobs, ImageFile};
 use crate::hypervisor::inventory::notes;
-use crate::hypervisor::{DiskSeen, HeldBack, Power, ReplicaRole, VmSeen};
+use crate::hypervisor::{DiskSeen, HeldBack, Power, ReplicaRole, VmImages, VmSeen};
 
 const SAME_UUID: &str = "the VM was started with the UUID of another one";
 
@@ -26,6 +27,8 @@ const SAME_UUID: &str = "the VM was started with the UUID of another one";
 pub(super) struct Machine {
     pub(super) qmp: Qmp,
     pub(super) vm: VmGuid,
+    /// The UUID that the VM was started with.
+    pub(super) uuid: VmGuid,
     pub(super) name: String,
     /// Held during changes of the block graph, so that there is only one at a time.
     pub(super) graph: tokio::sync::Mutex<()>,
@@ -37,9 +40,16 @@ pub(super) struct Machine {
     has_checkpoint: AtomicBool,
     /// Set if the VM has the UUID of another one. `vm` is then an id that only Outrider uses.
     held_back: Option<HeldBack>,
-    /// Cancelled when the VM turns out to be a copy of one that appeared later.
-    pub(super) is_copy: CancellationToken,
+    /// As [`VmImages::process`].
+    process: String,
+    /// As [`VmImages::arrived`].
+    arrived: AtomicBool,
+    /// As [`VmImages::previous_missing`].
+    pub(super) previous_missing: bool,
     last: Mutex<Option<VmSeen>>,
+    /// The identities of its images, by node and file name.
+    pub(super) identities: tokio::sync::Mutex<HashMap<(String, String), ImageFile>>,
+    jobs: Mutex<BlockJobs>,
 }
 
 impl Machine {
@@ -75,16 +85,21 @@ impl Machine {
         let name = name["name"].as_str().filter(|n| !n.is_empty());
         let name = name.map_or_else(|| stem(socket), str::to_owned);
         let machine = Self {
+            process: qmp.peer().and_then(process_id).unwrap_or_default(),
             qmp,
             vm: VmGuid(vm),
+            uuid: VmGuid(vm),
             name,
             graph: tokio::sync::Mutex::new(()),
             still: Arc::default(),
             migrating: AtomicBool::new(false),
             has_checkpoint: AtomicBool::new(false),
             held_back: None,
-            is_copy: CancellationToken::new(),
+            arrived: AtomicBool::new(false),
+            previous_missing: false,
             last: Mutex::new(None),
+            identities: tokio::sync::Mutex::default(),
+            jobs: Mutex::new(BlockJobs { connection: Uuid::new_v4(), ..BlockJobs::default() }),
         };
         Ok((machine, events))
     }
@@ -106,6 +121,7 @@ impl Machine {
             Ok(now) => {
                 let status = now["status"].as_str().unwrap_or_default();
                 self.set_migrating(is_leaving(status) && !arriving);
+                self.arrived.fetch_or(arriving || status == "completed", Ordering::AcqRel);
             }
             Err(e) => {
                 tracing::debug!(vm = self.name, error = %e, "the state of migrations is unknown");
@@ -146,6 +162,18 @@ impl Machine {
         self.has_checkpoint.store(has, Ordering::Release);
     }
 
+    /// The block jobs that have ended since the monitor was opened.
+    pub(super) fn block_jobs(&self) -> BlockJobs {
+        *locked(&self.jobs)
+    }
+
+    /// Counts a block job of this type that has ended.
+    pub(super) fn block_job_ended(&self, kind: &str) {
+        let mut jobs = locked(&self.jobs);
+        jobs.commits += u64::from(kind == "commit");
+        jobs.streams += u64::from(kind == "stream");
+    }
+
     /// The run state, such as "running".
     pub(super) async fn run_state(&self) -> Result<String, QmpError> {
         let status = self.qmp.execute("query-status", Value::Null).await?;
@@ -162,7 +190,10 @@ impl Machine {
         };
         let filtered = devices.as_array().is_some_and(|all| all.iter().any(ours));
         let below = if filtered {
-            blocks::below(&self.qmp.execute("x-debug-query-block-graph", Value::Null).await?)
+            blocks::edges(
+                &self.qmp.execute("x-debug-query-block-graph", Value::Null).await?,
+                "file",
+            )
         } else {
             Vec::new()
         };
@@ -205,6 +236,7 @@ impl Machine {
         let state = self.run_state().await?;
         let disks = self.disks().await?;
         let is_lent = disks.iter().any(|disk| disk.lent);
+        let images = self.images(&disks, &state).await?;
         let version = self.qmp.version();
         let too_old = version < super::OLDEST;
         // Until the VM is resumed here, it may still resume at the source.
@@ -233,8 +265,29 @@ impl Machine {
             volumes,
             notes: self.notes(),
             held_back: self.held_back.clone(),
+            images: Some(images),
         };
         Ok((seen, is_lent))
+    }
+
+    /// The identities of the disks' images. `state` is the run state.
+    async fn images(&self, disks: &[Disk], state: &str) -> Result<VmImages, QmpError> {
+        let mut images = VmImages {
+            process: self.process.clone(),
+            clone_of: (self.uuid != self.vm).then_some(self.uuid),
+            arrived: self.arrived.load(Ordering::Acquire),
+            leaving: self.is_migrating() || matches!(state, "finish-migrate" | "postmigrate"),
+            previous_missing: self.previous_missing,
+            ..VmImages::default()
+        };
+        let graph = self.block_graph().await?;
+        for disk in disks.iter().filter(|disk| disk.is_own()) {
+            for (depth, link) in graph.chain(disk).iter().enumerate() {
+                let list = if depth == 0 { &mut images.top } else { &mut images.backing };
+                list.push(self.identify(link).await);
+            }
+        }
+        Ok(images)
     }
 
     /// The text of `NAME.notes` beside the VM's socket. QEMU has no place for notes.
@@ -265,6 +318,23 @@ impl Machine {
     pub(super) fn last(&self) -> Option<VmSeen> {
         locked(&self.last).clone()
     }
+}
+
+/// A process id with the start time of the process, because ids are reused.
+fn process_id(pid: i32) -> Option<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The start time is field 22. Field 2, the name, may contain spaces and ends with `)`.
+    let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    Some(format!("{pid}@{started}"))
+}
+
+/// The paths of the images that a VM writes to.
+pub(super) fn top_images(seen: &VmSeen) -> Vec<PathBuf> {
+    seen.images
+        .iter()
+        .flat_map(|images| &images.top)
+        .map(|image| PathBuf::from(&image.path))
+        .collect()
 }
 
 /// The name of a socket without its extension.

@@ -137,6 +137,7 @@ pub(super) struct Qmp {
     next: Arc<AtomicU64>,
     version: Version,
     peer: Option<i32>,
+    stop: CancellationToken,
 }
 
 #[derive(Debug)]
@@ -175,9 +176,11 @@ impl Qmp {
         })?;
         let (requests, asked) = mpsc::channel(WAITING);
         let (events, happened) = mpsc::channel(EVENTS);
-        let owner = serve(lines, write, asked, events, tasks.token());
+        let stop = tasks.token().child_token();
+        let owner = serve(lines, write, asked, events, stop.clone());
         tasks.spawn(&format!("monitor {}", socket.display()), owner);
-        let qmp = Self { socket: socket.into(), requests, next: Arc::default(), version, peer };
+        let qmp =
+            Self { socket: socket.into(), requests, next: Arc::default(), version, peer, stop };
         qmp.execute("qmp_capabilities", Value::Null).await?;
         Ok((qmp, happened))
     }
@@ -198,6 +201,11 @@ impl Qmp {
     #[must_use]
     pub(super) fn peer(&self) -> Option<i32> {
         self.peer
+    }
+
+    /// Closes the socket, although clones of this client exist. QEMU then accepts a new one.
+    pub(super) fn close(&self) {
+        self.stop.cancel();
     }
 
     /// Whether the socket has closed.

@@ -131,6 +131,7 @@ impl Qemu {
                     })
                     .collect(),
                 held_back: None,
+                images: None,
             })
             .collect()
     }

@@ -3,6 +3,7 @@
 //! on demand.
 
 mod boot;
+mod chains;
 mod jobs;
 mod lending;
 mod real;

@@ -2,8 +2,8 @@
 //! its start script. The original keeps the identity, and with it its history. The copy is shown as
 //! a VM that cannot be backed up until it has a UUID of its own.
 //!
-//! The original is known by its images: those of its last backup, else those of the process that
-//! was there first. Copies are remembered, so that they do not take the place of an original that
+//! The original is known by its images: those that the coordinators name, else those of its last
+//! backup, else those of the process that was there first. Copies are remembered, so that they do not take the place of an original that
 //! is turned off.
 
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ const FILE: &str = "copies.json";
 pub(super) struct Twins {
     scratch: PathBuf,
     images: Mutex<BTreeMap<Uuid, Vec<PathBuf>>>,
+    /// The images of originals, as the coordinators have named them.
+    originals: Mutex<BTreeMap<Uuid, Vec<PathBuf>>>,
 }
 
 /// Which of two VMs with one UUID is the copy.
@@ -41,7 +43,11 @@ impl Twins {
     pub(super) fn open(scratch: &Path) -> Self {
         let text = std::fs::read(scratch.join(FILE)).unwrap_or_default();
         let images = serde_json::from_slice(&text).unwrap_or_default();
-        Self { scratch: scratch.to_owned(), images: Mutex::new(images) }
+        Self {
+            scratch: scratch.to_owned(),
+            images: Mutex::new(images),
+            originals: Mutex::default(),
+        }
     }
 
     /// Whether a VM with these images is a copy.
@@ -54,8 +60,28 @@ impl Twins {
     pub(super) fn note(&self, vm: VmGuid, images: &[PathBuf]) {
         let mut known = self.images.lock().unwrap_or_else(PoisonError::into_inner);
         known.entry(vm.0).or_default().extend_from_slice(images);
+        self.save(&known);
+    }
+
+    /// Records the images of an original, which are therefore not those of a copy.
+    pub(super) fn set_original(&self, vm: VmGuid, images: Vec<PathBuf>) {
+        let mut known = self.images.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(copies) = known.get_mut(&vm.0).filter(|copies| has_one_of(&images, copies)) {
+            copies.retain(|copy| !images.contains(copy));
+            self.save(&known);
+        }
+        self.originals.lock().unwrap_or_else(PoisonError::into_inner).insert(vm.0, images);
+    }
+
+    /// The images of the original, as far as they are known.
+    pub(super) fn original(&self, vm: VmGuid) -> Vec<PathBuf> {
+        let originals = self.originals.lock().unwrap_or_else(PoisonError::into_inner);
+        originals.get(&vm.0).cloned().unwrap_or_else(|| self.backed_up(vm))
+    }
+
+    fn save(&self, known: &BTreeMap<Uuid, Vec<PathBuf>>) {
         // Serializing texts cannot fail.
-        let text = serde_json::to_vec_pretty(&*known).unwrap_or_default();
+        let text = serde_json::to_vec_pretty(known).unwrap_or_default();
         if let Err(error) = write_atomic(&self.scratch.join(FILE), &text) {
             tracing::warn!(%error, "copies of VMs are forgotten when the agent ends");
         }
@@ -68,23 +94,20 @@ impl Twins {
         let disks = definition.map(|definition| definition.disks).unwrap_or_default();
         disks.into_iter().map(|disk| disk.path.into()).collect()
     }
-
-    /// Why a copy is not backed up.
-    pub(super) fn held_back(&self) -> HeldBack {
-        let why = format!(
-            "it was started with the UUID of another VM, whose history its backups would continue; start it with a -uuid of its own. If \
-             it takes the place of that VM, remove {} and restart the agent",
-            self.scratch.join(FILE).display()
-        );
-        HeldBack { why, is_copy: true }
-    }
 }
 
-/// Compares a VM that appears with one that is there. `backed_up`: images of the last backup.
-pub(super) fn copy_of(new: &[PathBuf], other: &[PathBuf], backed_up: &[PathBuf]) -> Copy {
+/// Why a copy is not backed up.
+pub(super) fn held_back() -> HeldBack {
+    let why = "it was started with the UUID of another VM, whose history its backups would continue; start it with a -uuid of its \
+               own. If it takes the place of that VM, run `outrider vm inherit`";
+    HeldBack { why: why.to_owned(), is_copy: true }
+}
+
+/// Compares a VM that appears with one that is there. `original`: the original's images.
+pub(super) fn copy_of(new: &[PathBuf], other: &[PathBuf], original: &[PathBuf]) -> Copy {
     if new.is_empty() || other.is_empty() || has_one_of(new, other) {
         Copy::None
-    } else if has_one_of(new, backed_up) && !has_one_of(other, backed_up) {
+    } else if has_one_of(new, original) && !has_one_of(other, original) {
         Copy::Other
     } else {
         Copy::New
@@ -104,7 +127,7 @@ pub(super) fn stand_in(uuid: Uuid, place: &[PathBuf]) -> VmGuid {
     VmGuid(Builder::from_random_bytes(bytes).into_uuid())
 }
 
-fn has_one_of(images: &[PathBuf], others: &[PathBuf]) -> bool {
+pub(super) fn has_one_of(images: &[PathBuf], others: &[PathBuf]) -> bool {
     images.iter().any(|image| others.contains(image))
 }
 

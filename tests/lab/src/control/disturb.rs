@@ -99,6 +99,11 @@ pub enum FaultKind {
         /// Whether the error is that of a job (true) or a return value (false).
         as_job: bool,
     },
+    /// Change tracking ids stay valid when a checkpoint is applied, and the discarded writes are not
+    /// reported as changes.
+    IdsSurviveApply,
+    /// Change tracking reports that nothing has changed.
+    HideChanges,
     /// Events are lost without notice.
     DropEvents,
     /// Events of one provider are delayed until this fault is cleared, and then arrive in their

@@ -79,6 +79,8 @@ async fn changes(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
     }
     let changed = if rejected.is_some() {
         None
+    } else if cluster.read(|s| s.ails(Some(frozen.vm), None, |k| *k == FaultKind::HideChanges)) {
+        Some(RangeSet::new())
     } else {
         tracked(cluster, &frozen, call.args.str("LimitId")).await?
     };

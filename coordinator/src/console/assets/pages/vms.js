@@ -152,6 +152,7 @@ export const vm = {
             [t("group"), found.group_name || t("none")],
             [t("disks"), found.disks.map((disk) => bytes(disk.size_bytes)).join(" + ") || t("none")],
             found.proof && [t("proof"), proofOf(found.proof)],
+            found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
             ["Id", id(found.vm)],
           ].filter(Boolean).map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value))),
         ),

@@ -135,6 +135,7 @@ export default {
   noPointsNext: "Sichern Sie sie jetzt, oder nehmen Sie sie in eine Schutzgruppe auf.",
   verifiedAt: "{time} geprüft ({level})",
   suspect: "Verdächtig",
+  compared: "Vollständig verglichen",
   unproven: "nach einem Absturz des Hosts entstanden, noch nicht als Ganzes verglichen",
   excluded: "{bytes} Auslagerungsdateien ausgelassen",
   latestJobs: "Letzte Aufträge",

@@ -135,6 +135,7 @@ export default {
   noPointsNext: "Back it up now, or put it into a protection group.",
   verifiedAt: "verified ({level}) {time}",
   suspect: "Suspect",
+  compared: "Compared in full",
   unproven: "made after a host crash, not yet compared as a whole",
   excluded: "{bytes} of page files left out",
   latestJobs: "Latest jobs",

@@ -132,6 +132,7 @@ export default {
   noPointsNext: "请立即备份，或将其加入保护组。",
   verifiedAt: "{time}已验证（{level}）",
   suspect: "可疑",
+  compared: "已完整比对",
   unproven: "在主机崩溃后创建，尚未完整比对",
   excluded: "略过 {bytes} 的页面文件",
   latestJobs: "最近的任务",

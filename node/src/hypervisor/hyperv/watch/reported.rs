@@ -162,6 +162,7 @@ mod tests {
     fn vm(n: u128) -> VmSeen {
         VmSeen {
             held_back: None,
+            images: None,
             guid: guid(n),
             name: format!("vm{n}"),
             power: Power::Running,

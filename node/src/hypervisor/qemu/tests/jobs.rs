@@ -102,7 +102,7 @@ impl World {
     }
 
     /// Starts the VM, and waits until the agent sees it.
-    async fn start(&self, host: &Host, agent: &Arc<Qemu>, image: &Path) -> Vm {
+    pub(super) async fn start(&self, host: &Host, agent: &Arc<Qemu>, image: &Path) -> Vm {
         let vm = Vm::start(host, self.guid, &[image], &[]).await;
         until("it is seen", || async { agent.fleet.find(self.guid) }).await;
         vm
@@ -217,7 +217,7 @@ impl World {
     }
 
     /// Checks that the committed disk equals the image's current content.
-    async fn judge(&self, job: JobId, image: &Path) {
+    pub(super) async fn judge(&self, job: JobId, image: &Path) {
         let (reader, manifest) = (self.reader(), self.manifest(job).await);
         let out = self.path(&format!("{job}.vhdx"));
         restore::export_disk(&reader, &manifest.disks[0], CHUNK, &out).await.expect("exported");

@@ -1,0 +1,139 @@
+//! Rule F18.
+
+use super::*;
+use crate::state::images::Image;
+
+/// An instance of VM 1 whose backing chain has these inodes, top first.
+fn with_images(inodes: &[u64], process: &str) -> Instance {
+    let image = |&inode: &u64| Image { path: format!("/images/{inode}"), inode, created_ns: inode };
+    let mut instance = alone(&key(1));
+    instance.facts.traits.images = Images {
+        top: inodes[..1].iter().map(image).collect(),
+        backing: inodes[1..].iter().map(image).collect(),
+        process: process.into(),
+        ..Images::default()
+    };
+    instance
+}
+
+/// A fabric in which VM 1 runs on hv1, with image 10 over the template 1.
+fn production() -> Lead {
+    let mut l = Lead::new();
+    l.w.apply(Change::RaiseLevel { level: levels::LEVEL });
+    l.inventory("hv1", vec![with_images(&[10, 1], "first")]);
+    l
+}
+
+fn clones(l: &Lead) -> Vec<VmKey> {
+    l.w.state.vms.iter().filter(|(_, vm)| vm.is_copy).map(|(key, _)| key.clone()).collect()
+}
+
+#[test]
+fn f18_a_clone_never_takes_the_place_of_the_original_in_any_order_of_events() {
+    const STEPS: u32 = 5;
+    let instances =
+        [("hv1", with_images(&[10, 1], "again")), ("hv2", with_images(&[20, 1], "clone"))];
+    for order in 0..7_u32.pow(STEPS) {
+        let mut l = production();
+        let mut runs = [true, false];
+        let listed = |i: usize, runs: [bool; 2]| {
+            runs[i].then(|| instances[i].1.clone()).into_iter().collect()
+        };
+        for step in (0..STEPS).map(|n| (order / 7_u32.pow(n) % 7) as usize) {
+            let (i, (host, instance)) = (step % 2, &instances[step % 2]);
+            match step {
+                // The VM starts or stops.
+                0 | 1 if runs[i] => l.gone(host, &key(1)),
+                0 | 1 => l.seen(host, instance.clone()),
+                // It does so while its agent is down.
+                2 | 3 => {
+                    l.silent(host, true);
+                    l.inventory(host, listed(i, runs.map(|runs| !runs)));
+                }
+                // A new leader hears the hosts in either order.
+                4 | 5 => {
+                    l.follow = Follow::default();
+                    l.inventory(host, listed(i, runs));
+                    l.inventory(instances[1 - i].0, listed(1 - i, runs));
+                }
+                _ => l.hear(Event::Review),
+            }
+            runs[i] ^= step < 4;
+            assert_eq!(l.at(&key(1)), Some(("hv1", 1)), "order {order}");
+            assert_eq!(
+                l.w.state.vms[&key(1)].traits.images.paths(),
+                ["/images/10"],
+                "order {order}"
+            );
+            assert_eq!(clones(&l).len(), usize::from(runs[1]), "order {order}");
+        }
+    }
+}
+
+#[test]
+fn f18_other_images_are_those_of_a_clone_unless_something_explains_them() {
+    let changed = |inodes: &[u64], change: fn(&mut Instance)| {
+        let mut instance = with_images(inodes, "second");
+        change(&mut instance);
+        instance
+    };
+    let same_path = changed(&[20], |i| i.facts.traits.images.top[0].path = "/images/10".into());
+    let missing = changed(&[20], |i| i.hints.previous_missing = true);
+    for (what, host, instance, is_clone) in [
+        ("shared storage", "hv2", with_images(&[10, 1], "second"), false),
+        (
+            "renamed",
+            "hv2",
+            changed(&[10], |i| i.facts.traits.images.top[0].path = "/x".into()),
+            false,
+        ),
+        ("snapshot while off", "hv2", with_images(&[11, 10, 1], "second"), false),
+        ("commit while off", "hv1", with_images(&[1], "second"), false),
+        ("block copy", "hv1", with_images(&[20], "first"), false),
+        ("file replaced", "hv1", same_path.clone(), false),
+        ("moved to another volume", "hv1", missing.clone(), false),
+        ("copy on the same host", "hv1", with_images(&[20], "second"), true),
+        ("copy at the same path of another host", "hv2", same_path, true),
+        ("copy on a host that once had the VM", "hv2", missing, true),
+        ("linked clone", "hv1", changed(&[11, 10, 1], |i| i.facts.name = "test".into()), true),
+        ("clone that was migrated", "hv2", changed(&[20], |i| i.hints.arrived = true), true),
+    ] {
+        let mut l = production();
+        l.gone("hv1", &key(1));
+        l.seen(host, instance);
+        let workable = l.w.state.vms[&key(1)].is_workable();
+        assert_eq!((clones(&l).len(), workable), (usize::from(is_clone), !is_clone), "{what}");
+    }
+}
+
+#[test]
+fn f18_a_migration_with_storage_moves_the_vm_and_not_to_its_clone() {
+    let arrived = |inode, process| {
+        let hints = Hints { arrived: true, ..Hints::default() };
+        Instance { hints, ..with_images(&[inode], process) }
+    };
+    let mut l = production();
+    l.w.attach("hv3", "cluster");
+    l.seen("hv3", arrived(30, "clone"));
+    let hints = Hints { leaving: true, ..Hints::default() };
+    l.seen("hv1", Instance { hints, ..with_images(&[10, 1], "first") });
+    l.gone("hv1", &key(1));
+    l.seen("hv2", arrived(20, "target"));
+    l.hear(Event::Review);
+    assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 1));
+}
+
+#[test]
+fn f18_an_operator_can_give_a_clone_the_place_of_the_original() {
+    let mut l = production();
+    l.seen("hv2", with_images(&[20], "clone"));
+    l.gone("hv1", &key(1));
+    l.hear(Event::Review);
+    assert!(!l.follow.needs_review(&l.w.state));
+    l.w.apply(Change::InheritVm { vm: clones(&l).remove(0), from: key(1) });
+    assert!(l.follow.needs_review(&l.w.state));
+    l.hear(Event::Review);
+    assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
+    l.seen("hv1", with_images(&[10, 1], "again"));
+    assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 1), "the former original");
+}

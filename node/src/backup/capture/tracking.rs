@@ -1,0 +1,333 @@
+//! Checks change tracking during one attempt (promise 12).
+//!
+//! Before the disks are read, their histories decide whether the base is valid, and a slice of what
+//! tracking reports as unchanged is compared with the base. After a disk was read in full, its new
+//! tree shows everything that tracking has missed. The results go into the manifest, where the next
+//! backup finds them.
+
+use std::path::PathBuf;
+
+use outrider_disk::RangeSet;
+use outrider_proto::backup_options::COMPARE_WITHIN_MS;
+use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
+use outrider_proto::journal::JournalStart;
+use outrider_proto::manifest::Manifest;
+use outrider_proto::model::Binding;
+use outrider_proto::rpc::{self, BackupKind};
+use serde::{Deserialize, Serialize};
+
+use super::disks::SourceFacts;
+use super::{fetch_manifest, ranges};
+use crate::backup::base::{BaseDecision, DiskFacts, Known, plan_base};
+use crate::backup::{Attempt, Open, exclude};
+use crate::hypervisor::history::{Continuity, DiskHistory};
+use crate::hypervisor::{HypervisorError, ReferencePoint};
+use crate::job::{JobContext, JobError};
+use crate::pipeline::coverage::{Coverage, Timing};
+use crate::pipeline::{DiskPlan, TreeReader, TreeRoot, compare, plan};
+
+/// What a manifest records about a disk for the next backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    history: DiskHistory,
+    coverage: Coverage,
+}
+
+/// The base of one disk, as far as the base rule accepts it.
+pub(super) struct DiskBase {
+    tracking_id: String,
+    pub(super) root: ChunkId,
+    /// The ranges that the base excluded.
+    excluded: RangeSet,
+    pub(super) continuity: Continuity,
+    pub(super) coverage: Coverage,
+    /// The ranges that this attempt has compared with the base.
+    pub(super) compared: RangeSet,
+    /// Offset of a chunk that this attempt found changed behind change tracking.
+    pub(super) mismatch: Option<u64>,
+}
+
+/// The state of the checks. Lists are in the order of the disks.
+pub(super) struct Tracking {
+    pub(super) points: Vec<ReferencePoint>,
+    /// The manifest of the bound recovery point, if it can be read.
+    pub(super) bound: Option<Manifest>,
+    pub(super) histories: Vec<DiskHistory>,
+    pub(super) bases: Vec<Option<DiskBase>>,
+}
+
+/// The results, for the manifest and the commit.
+pub(in crate::backup) struct Checked {
+    pub(in crate::backup) records: Vec<(DiskId, String)>,
+    pub(in crate::backup) comparison: rpc::Comparison,
+}
+
+impl Tracking {
+    /// Reads the histories of the disks, and compares them with those of the base.
+    pub(super) async fn begin(
+        attempt: Attempt<'_>,
+        open: &Open,
+        binding: Option<&Binding>,
+        disks: &[SourceFacts],
+    ) -> Result<Self, JobError> {
+        let Attempt { context, vm, work, .. } = attempt;
+        let histories = histories(attempt, open, disks).await?;
+        // A clone may have started in the VM's place since the job was leased.
+        let is_known =
+            |history: &DiskHistory| work.images.iter().any(|image| history.has_image(image));
+        if !work.images.is_empty() && !histories.iter().any(is_known) {
+            let (vm, images) = (attempt.message.vm_name.clone(), work.images.join(", "));
+            return Err(JobError::OtherImages { vm, images });
+        }
+        let points = context.hypervisor.reference_points(vm.guid).await?;
+        let bound = match binding {
+            Some(binding) => match fetch_manifest(context, binding.manifest).await {
+                Ok(manifest) => Some(manifest),
+                Err(e) if e.is_superseded() => return Err(e),
+                Err(e) => {
+                    tracing::warn!(error = %e, "the bound point's manifest cannot be read: no incremental");
+                    None
+                }
+            },
+            None => None,
+        };
+        let mut tracking = Self { points, bound, histories, bases: Vec::new() };
+        // A run that reads everything has a base, too: it checks change tracking against it.
+        let known = Known {
+            wanted: BackupKind::Incremental,
+            untracked: work.no_change_tracking.then_some(""),
+            ..tracking.known(attempt, binding)
+        };
+        let facts: Vec<DiskFacts> = disks.iter().map(|d| d.facts.clone()).collect();
+        let decisions = plan_base(known, &facts).disks.into_iter().zip(&facts);
+        let bases = decisions.zip(&tracking.histories).map(|((decision, disk), history)| {
+            base_of(decision, tracking.bound.as_ref()?, disk, history)
+        });
+        tracking.bases = bases.collect();
+        Ok(tracking)
+    }
+
+    /// The input of the base rule.
+    pub(super) fn known<'a>(
+        &'a self,
+        attempt: Attempt<'a>,
+        binding: Option<&'a Binding>,
+    ) -> Known<'a> {
+        Known {
+            wanted: attempt.work.kind(),
+            why: &attempt.work.why,
+            untracked: None,
+            no_base: &attempt.message.no_base,
+            binding,
+            reference_points: &self.points,
+            parent: self.bound.as_ref(),
+            incarnation: VmIncarnation(attempt.message.incarnation),
+            chunk_size: attempt.message.chunk_size,
+        }
+    }
+
+    /// The timing of the rolling comparison for a checkpoint that was made at `now`.
+    pub(super) fn timing(&self, work: &rpc::BackupWork, now: u64) -> Timing {
+        Timing {
+            now,
+            elapsed: self.bound.as_ref().map_or(0, |base| now.saturating_sub(base.taken_unix_ms)),
+            next_in: work.next_run_in_ms,
+            period: work.compare_within_ms.unwrap_or(COMPARE_WITHIN_MS),
+        }
+    }
+
+    /// The histories in the form of the journal.
+    pub(super) fn journalled(&self) -> Vec<String> {
+        self.histories.iter().map(json).collect()
+    }
+
+    /// Completes the checks after the disks were read into the trees below `roots`.
+    pub(super) async fn finish(
+        self,
+        attempt: Attempt<'_>,
+        start: &JournalStart,
+        disks: &[SourceFacts],
+        roots: &[TreeRoot],
+    ) -> Result<Checked, JobError> {
+        let timing = self.timing(attempt.work, start.taken_unix_ms);
+        let (mut records, mut oldest, mut mismatches) = (Vec::new(), timing.now, Vec::new());
+        for (i, (history, base)) in self.histories.into_iter().zip(self.bases).enumerate() {
+            let (disk, size) = (&disks[i], disks[i].facts.size);
+            let excluded = ranges(start.excluded.get(i).map_or(&[][..], Vec::as_slice));
+            let coverage = match (base, start.disks[i].incremental) {
+                (Some(base), true) => {
+                    let allocated = allocated(attempt, disk, &excluded).await?;
+                    base.coverage.after(&base.compared, &allocated, timing)
+                }
+                (None, true) => Coverage::unknown(size, timing.now),
+                (Some(base), false) => {
+                    let missed = base.missed(attempt, disk, &excluded, roots[i].id).await?;
+                    let found = base.coverage.oldest_of(&missed);
+                    mismatches.extend(found.map(|(matched_unix_ms, offset)| rpc::Mismatch {
+                        slot: disk.facts.slot.clone(),
+                        offset,
+                        matched_unix_ms,
+                    }));
+                    Coverage::complete(size, timing.now)
+                }
+                (None, false) => Coverage::complete(size, timing.now),
+            };
+            oldest = oldest.min(coverage.oldest_ms());
+            records.push((disk.facts.disk, json(&Record { history, coverage })));
+        }
+        let mismatch = mismatches.into_iter().min_by_key(|found| found.matched_unix_ms);
+        Ok(Checked { records, comparison: rpc::Comparison { in_full_unix_ms: oldest, mismatch } })
+    }
+}
+
+impl DiskBase {
+    /// The chunks that may differ from the base, according to change tracking. `excluded` is left
+    /// out of the new point.
+    pub(super) async fn changes(
+        &self,
+        attempt: Attempt<'_>,
+        disk: &SourceFacts,
+        excluded: &RangeSet,
+    ) -> Result<RangeSet, HypervisorError> {
+        let (hypervisor, size) = (&attempt.context.hypervisor, disk.facts.size);
+        let changed = match self.continuity {
+            Continuity::Overlays(count) => {
+                hypervisor.changes_below(&disk.path, &self.tracking_id, count).await?
+            }
+            _ => hypervisor.changes(&disk.path, size, &self.tracking_id).await?,
+        };
+        let changed = plan::to_look_at(&changed, &self.excluded, excluded);
+        Ok(changed.align_out(attempt.message.chunk_size.into(), size))
+    }
+
+    /// The chunks in which the tree of a disk that was read in full differs from the base, although
+    /// change tracking reports them as unchanged.
+    async fn missed(
+        &self,
+        attempt: Attempt<'_>,
+        disk: &SourceFacts,
+        excluded: &RangeSet,
+        root: ChunkId,
+    ) -> Result<RangeSet, JobError> {
+        let found = self.mismatch.map_or_else(RangeSet::new, |offset| RangeSet::single(offset, 1));
+        let is_comparable = match self.continuity {
+            Continuity::Intact | Continuity::Overlays(_) => true,
+            // Unless the merge was verified, differences may come from an applied checkpoint.
+            Continuity::Merged(_) => self.mismatch.is_some(),
+            Continuity::Broken(_) => false,
+        };
+        if !is_comparable {
+            return Ok(found);
+        }
+        let changed = match self.changes(attempt, disk, excluded).await {
+            Ok(changed) => changed,
+            Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
+            // Tracking that reports its own loss has misled no backup.
+            Err(_) => return Ok(found),
+        };
+        let unchanged = allocated(attempt, disk, excluded).await?.subtract(&changed);
+        let plan = DiskPlan::full(disk.facts.size, attempt.message.chunk_size, &changed);
+        let mut old = tree(attempt.context, self.root, &plan);
+        let mut new = tree(attempt.context, root, &plan);
+        Ok(compare::differences(&plan, &unchanged, &mut old, &mut new).await?.union(&found))
+    }
+}
+
+/// The warning of a backup that has found a mismatch.
+pub(super) fn mismatch_warning(found: &rpc::Mismatch) -> String {
+    format!(
+        "change tracking called the chunk at offset {} of disk {} unchanged, but it differs from the parent point: all \
+         that is allocated was read, so this point is correct; earlier points may lack writes, see `outrider point list`",
+        found.offset, found.slot
+    )
+}
+
+/// The allocated chunks of a disk, without the excluded ranges.
+pub(super) async fn allocated(
+    attempt: Attempt<'_>,
+    disk: &SourceFacts,
+    excluded: &RangeSet,
+) -> Result<RangeSet, JobError> {
+    let source = exclude::masked(disk.disk.clone(), &super::pairs(excluded));
+    let allocated = attempt.context.pool.read(0, move || source.allocated()).await?.0?;
+    Ok(allocated.align_out(attempt.message.chunk_size.into(), disk.facts.size))
+}
+
+pub(super) fn tree(context: &JobContext, root: ChunkId, plan: &DiskPlan) -> TreeReader {
+    TreeReader::new(context.store.clone(), context.sealer.clone(), root, plan.root_level())
+}
+
+async fn histories(
+    attempt: Attempt<'_>,
+    open: &Open,
+    disks: &[SourceFacts],
+) -> Result<Vec<DiskHistory>, JobError> {
+    let Attempt { context, vm, .. } = attempt;
+    let paths: Vec<PathBuf> = disks.iter().map(|disk| disk.path.clone()).collect();
+    let mut histories = context.hypervisor.histories(vm.guid, &open.checkpoint, &paths).await?;
+    for (history, disk) in histories.iter_mut().zip(disks) {
+        if let DiskHistory::HyperV(history) = history {
+            let (source, mut read) = (disk.disk.clone(), history.clone());
+            let read =
+                move || read.read_files(source.stamps(), |n| source.decided(n)).map(|()| read);
+            *history = context.pool.read(0, read).await?.0?;
+        }
+    }
+    Ok(histories)
+}
+
+fn base_of(
+    decision: BaseDecision,
+    bound: &Manifest,
+    disk: &DiskFacts,
+    history: &DiskHistory,
+) -> Option<DiskBase> {
+    let BaseDecision::Changes { tracking_id, parent_root, parent_excluded } = decision else {
+        return None;
+    };
+    let unknown = || Coverage::unknown(disk.size, bound.taken_unix_ms);
+    let text = bound.tracking.iter().find(|(id, _)| *id == disk.disk).map(|(_, text)| text);
+    let (continuity, coverage) = match text.map(|text| serde_json::from_str::<Record>(text)) {
+        Some(Ok(record)) => (history.since(Some(&record.history), &tracking_id), record.coverage),
+        Some(Err(error)) => {
+            let why =
+                format!("the previous backup's record of its history cannot be read: {error}");
+            (Continuity::Broken(why), unknown())
+        }
+        None => (history.since(None, &tracking_id), unknown()),
+    };
+    Some(DiskBase {
+        tracking_id,
+        root: parent_root,
+        excluded: ranges(&parent_excluded),
+        continuity,
+        coverage,
+        compared: RangeSet::new(),
+        mismatch: None,
+    })
+}
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("structs of texts and numbers serialize")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_records_of_histories_never_change() {
+        let coverage = r#""coverage":{"segments":[[1024,9],[4096,7]],"started_ms":7,"backlog":5}"#;
+        let id = "07070707-0707-0707-0707-070707070707";
+        let hyperv = format!(
+            r#""hyper_v":{{"applied":"{id}","branches":["{id}"],"files":[{{"name":"a.vhdx","written":"{id}","sequence":4}}],"in_leaf":[[0,512]],"in_children":[[0,1024]]}}"#
+        );
+        let qemu = format!(
+            r#""qemu":{{"images":[{{"path":"/a","inode":1,"created_ns":2,"modified_ns":3}}],"raw":false,"jobs":{{"connection":"{id}","commits":4,"streams":5}}}}"#
+        );
+        for history in [hyperv, qemu] {
+            let text = format!(r#"{{"history":{{{history}}},{coverage}}}"#);
+            assert_eq!(json(&serde_json::from_str::<Record>(&text).expect("it opens")), text);
+        }
+    }
+}
