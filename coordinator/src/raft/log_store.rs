@@ -13,10 +13,11 @@ use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
     AnyError, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError, Vote,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::log::writer::Writer;
 use super::log::{Index, Record};
+use super::snapshots::Coverage;
 use super::{Entry, LogId, StorageError, Types};
 
 /// Length of the write queue. openraft waits for each change before it requests the next one.
@@ -29,6 +30,7 @@ const MARK_BEHIND: Duration = Duration::from_millis(50);
 pub(crate) struct LogStore {
     index: Arc<RwLock<Index>>,
     writing: Arc<Writing>,
+    coverage: watch::Receiver<Coverage>,
 }
 
 /// The writing thread. It ends when the last reference to it is dropped, or when it is closed.
@@ -46,14 +48,14 @@ enum Request {
 impl LogStore {
     /// # Errors
     /// The system cannot start a thread.
-    pub(super) fn new(writer: Writer) -> io::Result<Self> {
+    pub(super) fn new(writer: Writer, coverage: watch::Receiver<Coverage>) -> io::Result<Self> {
         let index = writer.index();
         let (requests, queue) = sync_channel(QUEUE);
         let thread = std::thread::Builder::new()
             .name("raft log".to_owned())
             .spawn(move || write(writer, &queue))?;
         let thread = Mutex::new(Some((requests, thread)));
-        Ok(Self { index, writing: Arc::new(Writing { thread }) })
+        Ok(Self { index, writing: Arc::new(Writing { thread }), coverage })
     }
 
     /// Writes the last mark and releases the files. Writing fails from now on, because connections
@@ -197,7 +199,17 @@ impl RaftLogStorage<Types> for LogStore {
         self.write(vec![Record::Truncate(log_id.index)]).await
     }
 
+    /// openraft 0.9 purges as soon as it has handed a leader's snapshot to the state machine. A crash
+    /// before that snapshot is durable would leave neither it nor the entries, so this waits for it.
+    /// Snapshots that this member builds are durable before openraft hears of them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        let safe = |now: &Coverage| now.through >= Some(log_id.index) || !now.receiving;
+        let settled = self.coverage.wait_for(|now| safe(now) || now.failed).await;
+        if !settled.is_ok_and(|now| safe(&now)) {
+            let error =
+                io::Error::other("the snapshot that replaces the entries was not installed");
+            return Err(failed(ErrorVerb::Delete)(error));
+        }
         self.write(vec![Record::Purge(log_id)]).await
     }
 }

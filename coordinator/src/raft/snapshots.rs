@@ -13,6 +13,7 @@ use openraft::{BasicNode, SnapshotMeta};
 use outrider_process::disk::{Disk, DiskFile};
 use outrider_process::fs::FsError;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::admission::Kept;
 use super::replica::Applied;
@@ -62,6 +63,18 @@ pub(super) struct Snapshots {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     now: Arc<Mutex<Now>>,
+    coverage: watch::Sender<Coverage>,
+}
+
+/// How much of the log the durable snapshot replaces.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Coverage {
+    /// Index of its last entry.
+    pub(super) through: Option<u64>,
+    /// Whether a leader has begun to send a snapshot to this process.
+    pub(super) receiving: bool,
+    /// Whether the state machine has failed, so that no further snapshot will be installed.
+    pub(super) failed: bool,
 }
 
 #[derive(Debug)]
@@ -87,8 +100,20 @@ impl Snapshots {
         })?;
         let state = current.as_ref().map(|current| read(dir, current)).transpose()?;
         let next = numbers(dir)?.into_iter().max().unwrap_or(0) + 1;
+        let through = current.as_ref().and_then(|current| Some(current.meta.last_log_id?.index));
+        let coverage = watch::Sender::new(Coverage { through, ..Coverage::default() });
         let now = Arc::new(Mutex::new(Now { current, next }));
-        Ok((Self { disk: Arc::clone(disk), dir: dir.to_owned(), now }, state))
+        Ok((Self { disk: Arc::clone(disk), dir: dir.to_owned(), now, coverage }, state))
+    }
+
+    /// Notifies when a snapshot has become durable.
+    pub(super) fn coverage(&self) -> watch::Receiver<Coverage> {
+        self.coverage.subscribe()
+    }
+
+    /// Ends the wait for a snapshot that will not be installed.
+    pub(super) fn note_failure(&self) {
+        self.coverage.send_modify(|coverage| coverage.failed = true);
     }
 
     /// Bytes of the current snapshot; 0 without one.
@@ -127,6 +152,7 @@ impl Snapshots {
     /// # Errors
     /// The I/O error.
     pub(super) fn unnamed(&self) -> io::Result<File> {
+        self.coverage.send_modify(|coverage| coverage.receiving = true);
         tempfile::tempfile_in(&self.dir)
     }
 
@@ -210,6 +236,8 @@ impl Snapshots {
                 self.disk.sync_dir(&self.dir)?;
                 frame::save_on(&*self.disk, &self.dir.join(NAME), &current)?;
                 now.current = Some(current);
+                let through = meta.last_log_id.map(|id| id.index);
+                self.coverage.send_modify(|coverage| coverage.through = through);
                 old
             }
         };

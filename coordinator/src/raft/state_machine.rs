@@ -36,6 +36,9 @@ impl StateMachine {
     ) -> Result<T, StorageError> {
         let snapshots = self.snapshots.clone();
         let done = tokio::task::spawn_blocking(move || work(&snapshots)).await;
+        if !matches!(done, Ok(Ok(_))) {
+            self.snapshots.note_failure();
+        }
         done.map_err(|e| failed(&e))?.map_err(|e| failed(&e))
     }
 }

@@ -279,7 +279,8 @@ impl Opened {
         let Self { replay, snapshots, applied, kept } = self;
         snapshots.tidy()?;
         let new = replay.index.is_new() && applied.last.is_none();
-        let log = LogStore::new(Writer::resume(Arc::clone(disk), dir, replay)?)?;
+        let log =
+            LogStore::new(Writer::resume(Arc::clone(disk), dir, replay)?, snapshots.coverage())?;
         let replica = Replica::new(applied);
         let admission = Admission::new(dir.to_owned(), log.clone(), replica.clone(), kept, new);
         let machine = StateMachine::new(snapshots, replica.clone());

@@ -3,6 +3,7 @@
 
 mod damage;
 mod disk;
+mod installing;
 mod lossy;
 mod moving;
 mod starting;
