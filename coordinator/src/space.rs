@@ -6,7 +6,7 @@
 //! soon have to stop again.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use outrider_process::config::ByteSize;
 use outrider_process::fs::{self, FsError};
-use ring::rand::{SecureRandom, SystemRandom};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::SpaceConfig;
@@ -71,7 +70,7 @@ impl Space {
         let path = dir.join(RESERVE);
         let wanted = config.reserve.as_u64();
         if std::fs::metadata(&path).map_or(0, |found| found.len()) != wanted {
-            fill(&path, wanted).map_err(|source| {
+            File::create(&path).and_then(|file| fs::allocate(&file, wanted)).map_err(|source| {
                 // An incomplete reserve is useless and only takes space.
                 let _ = std::fs::remove_file(&path);
                 let free = fs::free_space(dir).unwrap_or_default();
@@ -143,23 +142,6 @@ impl Space {
             Err(error) => tracing::debug!(%error, "the free space is not known"),
         }
     }
-}
-
-/// Creates a file of random bytes, because some file systems allocate no space for zeros.
-fn fill(path: &Path, bytes: u64) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    let random = SystemRandom::new();
-    let mut block = vec![0; 1 << 20];
-    let mut left = bytes;
-    while left > 0 {
-        let part = usize::try_from(left).unwrap_or(usize::MAX).min(block.len());
-        random
-            .fill(&mut block[..part])
-            .map_err(|_| io::Error::other("the system gives no random bytes"))?;
-        file.write_all(&block[..part])?;
-        left -= part as u64;
-    }
-    file.sync_all()
 }
 
 #[cfg(test)]

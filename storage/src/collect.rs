@@ -16,6 +16,7 @@
 
 mod census;
 pub(crate) mod compact;
+pub(crate) mod damaged;
 mod give_way;
 pub mod locks;
 pub(crate) mod marks;
@@ -26,7 +27,7 @@ mod surplus;
 mod unfinished;
 mod walk;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,6 +47,8 @@ use crate::store::Store;
 use crate::store::collecting::{Condemned, Share};
 
 use self::census::{Census, Counted, Owner, SEVERAL};
+pub use self::damaged::DamagedTree;
+use self::damaged::History;
 use self::give_way::GiveWay;
 use self::marks::Marks;
 use self::unfinished::Unfinished;
@@ -97,6 +100,8 @@ pub struct Order {
     pub groups: Arc<[u16]>,
     /// Whether each point is locked or deleted, in the same order. Empty: unknown.
     pub claims: Arc<[Claim]>,
+    /// The points in the catalogue that are known to be damaged.
+    pub damaged: Arc<[DamagedTree]>,
     /// Jobs that have not ended. What they have stored is kept, and so are their journals.
     pub open_jobs: Arc<BTreeSet<JobId>>,
     /// When the first of them was created, Unix milliseconds; 0: unknown.
@@ -130,6 +135,8 @@ pub struct Progress {
     pub locked_bytes: u64,
     /// Space that only deleted points use, bytes.
     pub waiting_bytes: u64,
+    /// Unreferenced data that is kept because it may lie below a lost page, bytes.
+    pub retained_bytes: u64,
     /// The largest share of a placement group that is to be removed, in thousandths.
     pub worst_permille: u32,
     /// Why the collection makes no progress; empty: no problem.
@@ -287,7 +294,15 @@ impl Collector {
         let trees = self.trees(order, work).await?;
         let (census, give_way) = (Census::new(ids), GiveWay::new(&self.store));
         let walk = Walk { census: Some(&census), ..self.walk(work, &marks, &give_way) };
-        work.walked = walk.mark(trees, None).await?;
+        let walked = walk.mark(trees, None).await?;
+        if !walked.damaged.is_empty() {
+            let history = History::read(&self.store).await?;
+            let removable =
+                damaged::removable(&walk, &history, &walked.damaged, &order.damaged).await?;
+            let retained = damaged::retain(&walk, &boundary, &removable).await?;
+            self.progress.send_modify(|now| now.retained_bytes = retained);
+        }
+        work.walked = walked;
         let groups = (0..work.layout.pgs.len()).map(|pg| PgId(u16::try_from(pg).unwrap_or(0)));
         let settled = order.layout == work.layout.epoch
             && work.layout.moves.is_empty()
@@ -338,7 +353,7 @@ impl Collector {
                 Tree { manifest, point: None, listed: false, owner: Owner(SEVERAL, Claim::Kept) };
             trees.entry(manifest).or_insert(new).point = Some(point);
         }
-        // An error names the point that the operator has to delete.
+        // The log names the point if it is damaged.
         for (point, manifest) in self.store.losses().rootless().unwrap_or_default() {
             trees.entry(manifest).and_modify(|tree| tree.point = Some(point));
         }
@@ -402,9 +417,19 @@ impl Collector {
         self.phase("marking what was committed meanwhile");
         let trees = self.trees(order, work).await?;
         let give_way = GiveWay::new(&self.store);
-        self.walk(work, &condemned.marks, &give_way).mark(trees, Some(&work.walked)).await?;
+        let walk = self.walk(work, &condemned.marks, &give_way);
+        let damaged = walk.mark(trees, Some(&work.walked)).await?.damaged;
+        if !damaged.is_subset(&work.walked.damaged) {
+            // Other nodes may be removing the pages that tell what can go, so that is left to the
+            // next collection.
+            let retained = damaged::retain(&walk, &condemned.boundary, &HashSet::new()).await?;
+            self.progress.send_modify(|now| now.retained_bytes += retained);
+        }
         self.phase("removing");
         let mut live = compact::Live::new(&condemned.boundary);
+        if !damaged.is_empty() || !work.walked.damaged.is_empty() {
+            History::read(&self.store).await?.files.iter().for_each(|file| live.pin(file));
+        }
         let mut after = ChunkId::HOLE;
         loop {
             let entries = self.store.entries(after, BATCH)?;

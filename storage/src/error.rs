@@ -61,17 +61,24 @@ pub enum StoreError {
         /// Name of the storage node.
         node: String,
     },
-    /// A write or sync failed. The store accepts nothing more until the process is restarted: after
+    /// A write or sync failed. The store accepts nothing more until it is opened again: after
     /// a failed sync it is unknown which bytes are on disk, and a retry would report success for
     /// bytes that are lost.
     #[error(
-        "storage node {node} stopped taking writes after a disk error ({why}); check its disk, then restart the node"
+        "{}",
+        if *.out_of_space {
+            format!("the disk of storage node {node} is full: add storage or free space on it, and the node resumes by itself ({why})")
+        } else {
+            format!("storage node {node} stopped taking writes after a disk error ({why}); check its disk, then restart the node")
+        }
     )]
     Failed {
         /// Name of the storage node.
         node: String,
         /// The first error.
         why: String,
+        /// Whether a full disk caused it.
+        out_of_space: bool,
     },
     /// The configuration forbids writes.
     #[error(

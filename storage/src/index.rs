@@ -5,6 +5,7 @@
 //! how much of each segment is indexed.
 
 mod lsm;
+mod overlay;
 mod rows;
 mod summary;
 mod table;
@@ -18,6 +19,7 @@ use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::ids::ChunkId;
 
 pub use self::lsm::LsmTable;
+pub use self::overlay::OverlayTable;
 use self::rows::{COUNT_KEY, chunk_key, list_key, read_key, read_number, read_place, through_key};
 use self::summary::{BYTES_PER_ID, Summary};
 pub use self::table::{Batch, MemoryTable, Row, SledTable, Table};

@@ -1,17 +1,20 @@
 //! The table of named records: their positions and fences. Like the chunk index, it is a cache of
 //! the segments.
 
-use std::ops::Bound;
-
 use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
+use outrider_proto::frame::MAX_KEY_LEN;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::wire::{DecodeError, Put, Reader};
 
-use crate::index::{IndexError, Location};
+use crate::index::{IndexError, Location, MemoryTable, Row, SledTable, Table};
 
 /// Number of leading key bytes that a fence covers: the id of a job or point.
 pub const FENCED_LEN: usize = 16;
+/// Sorts after every key.
+const AFTER_ALL: [u8; MAX_KEY_LEN + 2] = [u8::MAX; MAX_KEY_LEN + 2];
+/// Number of names that are read at once in a pass over the table.
+const PAGE: usize = 4096;
 
 /// A named record in the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,12 +30,11 @@ pub struct NamedEntry {
 }
 
 /// The table of named records.
-#[derive(Debug)]
 pub struct NamedTable {
-    names: sled::Tree,
-    fences: sled::Tree,
+    names: Box<dyn Table>,
+    fences: Box<dyn Table>,
     /// The sealed segments whose names are all in the table.
-    scanned: sled::Tree,
+    scanned: Box<dyn Table>,
 }
 
 /// The key under which the table stores a name's fence.
@@ -47,22 +49,25 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn open(db: &sled::Db) -> Result<Self, IndexError> {
-        Ok(Self {
-            names: db.open_tree("names")?,
-            fences: db.open_tree("fences")?,
-            scanned: db.open_tree("scanned")?,
-        })
+        let table = |name| SledTable::named(db, name).map(Box::new);
+        Ok(Self { names: table("names")?, fences: table("fences")?, scanned: table("scanned")? })
+    }
+
+    /// An empty table that writes nothing to the disk.
+    pub(crate) fn in_memory() -> Self {
+        let table = Box::<MemoryTable>::default;
+        Self { names: table(), fences: table(), scanned: table() }
     }
 
     /// Whether all names of a sealed segment were added. The chunk index cannot say that, because
     /// this table may be lost without it.
     pub(crate) fn is_scanned(&self, segment: SegmentNumber) -> Result<bool, IndexError> {
-        Ok(self.scanned.contains_key(segment.0.to_be_bytes())?)
+        Ok(self.scanned.get(&segment.0.to_be_bytes())?.is_some())
     }
 
     /// Records that all names of a sealed segment were added.
     pub(crate) fn set_scanned(&self, segment: SegmentNumber) -> Result<(), IndexError> {
-        Ok(self.scanned.insert(segment.0.to_be_bytes(), &[]).map(drop)?)
+        set(&*self.scanned, segment.0.to_be_bytes().into(), Some(Vec::new()))
     }
 
     /// Finds the record with a name.
@@ -70,7 +75,7 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn get(&self, space: u8, key: &[u8]) -> Result<Option<NamedEntry>, IndexError> {
-        let value = self.names.get([&[space], key].concat())?;
+        let value = self.names.get(&[&[space], key].concat())?;
         value.map(|v| decode(key.to_vec(), &v)).transpose()
     }
 
@@ -79,7 +84,7 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn fence(&self, space: u8, key: &[u8]) -> Result<u64, IndexError> {
-        let value = self.fences.get(fence_key(space, key))?;
+        let value = self.fences.get(&fence_key(space, key))?;
         Ok(value.and_then(|v| v[..].try_into().ok()).map_or(0, u64::from_le_bytes))
     }
 
@@ -96,10 +101,14 @@ impl NamedTable {
             value.put_u64(at.segment.0);
             value.put_u64(at.offset);
             value.put_u32(at.len);
-            self.names.insert([&[name.space], name.key.as_slice()].concat(), value)?;
+            set(&*self.names, [&[name.space], name.key.as_slice()].concat(), Some(value))?;
         }
         if self.fence(name.space, &name.key)? < name.fence {
-            self.fences.insert(fence_key(name.space, &name.key), &name.fence.to_le_bytes())?;
+            set(
+                &*self.fences,
+                fence_key(name.space, &name.key),
+                Some(name.fence.to_le_bytes().into()),
+            )?;
         }
         Ok(())
     }
@@ -109,12 +118,9 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn list(&self, space: u8, prefix: &[u8]) -> Result<Vec<NamedEntry>, IndexError> {
-        let mut entries = Vec::new();
-        for item in self.names.scan_prefix([&[space], prefix].concat()) {
-            let (key, value) = item?;
-            entries.push(decode(key[1..].to_vec(), &value)?);
-        }
-        Ok(entries)
+        let first = [&[space], prefix].concat();
+        let last = [first.as_slice(), &AFTER_ALL].concat();
+        self.names.range(&first, &last, usize::MAX)?.into_iter().map(entry).collect()
     }
 
     /// Up to `limit` names of a space that follow `after`, in order.
@@ -127,16 +133,8 @@ impl NamedTable {
         after: &[u8],
         limit: usize,
     ) -> Result<Vec<NamedEntry>, IndexError> {
-        let from = Bound::Excluded([&[space], after].concat());
-        let range: sled::Iter =
-            self.names.range::<Vec<u8>, _>((from, Bound::Excluded(vec![space + 1])));
-        range
-            .take(limit)
-            .map(|item| {
-                let (key, value) = item?;
-                decode(key[1..].to_vec(), &value)
-            })
-            .collect()
+        let (first, last) = ([&[space], after, &[0]].concat(), [&[space][..], &AFTER_ALL].concat());
+        self.names.range(&first, &last, limit)?.into_iter().map(entry).collect()
     }
 
     /// Removes a name if its record is at this position. Returns whether it was. The fence is kept.
@@ -146,7 +144,7 @@ impl NamedTable {
     pub fn remove(&self, space: u8, key: &[u8], at: &Location) -> Result<bool, IndexError> {
         let here = self.get(space, key)?.is_some_and(|entry| entry.location == *at);
         if here {
-            self.names.remove([&[space], key].concat())?;
+            set(&*self.names, [&[space], key].concat(), None)?;
         }
         Ok(here)
     }
@@ -163,15 +161,20 @@ impl NamedTable {
         to: u64,
     ) -> Result<Vec<(u8, NamedEntry)>, IndexError> {
         let mut found = Vec::new();
-        for item in &self.names {
-            let (key, value) = item?;
-            let Some((space, key)) = key.split_first() else { continue };
-            let entry = decode(key.to_vec(), &value)?;
-            if entry.location.segment == segment && (from..to).contains(&entry.location.offset) {
-                found.push((*space, entry));
+        let mut first = Vec::new();
+        loop {
+            let rows = self.names.range(&first, &AFTER_ALL, PAGE)?;
+            let Some((last, _)) = rows.last() else { return Ok(found) };
+            first = [last.as_slice(), &[0]].concat();
+            for row in rows {
+                let Some(&space) = row.0.first() else { continue };
+                let entry = entry(row)?;
+                let at = entry.location;
+                if at.segment == segment && (from..to).contains(&at.offset) {
+                    found.push((space, entry));
+                }
             }
         }
-        Ok(found)
     }
 
     /// Removes the names whose records are in `from..to` of a segment.
@@ -179,15 +182,19 @@ impl NamedTable {
     /// # Errors
     /// [`IndexError`].
     pub fn cut(&self, segment: SegmentNumber, from: u64, to: u64) -> Result<(), IndexError> {
-        for item in &self.names {
-            let (key, value) = item?;
-            let at = decode(Vec::new(), &value)?.location;
-            if at.segment == segment && (from..to).contains(&at.offset) {
-                self.names.remove(key)?;
-            }
+        for (space, entry) in self.within(segment, from, to)? {
+            self.remove(space, &entry.key, &entry.location)?;
         }
         Ok(())
     }
+}
+
+fn set(table: &dyn Table, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), IndexError> {
+    table.apply([(key, value)].into())
+}
+
+fn entry((key, value): Row) -> Result<NamedEntry, IndexError> {
+    decode(key.get(1..).unwrap_or_default().to_vec(), &value)
 }
 
 fn decode(key: Vec<u8>, value: &[u8]) -> Result<NamedEntry, IndexError> {

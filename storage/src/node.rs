@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use outrider_process::clock::SystemClock;
 use outrider_process::disk::{Disk, SystemDisk};
@@ -47,6 +47,14 @@ use crate::usage::Usage;
 pub(crate) const RENEWED: &str = "certificate";
 /// Time limit for open requests during a shutdown.
 const GRACE: Duration = Duration::from_secs(10);
+/// Maximum size of the reserve file, bytes.
+const MAX_RESERVE: u64 = 64 << 20;
+/// Pause between two attempts to reopen the node. Its port and its files may still be closing.
+const REOPEN_PAUSE: Duration = Duration::from_millis(500);
+/// Number of these attempts.
+const REOPEN_ATTEMPTS: u32 = 60;
+/// Longest time between two reopenings while each runs out of space again.
+const MAX_REOPEN_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Why a storage node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -183,6 +191,7 @@ impl StorageServer {
             sync_bytes: limits.sync_bytes.as_u64(),
             queue_bytes: bytes(limits.write_queue),
             min_free: limits.min_free.as_u64(),
+            reserve: if config.read_only { 0 } else { limits.min_free.as_u64().min(MAX_RESERVE) },
             quota: config.quota.map_or(u64::MAX, |quota| quota.as_u64()),
             read_only: config.read_only,
             index_memory: limits.index_memory.as_u64(),
@@ -380,13 +389,55 @@ impl StorageServer {
 /// Runs a storage node until `token` is cancelled. `ready` receives the bound addresses: `chunks`
 /// (UDP) and, if configured, `observability`.
 ///
+/// After a write has failed for lack of space, only a recovery can tell what is on the disk. So the
+/// node closes and opens again, on the same addresses, when there is space.
+///
 /// # Errors
 /// [`StorageError`].
 pub async fn run(
-    config: Config,
+    mut config: Config,
     ready: oneshot::Sender<Ready>,
     token: CancellationToken,
 ) -> Result<(), StorageError> {
+    let mut ready = Some(ready);
+    let (mut hold_off, mut failures) = (Duration::ZERO, 0);
+    loop {
+        let began = Instant::now();
+        match serve(&mut config, &mut ready, hold_off, &token).await {
+            Ok(Stop::Cancelled) => return Ok(()),
+            Ok(Stop::SpaceReturned) => {
+                tracing::info!("there is disk space again: reopening the store");
+                let is_repeated = began.elapsed() < hold_off + Duration::from_secs(5);
+                hold_off = if is_repeated { hold_off * 2 + REOPEN_PAUSE } else { Duration::ZERO };
+                (hold_off, failures) = (hold_off.min(MAX_REOPEN_INTERVAL), 0);
+            }
+            Err(error @ StorageError::Ended { .. }) => return Err(error),
+            Err(error) if ready.is_some() || failures == REOPEN_ATTEMPTS => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "the node did not reopen; will retry");
+                failures += 1;
+                if token.run_until_cancelled(tokio::time::sleep(REOPEN_PAUSE)).await.is_none() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+/// Why a node has closed.
+enum Stop {
+    Cancelled,
+    SpaceReturned,
+}
+
+/// Opens the node, serves, and closes it. `config` receives the bound addresses. A store that lacks
+/// space from its start stays open for at least `hold_off`.
+async fn serve(
+    config: &mut Config,
+    ready: &mut Option<oneshot::Sender<Ready>>,
+    hold_off: Duration,
+    token: &CancellationToken,
+) -> Result<Stop, StorageError> {
     // Kubernetes mounts identities read-only, so a renewed certificate is stored in the data
     // folder.
     let spare = config.data_dir.join(RENEWED);
@@ -394,14 +445,16 @@ pub async fn run(
     let tasks = TaskGroup::new("storage");
     let mut metrics = Metrics::new("storage", &config.name);
     let serving = tasks.child("node");
-    let started = StorageServer::start(&config, Arc::clone(&identity), &mut metrics, serving).await;
+    let started = StorageServer::start(config, Arc::clone(&identity), &mut metrics, serving).await;
     let server = started?;
+    config.listen.set_port(server.address.port());
     let mut reported = Ready::this_process("storage", &config.name).with("chunks", server.address);
     let (readiness, readiness_view) = watch::channel(Readiness::starting());
     if let Some(address) = config.observability {
         let bound =
             observability::serve(address, Arc::new(metrics), readiness_view, &tasks).await?;
         reported = reported.with("observability", bound);
+        config.observability = Some(bound);
     }
     let leader = Arc::new(LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)));
     let renewal = keep_fresh(identity, Arc::clone(&leader), tasks.token());
@@ -447,18 +500,25 @@ pub async fn run(
     tasks.spawn("readiness", async move {
         watched.run_until_cancelled(report).await;
     });
-    // The caller may not wait for the addresses.
-    let _ = ready.send(reported);
-    let broken = tasks.token();
-    let asked = tokio::select! {
-        () = token.cancelled() => true,
-        () = broken.cancelled() => false,
+    if let Some(ready) = ready.take() {
+        // The caller may not wait for the addresses.
+        let _ = ready.send(reported);
+    }
+    let earliest = tokio::time::Instant::now() + hold_off;
+    let space_returned = async {
+        server.store.watch_space().await;
+        tokio::time::sleep_until(earliest).await;
     };
-    let name = config.name.clone();
+    let broken = tasks.token();
+    let stop = tokio::select! {
+        () = token.cancelled() => Ok(Stop::Cancelled),
+        () = space_returned => Ok(Stop::SpaceReturned),
+        () = broken.cancelled() => Err(StorageError::Ended { name: config.name.clone() }),
+    };
     let report = tasks.shutdown(GRACE).await;
     tracing::info!(%report, "storage node stops");
     server.shutdown().await;
-    if asked { Ok(()) } else { Err(StorageError::Ended { name }) }
+    stop
 }
 
 /// Reports the node as ready once it has a layout, and `catching_up` has been false. It then stays

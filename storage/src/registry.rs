@@ -27,7 +27,7 @@ use tonic::Status;
 use crate::catch_up::followed::Followed;
 use crate::collect::locks::NewLock;
 use crate::collect::removal::Remover;
-use crate::collect::{self, Order, Progress, Step};
+use crate::collect::{self, DamagedTree, Order, Progress, Step};
 use crate::copies::StateCopies;
 use crate::metrics::StorageMetrics;
 use crate::refused::Refused;
@@ -333,7 +333,7 @@ impl Registry {
 
     fn status(&self) -> rpc::StorageStatus {
         let status = self.metrics.observe(&self.store);
-        // Other programs may use the disk, too, so the store's own figure may be old.
+        // Unlike the store's figure, this one does not depend on the quota.
         let free = fs::free_space(&self.dir).ok();
         let now_ms = SystemClock::new().unix_millis();
         let trend = free.and_then(|free| self.usage.note(now_ms, free));
@@ -343,6 +343,7 @@ impl Registry {
         self.metrics.collecting(&collection);
         let catching_up = *self.incomplete.borrow();
         let state = match (&status.failed, status.full, catching_up) {
+            (Some(_), _, _) if self.store.awaits_space() => "full",
             (Some(_), _, _) => "read-only",
             (None, true, _) => "full",
             (None, false, true) => "catching up",
@@ -381,7 +382,15 @@ fn read_order(order: &rpc::CollectionOrder) -> Result<Order, Status> {
     if !rest.is_empty() || !odd.is_empty() {
         return Err(Status::invalid_argument("a list of ids in a collection's order is cut short"));
     }
+    let damaged = order.damaged.iter().filter_map(|tree| {
+        Some(DamagedTree {
+            manifest: ChunkId(tree.manifest.as_slice().try_into().ok()?),
+            vm_hash: tree.vm_hash.as_slice().try_into().ok()?,
+            taken_ms: tree.taken_unix_ms,
+        })
+    });
     Ok(Order {
+        damaged: damaged.collect(),
         collection: order.collection,
         step,
         manifests: manifests.iter().map(|id| ChunkId(*id)).collect(),
@@ -415,6 +424,7 @@ fn write_progress(progress: Progress) -> rpc::CollectionProgress {
         group_bytes: progress.group_bytes,
         locked_bytes: progress.locked_bytes,
         waiting_bytes: progress.waiting_bytes,
+        retained_bytes: progress.retained_bytes,
         worst_permille: progress.worst_permille,
         problem: progress.problem,
         phase: progress.phase.to_owned(),

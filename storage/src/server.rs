@@ -99,7 +99,9 @@ impl From<FrameIoError> for Ending {
 impl From<StoreError> for Ending {
     fn from(error: StoreError) -> Self {
         let refusal = match &error {
-            StoreError::Full { .. } => Refusal::Full,
+            StoreError::Full { .. } | StoreError::Failed { out_of_space: true, .. } => {
+                Refusal::Full
+            }
             StoreError::Failed { .. } | StoreError::ReadOnly { .. } | StoreError::Tables { .. } => {
                 Refusal::Io
             }

@@ -7,7 +7,11 @@
 pub(crate) mod collecting;
 mod committer;
 mod examining;
+mod frozen;
+mod opening;
 mod reading;
+pub(crate) mod reserve;
+mod space;
 mod tables;
 
 use std::path::{Path, PathBuf};
@@ -16,8 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread::JoinHandle;
 
 use outrider_format::entry::{Name, Provenance};
-use outrider_process::clock::{Clock, SystemClock};
-use outrider_process::fs::{self, DirLock, FsError};
+use outrider_process::fs::{self, DirLock};
 use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, FabricId, NodeIncarnation};
@@ -31,11 +34,11 @@ use crate::losses::Losses;
 use crate::named::{NamedEntry, NamedTable};
 use crate::segment::disk::{Disk, SystemDisk};
 use crate::segment::reader::SegmentReader;
-use crate::segment::recovery::recover;
-use crate::segment::writer::{SegmentPlace, SegmentSet};
 
 use self::collecting::Condemned;
 use self::committer::{Command, Committer};
+use self::opening::Opened;
+use self::reserve::{Reserve, has_room};
 
 /// Type of the chunk index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +64,8 @@ pub struct StoreConfig {
     pub queue_bytes: usize,
     /// The store accepts no new data with less free space than this, bytes.
     pub min_free: u64,
+    /// The part of `min_free` that a file holds against other programs, bytes.
+    pub reserve: u64,
     /// The store accepts no new data when it holds this much, bytes.
     pub quota: u64,
     /// Type of the chunk index.
@@ -84,6 +89,7 @@ impl StoreConfig {
             sync_bytes: 16 << 20,
             queue_bytes: 32 << 20,
             min_free: 256 << 20,
+            reserve: 0,
             quota: u64::MAX,
             index: IndexKind::Disk,
             table_cache: 32 << 20,
@@ -121,15 +127,21 @@ pub struct StoreStatus {
     pub received_bytes: u64,
     /// Why the store no longer accepts writes.
     pub failed: Option<String>,
-    /// Whether the last write was refused for lack of space.
+    /// Whether there is no space for new data.
     pub full: bool,
+}
+
+/// Why a store accepts no more writes.
+struct Failure {
+    why: String,
+    out_of_space: bool,
 }
 
 pub(crate) struct Shared {
     config: StoreConfig,
     index: ChunkIndex,
     named: NamedTable,
-    failed: OnceLock<String>,
+    failed: OnceLock<Failure>,
     stored_bytes: AtomicU64,
     free_bytes: AtomicU64,
     segments: AtomicU64,
@@ -151,14 +163,15 @@ pub struct Store {
     commands: Option<mpsc::Sender<Command>>,
     queue: Arc<Semaphore>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    db: sled::Db,
+    db: Option<sled::Db>,
     dir: PathBuf,
     _lock: DirLock,
 }
 
 impl Store {
     /// Opens the store in a folder, or creates it. Recovers from a crash if necessary, and starts a
-    /// new incarnation.
+    /// new incarnation. On a disk without any space it opens for reading: see
+    /// [`Store::awaits_space`].
     ///
     /// # Errors
     /// [`OpenError`]. Blocks while segments are read.
@@ -177,24 +190,31 @@ impl Store {
     ) -> Result<Self, OpenError> {
         fs::create_dir_durable(dir)?;
         let lock = DirLock::acquire(dir)?;
-        let segments = dir.join("segments");
-        fs::create_dir_durable(&segments)?;
-        let incarnation = next_incarnation(&dir.join("incarnation"))?;
-        let (index, named, db) = tables::open(dir, &config)?;
-        let place = SegmentPlace {
-            dir: segments.clone(),
-            fabric: config.fabric,
-            node: config.node.clone(),
-            incarnation,
-            segment_size: config.segment_size,
-            disk,
+        let mut reserve = Reserve::open(dir, config.reserve);
+        if !has_room(dir) {
+            reserve.release();
+        }
+        let open = |frozen| Opened::new(dir, &config, Arc::clone(&disk), frozen);
+        let opened = match has_room(dir).then(|| open(false)) {
+            Some(Ok(opened)) => opened,
+            Some(Err(error)) if has_room(dir) => return Err(error),
+            Some(Err(_)) | None => {
+                reserve.release();
+                open(true)?
+            }
         };
-        let recovered = recover(&place, &index, &named)?;
-        let report = &recovered.report;
+        let Opened { index, named, db, set, report } = opened;
+        let (incarnation, segments) = (set.place().incarnation, set.place().dir.clone());
+        let failed = OnceLock::new();
+        if set.place().frozen {
+            tracing::error!(path = %dir.display(), "the disk is full: this node serves only reads until there is space");
+            let why = "no space was left at its start".to_owned();
+            failed.get_or_init(|| Failure { why, out_of_space: true });
+        }
         tracing::info!(
             %incarnation,
             chunks = index.count(),
-            segments = report.sealed + recovered.open.len() as u64,
+            segments = set.count(),
             indexed = report.indexed,
             cut_bytes = report.cut_bytes,
             damaged = report.damage.len(),
@@ -203,7 +223,7 @@ impl Store {
         let shared = Arc::new(Shared {
             named,
             index,
-            failed: OnceLock::new(),
+            failed,
             stored_bytes: AtomicU64::new(report.stored_bytes),
             free_bytes: AtomicU64::new(u64::MAX),
             segments: AtomicU64::new(0),
@@ -215,16 +235,8 @@ impl Store {
             condemned: RwLock::new(None),
             config,
         });
-        let set = SegmentSet::new(
-            place,
-            recovered.open,
-            recovered.generation,
-            recovered.next,
-            recovered.report.sealed,
-        )
-        .map_err(|source| OpenError::Segment { path: segments.clone(), source })?;
         let (commands, receiver) = mpsc::channel(1024);
-        let committer = Committer::new(set, Arc::clone(&shared), receiver);
+        let committer = Committer::new(set, reserve, Arc::clone(&shared), receiver);
         let thread = std::thread::Builder::new()
             .name("store-commit".to_owned())
             .spawn(move || committer.run())
@@ -414,7 +426,7 @@ impl Store {
             failed: s
                 .failed
                 .get()
-                .cloned()
+                .map(|failure| failure.why.clone())
                 .or_else(|| s.config.read_only.then(|| "`read_only` is set".to_owned())),
             full: s.full.load(Ordering::Relaxed),
         }
@@ -433,9 +445,8 @@ impl Store {
         {
             tracing::error!("the writing thread of the store panicked");
         }
-        if let Err(error) =
-            self.shared.index.flush().and(self.db.flush().map(drop).map_err(Into::into))
-        {
+        let names = self.db.as_ref().map_or(Ok(0), |db| db.flush());
+        if let Err(error) = self.shared.index.flush().and(names.map_err(Into::into)) {
             tracing::warn!(%error, "the tables were not flushed; the next start rebuilds what is missing");
         }
     }
@@ -448,7 +459,10 @@ impl Store {
         let Some(commands) = &self.commands else { return Err(self.closed()) };
         let command = command(done);
         if self.shared.config.read_only
-            && !matches!(command, Command::Sync { .. } | Command::Damaged { .. })
+            && !matches!(
+                command,
+                Command::Sync { .. } | Command::Damaged { .. } | Command::CheckSpace { .. }
+            )
         {
             return Err(StoreError::ReadOnly { node: self.shared.config.node.clone() });
         }
@@ -457,12 +471,8 @@ impl Store {
     }
 
     fn closed(&self) -> StoreError {
-        match self.shared.failed.get() {
-            Some(why) => {
-                StoreError::Failed { node: self.shared.config.node.clone(), why: why.clone() }
-            }
-            None => StoreError::Closed { node: self.shared.config.node.clone() },
-        }
+        let closed = || StoreError::Closed { node: self.shared.config.node.clone() };
+        self.shared.check_failed().err().unwrap_or_else(closed)
     }
 }
 
@@ -481,27 +491,16 @@ impl std::fmt::Debug for Store {
 }
 
 impl Shared {
+    fn check_failed(&self) -> Result<(), StoreError> {
+        self.failed.get().map_or(Ok(()), |failure| Err(self.failure(failure)))
+    }
+
+    fn failure(&self, Failure { why, out_of_space }: &Failure) -> StoreError {
+        let node = self.config.node.clone();
+        StoreError::Failed { node, why: why.clone(), out_of_space: *out_of_space }
+    }
+
     fn tables(&self, error: &IndexError) -> StoreError {
         StoreError::Tables { node: self.config.node.clone(), why: error.to_string() }
     }
-}
-
-/// Returns the incarnation of this start, which is durable before it is used. It is greater than
-/// the last one, and at least the wall clock in milliseconds. The clock ensures that a folder that
-/// was emptied or reset to an older snapshot gets another incarnation than the one whose receipts
-/// cover the lost data. If the clock is set back as well, the number is lower than a known one, and
-/// the coordinator rejects it.
-fn next_incarnation(path: &Path) -> Result<NodeIncarnation, OpenError> {
-    let last = match std::fs::read_to_string(path) {
-        Ok(text) => text.trim().parse::<u64>().map_err(|_| OpenError::State {
-            path: path.to_owned(),
-            found: text.clone(),
-            expected: "a number",
-        })?,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
-        Err(error) => return Err(FsError::io("read", path)(error).into()),
-    };
-    let next = last.saturating_add(1).max(SystemClock::new().unix_millis());
-    fs::write_atomic(path, format!("{next}\n").as_bytes())?;
-    Ok(NodeIncarnation(next))
 }

@@ -27,6 +27,7 @@
 //! | [`restores`] | restore requests and their results |
 //! | [`running`] | a process started with a given command line |
 //! | [`sabotage`] | power cuts and bit rot in a storage node's files |
+//! | [`small_disk`] | a file system that a test can fill |
 //! | [`traces`] | an OTLP receiver |
 //! | [`wait`] | waits for states instead of fixed times |
 
@@ -53,6 +54,7 @@ pub mod real;
 pub mod restores;
 pub mod running;
 pub mod sabotage;
+pub mod small_disk;
 pub mod traces;
 pub mod wait;
 

@@ -30,6 +30,8 @@ mod facts_with_lab;
 mod files;
 mod files_by_hosts;
 mod first_hour;
+#[cfg(target_os = "linux")]
+mod full_storage;
 mod groups;
 mod handover;
 mod host_crash;
@@ -47,6 +49,7 @@ mod layout;
 mod leaving;
 mod logins;
 mod losses;
+mod lost_pages;
 mod members;
 mod migration;
 mod monitoring;

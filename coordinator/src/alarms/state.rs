@@ -58,7 +58,7 @@ pub(crate) fn seen(
                 Code::StorageFull,
                 object(),
                 format!("storage node {name} is full and takes no new data"),
-                "give its data folder more space, or the node a larger `quota`; jobs that wait for it go on by themselves",
+                "free or add space on its disk, raise its `quota`, or delete recovery points; the node and the jobs that wait for it continue by themselves",
             )),
             Some("read-only") => alarms.push(Alarm::new(
                 Code::StorageReadOnly,

@@ -12,11 +12,13 @@
 //! None of this is replicated. A new leader starts a new collection, and so does one that loses a
 //! node during a collection.
 
+mod deadlocks;
 mod payload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use outrider_process::config::ByteSize;
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch};
 use outrider_proto::rpc::{self, CollectionStep};
 
@@ -40,6 +42,8 @@ const VERSION: u32 = 1;
 const PATIENCE: Duration = Duration::from_secs(3600);
 /// Interval of collections when nothing was deleted. Failed backups also leave unreferenced data.
 const ROUTINE: Duration = Duration::from_secs(24 * 3600);
+/// The same while a storage node is full.
+const ROUTINE_WHEN_FULL: Duration = Duration::from_secs(3600);
 /// The part of the stored data that a collection should remove, as a divisor. A collection reads the
 /// pages of all recovery points, however little there is to remove.
 const WORTHWHILE: u64 = 100;
@@ -81,6 +85,8 @@ pub(super) struct Collecting {
     last: Option<Last>,
     /// Since when the same obstacle has persisted.
     stuck: Option<(Duration, String)>,
+    /// No collection starts before this time, so that recovery points can be removed.
+    not_before: Duration,
 }
 
 /// An attempt at a backup. The next attempt asks the storage nodes again for all that it relies on.
@@ -161,9 +167,10 @@ impl Collecting {
     ) -> Next {
         if self.stage == Stage::Idle {
             let since = now.saturating_sub(*self.ended.get_or_insert(now));
-            let full = nodes.values().any(|node| node.full) && self.wanted;
-            let due = self.wanted && since >= self.pause(config) || since >= ROUTINE;
-            if !due && !full && !self.asked {
+            let full = nodes.values().any(|node| node.full);
+            let routine = if full { ROUTINE_WHEN_FULL } else { ROUTINE };
+            let due = self.wanted && (full || since >= self.pause(config)) || since >= routine;
+            if !due && !self.asked || now < self.not_before {
                 return Next::Nothing;
             }
             self.waited = since;
@@ -296,6 +303,7 @@ impl Leader {
             let current = |job: &Job| job.current(*epoch).is_some();
             self.member.replica().read(|state| state.jobs.get(*id).is_some_and(current))
         };
+        let removals = self.member.replica().read(|state| !state.keeping.removing.is_empty());
         let next = self.with_term(|leader_term| {
             let collecting = &mut leader_term.collecting;
             let problem = nodes.iter().find(|(_, node)| !node.progress.problem.is_empty());
@@ -307,12 +315,13 @@ impl Leader {
                 collecting.stage = Stage::Idle;
                 collecting.asked = true;
             }
-            if obstacle.is_some() {
+            if obstacle.is_some() || removals && collecting.yield_to_removals(now) {
                 return Next::Nothing;
             }
             collecting.look(now, &nodes, layout, &self.settings.retention, unfinished)
         });
         match next.unwrap_or(Next::Nothing) {
+            Next::Nothing if obstacle.is_none() => self.interrupt_waiting_backups(&nodes).await?,
             Next::Nothing => {}
             Next::Begin => {
                 let payload = payload(
@@ -454,6 +463,14 @@ impl Leader {
                 Stage::Sweeping => "sweeping",
             };
             reply.state = state.to_owned();
+            let retained: u64 = nodes.values().map(|node| node.progress.retained_bytes).sum();
+            if retained > 0 && reply.reason.is_empty() {
+                reply.reason = format!(
+                    "a damaged recovery point has lost pages, and {} of unreferenced data is kept because it may belong to that point",
+                    ByteSize(retained)
+                );
+                reply.next = RETAINED.to_owned();
+            }
             if let Some((_, why)) = &collecting.stuck {
                 reply.reason.clone_from(why);
             }
@@ -519,6 +536,7 @@ impl Leader {
     }
 }
 
+const RETAINED: &str = "`outrider point list` shows the damaged points: bring back the disk that had their pages, or delete them with `outrider point delete`";
 const CONFIRM: &str = "look at `outrider point list --deleted` for deletions that were not meant, then run `outrider storage gc confirm`";
 
 fn unusual(worst: u32) -> String {

@@ -2,6 +2,7 @@
 //! lost work.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -29,8 +30,11 @@ const UNCONFIRMED: usize = 2048;
 const BARRIER_SHARE: u64 = 8;
 /// Minimum number of encrypted bytes between two barriers.
 const LEAST_BARRIER: u64 = 32 << 20;
-/// Rounds of sending again before storage is considered broken.
+/// Rounds of sending again, without progress in between, before storage is considered broken.
 pub(super) const ROUNDS: u32 = 20;
+/// Each round waits this much longer than the one before: the other storage nodes need some seconds
+/// to reconnect to one that has restarted.
+const ROUND_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A leaf in progress, with the number of losses known when it began.
 type Working<'a> = BoxFuture<'a, Result<(u64, LeafDone), PipelineError>>;
@@ -79,12 +83,13 @@ impl Pipeline {
     /// # Errors
     /// [`PipelineError`].
     pub async fn flush(&self) -> Result<bool, PipelineError> {
-        for _ in 0..ROUNDS {
+        for round in 0..ROUNDS {
             let lost = match self.barrier().await {
                 Ok(()) => return Ok(self.forced_not_done().is_empty()),
                 Err(BarrierError::Lost { ids }) => ids,
                 Err(BarrierError::Store(e)) => return Err(e.into()),
             };
+            tokio::time::sleep(ROUND_BACKOFF * round).await;
             let unplaced = self.note_lost(&lost).await?;
             if !unplaced.is_empty() {
                 self.recheck_ids(unplaced).await?;
@@ -247,12 +252,16 @@ impl Pipeline {
         }
         if lost.is_empty() {
             drive.unconfirmed.drain(..covered);
+            if covered > 0 {
+                drive.rounds = 0;
+            }
             return Ok(());
         }
         drive.rounds += 1;
         if drive.rounds > ROUNDS {
             return Err(PipelineError::KeepsLosing { rounds: ROUNDS });
         }
+        tokio::time::sleep(ROUND_BACKOFF * (drive.rounds - 1)).await;
         tracing::warn!(count = lost.len(), "storage lost records; they are read and sent again");
         let mut unplaced: std::collections::HashSet<ChunkId> =
             self.note_lost(&lost).await?.into_iter().collect();

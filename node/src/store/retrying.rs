@@ -80,7 +80,7 @@ impl RetryingStore {
 fn remedy(failure: &StoreError) -> &'static str {
     match failure {
         StoreError::Full { .. } => {
-            "give the data folders of the storage nodes more space, or a larger `quota`, and the job continues by itself"
+            "give that node more disk space or a larger `quota`, or delete recovery points; the job then continues by itself"
         }
         _ => {
             "start the storage nodes that are down, and check that UDP to their ports is not blocked"

@@ -41,6 +41,36 @@ impl FsError {
     }
 }
 
+/// Whether the file system, or the user's quota on it, had no space for a write.
+#[must_use]
+pub fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Makes an empty file occupy `len` bytes of its file system.
+///
+/// # Errors
+/// The operating system's error. The file may then occupy a part of the space.
+pub fn allocate(mut file: &File, len: u64) -> io::Result<()> {
+    use ring::rand::{SecureRandom, SystemRandom};
+    if platform::preallocate(file, len) {
+        return Ok(());
+    }
+    // Some file systems allocate no space for zeros.
+    let random = SystemRandom::new();
+    let mut block = vec![0; 1 << 20];
+    let mut left = len;
+    while left > 0 {
+        let part = usize::try_from(left).unwrap_or(usize::MAX).min(block.len());
+        random
+            .fill(&mut block[..part])
+            .map_err(|_| io::Error::other("the system gives no random bytes"))?;
+        file.write_all(&block[..part])?;
+        left -= part as u64;
+    }
+    file.sync_all()
+}
+
 /// Replaces the whole content of a file.
 ///
 /// # Durability
@@ -162,10 +192,11 @@ impl DirLock {
             Err(TryLockError::Error(error)) => return Err(FsError::io("lock", &path)(error)),
         }
         // The kernel holds the lock. The pid is only for display, so it does not have to be
-        // durable.
+        // durable, and a full disk can do without it.
         file.set_len(0)
             .and_then(|()| file.rewind())
             .and_then(|()| writeln!(file, "{}", std::process::id()))
+            .or_else(|error| if is_out_of_space(&error) { Ok(()) } else { Err(error) })
             .map_err(FsError::io("write", &path))?;
         Ok(Self { _file: file })
     }
@@ -217,6 +248,19 @@ mod platform {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
+    /// Whether the space was allocated without writing it. ZFS reports success and allocates none.
+    #[cfg(target_os = "linux")]
+    pub(super) fn preallocate(file: &File, len: u64) -> bool {
+        use std::os::unix::fs::MetadataExt;
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, len).is_ok()
+            && file.metadata().is_ok_and(|found| found.blocks() * 512 >= len)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn preallocate(_file: &File, _len: u64) -> bool {
+        false
+    }
+
     #[cfg(target_os = "linux")]
     pub(super) fn forget_cached(file: &File, offset: u64, len: u64) {
         let len = std::num::NonZeroU64::new(len);
@@ -249,6 +293,10 @@ mod platform {
     use std::path::Path;
 
     pub(super) fn forget_cached(_file: &File, _offset: u64, _len: u64) {}
+
+    pub(super) fn preallocate(_file: &File, _len: u64) -> bool {
+        false
+    }
 
     pub(super) fn set_mode(_options: &mut OpenOptions, _mode: Option<u32>) {}
 

@@ -97,6 +97,18 @@ pub enum StoreError {
         /// The error of the last node that was tried.
         last: Option<TransportError>,
     },
+    /// Too few replicas of a PG accept writes. A retry may succeed.
+    #[error("too few replicas of placement group {pg} accept new data ({got} of {needed}): {last}")]
+    TooFewWritable {
+        /// The placement group.
+        pg: PgId,
+        /// Number of replicas that accept writes.
+        got: usize,
+        /// Number of replicas needed.
+        needed: usize,
+        /// The refusal of a replica.
+        last: TransportError,
+    },
     /// Too few nodes stored or listed a named record. A retry may succeed.
     #[error("{got} of the {needed} storage nodes needed for {space:?} records answered: {last}", last = .last.as_ref().map_or_else(|| "no more nodes are known".to_owned(), ToString::to_string))]
     TooFewNodes {
@@ -157,6 +169,7 @@ impl StoreError {
             self,
             Self::NoLayout
                 | Self::NoReplica { .. }
+                | Self::TooFewWritable { .. }
                 | Self::TooFewNodes { .. }
                 | Self::Unconfirmed { .. }
         )
@@ -170,6 +183,7 @@ impl StoreError {
             Self::NoReplica { last, .. }
             | Self::TooFewNodes { last, .. }
             | Self::Missing { last, .. } => last.as_ref().and_then(TransportError::refusal),
+            Self::TooFewWritable { last, .. } => last.refusal(),
             Self::NoLayout | Self::Unconfirmed { .. } | Self::Fenced { .. } | Self::Closed => None,
         }
     }

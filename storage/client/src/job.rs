@@ -7,6 +7,7 @@ mod named;
 mod read;
 mod sessions;
 mod window;
+mod writable;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -90,6 +91,8 @@ struct State {
     fold_at: usize,
     /// Ids without sufficient receipts that have not been looked up again yet.
     suspects: Vec<ChunkId>,
+    /// A PG with too few writable replicas. Nothing is sent until it has enough.
+    blocked: Option<PgId>,
     stats: Stats,
 }
 
@@ -207,8 +210,10 @@ impl JobStore {
     /// too many bytes are in flight. Only [`JobStore::barrier`] shows whether the record arrived.
     ///
     /// # Errors
-    /// [`StoreError::NoReplica`] if no replica accepts it.
+    /// [`StoreError::NoReplica`] if no replica accepts it; [`StoreError::TooFewWritable`] while a
+    /// barrier waits for a replica that is full or read-only.
     pub async fn put(&self, record: Record) -> Result<(), StoreError> {
+        self.inner.check_unblocked().await?;
         let bytes = record.bytes().len();
         let mut permit = Some(self.permit(bytes).await?);
         let layout = self.inner.layout()?;

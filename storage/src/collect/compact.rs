@@ -62,6 +62,11 @@ impl<'a> Live<'a> {
         }
     }
 
+    /// Counts a whole segment as in use.
+    pub(super) fn pin(&mut self, file: &SegmentFile) {
+        *self.before.entry(file.number).or_default() += file.len;
+    }
+
     /// Everything after the boundary is in use. A pass over the index misses much of what backups
     /// store meanwhile.
     fn of(&self, file: &SegmentFile) -> u64 {
@@ -83,7 +88,11 @@ pub(super) async fn compact(
     for file in files.iter().filter(|file| !file.sealed) {
         let garbage = file.len.saturating_sub(HEADER_LEN + live(file));
         if garbage >= WORTHWHILE && garbage >= file.len / GARBAGE {
-            store.seal(file.number).await.map_err(io::Error::other)?;
+            match store.seal(file.number).await {
+                // Removing other segments may make room for its footer.
+                Ok(()) | Err(StoreError::Full { .. }) => {}
+                Err(error) => return Err(io::Error::other(error)),
+            }
         }
     }
     let files = store.segment_files()?.into_iter().filter(|file| file.sealed);

@@ -1,5 +1,7 @@
 //! Tests collections on a real store with random jobs, deletions, restarts and a full disk.
 
+mod lost_pages;
+
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -108,6 +110,9 @@ struct World {
     jobs: Vec<Job>,
     next_job: u32,
     points: Vec<Point>,
+    /// The VM that is backed up, and the time, which is also the id of the job.
+    vm: u8,
+    now: u8,
 }
 
 /// A running backup.
@@ -142,6 +147,8 @@ impl World {
             jobs: Vec::new(),
             next_job: 0,
             points: Vec::new(),
+            vm: 0,
+            now: 0,
         };
         world.start();
         world
@@ -231,7 +238,7 @@ impl World {
         Provenance {
             layout_epoch: LayoutEpoch(1),
             incarnation: self.store().incarnation(),
-            job: JobId::from_bytes([0; 16]),
+            job: JobId::from_bytes([self.now; 16]),
             pg: PgId(0),
         }
     }
@@ -276,12 +283,12 @@ impl World {
         self.store().sync().await?;
         let root = Root {
             point: PointId::random(),
-            job: JobId::random(),
-            vm_hash: [0; 32],
+            job: self.provenance().job,
+            vm_hash: [self.vm; 32],
             vm_guid: VmGuid::random(),
             incarnation: VmIncarnation(1),
             manifest,
-            taken_unix_ms: 1,
+            taken_unix_ms: self.now.into(),
             lock_until_unix_ms: 0,
             lease_epoch: LeaseEpoch(1),
         };

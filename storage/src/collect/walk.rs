@@ -9,15 +9,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use outrider_proto::ids::{ChunkId, PgId, PointId};
-use outrider_proto::layout::{Layout, StorageNode};
+use outrider_proto::ids::{ChunkId, PointId};
+use outrider_proto::layout::Layout;
 use outrider_proto::page::{Link, Links, MAX_LEVEL};
 use outrider_proto::record::Record;
-use outrider_proto::wire::DecodeError;
 use outrider_storage_client::TransportError;
 
 use crate::error::StoreError;
 use crate::peers::Peers;
+use crate::replicas::{self, Copy};
 use crate::store::Store;
 
 use super::census::{Census, Owner};
@@ -37,15 +37,6 @@ pub(super) enum WalkError {
     Store(#[from] StoreError),
     #[error("storage node {node} did not give its pages")]
     Peer { node: String, source: TransportError },
-    /// The content below this page is unknown, so nothing may be removed.
-    #[error(
-        "page {} of recovery point {point} is on no storage node: the point is damaged. Delete it with `outrider point delete`, \
-         or bring back the storage node that had the page",
-        .page.short()
-    )]
-    Missing { page: ChunkId, point: String },
-    #[error("page {} is malformed", .page.short())]
-    Malformed { page: ChunkId, source: DecodeError },
     #[error("the list of pages cannot be kept")]
     Io(#[from] std::io::Error),
     #[error("the layout changed")]
@@ -71,8 +62,23 @@ pub(super) struct Walked {
     /// Pages by level.
     levels: Vec<Pages>,
     manifests: BTreeSet<ChunkId>,
-    /// Pages that were missing. The content below them was not marked.
+    /// Pages that were missing or malformed. The content below them was not marked.
     skipped: BTreeSet<ChunkId>,
+    /// Manifests of the listed trees that have such pages. A shared page counts for one tree.
+    pub(super) damaged: BTreeSet<ChunkId>,
+}
+
+impl Walked {
+    fn skip(&mut self, entry: &Entry, trees: &[Tree]) {
+        self.skipped.insert(entry.id);
+        let Tree { manifest, point, listed, .. } = trees[entry.tree as usize];
+        let page = entry.id.short();
+        if !listed {
+            tracing::info!(%page, "a job that made no recovery point left an incomplete tree");
+        } else if self.damaged.insert(manifest) {
+            tracing::warn!(%page, point_id = ?point, "a recovery point has lost a page; the data that may lie below it is kept");
+        }
+    }
 }
 
 /// Receives the progress of a walk.
@@ -109,7 +115,7 @@ impl Walk<'_> {
         if let Some(before) = before {
             trees.retain(|tree| !before.manifests.contains(&tree.manifest));
         }
-        // The first tree that refers to a page determines whether the page may be missing, so trees
+        // The first tree that refers to a page determines whether its loss is damage, so trees
         // in the catalogue come first.
         trees.sort_by_key(|tree| (!tree.listed, tree.manifest));
         trees.dedup_by_key(|tree| tree.manifest);
@@ -124,7 +130,7 @@ impl Walk<'_> {
                 Entry { id: manifest, tree, owner }
             });
             let entries: Vec<Entry> = entries.collect();
-            for (entry, links) in self.read(&entries, &trees, &mut walked.skipped).await? {
+            for (entry, links) in self.read(&entries, &trees, &mut walked).await? {
                 walked.manifests.insert(entry.id);
                 known += self.take(&links, entry, &mut levels)?;
             }
@@ -156,17 +162,10 @@ impl Walk<'_> {
                 if part.is_empty() {
                     break;
                 }
-                for (entry, links) in self.read(&part, &trees, &mut walked.skipped).await? {
-                    match &links {
-                        Links::Page { level: found, .. } if *found == level => {}
-                        _ => {
-                            let source = DecodeError::Value {
-                                what: "page level",
-                                found: format!("{:?}", kind(&links)),
-                                expected: "the level that its parent names",
-                            };
-                            return Err(WalkError::Malformed { page: entry.id, source });
-                        }
+                for (entry, links) in self.read(&part, &trees, &mut walked).await? {
+                    if !matches!(&links, Links::Page { level: found, .. } if *found == level) {
+                        walked.skip(&entry, &trees);
+                        continue;
                     }
                     known += self.take(&links, entry, &mut levels)?;
                 }
@@ -217,53 +216,37 @@ impl Walk<'_> {
         &self,
         entries: &[Entry],
         trees: &[Tree],
-        skipped: &mut BTreeSet<ChunkId>,
+        walked: &mut Walked,
     ) -> Result<Vec<(Entry, Links)>, WalkError> {
         self.give_way.pause().await;
         let ids: Vec<ChunkId> = entries.iter().map(|entry| entry.id).collect();
         entries.iter().for_each(|entry| self.mark_id(&entry.id, entry.owner));
         let mut links = Vec::with_capacity(ids.len());
         for (entry, record) in entries.iter().zip(self.fetch(&ids).await?) {
-            let Some(record) = record else {
-                let tree = trees[entry.tree as usize];
-                if tree.listed {
-                    let point = tree.point.map(|point| point.to_string());
-                    let point = point.unwrap_or_else(|| format!("with manifest {}", tree.manifest));
-                    return Err(WalkError::Missing { page: entry.id, point });
-                }
-                tracing::info!(page = %entry.id.short(), "a job that made no recovery point left an incomplete tree");
-                skipped.insert(entry.id);
-                continue;
-            };
-            let malformed = |source| WalkError::Malformed { page: entry.id, source };
-            links.push((*entry, Links::decode(record.clear()).map_err(malformed)?));
+            match record.and_then(|record| Links::decode(record.clear()).ok()) {
+                Some(found) => links.push((*entry, found)),
+                None => walked.skip(entry, trees),
+            }
         }
         Ok(links)
     }
 
-    /// Reads records from this node, then from other replicas. `None` if every replica answers that
-    /// it does not have the record.
-    async fn fetch(&self, ids: &[ChunkId]) -> Result<Vec<Option<Record>>, WalkError> {
+    /// Reads records from this node, then from the others. `None` if they all answer that they do
+    /// not have the record.
+    pub(super) async fn fetch(&self, ids: &[ChunkId]) -> Result<Vec<Option<Record>>, WalkError> {
         let own = join_all(ids.iter().map(|id| self.store.get(*id))).await;
         let mut records: Vec<Option<Record>> = own.into_iter().collect::<Result<_, _>>()?;
-        for place in 0..usize::from(self.layout.replicas) {
-            let mut by_node: BTreeMap<&str, (&StorageNode, Vec<usize>)> = BTreeMap::new();
-            for (index, id) in ids.iter().enumerate().filter(|(i, _)| records[*i].is_none()) {
-                let pg: PgId = self.layout.pg_of(id).ok_or(WalkError::Layout)?;
-                let others = self.layout.replicas_of(pg).filter(|node| node.name != self.name);
-                if let Some(node) = others.into_iter().nth(place) {
-                    by_node.entry(&node.name).or_insert((node, Vec::new())).1.push(index);
-                }
-            }
-            for (node, indexes) in by_node.into_values() {
-                let failed = |source| WalkError::Peer { node: node.name.clone(), source };
-                let session = self.peers.session(node).await.map_err(failed)?;
-                let wanted = indexes.iter().map(|&index| ids[index]).collect();
-                let given = session.get(wanted).await.map_err(failed)?;
-                for (index, record) in indexes.into_iter().zip(given) {
-                    let good = |r: &Record| r.id() == ids[index] && r.verify().is_ok();
-                    records[index] = record.filter(good);
-                }
+        let absent: Vec<usize> = (0..ids.len()).filter(|at| records[*at].is_none()).collect();
+        if !absent.is_empty() && self.layout.pgs.is_empty() {
+            return Err(WalkError::Layout);
+        }
+        let wanted: Vec<ChunkId> = absent.iter().map(|at| ids[*at]).collect();
+        let copies = replicas::fetch(self.peers, self.layout, self.name, &wanted).await;
+        for (at, copy) in absent.into_iter().zip(copies) {
+            match copy {
+                Copy::Found(record) => records[at] = Some(record),
+                Copy::Nowhere => {}
+                Copy::Unknown { node, source } => return Err(WalkError::Peer { node, source }),
             }
         }
         Ok(records)
@@ -284,11 +267,4 @@ fn next_of(
         }
     }
     Ok(None)
-}
-
-fn kind(links: &Links) -> &'static str {
-    match links {
-        Links::Page { .. } => "a page of another level",
-        Links::Manifest(_) => "a manifest",
-    }
 }

@@ -54,6 +54,10 @@ impl LsmTable {
     /// Has the next start rebuild the table. It may open well, and then fail in the same place.
     fn failed(&self, error: &fjall::Error) -> IndexError {
         let why = error.to_string();
+        // A full disk damages nothing, and has no room for a rebuild.
+        if !crate::store::reserve::has_room(&self.dir) {
+            return IndexError(why);
+        }
         if let Err(error) = std::fs::write(self.dir.join(DAMAGED), &why) {
             tracing::warn!(%error, path = %self.dir.display(), "the index cannot be marked as damaged; if it fails again, stop the node and remove this folder");
         }

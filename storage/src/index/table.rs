@@ -57,14 +57,20 @@ impl Table for MemoryTable {
     }
 }
 
-/// A table in sled, which `outrider bench index` compares with.
+/// A table in sled. It holds names, and `outrider bench index` compares with it.
 #[derive(Debug)]
-pub struct SledTable(sled::Db);
+pub struct SledTable(sled::Tree);
 
 impl SledTable {
+    /// Opens or creates one of the tables of a database.
+    pub fn named(db: &sled::Db, name: &str) -> Result<Self, IndexError> {
+        Ok(Self(db.open_tree(name)?))
+    }
+
     /// Opens or creates the table in a folder, with a cache of this many bytes.
     pub fn open(dir: &std::path::Path, cache: u64) -> Result<Self, IndexError> {
-        Ok(Self(sled::Config::new().path(dir).cache_capacity(cache).open()?))
+        let db = sled::Config::new().path(dir).cache_capacity(cache).open()?;
+        Ok(Self(sled::Tree::clone(&db)))
     }
 }
 
@@ -79,6 +85,14 @@ impl Table for SledTable {
     }
 
     fn apply(&self, batch: Batch) -> Result<(), IndexError> {
+        // A batch costs sled more than a single change.
+        if let (1, Some((key, value))) = (batch.len(), batch.first_key_value()) {
+            match value {
+                Some(value) => self.0.insert(key, value.as_slice())?,
+                None => self.0.remove(key)?,
+            };
+            return Ok(());
+        }
         let mut all = sled::Batch::default();
         for (key, value) in batch {
             match value {

@@ -200,6 +200,9 @@ impl One<'_> {
     ) -> Result<Option<(SegmentKind, OpenSegment)>, OpenError> {
         let file = File::open(self.path).map_err(|e| self.failed(e))?;
         let len = file.metadata().map_err(|e| self.failed(e))?.len();
+        // What lies above the watermark cannot be made durable on a frozen disk.
+        let durable = known.filter(|_| self.place.frozen);
+        let len = durable.map_or(len, |durable| len.min(durable.max(HEADER_LEN)));
         // Without a watermark, an invalid record must not cause the loss of durable data behind it.
         // The scan therefore continues to the end, except for trailing bytes in which no record can
         // start.
@@ -215,7 +218,7 @@ impl One<'_> {
             self.index.forget(self.number).map_err(|e| self.tables(&e))?;
             return Ok(None);
         };
-        if Footer::read(&file, len).is_ok() {
+        if !self.place.frozen && Footer::read(&file, len).is_ok() {
             // The process was killed after writing the footer and before renaming the file.
             let disk = &self.place.disk;
             let name = segment::path(&self.place.dir, self.number, true);

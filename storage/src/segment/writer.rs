@@ -17,6 +17,7 @@ use outrider_proto::record::Record;
 use crate::index::Location;
 
 use outrider_process::disk::{Disk, DiskFile};
+use outrider_process::fs::is_out_of_space;
 
 /// Bytes of data after which the disk is set to work. A sync then has little left to wait for, and
 /// data does not displace the index and the pages from the system's cache.
@@ -37,6 +38,8 @@ pub struct SegmentPlace {
     pub segment_size: u64,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// The disk discards writes, so only what is already durable counts.
+    pub frozen: bool,
 }
 
 /// An unsealed segment.
@@ -69,10 +72,7 @@ pub enum AppendError {
 impl AppendError {
     /// Classifies the error of a failed write whose partial data has been cut off.
     fn of_write(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full(error),
-            _ => Self::Failed(error),
-        }
+        if is_out_of_space(&error) { Self::Full(error) } else { Self::Failed(error) }
     }
 }
 

@@ -78,6 +78,10 @@ pub(super) async fn put(
         }
     }
     taken += append(context, head, batch).await?;
+    if taken == 0 {
+        // A put without records asks whether this node accepts any.
+        context.store.check_writable()?;
+    }
     let counter =
         if forwards { &context.metrics.put_records } else { &context.metrics.forwarded_records };
     counter.inc_by(u64::from(taken));

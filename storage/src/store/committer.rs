@@ -1,6 +1,7 @@
 //! The store's single writing thread. It appends records in order, syncs them in groups, and
 //! indexes them after the sync. After the first disk error, it stops permanently.
 
+mod admission;
 mod collecting;
 
 use std::collections::{HashMap, HashSet};
@@ -9,18 +10,21 @@ use std::sync::atomic::Ordering;
 
 use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
+use outrider_process::fs::is_out_of_space;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{self, Record};
 use outrider_proto::removal::REMOVAL_FENCE;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::error::StoreError;
-use crate::index::{Location, WHOLE};
+use crate::index::{IndexError, Location, WHOLE};
 use crate::named::{NamedEntry, fence_key};
 use crate::segment::writer::{AppendError, SegmentSet};
 
+use self::admission::{DiskSpace, Room};
 use super::collecting::{Boundary, Contents, Move};
-use super::{Append, Shared};
+use super::reserve::{Reserve, has_room};
+use super::{Append, Failure, Shared};
 
 type Answer<T> = oneshot::Sender<Result<T, StoreError>>;
 type Done = Answer<()>;
@@ -37,6 +41,7 @@ pub(super) enum Command {
     Append { records: Vec<Append>, _permit: OwnedSemaphorePermit, done: Done },
     Named { name: Name, append: Append, done: Done },
     Sync { done: Done },
+    CheckSpace { done: Done },
     Damaged { found_by: FoundBy, at: Location, why: String, done: Done },
     // The following commands belong to garbage collection.
     Boundary { done: Answer<Boundary> },
@@ -46,21 +51,6 @@ pub(super) enum Command {
     Seal { segment: SegmentNumber, done: Done },
     RemoveSegment { segment: SegmentNumber, contents: Contents, done: Answer<bool> },
 }
-
-/// The part of the disk space that a write may use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Room {
-    /// All space except for `min_free`.
-    Usual,
-    /// Also most of `min_free`, for writes that help to free space.
-    Reserve,
-}
-
-/// The part of `min_free` that is never used, as a divisor.
-const UNTOUCHED: u64 = 8;
-
-/// Number of bytes written between checks of the free space.
-const LOOK_EVERY: u64 = 32 << 20;
 
 /// State of the writing thread.
 pub(super) struct Committer {
@@ -74,12 +64,13 @@ pub(super) struct Committer {
     pending_names: Vec<(Name, ChunkId, Location)>,
     pending_fences: HashMap<Vec<u8>, u64>,
     unsynced: u64,
-    since_look: u64,
+    space: DiskSpace,
 }
 
 impl Committer {
     pub(super) fn new(
         set: SegmentSet,
+        reserve: Reserve,
         shared: Arc<Shared>,
         commands: mpsc::Receiver<Command>,
     ) -> Self {
@@ -93,9 +84,9 @@ impl Committer {
             pending_names: Vec::new(),
             pending_fences: HashMap::new(),
             unsynced: 0,
-            since_look: LOOK_EVERY,
+            space: DiskSpace::new(reserve),
         };
-        committer.look_at_space();
+        committer.check_space();
         committer.publish();
         committer
     }
@@ -129,6 +120,11 @@ impl Committer {
                 Err(error) => drop(done.send(Err(error))),
             },
             Command::Sync { done } => self.waiters.push(done),
+            Command::CheckSpace { done } => {
+                self.check_space();
+                // The node may be stopping.
+                let _ = done.send(Ok(()));
+            }
             Command::Damaged { found_by, at, why, done } => {
                 // The reader may be gone, but the damage that it found still has to be recorded.
                 let _ = done.send(self.forget(&found_by, at, &why));
@@ -148,6 +144,7 @@ impl Committer {
     }
 
     fn append_all(&mut self, records: &[Append]) -> Result<(), StoreError> {
+        self.measure();
         for append in records {
             let id = append.record.id();
             // The chunk is already waiting for a sync, so a second copy is not needed.
@@ -180,7 +177,8 @@ impl Committer {
         if known.is_some_and(|k| k.id == append.record.id() && k.fence == name.fence) {
             return Ok(());
         }
-        let room = if name.fence == REMOVAL_FENCE { Room::Reserve } else { Room::Usual };
+        let room = if name.fence == REMOVAL_FENCE { Room::Removal } else { Room::Usual };
+        self.measure();
         let at = self.write(append, Some(name), room)?;
         self.pending_names.push((name.clone(), append.record.id(), at));
         self.pending_fences.insert(fences, name.fence);
@@ -217,46 +215,17 @@ impl Committer {
         name: Option<&Name>,
         room: Room,
     ) -> Result<Location, StoreError> {
-        let node = || self.shared.config.node.clone();
-        if let Some(why) = self.shared.failed.get() {
-            return Err(StoreError::Failed { node: node(), why: why.clone() });
-        }
+        self.shared.check_failed()?;
         let bytes = record_bytes(&append.record);
-        self.since_look += bytes;
-        if self.since_look >= LOOK_EVERY {
-            self.look_at_space();
-        }
-        let free = self.shared.free_bytes.load(Ordering::Relaxed);
-        let untouched = match room {
-            Room::Usual => self.shared.config.min_free,
-            Room::Reserve => self.shared.config.min_free / UNTOUCHED,
-        };
-        let untouched = untouched.saturating_add(self.shared.index.working_space());
-        // What frees space may exceed the quota for a moment.
-        let stored = self.shared.stored_bytes.load(Ordering::Relaxed);
-        let is_over =
-            room == Room::Usual && stored.saturating_add(bytes) > self.shared.config.quota;
-        if is_over || free < untouched.saturating_add(bytes) {
-            self.since_look = LOOK_EVERY;
-            self.shared.full.store(true, Ordering::Relaxed);
-            return Err(StoreError::Full { node: self.shared.config.node.clone() });
-        }
+        self.admit(bytes, room)?;
         match self.set.append(&append.provenance, name, &append.record) {
             Ok(at) => {
                 self.unsynced += bytes;
-                if room == Room::Usual {
-                    self.shared.full.store(false, Ordering::Relaxed);
-                }
-                self.shared.stored_bytes.fetch_add(bytes, Ordering::Relaxed);
-                // An estimate until the next check, because a small disk may be full before that.
-                self.shared.free_bytes.store(free.saturating_sub(bytes), Ordering::Relaxed);
+                self.note_written(bytes);
                 Ok(at)
             }
-            Err(AppendError::Full(_)) => {
-                self.shared.full.store(true, Ordering::Relaxed);
-                Err(StoreError::Full { node: self.shared.config.node.clone() })
-            }
-            Err(AppendError::Failed(error)) => Err(self.fail(&format!("write: {error}"))),
+            Err(AppendError::Full(_)) => Err(self.note_denied()),
+            Err(AppendError::Failed(error)) => Err(self.fail_io("write", &error)),
         }
     }
 
@@ -269,15 +238,12 @@ impl Committer {
     }
 
     fn try_commit(&mut self) -> Result<(), StoreError> {
-        if let Some(why) = self.shared.failed.get() {
-            let node = self.shared.config.node.clone();
-            return Err(StoreError::Failed { node, why: why.clone() });
-        }
+        self.shared.check_failed()?;
         if self.unsynced == 0 && self.pending.is_empty() && self.pending_names.is_empty() {
             return Ok(());
         }
         if let Err(error) = self.set.sync() {
-            return Err(self.fail(&format!("sync: {error}")));
+            return Err(self.fail_io("sync", &error));
         }
         let sealed = self.set.take_sealed().into_iter().map(|number| (number, WHOLE));
         let through: Vec<_> = self.set.lengths().chain(sealed).collect();
@@ -287,7 +253,7 @@ impl Committer {
             .iter()
             .try_for_each(|(name, id, at)| self.shared.named.insert(name, *id, *at));
         if let Err(error) = indexed.and(named) {
-            return Err(self.fail(&error.to_string()));
+            return Err(self.fail_tables(&error));
         }
         self.shared.losses.stored(self.pending.iter().map(|(id, _)| id));
         self.pending.clear();
@@ -300,27 +266,37 @@ impl Committer {
         Ok(())
     }
 
-    fn look_at_space(&mut self) {
-        match self.set.free_space() {
-            Ok(free) => self.shared.free_bytes.store(free, Ordering::Relaxed),
-            Err(error) => tracing::warn!(%error, "the free space of the disk cannot be read"),
-        }
-        self.since_look = 0;
-    }
-
     fn publish(&self) {
         self.shared.segments.store(self.set.count(), Ordering::Relaxed);
     }
 
-    fn fail(&self, why: &str) -> StoreError {
-        let node = self.shared.config.node.clone();
-        tracing::error!(
-            node,
-            why,
-            "the store stops taking writes; restart the node after its disk was checked"
-        );
-        let why = self.shared.failed.get_or_init(|| why.to_owned()).clone();
-        StoreError::Failed { node, why }
+    fn fail_io(&self, doing: &str, error: &std::io::Error) -> StoreError {
+        self.fail(format!("{doing}: {error}"), is_out_of_space(error))
+    }
+
+    /// The tables also write in the background, and report a failure later and without its cause.
+    fn fail_tables(&self, error: &IndexError) -> StoreError {
+        self.fail(error.to_string(), self.space.ran_out || !has_room(&self.set.place().dir))
+    }
+
+    fn fail(&self, why: String, out_of_space: bool) -> StoreError {
+        let node = &self.shared.config.node;
+        self.shared.failure(self.shared.failed.get_or_init(|| {
+            if out_of_space {
+                tracing::error!(
+                    node,
+                    why,
+                    "the disk is full: this node serves only reads until there is space"
+                );
+            } else {
+                tracing::error!(
+                    node,
+                    why,
+                    "the store stops taking writes; restart the node after its disk was checked"
+                );
+            }
+            Failure { why, out_of_space }
+        }))
     }
 }
 

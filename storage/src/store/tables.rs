@@ -7,7 +7,7 @@ use outrider_process::fs::FsError;
 
 use super::{IndexKind, StoreConfig};
 use crate::error::OpenError;
-use crate::index::{ChunkIndex, IndexError, LsmTable, MemoryTable};
+use crate::index::{ChunkIndex, IndexError, LsmTable, MemoryTable, OverlayTable};
 use crate::named::NamedTable;
 
 pub(super) fn open(
@@ -31,6 +31,27 @@ pub(super) fn open(
         IndexKind::Disk => ChunkIndex::open(LsmTable::open(dir, cache)?),
     })?;
     Ok((index.with_memory(config.index_memory), named, db))
+}
+
+/// Opens the tables on a disk that accepts no writes. What the recovery adds stays in memory.
+pub(super) fn open_frozen(
+    dir: &Path,
+    config: &StoreConfig,
+) -> Result<(ChunkIndex, NamedTable), OpenError> {
+    let path = dir.join("index");
+    let stored = (config.index == IndexKind::Disk && path.is_dir()).then(|| {
+        ChunkIndex::open(OverlayTable::new(LsmTable::open(&path, config.table_cache / 2)?))
+    });
+    let index = match stored {
+        Some(Ok(index)) => Ok(index),
+        Some(Err(error)) => {
+            tracing::warn!(%error, "the index does not open on the full disk; it is rebuilt in memory");
+            ChunkIndex::open(MemoryTable::default())
+        }
+        None => ChunkIndex::open(MemoryTable::default()),
+    };
+    let index = index.map_err(|source| OpenError::Tables { path, source })?;
+    Ok((index.with_memory(config.index_memory), NamedTable::in_memory()))
 }
 
 fn open_or_replace<T>(

@@ -3,12 +3,17 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{GroupId, LayoutEpoch};
+use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, Claim, CollectionStep};
 
 use crate::capacity::Groups;
 use crate::state::State;
 use crate::state::imports::job_of;
 use crate::state::points::Point;
+
+/// Maximum number of damaged points in an order, which has to fit into one message. Storage nodes
+/// that know neither this entry nor the root record of a damaged point remove nothing.
+const MAX_DAMAGED: usize = 50_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Payload {
@@ -19,6 +24,7 @@ pub(super) struct Payload {
     pub(super) numbers: Vec<Option<GroupId>>,
     open_jobs: Vec<u8>,
     open_since_ms: u64,
+    damaged: Vec<rpc::DamagedTree>,
 }
 
 pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
@@ -39,7 +45,14 @@ pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
     };
     let imports = || state.imports.values().map(|import| (job_of(import.point), import.created_ms));
     let open = || state.jobs.unfinished().map(|job| (job.id, job.created_ms)).chain(imports());
+    let damaged = points().filter(|point| state.missing(&point.id) > 0).take(MAX_DAMAGED);
+    let damaged = damaged.map(|point| rpc::DamagedTree {
+        manifest: point.manifest.0.to_vec(),
+        vm_hash: Root::vm_hash(&point.vm).to_vec(),
+        taken_unix_ms: point.taken_ms,
+    });
     Payload {
+        damaged: damaged.collect(),
         claims: points().map(|point| claim(point).into()).collect(),
         manifests: points().flat_map(|point| point.manifest.0).collect(),
         groups,
@@ -70,6 +83,7 @@ impl Payload {
         }
         if step == CollectionStep::Mark {
             order.groups.clone_from(&self.groups);
+            order.damaged.clone_from(&self.damaged);
             order.claims.clone_from(&self.claims);
         }
         order

@@ -154,3 +154,26 @@ fn an_unusual_share_waits_for_an_operator() {
     play.look(&[]);
     assert_eq!(play.collecting.stage, Stage::Condemning);
 }
+
+#[test]
+fn a_collection_that_keeps_failing_lets_removals_pass_and_starts_over() {
+    let mut play = Play::new();
+    play.begin(7);
+    assert!(!play.collecting.yield_to_removals(3600 * SECOND), "it is merely slow");
+    play.collecting.note(play.now, Some("s1: a page cannot be read".to_owned()));
+    assert!(!play.collecting.yield_to_removals(play.now + 5 * SECOND), "it may recover");
+    play.now += 60 * SECOND;
+    assert!(play.collecting.yield_to_removals(play.now) && play.collecting.is_idle());
+    let idle = (0..60).take_while(|_| play.look(&[]) == Next::Nothing).count();
+    assert_eq!(idle, 9);
+}
+
+#[test]
+fn a_full_store_looks_for_the_garbage_of_failed_backups_every_hour() {
+    let mut play = Play::new();
+    assert_eq!(play.look(&[]), Next::Nothing);
+    play.now += ROUTINE_WHEN_FULL;
+    assert_eq!(play.look(&[]), Next::Nothing);
+    play.nodes.get_mut("s2").expect("there").full = true;
+    assert_eq!(play.look(&[]), Next::Begin);
+}

@@ -30,6 +30,7 @@ impl JobStore {
         let mut pauses =
             Backoff::new(limits.first_pause, limits.longest_pause, Backoff::any_seed());
         let mut reason = None;
+        self.inner.check_unblocked().await?;
         for attempt in 0.. {
             let suspects = self.close_windows(&mut reason).await?;
             if suspects.is_empty() {
@@ -41,15 +42,19 @@ impl JobStore {
                 tokio::time::sleep(pauses.next_wait()).await;
             }
             let answers = self.have(&suspects).await?;
-            // All ids have been looked up. Each yes is counted in a new window, and the caller
-            // handles the rest.
-            self.inner.lock().suspects.clear();
             let ids: Vec<ChunkId> = suspects
                 .into_iter()
                 .zip(answers)
                 .filter(|(_, answer)| *answer != Presence::Yes)
                 .map(|(id, _)| id)
                 .collect();
+            // Sending them again is of no use while their replicas refuse them.
+            self.inner.lock().suspects.clone_from(&ids);
+            let pgs = ids.iter().filter_map(|id| self.pg_of(id)).collect();
+            self.inner.check_writable(pgs).await?;
+            // All ids have been looked up. Each yes is counted in a new window, and the caller
+            // handles the rest.
+            self.inner.lock().suspects.clear();
             let why = || {
                 let said = reason.as_ref().map(ToString::to_string);
                 said.unwrap_or_else(|| "a replica did not confirm them".to_owned())

@@ -98,6 +98,12 @@ impl NodeSession {
         Ok(answers)
     }
 
+    /// Asks whether the node accepts writes, with a put of no records.
+    pub(super) async fn probe(&self) -> Result<(), TransportError> {
+        let head = self.lock().head;
+        self.link.put(head, Vec::new()).await.map(drop)
+    }
+
     /// Closes the open window and opens the next one.
     pub(super) fn close_window(&self) -> Arc<OpenWindow> {
         let mut window = self.lock();

@@ -18,13 +18,15 @@ impl Committer {
     /// Syncs all pending records, even if no caller waits for them.
     fn settle(&mut self) -> Result<(), StoreError> {
         self.commit();
-        match self.shared.failed.get() {
-            Some(why) => {
-                let node = self.shared.config.node.clone();
-                Err(StoreError::Failed { node, why: why.clone() })
-            }
-            None => Ok(()),
-        }
+        self.shared.check_failed()
+    }
+
+    /// Prepares for changes of the tables, which need some space before any is freed.
+    fn prepare_removal(&mut self) -> Result<(), StoreError> {
+        self.shared.check_failed()?;
+        self.measure();
+        self.make_room(0);
+        Ok(())
     }
 
     pub(super) fn boundary(&mut self) -> Result<Boundary, StoreError> {
@@ -34,15 +36,21 @@ impl Committer {
         Ok(Boundary { next: self.set.next(), open: self.set.lengths().collect() })
     }
 
-    pub(super) fn sweep(&self, entries: &[(ChunkId, Location)]) -> Result<u64, StoreError> {
+    pub(super) fn sweep(&mut self, entries: &[(ChunkId, Location)]) -> Result<u64, StoreError> {
+        self.prepare_removal()?;
         let condemned = entries.iter().filter(|(id, at)| self.shared.is_condemned(id, at));
-        self.shared.index.remove_all(condemned).map_err(|e| self.shared.tables(&e))
+        self.shared.index.remove_all(condemned).map_err(|e| self.fail_tables(&e))
     }
 
-    pub(super) fn forget_names(&self, space: u8, names: &[NamedEntry]) -> Result<(), StoreError> {
+    pub(super) fn forget_names(
+        &mut self,
+        space: u8,
+        names: &[NamedEntry],
+    ) -> Result<(), StoreError> {
+        self.prepare_removal()?;
         for name in names {
             let removed = self.shared.named.remove(space, &name.key, &name.location);
-            removed.map_err(|e| self.shared.tables(&e))?;
+            removed.map_err(|e| self.fail_tables(&e))?;
         }
         Ok(())
     }
@@ -53,6 +61,7 @@ impl Committer {
             // written takes precedence.
             self.settle()?;
         }
+        self.measure();
         for one in moves {
             if one.name.is_none() && self.pending_ids.contains(&one.append.record.id()) {
                 continue;
@@ -67,7 +76,7 @@ impl Committer {
             if known.map_err(|e| self.shared.tables(&e))? != Some(one.from) {
                 continue;
             }
-            let at = self.write(&one.append, one.name.as_ref(), Room::Reserve)?;
+            let at = self.write(&one.append, one.name.as_ref(), Room::Compaction)?;
             let id = one.append.record.id();
             match &one.name {
                 None => {
@@ -82,12 +91,13 @@ impl Committer {
 
     pub(super) fn seal(&mut self, number: SegmentNumber) -> Result<(), StoreError> {
         self.settle()?;
+        self.prepare_removal()?;
         match self.set.seal_number(number) {
             Ok(()) => Ok(()),
             Err(AppendError::Full(_)) => {
                 Err(StoreError::Full { node: self.shared.config.node.clone() })
             }
-            Err(AppendError::Failed(error)) => Err(self.fail(&format!("seal: {error}"))),
+            Err(AppendError::Failed(error)) => Err(self.fail_io("seal", &error)),
         }
     }
 
@@ -119,20 +129,13 @@ impl Committer {
             tracing::warn!(%error, path = %path.display(), "an empty segment was not removed; it is tried again");
             return Ok(false);
         }
-        self.shared.index.forget(number).map_err(tables)?;
+        self.shared.index.forget(number).map_err(|e| self.fail_tables(&e))?;
         self.set.segment_removed(number);
         let stored = &self.shared.stored_bytes;
         let _ = stored.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| {
             Some(bytes.saturating_sub(len))
         });
-        self.look_at_space();
-        let below_quota =
-            self.shared.stored_bytes.load(Ordering::Relaxed) < self.shared.config.quota;
-        if below_quota
-            && self.shared.free_bytes.load(Ordering::Relaxed) > self.shared.config.min_free
-        {
-            self.shared.full.store(false, Ordering::Relaxed);
-        }
+        self.check_space();
         self.publish();
         Ok(true)
     }

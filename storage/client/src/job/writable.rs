@@ -1,0 +1,57 @@
+//! Finds out whether enough replicas accept writes.
+//!
+//! A replica that refuses forwarded records shows only as a missing receipt, like one that has
+//! restarted. After a restart the records have to be sent again; for a full replica the job has to
+//! wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use outrider_proto::frame::Refusal;
+use outrider_proto::ids::PgId;
+
+use super::Inner;
+use crate::error::{StoreError, TransportError};
+
+impl Inner {
+    /// Checks the PG again that had too few writable replicas, if there is one.
+    pub(super) async fn check_unblocked(&self) -> Result<(), StoreError> {
+        let blocked = self.lock().blocked;
+        match blocked {
+            Some(pg) => self.check_writable([pg].into()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if one of the PGs cannot make records durable because a replica is full or read-only.
+    pub(super) async fn check_writable(&self, pgs: BTreeSet<PgId>) -> Result<(), StoreError> {
+        let layout = self.layout()?;
+        let nodes = pgs.iter().flat_map(|pg| layout.replicas_of(*pg));
+        let nodes: BTreeMap<_, _> = nodes.map(|node| (node.name.as_str(), node)).collect();
+        let mut probes = Vec::new();
+        for (name, node) in nodes {
+            let epoch = layout.epoch;
+            probes.push(async move {
+                (name, async { self.sessions.with(node, epoch).await?.probe().await }.await)
+            });
+        }
+        let answers: BTreeMap<_, _> = join_all(probes).await.into_iter().collect();
+        let needed = usize::from(layout.min_durable.max(1));
+        for pg in pgs {
+            let of_pg = || layout.replicas_of(pg).filter_map(|n| answers.get(n.name.as_str()));
+            let got = of_pg().filter(|answer| answer.is_ok()).count();
+            let refused = |refusal| -> Option<&TransportError> {
+                let mut errors = of_pg().filter_map(|answer| answer.as_ref().err());
+                errors.find(|error| error.refusal() == Some(refusal))
+            };
+            if got < needed
+                && let Some(last) = refused(Refusal::Full).or(refused(Refusal::Io))
+            {
+                self.lock().blocked = Some(pg);
+                return Err(StoreError::TooFewWritable { pg, got, needed, last: last.clone() });
+            }
+        }
+        self.lock().blocked = None;
+        Ok(())
+    }
+}

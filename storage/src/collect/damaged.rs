@@ -1,0 +1,193 @@
+//! Garbage collection while a recovery point has lost a page.
+//!
+//! The page may come back with a disk that was not mounted, and nobody knows what lies below it. An
+//! unmarked record is then not proven to be garbage. It is removed only if it is known to belong to a
+//! removed point, and has no likely place below the lost page:
+//!
+//! | unmarked record | fate |
+//! | --- | --- |
+//! | in no tree of a removed point | kept: this is what the content of a lost page looks like |
+//! | in the tree of a removed point of a damaged VM | kept, unless a backup of that VM sent it after the VM's last damaged point |
+//! | only in trees of removed points of other VMs | removed |
+//!
+//! The trees of removed points are found through their root records, which stay in their segments
+//! until these are compacted. A record that another VM shares with nothing but a lost page is removed
+//! with that VM's points; to rule this out, nothing older than the damaged point could ever go.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use outrider_format::ReadAt;
+use outrider_format::scan::{Extent, scan};
+use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind};
+use outrider_proto::frame::Space;
+use outrider_proto::ids::{ChunkId, JobId};
+use outrider_proto::page::Links;
+use outrider_proto::removal::REMOVAL_FENCE;
+use outrider_proto::root::Root;
+
+use super::walk::Walk;
+use super::{BATCH, CollectError};
+use crate::store::Store;
+use crate::store::collecting::{Boundary, SegmentFile};
+
+/// Maximum number of ids in each set: about 32 MiB. Garbage beyond that is kept.
+const MAX_IDS: usize = 900_000;
+/// Number of pages or manifests read at once. A manifest can have 2 MiB of links.
+const READS: usize = 16;
+
+/// The VM and the time of a damaged recovery point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DamagedTree {
+    /// Its manifest.
+    pub manifest: ChunkId,
+    /// See [`Root::vm_hash`].
+    pub vm_hash: [u8; 32],
+    /// When its checkpoint was made, Unix milliseconds.
+    pub taken_ms: u64,
+}
+
+/// All root records in a node's segments, including those of removed points.
+#[derive(Default)]
+pub(super) struct History {
+    /// The segments. They must not be compacted while a point is damaged.
+    pub(super) files: Vec<SegmentFile>,
+    roots: Vec<Root>,
+}
+
+impl History {
+    pub(super) async fn read(store: &Arc<Store>) -> io::Result<Self> {
+        let (files, dir) = (store.segment_files()?, store.segments_dir());
+        let read = move || -> io::Result<Self> {
+            let mut history = Self::default();
+            for found in files {
+                let file = File::open(segment::path(&dir, found.number, found.sealed))?;
+                let mut bytes = [0; HEADER_LEN as usize];
+                let is_read = file.read_exact_at(&mut bytes, 0).is_ok();
+                let header = SegmentHeader::decode(&bytes).ok().filter(|_| is_read);
+                if header.is_some_and(|header| header.kind == SegmentKind::Roots) {
+                    history.files.push(found);
+                    scan(&file, Extent { len: found.len, watermark: found.len }, |entry| {
+                        history.roots.extend(Root::decode(entry.record.clear()).ok());
+                    })?;
+                }
+            }
+            Ok(history)
+        };
+        tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+    }
+}
+
+/// The unmarked records on this node that may be removed although the trees in `damaged` have lost
+/// pages. `reported` are the damaged points that the leader knows of.
+pub(super) async fn removable(
+    walk: &Walk<'_>,
+    history: &History,
+    damaged: &BTreeSet<ChunkId>,
+    reported: &[DamagedTree],
+) -> Result<HashSet<ChunkId>, CollectError> {
+    let found = history.roots.iter().filter(|root| damaged.contains(&root.manifest));
+    let found = found.map(|root| DamagedTree {
+        manifest: root.manifest,
+        vm_hash: root.vm_hash,
+        taken_ms: root.taken_unix_ms,
+    });
+    let mut unknown = damaged.clone();
+    let mut last_damaged: BTreeMap<[u8; 32], u64> = BTreeMap::new();
+    for tree in found.chain(reported.iter().copied()) {
+        unknown.remove(&tree.manifest);
+        let last = last_damaged.entry(tree.vm_hash).or_default();
+        *last = tree.taken_ms.max(*last);
+    }
+    if !unknown.is_empty() {
+        // Any VM may be the damaged one.
+        return Ok(HashSet::new());
+    }
+    let (mut of_damaged, mut of_others) = (Vec::new(), Vec::new());
+    for root in &history.roots {
+        let entry = walk.store.find_named(Space::Root, &root.point.to_bytes())?;
+        if entry.is_some_and(|entry| entry.fence == REMOVAL_FENCE) {
+            let is_damaged = last_damaged.contains_key(&root.vm_hash);
+            if is_damaged { &mut of_damaged } else { &mut of_others }.push(root.manifest);
+        }
+    }
+    let (suspects, complete) = unmarked_below(walk, of_damaged).await?;
+    if !complete {
+        return Ok(HashSet::new());
+    }
+    let (mut removable, _) = unmarked_below(walk, of_others).await?;
+    removable.retain(|id| !suspects.contains(id));
+    // The backups of one VM run one after the other, so a point refers to nothing that a later one
+    // had to send.
+    let is_later = |root: &&Root| {
+        last_damaged.get(&root.vm_hash).is_some_and(|last| root.taken_unix_ms > *last)
+    };
+    let later: BTreeSet<JobId> = history.roots.iter().filter(is_later).map(|r| r.job).collect();
+    let suspects: Vec<ChunkId> = suspects.into_iter().collect();
+    for part in suspects.chunks(BATCH) {
+        let mut records = Vec::new();
+        for id in part {
+            records.extend(walk.store.place(id)?.map(|at| (*id, at)));
+        }
+        let senders = walk.store.senders(records).await.into_iter();
+        removable.extend(senders.filter(|(_, job)| later.contains(job)).map(|(id, _)| id));
+    }
+    Ok(removable)
+}
+
+/// The unmarked records on this node in what is left of these trees, and whether that is all of them.
+async fn unmarked_below(
+    walk: &Walk<'_>,
+    mut pending: Vec<ChunkId>,
+) -> Result<(HashSet<ChunkId>, bool), CollectError> {
+    let mut seen: HashSet<ChunkId> = pending.iter().copied().collect();
+    let mut found = HashSet::new();
+    while !pending.is_empty() {
+        if seen.len().max(found.len()) >= MAX_IDS {
+            return Ok((found, false));
+        }
+        let pages = pending.split_off(pending.len().saturating_sub(READS));
+        let mut ids = pages.clone();
+        for record in walk.fetch(&pages).await?.into_iter().flatten() {
+            let Ok(links) = Links::decode(record.clear()) else { continue };
+            for link in links.children() {
+                if link.level == 0 {
+                    ids.push(link.id);
+                } else if seen.insert(link.id) {
+                    pending.push(link.id);
+                }
+            }
+        }
+        for id in ids {
+            if !walk.marks.contains(&id) && walk.store.place(&id)?.is_some() {
+                found.insert(id);
+            }
+        }
+        walk.give_way.pause().await;
+    }
+    Ok((found, true))
+}
+
+/// Marks all records before the boundary, except for the `removable` ones. Returns the size of those
+/// that were unmarked, bytes.
+pub(super) async fn retain(
+    walk: &Walk<'_>,
+    boundary: &Boundary,
+    removable: &HashSet<ChunkId>,
+) -> Result<u64, CollectError> {
+    let (mut after, mut bytes) = (ChunkId::HOLE, 0);
+    loop {
+        let entries = walk.store.entries(after, BATCH)?;
+        let Some((last, _)) = entries.last() else { return Ok(bytes) };
+        after = *last;
+        for (id, at) in &entries {
+            if boundary.covers(at) && !removable.contains(id) && !walk.marks.contains(id) {
+                walk.marks.mark(id);
+                bytes += u64::from(at.len);
+            }
+        }
+        walk.give_way.pause().await;
+    }
+}
