@@ -58,6 +58,18 @@ impl Program {
         Self(runner.into_iter().map(PathBuf::from).chain(self.0).collect())
     }
 
+    /// The same program with a wall clock that is ahead, by libfaketime.
+    #[must_use]
+    pub fn with_clock_ahead(self, by: std::time::Duration) -> Self {
+        let library = libfaketime().expect("libfaketime is installed");
+        self.behind(vec![
+            "env".into(),
+            format!("LD_PRELOAD={}", library.display()).into(),
+            format!("FAKETIME=+{}", by.as_secs()).into(),
+            "FAKETIME_DONT_FAKE_MONOTONIC=1".into(),
+        ])
+    }
+
     /// A command that runs the program.
     #[must_use]
     pub fn command(&self) -> Command {
@@ -65,6 +77,19 @@ impl Program {
         command.args(&self.0[1..]);
         command
     }
+}
+
+/// The library that shifts the clock of a process. Without it, the calling test is reported as
+/// skipped.
+#[must_use]
+pub fn libfaketime() -> Option<PathBuf> {
+    let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
+    let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+    let library = libraries.find(|path| path.exists());
+    if library.is_none() {
+        outrider_prerequisites::missing("libfaketime");
+    }
+    library
 }
 
 fn build() -> PathBuf {

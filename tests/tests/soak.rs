@@ -5,12 +5,17 @@
 //! OUTRIDER_SOAK_SEED=7 cargo test --test end_to_end soak:: -- --ignored --nocapture
 //! ```
 
+use outrider_tests::binary::libfaketime;
 use outrider_tests::random::cluster;
 use outrider_tests::random::plan::{On, Plan};
+use outrider_tests::small_disk::SmallDisk;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes; see docs/testing.md"]
 async fn random_operation_of_a_cluster_costs_no_byte_and_leaves_nothing() {
+    if !SmallDisk::is_supported() || libfaketime().is_none() {
+        return;
+    }
     cluster::run(&Plan::from_environment(On::Cluster)).await;
 }
 

@@ -1,5 +1,6 @@
 //! The steps of a seed on the simulated cluster, and the judgement afterwards.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use outrider_lab::{
@@ -8,15 +9,20 @@ use outrider_lab::{
 };
 use outrider_proto::rpc::{self, BackupKind};
 
+use super::disks;
 use super::members::{Away, How, Members, assert_no_panics};
 use super::plan::{MEMBERS, Member, Plan, Step, VMS};
 use crate::fabric::{Fabric, MIB, Plan as Site};
 use crate::restores::in_place;
+use crate::small_disk::SmallDisk;
 use crate::wait::{DEADLINE, eventually};
 
 /// How long a step waits for the end of a job. Jobs that take longer go on beside the next steps.
 const PATIENCE: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(50);
+/// Deleted points and their data go while the steps continue.
+const RETENTION: &str =
+    "retention = { delete_delay = \"1s\", collect_every = \"1s\", read_time = \"1s\" }";
 
 /// Runs the plan, and judges what is left of it.
 ///
@@ -43,6 +49,7 @@ enum Undo {
     ClearFault(u64),
     Release(u64),
     ReleaseGate(u64),
+    FreeDisk(usize),
 }
 
 struct World {
@@ -50,6 +57,16 @@ struct World {
     away: Away,
     later: Vec<(Instant, Undo)>,
     exact: usize,
+    disks: Vec<SmallDisk>,
+    /// Points that were listed before the coordinators lost their state. They must return.
+    listed: BTreeSet<String>,
+    /// Points that an operator has tried to delete.
+    deleted: BTreeSet<String>,
+    /// The most that a coordinator's clock was ahead, milliseconds.
+    clock_error_ms: u64,
+    /// Storage nodes that took their incarnation from a clock that was ahead. Emptied, they would
+    /// take a lower one, which the coordinators refuse.
+    were_ahead: BTreeSet<usize>,
 }
 
 fn name(vm: usize) -> String {
@@ -71,16 +88,30 @@ impl World {
             storage: MEMBERS,
             replicas: MEMBERS,
             min_durable: 2,
+            min_free: "16 MiB",
+            coordinator_settings: RETENTION.to_owned(),
             ..Site::default().with_short_leases()
         };
-        let fabric = Fabric::start(site).await;
+        let mut fabric = Fabric::start(site).await;
+        let disks = disks::mount(&mut fabric).await;
         for vm in 0..VMS {
             let disks = vec![DiskSource::Empty { size: 24 * MIB, block_size: 1 << 20 }; vm + 1];
             let host = fabric.plan.hosts[vm % fabric.plan.hosts.len()].clone();
             fabric.vm_with(&name(vm), &host, disks).await;
             fabric.operator.backed_up(&name(vm), BackupKind::Full).await;
         }
-        Self { fabric, away: Away::default(), later: Vec::new(), exact: 0 }
+        (0..MEMBERS).for_each(|place| disks::save_state(&fabric, place));
+        Self {
+            fabric,
+            away: Away::default(),
+            later: Vec::new(),
+            exact: 0,
+            disks,
+            listed: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            clock_error_ms: 0,
+            were_ahead: BTreeSet::new(),
+        }
     }
 
     /// Ends what has lasted long enough, or everything.
@@ -100,6 +131,10 @@ impl World {
                 Undo::ClearFault(fault) => lab.clear_fault(fault).await,
                 Undo::Release(hold) => lab.release(hold).await,
                 Undo::ReleaseGate(gate) => lab.release_gate(gate).await,
+                Undo::FreeDisk(storage) => {
+                    self.disks[storage].free();
+                    Ok(())
+                }
             };
             undone.expect("the simulated cluster goes back to normal");
         }
@@ -230,6 +265,61 @@ impl World {
                 let how = How::WithoutPower(self.fabric.storage_dir(*storage));
                 return Ok(self.send_away(Member::Storage(*storage), how, *ms));
             }
+            Step::FillDisk { storage, ms } => {
+                self.disks[*storage].fill();
+                if !self.is_full(*storage) {
+                    return Ok(self.until(*ms, Undo::FreeDisk(*storage)));
+                }
+            }
+            Step::EmptyDisk { storage, ms } => {
+                let (member, members) = (Member::Storage(*storage), &mut members(&mut self.fabric));
+                if !self.away.take(members, member, How::Killed, *ms) || self.is_full(*storage) {
+                    return Ok("another one is away, or its disk is full".to_owned());
+                }
+                if self.were_ahead.contains(storage) || !disks::empty(&self.fabric, *storage) {
+                    return Ok("only killed".to_owned());
+                }
+            }
+            Step::SaveStates => {
+                let here = (0..MEMBERS).filter(|n| self.away.is_here(Member::Coordinator(*n)));
+                here.for_each(|place| disks::save_state(&self.fabric, place));
+            }
+            Step::StaleState { coordinator, ms } => {
+                let member = Member::Coordinator(*coordinator);
+                if !self.away.take(&mut members(&mut self.fabric), member, How::Killed, *ms) {
+                    return Ok("another one is away".to_owned());
+                }
+                disks::restore_state(&self.fabric, *coordinator);
+            }
+            Step::AllStatesStale => {
+                if !(0..MEMBERS).all(|n| self.away.is_here(Member::Coordinator(n))) {
+                    return Ok("one is away".to_owned());
+                }
+                for vm in (0..VMS).map(name) {
+                    let points = self.fabric.operator.points(&vm).await;
+                    self.listed.extend(points.into_iter().map(|point| point.point_id));
+                }
+                self.fabric.coordinators.iter_mut().for_each(|process| process.kill());
+                (0..MEMBERS).for_each(|place| disks::restore_state(&self.fabric, place));
+                self.fabric.coordinators.iter_mut().for_each(|process| process.restart());
+            }
+            Step::WrongClock { member, minutes, ms } => {
+                if let Member::Storage(storage) = member {
+                    self.were_ahead.insert(*storage);
+                } else {
+                    self.clock_error_ms = self.clock_error_ms.max(minutes * 60_000);
+                }
+                let how = How::ClockAhead(Duration::from_secs(minutes * 60));
+                return Ok(self.send_away(*member, how, *ms));
+            }
+            Step::DeletePoint { vm } => {
+                let points = self.fabric.operator.points(&name(*vm)).await;
+                let [oldest, _, ..] = &points[..] else { return Ok("too few points".to_owned()) };
+                // A command without an answer may have deleted it, too.
+                self.deleted.insert(oldest.point_id.clone());
+                return Ok(self.command(&["point", "delete", &oldest.point_id]));
+            }
+            Step::CollectGarbage => return Ok(self.command(&["storage", "gc", "run"])),
             Step::Fault { kind, ms } => {
                 let fault = lab.set_fault(Fault::new(kind.clone())).await?;
                 return Ok(self.until(*ms, Undo::ClearFault(fault)));
@@ -248,6 +338,33 @@ impl World {
             Step::Wait { ms } => self.pass(Duration::from_millis(*ms)).await,
         }
         Ok("done".to_owned())
+    }
+
+    fn is_full(&self, storage: usize) -> bool {
+        self.later.iter().any(|(_, undo)| matches!(undo, Undo::FreeDisk(full) if *full == storage))
+    }
+
+    /// Runs a command of the operator, which may be refused.
+    fn command(&self, args: &[&str]) -> String {
+        let outcome = tokio::task::block_in_place(|| self.fabric.operator.cli(args));
+        if outcome.code == Some(0) { "done".to_owned() } else { outcome.stderr }
+    }
+
+    /// Waits for the points that stale coordinators did not know, and confirms their recovery.
+    async fn confirm_recovery(&self) {
+        eventually("all points that were listed are listed again", async || {
+            let mut missing = &self.listed - &self.deleted;
+            for vm in (0..VMS).map(name) {
+                for point in self.fabric.operator.points(&vm).await {
+                    missing.remove(&point.point_id);
+                }
+            }
+            if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?}")) }
+        })
+        .await;
+        if !self.listed.is_empty() {
+            println!("confirming: {}", self.command(&["fabric", "confirm-recovery"]));
+        }
     }
 
     /// Restores a point, and compares the disks of the restored VM before it is started.
@@ -290,6 +407,7 @@ impl World {
         lab.clear_faults().await.expect("cleared");
         lab.set_checkpoint_on_migration(CheckpointOnMigration::Travels).await.expect("set");
         self.fabric.settled().await;
+        self.confirm_recovery().await;
         self.nothing_runs().await;
         for vm in (0..VMS).map(name) {
             self.remove_checkpoints(&vm).await;
@@ -303,10 +421,12 @@ impl World {
             self.fabric.assert_next_incremental_is_exact(&vm, 1).await;
             let jobs = self.fabric.operator.jobs(&vm).await;
             let points = self.fabric.operator.points(&vm).await;
-            for job in jobs.iter().filter(|job| job.kind == "backup" && job.data_safe) {
+            let safe = jobs.iter().filter(|job| job.kind == "backup" && job.data_safe);
+            for job in safe.filter(|job| !self.deleted.contains(&job.point_id)) {
                 let point = points.iter().find(|point| point.point_id == job.point_id);
                 let point = point.unwrap_or_else(|| panic!("safe, and without a point: {job:?}"));
-                assert!(point.taken_unix_ms + 1000 >= job.created_unix_ms, "{point:?} {job:?}");
+                let latest = point.taken_unix_ms + 1000 + self.clock_error_ms;
+                assert!(latest >= job.created_unix_ms, "{point:?} {job:?}");
             }
             for point in &points {
                 self.fabric.assert_exports_exactly(point).await;

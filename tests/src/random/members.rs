@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::plan::Member;
+use crate::binary::Program;
 use crate::process::Process;
 use crate::sabotage;
 
@@ -40,6 +41,8 @@ pub enum How {
     Frozen,
     /// Its machine has no power. This is its data folder.
     WithoutPower(PathBuf),
+    /// It runs with a clock that is ahead by this much.
+    ClockAhead(Duration),
 }
 
 /// The processes that are away.
@@ -60,6 +63,7 @@ impl Away {
         match &how {
             How::Killed => process.kill(),
             How::Frozen => process.pause(),
+            How::ClockAhead(by) => process.start_as(Program::native().with_clock_ahead(*by)),
             How::WithoutPower(data) => {
                 process.kill();
                 sabotage::power_cut(data);
@@ -85,6 +89,7 @@ impl Away {
             let process = members.process(member);
             match how {
                 How::Frozen => process.resume(),
+                How::ClockAhead(_) => process.start_as(Program::native()),
                 How::Killed | How::WithoutPower(_) => process.restart(),
             }
         }

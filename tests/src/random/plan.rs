@@ -49,6 +49,22 @@ pub enum Step {
     Freeze { member: Member, ms: u64 },
     /// A storage node loses power, and everything that it had not made durable.
     CutPower { storage: usize, ms: u64 },
+    /// Another program takes the last byte of a storage node's disk.
+    FillDisk { storage: usize, ms: u64 },
+    /// A storage node comes back with an empty disk.
+    EmptyDisk { storage: usize, ms: u64 },
+    /// The data folders of the coordinators are copied.
+    SaveStates,
+    /// A coordinator comes back with the last copy of its data folder.
+    StaleState { coordinator: usize, ms: u64 },
+    /// All coordinators do.
+    AllStatesStale,
+    /// A coordinator or a storage node runs with a clock that is ahead.
+    WrongClock { member: Member, minutes: u64, ms: u64 },
+    /// An operator deletes the oldest recovery point of the VM.
+    DeletePoint { vm: usize },
+    /// An operator starts garbage collection.
+    CollectGarbage,
     /// Hosts behave badly.
     Fault { kind: FaultKind, ms: u64 },
     /// A call to the hypervisor hangs.
@@ -82,6 +98,9 @@ pub const VMS: usize = 2;
 pub(super) const HOSTS: usize = 2;
 /// Number of coordinators, and of storage nodes.
 pub(super) const MEMBERS: usize = 3;
+
+/// Certificates of tests are valid for a day.
+const MAX_CLOCK_ERROR_MINUTES: u64 = 600;
 
 const METHODS: [&str; 4] =
     ["CreateSnapshot", "ConvertToReferencePoint", "DestroySnapshot", "DestroyReferencePoint"];
@@ -141,7 +160,7 @@ impl Dice {
     fn step(&mut self, on: On) -> Step {
         let vm = self.below(VMS);
         // What real VMs can do comes first.
-        let step = self.below(if on == On::Machines { 60 } else { 100 });
+        let step = self.below(if on == On::Machines { 60 } else { 120 });
         match step {
             0..17 => {
                 let bytes = self.pick(&[4096, 65536, MIB, 3 * MIB, 6 * MIB]);
@@ -173,6 +192,19 @@ impl Dice {
             91..93 => Step::Cancel,
             93..95 => Step::Restore { vm, age: self.next() % 3 },
             95..97 => Step::RestoreInPlace { vm, age: self.next() % 3 },
+            100..104 => Step::FillDisk { storage: self.below(MEMBERS), ms: 2 * self.span() },
+            104..106 => Step::EmptyDisk { storage: self.below(MEMBERS), ms: self.span() },
+            106..108 => Step::SaveStates,
+            108..110 => Step::StaleState { coordinator: self.below(MEMBERS), ms: self.span() },
+            110..111 => Step::AllStatesStale,
+            111..114 => {
+                let place = self.below(MEMBERS);
+                let member = self.pick(&[Member::Coordinator(place), Member::Storage(place)]);
+                let minutes = self.pick(&[1, 30, MAX_CLOCK_ERROR_MINUTES]);
+                Step::WrongClock { member, minutes, ms: 2 * self.span() }
+            }
+            114..118 => Step::DeletePoint { vm },
+            118..120 => Step::CollectGarbage,
             _ => {
                 use CheckpointOnMigration::{Blocks, Lost, Travels};
                 Step::OnMigration(self.pick(&[Travels, Lost, Blocks]))
@@ -252,6 +284,8 @@ mod tests {
         let has = |wanted: fn(&Step) -> bool| plan.steps.iter().any(|(_, step)| wanted(step));
         assert!(has(|step| matches!(step, Step::CutPower { .. })));
         assert!(has(|step| matches!(step, Step::Kill { member: Member::Coordinator(_), .. })));
+        assert!(has(|step| matches!(step, Step::FillDisk { .. })));
+        assert!(has(|step| matches!(step, Step::WrongClock { .. })));
         let mut part = plan.clone();
         part.take_only("2-3,9");
         assert_eq!(part.steps, [&plan.steps[1..3], &plan.steps[8..9]].concat());
