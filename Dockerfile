@@ -1,6 +1,6 @@
-# One image for coordinators and storage nodes: the one binary, no shell needed to run it.
+# One image for coordinators and storage nodes: the one binary. The chart also uses the base image's `sh` and `cp`.
 #
-#   docker build -t outrider:0.2.0 .
+#   docker build --build-arg OUTRIDER_COMMIT="$(git rev-parse --short HEAD)" -t outrider:0.2.0 .
 #   docker run --rm outrider:0.2.0 --help
 
 FROM rust:1.95-slim-bookworm AS build
@@ -10,6 +10,8 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# The build context has no .git.
+ARG OUTRIDER_COMMIT=
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --profile dist --locked --bin outrider \
@@ -23,6 +25,6 @@ COPY --from=build --chown=10001:10001 /out/data /var/lib/outrider
 USER 10001:10001
 WORKDIR /var/lib/outrider
 VOLUME /var/lib/outrider
-# gRPC and console, chunks over QUIC, metrics and health.
-EXPOSE 9800/tcp 9811/udp 9809/tcp
+# As the chart uses them: gRPC, chunks over QUIC, metrics and health, the console.
+EXPOSE 9800/tcp 9811/udp 9809/tcp 9880/tcp
 ENTRYPOINT ["/usr/local/bin/outrider"]

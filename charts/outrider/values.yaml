@@ -17,10 +17,13 @@ clusterDomain: cluster.local
 coordinator:
   # Members of the Raft group: 1, 3 or 5. One member survives nothing, three survive one, five two.
   replicas: 3
+  # An upgrade that changes `replicas` is refused unless this repeats the new number: members join and leave only by
+  # `outrider coordinator add` and `remove`.
+  confirmReplicas: 0
   # Each member's identity is a Secret with the files ca.pem, cert.pem, key.pem and sign.pk8; a coordinator's holds enrol.pem and enrol.key, too, if machines are to join by tokens, and renew.pem and renew.key, by which it renews itself.
   # Its name is this prefix and the ordinal; empty: the pods' own names (RELEASE-outrider-coordinator-0).
   identitySecretPrefix: ""
-  # The fabric's key-encryption key.
+  # The fabric's key-encryption key. A second release in one namespace needs another name.
   kekSecret:
     name: outrider-kek
     key: kek
@@ -43,8 +46,12 @@ coordinator:
   antiAffinity: required
   nodeSelector: {}
   tolerations: []
-  # Sections of coordinator.toml beyond what the chart sets, such as lease: {duration: 30s}.
+  # Sections of coordinator.toml beyond what the chart sets, such as alerts: {webhooks: [{url: https://...}]}.
   config: {}
+  # As in a pod's spec. A value in `config` can name a variable as ${NAME}, or a file of a volume.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 storage:
   # Storage nodes. At least layout.replicas; more nodes hold more.
@@ -72,8 +79,8 @@ storage:
     annotations: {}
   # Failure domains by ordinal, repeated when there are more pods; empty: each pod is its own zone.
   zones: []
-  # What the node may use; leave room for compaction below the volume's size.
-  capacity: 900 GiB
+  # What the node may use; leave room for compaction below the volume's size. Empty: 88% of persistence.size.
+  capacity: ""
   segmentSize: 256 MiB
   persistence:
     size: 1Ti
@@ -86,14 +93,27 @@ storage:
   tolerations: []
   # Sections of storage.toml beyond what the chart sets, such as limits: {...}.
   config: {}
+  # As in a pod's spec. A value in `config` can name a variable as ${NAME}, or a file of a volume.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
-# The web console and the HTTP API: the Service RELEASE-outrider-console, HTTPS on port 9800. coordinator.config.console takes a
-# certificate and key that browsers trust.
+# The web console and the HTTP API: the Service RELEASE-outrider-console, HTTPS on port 9800.
 console:
   enabled: true
   # ClusterIP, NodePort or LoadBalancer.
   type: ClusterIP
   annotations: {}
+  # A Secret of type kubernetes.io/tls with a certificate that browsers trust; empty: each coordinator's own.
+  tlsSecret: ""
+  ingress:
+    enabled: false
+    className: ""
+    host: ""
+    # The Ingress's own certificate; empty: console.tlsSecret.
+    tlsSecret: ""
+    # The pods speak HTTPS only, which most controllers learn from an annotation.
+    annotations: {}
 
 # The first layout of the fabric.
 layout:

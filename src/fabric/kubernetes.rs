@@ -124,7 +124,7 @@ impl Kubernetes {
                 "Secret {name} exists, but Secret {} with the keys of its fabric does not; nothing was made",
                 self.secret
             ))
-            .hint("If these Secrets are your own, set the chart's value `fabric` to the id of their fabric. Otherwise install under another name."));
+            .hint("If these Secrets are your own, set the chart's value `fabric` to the id of their fabric. If they belong to another release, give this one its own name and its own `coordinator.kekSecret.name`."));
         }
         for pod in self.coordinators.iter().chain(&self.storage) {
             let claim = format!("{VOLUME}-{}", pod.name);

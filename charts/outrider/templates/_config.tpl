@@ -34,6 +34,11 @@
 {{/* A value in TOML. YAML numbers arrive as floats, TOML tells 3 from 3.0. */}}
 {{- define "outrider.toml.value" -}}
 {{- if kindIs "string" . -}}{{ . | toJson }}
+{{- else if kindIs "slice" . -}}
+[{{ range $i, $item := . }}{{ if $i }}, {{ end }}{{ include "outrider.toml.value" $item }}{{ end }}]
+{{- else if kindIs "map" . -}}
+{{- $table := . -}}
+{ {{ range $i, $key := keys . | sortAlpha }}{{ if $i }}, {{ end }}{{ toJson $key }} = {{ include "outrider.toml.value" (get $table $key) }}{{ end }} }
 {{- else if and (kindIs "float64" .) (eq (float64 (int64 .)) .) -}}{{ int64 . }}
 {{- else -}}{{ . }}
 {{- end -}}
@@ -78,6 +83,9 @@ observability = "0.0.0.0:{{ include "outrider.port" "observability" }}"
 {{- if eq (index . 1) "coordinator" -}}
 {{- $layout := $root.Values.layout -}}
 {{- $console := ternary (dict "listen" (printf "0.0.0.0:%s" (include "outrider.port" "console"))) (dict "enabled" false) $root.Values.console.enabled -}}
+{{- if and $root.Values.console.enabled $root.Values.console.tlsSecret -}}
+{{- $console = merge $console (dict "certificate" "/etc/outrider/console/tls.crt" "key" "/etc/outrider/console/tls.key") -}}
+{{- end -}}
 {{- $_ := set $sections "console" $console -}}
 {{- $_ := set $sections "storage" (dict "nodes" (int $root.Values.storage.replicas) "pg_count" (int $layout.pgCount) "replicas" (int $layout.replicas) "min_durable" (int $layout.minDurable)) -}}
 {{- end -}}
@@ -100,6 +108,18 @@ members = [
 {{- include "outrider.config.sections" . }}
 {{- end -}}
 
+{{/* Bytes of a Kubernetes quantity, such as 1.5Ti. */}}
+{{- define "outrider.bytes" -}}
+{{- $number := regexFind "^[0-9.]+" . -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 -}}
+{{- mulf $number (get $units (trimPrefix $number .)) | int64 -}}
+{{- end -}}
+
+{{/* What a storage node may use of a volume of this size: 900 GiB of each TiB. The rest is for the index and for compaction. */}}
+{{- define "outrider.capacity" -}}
+{{- div (mul (div (include "outrider.bytes" . | int64) 1048576) 900) 1024 }} MiB
+{{- end -}}
+
 {{/* storage.toml of one storage node. Takes (list $ "storage" ordinal). */}}
 {{- define "outrider.config.storage" -}}
 {{- $root := index . 0 -}}
@@ -117,7 +137,7 @@ zone = {{ index $zones (mod $ordinal (len $zones)) | quote }}
 {{- else }}
 zone = "{{ include "outrider.set" . }}-{{ $ordinal }}"
 {{- end }}
-capacity = {{ $root.Values.storage.capacity | quote }}
+capacity = {{ default (include "outrider.capacity" $root.Values.storage.persistence.size) $root.Values.storage.capacity | quote }}
 segment_size = {{ $root.Values.storage.segmentSize | quote }}
 ready_after_catch_up = true
 {{- include "outrider.config.sections" . }}

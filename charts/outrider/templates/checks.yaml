@@ -23,3 +23,17 @@
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- /* Changes of what is installed. Tools that only render the chart cannot see it. */ -}}
+{{- range $role := list "coordinator" "storage" -}}
+{{- $values := index $.Values $role -}}
+{{- $set := include "outrider.set" (list $ $role) -}}
+{{- with (lookup "apps/v1" "StatefulSet" $.Release.Namespace $set).spec -}}
+{{- if and (eq $role "coordinator") (not (has (int .replicas) (list 0 (int $values.replicas)))) (ne (int $values.confirmReplicas) (int $values.replicas)) -}}
+{{- fail (printf "coordinator.replicas would change from %d to %d, but pods do not join or leave Raft by themselves, and the fabric could lose its quorum; nothing was changed. Follow \"Changing the number of coordinators\" in docs/operations/kubernetes.md" (int .replicas) (int $values.replicas)) -}}
+{{- end -}}
+{{- $size := (index .volumeClaimTemplates 0).spec.resources.requests.storage | toString -}}
+{{- if ne (include "outrider.bytes" $size) (include "outrider.bytes" $values.persistence.size) -}}
+{{- fail (printf "%s.persistence.size would change from %s to %s, which Kubernetes refuses for a StatefulSet; nothing was changed. Resize its volume claims, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods, and upgrade again" $role $size $values.persistence.size $.Release.Namespace $set) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

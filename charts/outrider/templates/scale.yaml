@@ -1,7 +1,7 @@
-{{- /* Drains storage pods before an upgrade removes them, and gives added ones their share. */}}
+{{- /* Drains storage pods before an upgrade or a rollback removes them, and gives added ones their share. */}}
 {{- /* `--reuse-values` brings no defaults for keys that the installed release lacks. */}}
 {{- $scaling := default (dict "enabled" true) .Values.storage.scaling }}
-{{- if and .Release.IsUpgrade $scaling.enabled }}
+{{- if $scaling.enabled }}
 {{- $set := include "outrider.set" (list . "storage") }}
 {{- $to := int .Values.storage.replicas }}
 {{- /* 0 if the StatefulSet cannot be seen; both Jobs run then. */}}
@@ -10,8 +10,16 @@
 {{- if and (lt $to $from) (not $secret) }}
 {{- fail "fewer storage pods need a drain: name an operator's identity in storage.scaling.operatorSecret, or run `outrider storage scale in` and set storage.scaling.enabled=false" }}
 {{- end }}
-{{- range $way, $needed := dict "in" (or (eq $from 0) (lt $to $from)) "out" (gt $to $from) }}
-{{- if and $needed $secret }}
+{{- /* A rollback runs the hooks of the revision that it returns to, so every revision has one. */}}
+{{- $hooks := dict "in" "pre-rollback" }}
+{{- if and .Release.IsUpgrade (or (eq $from 0) (lt $to $from)) }}
+{{- $_ := set $hooks "in" "pre-rollback,pre-upgrade" }}
+{{- end }}
+{{- if and .Release.IsUpgrade (gt $to $from) }}
+{{- $_ := set $hooks "out" "post-upgrade" }}
+{{- end }}
+{{- range $way, $hook := $hooks }}
+{{- if $secret }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -21,7 +29,7 @@ metadata:
   labels:
     {{- include "outrider.labels" (list $ "scale") | nindent 4 }}
   annotations:
-    helm.sh/hook: {{ ternary "pre-upgrade" "post-upgrade" (eq $way "in") }}
+    helm.sh/hook: {{ $hook }}
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:

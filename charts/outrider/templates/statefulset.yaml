@@ -1,6 +1,7 @@
 {{- range $role := list "coordinator" "storage" }}
 {{- $values := index $.Values $role }}
 {{- $set := include "outrider.set" (list $ $role) }}
+{{- $certificate := and (eq $role "coordinator") $.Values.console.enabled $.Values.console.tlsSecret }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -14,6 +15,8 @@ spec:
   serviceName: {{ $set }}
   # Members of a Raft group need each other to become ready: start together, update one by one.
   podManagementPolicy: Parallel
+  # Longer than cluster DNS caches an address (30 s), so that all others have reached a restarted pod before the next one stops.
+  minReadySeconds: 35
   updateStrategy:
     type: RollingUpdate
   selector:
@@ -24,8 +27,9 @@ spec:
       labels:
         {{- include "outrider.labels" (list $ $role) | nindent 8 }}
       annotations:
-        {{- /* The first pod's file and the zones stand for all, so that a new pod restarts no other. */}}
-        checksum/config: {{ printf "%s%s" (include (printf "outrider.config.%s" $role) (list $ $role 0)) (toJson $values.zones) | sha256sum }}
+        {{- /* The first pod's file and the zones stand for all, so that a new pod restarts no other. The number of storage nodes counts only for the first layout. */}}
+        {{- $config := regexReplaceAll "(?m)^nodes = .*$" (include (printf "outrider.config.%s" $role) (list $ $role 0)) "" }}
+        checksum/config: {{ printf "%s%s" $config (toJson $values.zones) | sha256sum }}
         {{- with $.Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -116,6 +120,9 @@ spec:
                 fieldRef:
                   fieldPath: status.hostIP
             {{- end }}
+            {{- with $values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - name: fabric
               containerPort: {{ include "outrider.port" $role }}
@@ -168,6 +175,14 @@ spec:
             {{- end }}
             - name: data
               mountPath: /var/lib/outrider
+            {{- if $certificate }}
+            - name: console
+              mountPath: /etc/outrider/console
+              readOnly: true
+            {{- end }}
+            {{- with $values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: config
           configMap:
@@ -201,6 +216,15 @@ spec:
             defaultMode: 0440
             items:
               - {key: {{ $values.kekSecret.key }}, path: kek}
+        {{- end }}
+        {{- with $certificate }}
+        - name: console
+          secret:
+            secretName: {{ . }}
+            defaultMode: 0440
+        {{- end }}
+        {{- with $values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   # A pod that is deleted leaves its data; only a person removes a claim.
   persistentVolumeClaimRetentionPolicy:

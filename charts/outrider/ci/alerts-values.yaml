@@ -1,0 +1,35 @@
+coordinator:
+  config:
+    alerts:
+      quiet: ["22:00-06:00", "sat,sun"]
+      mail:
+        server: smtp.example.com:587
+        from: outrider@example.com
+        to: [admins@example.com]
+        user: outrider
+        password_file: /etc/outrider/secrets/mail-password
+      webhooks:
+        - {url: "${CHAT_WEBHOOK}", form: teams}
+    console:
+      openid:
+        issuer: https://login.example.com
+        client_id: outrider
+        client_secret_file: /etc/outrider/secrets/openid-secret
+        roles: {admin: [backup-admins], restore-operator: ["Help Desk"]}
+  extraEnv:
+    - name: CHAT_WEBHOOK
+      valueFrom: {secretKeyRef: {name: outrider-settings, key: chat-webhook}}
+  extraVolumes:
+    - name: secrets
+      secret: {secretName: outrider-settings, defaultMode: 0440}
+  extraVolumeMounts:
+    - {name: secrets, mountPath: /etc/outrider/secrets, readOnly: true}
+console:
+  tlsSecret: outrider-console-tls
+  ingress:
+    enabled: true
+    className: nginx
+    host: backup.example.com
+    annotations: {nginx.ingress.kubernetes.io/backend-protocol: HTTPS}
+storage:
+  persistence: {size: 50Gi}
