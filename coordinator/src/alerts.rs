@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `news` | determines which alarms a receiver has not been sent yet, and writes the text; pure |
 //! | `pace` | decides when: at once, together, after the quiet hours, or as a regular report; pure |
-//! | `receiver` | the receivers, by mail or webhook |
+//! | `receiver` | the receivers: each mail address and each webhook |
 //! | `restores` | reports restores that have ended |
 //! | `mail`, `webhook` | deliver the notifications |
 
@@ -28,7 +28,7 @@ use outrider_process::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use crate::alarms::{Alarm, Code};
-use crate::config::AlertsConfig;
+use crate::config::{AlertsConfig, ProxyConfig};
 use crate::leader::Leader;
 use crate::schedule::protection::Condition;
 use crate::state::Change;
@@ -36,8 +36,8 @@ use crate::state::alerts::Sent;
 use crate::state::jobs::Jobs;
 use news::{Message, Standing};
 pub(crate) use pace::Pace;
-use receiver::Receiver;
 pub(crate) use receiver::all as receivers;
+use receiver::{NotSent, Receiver};
 
 /// Interval between two checks of the alarms.
 const LOOK: Duration = Duration::from_secs(2);
@@ -51,6 +51,7 @@ const TEST: Duration = Duration::from_secs(15);
 pub(crate) struct Alerts {
     pub(crate) leader: Arc<Leader>,
     pub(crate) config: AlertsConfig,
+    pub(crate) proxy: ProxyConfig,
 }
 
 struct Line {
@@ -96,23 +97,22 @@ impl Alerts {
                 continue;
             }
             standing.look(self.leader.alarms(), self.leader.member().clock().monotonic());
-            for line in &mut lines {
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    () = self.send(line, &standing, &pace) => {}
-                }
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    () = self.report(line, &pace, began_ms) => {}
-                }
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    () = self.report_restores(line, began_ms) => {}
-                }
+            // Receivers are served at the same time, so that one that hangs does not delay the others.
+            let rounds: Vec<_> =
+                lines.iter_mut().map(|line| self.serve(line, &standing, &pace, began_ms)).collect();
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = futures::future::join_all(rounds) => {}
             }
             let failures = lines.iter().filter_map(|line| line.failure.clone()).collect();
             self.leader.board().set("alerts", failures);
         }
+    }
+
+    async fn serve(&self, line: &mut Line, standing: &Standing, pace: &Pace, began_ms: u64) {
+        self.send(line, standing, pace).await;
+        self.report(line, pace, began_ms).await;
+        self.report_restores(line, began_ms).await;
     }
 
     /// Sends the regular report if it is due. The state records when it was sent last.
@@ -143,8 +143,8 @@ impl Alerts {
 
     /// Sends a message and records `sent` in the state. Returns whether the receiver accepted it.
     async fn deliver(&self, line: &mut Line, message: &Message, sent: Sent) -> bool {
-        if let Err(reason) = line.receiver.send(message).await {
-            self.failed(line, &reason);
+        if let Err(failure) = line.receiver.send(message, &self.proxy).await {
+            self.failed(line, &failure);
             return false;
         }
         line.backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
@@ -156,10 +156,11 @@ impl Alerts {
         true
     }
 
-    fn failed(&self, line: &mut Line, reason: &str) {
-        let name = line.receiver.name();
+    fn failed(&self, line: &mut Line, failure: &NotSent) {
+        let (name, reason) = (line.receiver.name(), failure.to_string());
+        let pause = failure.retry_after.unwrap_or_else(|| line.backoff.next_wait());
         tracing::warn!(reason, receiver = name, "a message about alarms was not sent");
-        line.not_before = self.leader.member().clock().monotonic() + line.backoff.next_wait();
+        line.not_before = self.leader.member().clock().monotonic() + pause;
         line.failure = Some(Alarm::new(
             Code::AlertsFailing,
             format!("receiver/{name}"),
@@ -209,10 +210,15 @@ fn until(record: String, unix_ms: u64) -> Sent {
 
 /// Sends a test notification to each receiver. Returns the receivers' names, with the error if it
 /// failed.
-pub async fn test(config: &AlertsConfig, fabric: &str) -> Vec<(String, Result<(), String>)> {
+pub async fn test(
+    config: &AlertsConfig,
+    proxy: &ProxyConfig,
+    fabric: &str,
+) -> Vec<(String, Result<(), String>)> {
     let message = &Message::test(fabric);
     let results = receivers(config).into_iter().map(|receiver| async move {
-        let sent = tokio::time::timeout(TEST, receiver.send(message)).await;
+        let sent = tokio::time::timeout(TEST, receiver.send(message, proxy)).await;
+        let sent = sent.map(|sent| sent.map_err(|failure| failure.to_string()));
         let sent = sent.unwrap_or_else(|_| Err(format!("no answer within {} s", TEST.as_secs())));
         (receiver.name().to_owned(), sent)
     });

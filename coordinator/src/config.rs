@@ -12,12 +12,15 @@ use outrider_proto::ids::FabricId;
 use serde::Deserialize;
 
 use crate::alerts::Pace;
+use crate::outgoing::Proxy;
 
 mod alerts;
 mod console;
+mod proxy;
 
-pub use alerts::{AlertsConfig, Encryption, Form, MailConfig, WebhookConfig};
+pub use alerts::{AlertsConfig, Encryption, Form, MailConfig, OAuthConfig, WebhookConfig};
 pub use console::{ConsoleConfig, OpenIdConfig, PORT as CONSOLE_PORT};
+pub use proxy::ProxyConfig;
 
 /// The contents of `coordinator.toml`.
 #[derive(Debug, Clone, Deserialize)]
@@ -76,6 +79,9 @@ pub struct Config {
     /// Notifications about alarms.
     #[serde(default)]
     pub alerts: AlertsConfig,
+    /// The HTTP proxy for calls to other servers.
+    #[serde(default)]
+    pub proxy: ProxyConfig,
     /// Address for metrics and health checks over plain HTTP.
     pub observability: Option<SocketAddr>,
     /// Export of traces over OTLP.
@@ -392,6 +398,12 @@ pub enum ConfigConflict {
         /// What is wrong, as a clause.
         fault: String,
     },
+    /// The proxy's address is not understood.
+    #[error("{fault}")]
+    Proxy {
+        /// What is wrong and what to do.
+        fault: String,
+    },
     /// A limit is zero.
     #[error("[limits] would let nothing run: each limit of jobs and runs is at least 1")]
     Limits,
@@ -450,6 +462,12 @@ impl Config {
         }
         if let Err(error) = Pace::new(&self.alerts) {
             return Err(ConfigConflict::Alerts { fault: error.to_string() });
+        }
+        if let Some(fault) = self.alerts.mail.as_ref().and_then(MailConfig::fault) {
+            return Err(ConfigConflict::Alerts { fault: fault.to_owned() });
+        }
+        if let Some(url) = self.proxy.url.as_deref().filter(|url| !url.is_empty()) {
+            Proxy::parse(url).map_err(|fault| ConfigConflict::Proxy { fault })?;
         }
         if let Some(fault) = self.console.openid.as_ref().and_then(OpenIdConfig::fault) {
             return Err(ConfigConflict::OpenId { fault });

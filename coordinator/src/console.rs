@@ -54,7 +54,7 @@ use outrider_process::tasks::{TaskGroup, TaskSpawner};
 use tokio::net::TcpListener;
 
 use crate::api::operator::OperatorService;
-use crate::config::{AlertsConfig, OpenIdConfig};
+use crate::config::{AlertsConfig, OpenIdConfig, ProxyConfig};
 use crate::leader::Leader;
 use crate::state::State;
 
@@ -103,6 +103,7 @@ pub(crate) struct ConsoleSetup {
     pub(crate) alerts: AlertsConfig,
     pub(crate) kek: KeyEncryptionKey,
     pub(crate) provider: Option<OpenIdConfig>,
+    pub(crate) proxy: ProxyConfig,
 }
 
 /// What all calls share.
@@ -114,6 +115,7 @@ pub(crate) struct Console {
     shared: shared::Shared,
     growth: fabric::Growth,
     alerts: AlertsConfig,
+    proxy: ProxyConfig,
     files: files::Files,
     /// Seals second factors.
     kek: KeyEncryptionKey,
@@ -144,7 +146,10 @@ impl Console {
             alerts: setup.alerts,
             files,
             kek: setup.kek,
-            provider: setup.provider.map(provider::Provider::new),
+            provider: setup
+                .provider
+                .map(|config| provider::Provider::new(config, setup.proxy.clone())),
+            proxy: setup.proxy,
             line: pass::Line::default(),
             led_ms,
             tasks,

@@ -25,7 +25,7 @@
 //! | `sizing` | estimates the cost of a state of a given size |
 //! | `api` | the gRPC services, and who may call them |
 //! | `acting` | records who asked for a change, for the audit log |
-//! | `outgoing` | HTTP calls to webhooks and the identity provider |
+//! | `outgoing` | connections to other servers: proxy, trusted certificates, HTTP calls |
 //! | `scope` | confines people to the VMs of some groups; pure |
 //! | `passwords` | hashes users' passwords |
 //! | [`guest_files`] | how the console reads files of guests, which the program provides |

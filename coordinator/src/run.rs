@@ -231,7 +231,7 @@ async fn run_once(
     let failed: CancellationToken = CancellationToken::new();
     let (of_guests, own) = (Arc::clone(files), Arc::clone(&identity));
     let (provider, alerts) = (config.console.openid.clone(), config.alerts.clone());
-    let setup = ConsoleSetup { kek: kek.clone(), provider, alerts };
+    let setup = ConsoleSetup { kek: kek.clone(), provider, alerts, proxy: config.proxy.clone() };
     let site = Site::new(Arc::clone(&leader), of_guests, own, setup, group.spawner());
     let served = serve(&leader, &enroller, &identity, &site, listener, &group, failed.clone())?;
     let (start_error, mut start_failed) = oneshot::channel();
@@ -294,7 +294,11 @@ async fn run_once(
         }
     }
     {
-        let alerts = Alerts { leader: Arc::clone(&leader), config: config.alerts.clone() };
+        let alerts = Alerts {
+            leader: Arc::clone(&leader),
+            config: config.alerts.clone(),
+            proxy: config.proxy.clone(),
+        };
         group.spawn_critical("alerts", alerts.run(group.token()));
     }
     {

@@ -182,8 +182,12 @@ async fn add(args: Add, json: bool) -> Done {
 
 async fn test_alerts(args: &TestAlerts, json: bool) -> Done {
     let config: outrider_coordinator::Config = outrider_process::config::load(&args.config)?;
-    let results =
-        outrider_coordinator::alerts::test(&config.alerts, &config.fabric.to_string()).await;
+    let results = outrider_coordinator::alerts::test(
+        &config.alerts,
+        &config.proxy,
+        &config.fabric.to_string(),
+    )
+    .await;
     if results.is_empty() {
         return Err(Failure::refused(format!("{} has no receivers", args.config.display())).hint(
             "Add `mail` or `webhooks` to [alerts]; docs/operations/alarms.md has examples.",

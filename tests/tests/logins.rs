@@ -130,7 +130,7 @@ async fn with_provider(provider: &Provider) -> (Fabric, SocketAddr) {
     std::fs::write(&file, format!("{SECRET}\n")).expect("written");
     let coordinator_settings = format!(
         "[console]\nlisten = \"127.0.0.1:0\"\n[console.openid]\nname = \"Test SSO\"\nissuer = {:?}\nclient_id = {CLIENT:?}\n\
-         client_secret_file = {file:?}\nroles = {{ viewer = [\"staff\"], admin = [\"backup\"] }}\n",
+         client_secret_file = {file:?}\ntrusted_audiences = [\"partner\"]\nroles = {{ viewer = [\"staff\"], admin = [\"backup\"] }}\n",
         provider.issuer()
     );
     let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
@@ -203,6 +203,48 @@ async fn an_identity_provider_lets_in_whom_it_proves_with_the_role_of_their_grou
         assert!(answer.status >= 400 && refusal(&answer).contains(why), "{why}: {answer:?}");
         assert!(!answer.text.contains("__Host-outrider="), "no session: {answer:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_copes_with_rotated_keys_several_audiences_and_too_many_groups() {
+    let provider = Provider::start();
+    let (fabric, address) = with_provider(&provider).await;
+    let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));
+    user(&fabric, "root", "admin").await;
+    let log_in = |groups: Value, lies: Value| {
+        provider.next(Next { lies, ..Next::of("7", "ann", groups) });
+        by_provider(&stranger, |_| ())
+    };
+    let assert_admin = |lies: Value| {
+        let answer = log_in(json!(["backup"]), lies);
+        assert_eq!(answer.json()["session"]["role"], "admin", "{answer:?}");
+    };
+    assert_admin(json!({ "email_verified": "true", "updated_at": "2026-01-02T03:04:05Z" }));
+    // The second rotation keeps the id of the key.
+    for id in [2, 2] {
+        provider.rotate_key(id);
+        assert_admin(json!({}));
+    }
+
+    assert_admin(json!({ "aud": ["project", CLIENT], "azp": CLIENT }));
+    assert_admin(json!({ "aud": ["partner", CLIENT] }));
+    for lies in [
+        json!({ "aud": ["project", CLIENT], "azp": "project" }),
+        json!({ "aud": ["project", "partner"], "azp": CLIENT }),
+    ] {
+        let answer = log_in(json!(["backup"]), lies);
+        assert!(refusal(&answer).contains("audience"), "{answer:?}");
+    }
+
+    let endpoint = format!("{}/v1.0/users/7/getMemberObjects", provider.issuer());
+    let overage = json!({
+        "groups": null, "_claim_names": { "groups": "src1" },
+        "_claim_sources": { "src1": { "endpoint": endpoint } },
+    });
+    assert_admin(overage.clone());
+    let answer = log_in(Value::Null, overage);
+    assert!(refusal(&answer).contains("more groups than fit"), "{answer:?}");
+    assert!(answer.text.contains("403") && answer.text.contains("User.Read"), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,6 +4,7 @@
 mod judges;
 mod lab_world;
 
+mod alert_delivery;
 mod alerts;
 mod backup_with_lab;
 mod bandwidth;

@@ -1,74 +1,133 @@
 //! Sends notifications by SMTP.
 
+mod connection;
+mod oauth;
+
+use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
-use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
-use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use lettre::transport::smtp::Error as SmtpError;
+use lettre::transport::smtp::authentication::{Credentials, Mechanism};
+use lettre::transport::smtp::client::AsyncSmtpConnection;
+use lettre::transport::smtp::commands::Auth;
+use outrider_proto::ids::SessionId;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::news::Message;
-use crate::config::{Encryption, MailConfig};
-use crate::outgoing::read;
+use super::receiver::NotSent;
+use crate::config::{MailConfig, ProxyConfig};
+use crate::outgoing::read_secret;
 
-fn address(text: &str) -> Result<Mailbox, String> {
+/// Microsoft 365 allows a mailbox three connections at a time.
+const MAX_CONNECTIONS: usize = 3;
+
+/// The mail server, shared by all recipients.
+pub(super) struct Mailer {
+    config: MailConfig,
+    tokens: oauth::TokenCache,
+    connections: Semaphore,
+}
+
+fn mailbox(text: &str) -> Result<Mailbox, String> {
     text.parse().map_err(|e| format!("{text:?} is not a mail address: {e}"))
 }
 
-/// Host and port of the mail server. The default port depends on the encryption.
-fn server(config: &MailConfig) -> Result<(&str, u16), String> {
-    let usual = match config.encryption {
-        Encryption::Starttls => 587,
-        Encryption::Tls => 465,
-        Encryption::None => 25,
-    };
-    match config.server.rsplit_once(':') {
-        Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
-            let port = port.parse().map_err(|_| format!("{port:?} is not a port"))?;
-            Ok((host.trim_matches(['[', ']']), port))
-        }
-        _ => Ok((&config.server, usual)),
+impl Mailer {
+    pub(super) fn new(config: MailConfig) -> Self {
+        let connections = Semaphore::new(MAX_CONNECTIONS);
+        Self { config, tokens: oauth::TokenCache::default(), connections }
     }
-}
 
-fn tls(config: &MailConfig, host: &str) -> Result<Tls, String> {
-    if config.encryption == Encryption::None {
-        return Ok(Tls::None);
+    /// Waits until another connection may be opened.
+    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        self.connections.acquire().await.ok()
     }
-    let mut parameters = TlsParameters::builder(host.to_owned());
-    if let Some(path) = &config.ca_file {
-        let certificate = Certificate::from_pem(&read(path)?).map_err(|e| e.to_string())?;
-        parameters = parameters.add_root_certificate(certificate);
-    }
-    let parameters = parameters.build().map_err(|e| e.to_string())?;
-    Ok(match config.encryption {
-        Encryption::Tls => Tls::Wrapper(parameters),
-        _ => Tls::Required(parameters),
-    })
-}
 
-pub(super) async fn send(config: &MailConfig, message: &Message) -> Result<(), String> {
-    let mut mail = lettre::Message::builder()
-        .from(address(&config.from)?)
-        .subject(&message.subject)
-        .header(ContentType::TEXT_PLAIN);
-    for to in &config.to {
-        mail = mail.to(address(to)?);
-    }
-    let mail = mail.body(message.text.clone()).map_err(|e| e.to_string())?;
-    let (host, port) = server(config)?;
-    let mut transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host)
-        .port(port)
-        .tls(tls(config, host)?);
-    if let Some(user) = &config.user {
-        let password = match &config.password_file {
-            Some(path) => String::from_utf8_lossy(&read(path)?).trim_end().to_owned(),
-            None => String::new(),
+    /// Sends the message to one recipient.
+    pub(super) async fn send(
+        &self,
+        to: &str,
+        message: &Message,
+        proxy: &ProxyConfig,
+    ) -> Result<(), NotSent> {
+        let mail = self.compose(mailbox(to)?.email, message)?;
+        let token = match &self.config.oauth {
+            Some(oauth) => {
+                Some(self.tokens.get(oauth, self.config.ca_file.as_deref(), proxy).await?)
+            }
+            None => None,
         };
-        transport = transport.credentials(Credentials::new(user.clone(), password));
+        let server = &self.config.server;
+        let failed = |why| format!("{server} did not take it: {why}");
+        let mut connection = connection::open(&self.config, proxy).await.map_err(failed)?;
+        if let Err(why) = self.log_in(&mut connection, token, mail.envelope().from()).await {
+            self.tokens.forget().await;
+            return Err(format!("the login at {server} failed: {why}").into());
+        }
+        let sent = connection.send(mail.envelope(), &mail.formatted()).await;
+        sent.map_err(|error| failed(error.to_string()))?;
+        // The mail is accepted, so a server that is slow to say goodbye must not fail it.
+        let _ = tokio::time::timeout(connection::QUIT_TIMEOUT, connection.quit()).await;
+        Ok(())
     }
-    let sent = transport.build().send(mail).await;
-    sent.map(drop).map_err(|e| {
-        let cause = std::error::Error::source(&e).map(|e| format!(": {e}")).unwrap_or_default();
-        format!("{host}:{port} did not take it: {e}{cause}")
-    })
+
+    /// The header names all recipients, so that each knows who else is told. The envelope names one.
+    fn compose(&self, to: Address, message: &Message) -> Result<lettre::Message, String> {
+        let from = mailbox(&self.config.from)?;
+        let envelope = lettre::address::Envelope::new(Some(from.email.clone()), vec![to]);
+        // Gmail refuses mail without an id, and relays add none.
+        let domain = Some(from.email.domain()).filter(|domain| domain.is_ascii());
+        let id = format!("<{}@{}>", SessionId::random(), domain.unwrap_or("outrider.invalid"));
+        let mut mail = lettre::Message::builder()
+            .envelope(envelope.map_err(|e| e.to_string())?)
+            .message_id(Some(id))
+            .from(from)
+            .subject(&message.subject)
+            .header(ContentType::TEXT_PLAIN);
+        for to in self.config.to.iter().filter_map(|to| mailbox(to).ok()) {
+            mail = mail.to(to);
+        }
+        mail.body(message.text.clone()).map_err(|e| e.to_string())
+    }
+
+    async fn log_in(
+        &self,
+        connection: &mut AsyncSmtpConnection,
+        token: Option<String>,
+        sender: Option<&Address>,
+    ) -> Result<(), String> {
+        const BY_PASSWORD: [Mechanism; 2] = [Mechanism::Plain, Mechanism::Login];
+        let user = self.config.user.clone();
+        let offered = connection.server_info();
+        let has_oauth = offered.supports_auth_mechanism(Mechanism::Xoauth2);
+        let result = match (token, user) {
+            (Some(_), _) if !has_oauth => return Err("the server does not offer XOAUTH2".into()),
+            (Some(token), user) => {
+                let user = user.or(sender.map(Address::to_string)).unwrap_or_default();
+                xoauth2(connection, Credentials::new(user, token)).await
+            }
+            (None, None) => return Ok(()),
+            (None, Some(_)) if has_oauth && offered.get_auth_mechanism(&BY_PASSWORD).is_none() => {
+                return Err("the server takes no passwords: set `oauth` in [alerts.mail]".into());
+            }
+            (None, Some(user)) => {
+                let password = self.config.password_file.as_deref().map(read_secret).transpose()?;
+                let credentials = Credentials::new(user, password.unwrap_or_default());
+                connection.auth(&BY_PASSWORD, &credentials).await.map(drop)
+            }
+        };
+        result.map_err(|error| error.to_string())
+    }
+}
+
+async fn xoauth2(
+    connection: &mut AsyncSmtpConnection,
+    credentials: Credentials,
+) -> Result<(), SmtpError> {
+    let response = connection.command(Auth::new(Mechanism::Xoauth2, credentials, None)?).await?;
+    // Gmail refuses a token with a challenge, and gives its reason after an empty line.
+    if response.has_code(334) {
+        connection.command("\r\n").await?;
+    }
+    Ok(())
 }

@@ -1,11 +1,17 @@
 //! The receivers of notifications.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::Response;
+
+use super::mail::Mailer;
 use super::news::Message;
-use super::{mail, webhook};
-use crate::config::{AlertsConfig, MailConfig, WebhookConfig};
+use super::webhook;
+use crate::config::{AlertsConfig, ProxyConfig, WebhookConfig};
+use crate::outgoing::retry_after;
 
 /// Time limit for sending a notification. It is retried later.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -19,16 +25,49 @@ pub(crate) struct Receiver {
 }
 
 enum Way {
-    Mail(MailConfig),
+    Mail { mailer: Arc<Mailer>, to: String },
     Webhook(WebhookConfig),
+}
+
+/// Why a receiver did not accept a notification.
+#[derive(Debug)]
+pub(super) struct NotSent {
+    /// A clause.
+    reason: String,
+    /// The pause that the server asks for.
+    pub(super) retry_after: Option<Duration>,
+}
+
+impl NotSent {
+    /// A failure with the pause that this response asks for.
+    pub(super) fn after(response: &Response<Vec<u8>>, reason: String) -> Self {
+        Self { reason, retry_after: retry_after(response.headers()) }
+    }
+}
+
+impl From<String> for NotSent {
+    fn from(reason: String) -> Self {
+        Self { reason, retry_after: None }
+    }
+}
+
+impl fmt::Display for NotSent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        self.retry_after.map_or(Ok(()), |pause| write!(f, " (retry after {} s)", pause.as_secs()))
+    }
 }
 
 /// All receivers in the configuration.
 pub(crate) fn all(config: &AlertsConfig) -> Vec<Receiver> {
-    let mail = config.mail.iter().map(|mail| Receiver {
-        name: format!("mail to {}", mail.to.join(", ")),
-        only: mail.only.clone(),
-        way: Way::Mail(mail.clone()),
+    // Each address is a receiver, so that one that is refused is named and retried by itself.
+    let mail = config.mail.iter().flat_map(|mail| {
+        let mailer = Arc::new(Mailer::new(mail.clone()));
+        mail.to.iter().map(move |to| Receiver {
+            name: format!("mail to {to}"),
+            only: mail.only.clone(),
+            way: Way::Mail { mailer: Arc::clone(&mailer), to: to.clone() },
+        })
     });
     let webhooks = config.webhooks.iter().map(|hook| Receiver {
         // Omit the URL's path, because it is often a secret.
@@ -67,15 +106,17 @@ impl Receiver {
         self.only.is_empty() || self.only.iter().any(fits)
     }
 
-    /// Sends a notification. The error is a clause that says why it was not accepted.
-    pub(super) async fn send(&self, message: &Message) -> Result<(), String> {
-        let sending = async {
-            match &self.way {
-                Way::Mail(config) => mail::send(config, message).await,
-                Way::Webhook(config) => webhook::send(config, message).await,
+    pub(super) async fn send(&self, message: &Message, proxy: &ProxyConfig) -> Result<(), NotSent> {
+        let sent = match &self.way {
+            Way::Mail { mailer, to } => {
+                let _turn = mailer.turn().await;
+                tokio::time::timeout(PATIENCE, Box::pin(mailer.send(to, message, proxy))).await
+            }
+            Way::Webhook(config) => {
+                tokio::time::timeout(PATIENCE, Box::pin(webhook::send(config, message, proxy)))
+                    .await
             }
         };
-        let late = || format!("no answer within {} s", PATIENCE.as_secs());
-        tokio::time::timeout(PATIENCE, sending).await.unwrap_or_else(|_| Err(late()))
+        sent.unwrap_or_else(|_| Err(format!("no answer within {} s", PATIENCE.as_secs()).into()))
     }
 }

@@ -59,8 +59,12 @@ pub struct MailConfig {
     pub user: Option<String>,
     /// File with the login password.
     pub password_file: Option<PathBuf>,
-    /// Certificates that may sign the server's certificate, PEM. Defaults to those that browsers
-    /// trust.
+    /// Login with an OAuth 2.0 access token (XOAUTH2) instead of a password.
+    pub oauth: Option<OAuthConfig>,
+    /// Whether the server is reached through a tunnel of the HTTP proxy.
+    #[serde(default)]
+    pub use_proxy: bool,
+    /// CA certificates, PEM or DER, that are trusted besides the system's.
     pub ca_file: Option<PathBuf>,
     /// Sender address.
     pub from: String,
@@ -69,6 +73,38 @@ pub struct MailConfig {
     /// Alarms that are sent: codes, or their beginnings with `*`. Empty: all.
     #[serde(default)]
     pub only: Vec<String>,
+}
+
+impl MailConfig {
+    /// What is wrong with the login settings, as a clause.
+    pub(super) fn fault(&self) -> Option<&'static str> {
+        let oauth = self.oauth.as_ref()?;
+        if self.password_file.is_some() {
+            Some("`mail` has both `password_file` and `oauth`; remove one")
+        } else if !oauth.token_url.parse().is_ok_and(|url| crate::outgoing::is_confidential(&url)) {
+            Some("`token_url` must be an address that begins with https://")
+        } else if oauth.client_secret_file.is_none() && oauth.refresh_token_file.is_none() {
+            Some("`oauth` needs `client_secret_file`, `refresh_token_file`, or both")
+        } else {
+            None
+        }
+    }
+}
+
+/// Where and how the access tokens for a mail server are requested.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OAuthConfig {
+    /// The provider's token endpoint.
+    pub token_url: String,
+    /// The application's id at the provider.
+    pub client_id: String,
+    /// File with the application's secret.
+    pub client_secret_file: Option<PathBuf>,
+    /// File with a user's refresh token. Without it, the client credentials grant is used.
+    pub refresh_token_file: Option<PathBuf>,
+    /// Scopes to request, separated by spaces.
+    pub scope: Option<String>,
 }
 
 /// How a connection to a mail server is protected.
@@ -114,7 +150,6 @@ pub struct WebhookConfig {
     pub only: Vec<String>,
     /// File with the key that signs the notifications. Without it they are not signed.
     pub secret_file: Option<PathBuf>,
-    /// Certificates that may sign the server's certificate, PEM. Defaults to those that browsers
-    /// trust.
+    /// CA certificates, PEM or DER, that are trusted instead of the system's.
     pub ca_file: Option<PathBuf>,
 }

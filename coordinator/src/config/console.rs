@@ -38,9 +38,10 @@ pub struct OpenIdConfig {
     pub client_id: String,
     /// File with the console's secret at the provider. Without it, PKCE alone protects the exchange.
     pub client_secret_file: Option<PathBuf>,
-    /// Certificates that may sign the provider's certificate, PEM. Defaults to those that browsers
-    /// trust.
+    /// CA certificates, PEM or DER, that are trusted instead of the system's.
     pub ca_file: Option<PathBuf>,
+    /// Other audiences that an ID token may have although its `azp` does not name the console.
+    pub trusted_audiences: Vec<String>,
     /// The provider's name on the login page.
     pub name: String,
     /// What the console asks for besides `openid`.
@@ -60,6 +61,7 @@ impl Default for OpenIdConfig {
             client_id: String::new(),
             client_secret_file: None,
             ca_file: None,
+            trusted_audiences: Vec::new(),
             name: "single sign-on".to_owned(),
             scopes: vec!["profile".to_owned()],
             name_claim: "preferred_username".to_owned(),

@@ -28,8 +28,12 @@ pub(super) async fn test(call: Call) -> Answer {
         .hint("Add `mail` or `webhooks` under [alerts] in coordinator.toml, and restart it."));
     }
     console.operator.note("send test alert", "").await?;
-    let results =
-        alerts::test(&console.alerts, &console.leader.settings().fabric.to_string()).await;
+    let results = alerts::test(
+        &console.alerts,
+        &console.proxy,
+        &console.leader.settings().fabric.to_string(),
+    )
+    .await;
     let results =
         results.into_iter().map(|(name, sent)| json!({ "name": name, "error": sent.err() }));
     Ok(json_of(json!({ "receivers": results.collect::<Vec<_>>() })))

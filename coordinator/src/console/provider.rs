@@ -4,24 +4,29 @@
 //! with a random secret, from which state, nonce and PKCE verifier are derived. So any coordinator
 //! can end a login that another one began.
 
+mod overage;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreIdToken, CoreProviderMetadata};
+use openidconnect::core::{
+    CoreAuthenticationFlow, CoreClient, CoreIdToken, CoreIdTokenClaims, CoreProviderMetadata,
+};
 use openidconnect::{
-    AccessTokenHash, AsyncHttpClient, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
-    EndpointMaybeSet, EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce,
-    OAuth2TokenResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope, TokenResponse,
+    AccessToken, AccessTokenHash, AsyncHttpClient, AuthorizationCode, ClaimsVerificationError,
+    ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet, EndpointSet, HttpRequest,
+    HttpResponse, IssuerUrl, Nonce, OAuth2TokenResponse, PkceCodeChallenge, PkceCodeVerifier,
+    RedirectUrl, Scope, TokenResponse,
 };
 use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
 use serde_json::Value;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::answer::Failure;
-use crate::config::OpenIdConfig;
-use crate::outgoing;
+use crate::config::{OpenIdConfig, ProxyConfig};
+use crate::outgoing::{self, Trust};
 use crate::state::people::{Subject, UserRole};
 
 /// Time limit for one half of a login. Members that forward a call wait a little longer.
@@ -44,6 +49,7 @@ type Client = CoreClient<
 /// The provider, with its description from the last login.
 pub(super) struct Provider {
     config: OpenIdConfig,
+    http: Http,
     room: Semaphore,
     known: Mutex<Option<(u64, CoreProviderMetadata)>>,
 }
@@ -59,6 +65,16 @@ pub(super) struct Person {
 /// Calls the provider.
 struct Http {
     ca_file: Option<PathBuf>,
+    proxy: ProxyConfig,
+}
+
+impl Http {
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, NoAnswer> {
+        let host = request.uri().host().unwrap_or_default().to_owned();
+        let trust = Trust::file_or_system(self.ca_file.as_deref());
+        let answer = outgoing::call(request, trust, &self.proxy).await;
+        answer.map_err(|why| NoAnswer(format!("{host} does not answer: {why}")))
+    }
 }
 
 /// Why a call to the provider failed.
@@ -71,10 +87,7 @@ impl<'c> AsyncHttpClient<'c> for Http {
     type Future = BoxFuture<'c, Result<HttpResponse, NoAnswer>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
-        let host = request.uri().host().unwrap_or_default().to_owned();
-        let answer = outgoing::call(request, self.ca_file.as_deref());
-        let failed = move |why| NoAnswer(format!("{host} does not answer: {why}"));
-        Box::pin(async move { answer.await.map_err(failed) })
+        Box::pin(self.send(request))
     }
 }
 
@@ -95,17 +108,14 @@ fn derived(purpose: &str, secret: &str) -> String {
 }
 
 impl Provider {
-    pub(super) fn new(config: OpenIdConfig) -> Self {
-        Self { config, room: Semaphore::new(LOGINS), known: Mutex::default() }
+    pub(super) fn new(config: OpenIdConfig, proxy: ProxyConfig) -> Self {
+        let http = Http { ca_file: config.ca_file.clone(), proxy };
+        Self { config, http, room: Semaphore::new(LOGINS), known: Mutex::default() }
     }
 
     /// The provider's name on the button.
     pub(super) fn name(&self) -> &str {
         &self.config.name
-    }
-
-    fn http(&self) -> Http {
-        Http { ca_file: self.config.ca_file.clone() }
     }
 
     async fn metadata(&self, now_ms: u64) -> Result<CoreProviderMetadata, Failure> {
@@ -117,9 +127,8 @@ impl Provider {
             return Ok(metadata.clone());
         }
         let issuer = IssuerUrl::new(self.config.issuer.clone()).map_err(failed)?;
-        let http = self.http();
         let asking: BoxFuture<'_, _> =
-            Box::pin(CoreProviderMetadata::discover_async(issuer, &http));
+            Box::pin(CoreProviderMetadata::discover_async(issuer, &self.http));
         let found = asking.await.map_err(|error| failed(chain(&error)))?;
         *known = Some((now_ms, found.clone()));
         Ok(found)
@@ -129,8 +138,8 @@ impl Provider {
     async fn client(&self, host: &str, now_ms: u64) -> Result<Client, Failure> {
         let secret = match &self.config.client_secret_file {
             Some(path) => {
-                let secret = outgoing::read(path).map_err(failed)?;
-                Some(ClientSecret::new(String::from_utf8_lossy(&secret).trim().to_owned()))
+                let secret = outgoing::read_secret(path).map_err(failed)?;
+                Some(ClientSecret::new(secret.trim().to_owned()))
             }
             None => None,
         };
@@ -190,33 +199,72 @@ impl Provider {
             return Err(failed("this browser did not begin this login").hint("Log in again."));
         }
         self.limited(async {
-            let client = self.client(host, now_ms).await?;
-            let http = self.http();
+            let mut client = self.client(host, now_ms).await?;
             let exchange = client
                 .exchange_code(AuthorizationCode::new(code))
                 .map_err(failed)?
                 .set_pkce_verifier(PkceCodeVerifier::new(derived("verifier", secret)));
-            let asking: BoxFuture<'_, _> = Box::pin(exchange.request_async(&http));
+            let asking: BoxFuture<'_, _> = Box::pin(exchange.request_async(&self.http));
             let tokens = asking.await.map_err(|error| failed(chain(&error)))?;
             let token = tokens.id_token().ok_or_else(|| failed("it sent no ID token"))?;
-            let verifier = client.id_token_verifier();
             let nonce = Nonce::new(derived("nonce", secret));
-            let claims = token.claims(&verifier, &nonce).map_err(|error| failed(chain(&error)))?;
-            if let Some(wanted) = claims.access_token_hash() {
-                let algorithm = token.signing_alg().map_err(failed)?;
-                let key = token.signing_key(&verifier).map_err(failed)?;
-                let found = AccessTokenHash::from_token(tokens.access_token(), algorithm, key);
-                if found.map_err(failed)? != *wanted {
-                    return Err(failed("its access token belongs to another login"));
-                }
+            if lacks_key(&client, token, &nonce) {
+                // The provider may have rotated its keys since they were fetched.
+                *self.known.lock().await = None;
+                client = self.client(host, now_ms).await?;
             }
-            let subject = Subject {
-                issuer: self.config.issuer.clone(),
-                id: claims.subject().as_str().to_owned(),
-            };
-            self.person(&payload(token)?, subject)
+            let subject = self.verify(&client, token, &nonce, tokens.access_token())?;
+            let (mut claims, claim) = (payload(token)?, self.config.role_claim.as_str());
+            if overage::omits(&claims, claim) {
+                let access_token = tokens.access_token().secret();
+                let groups = overage::groups(&self.http, &claims, claim, access_token).await;
+                claims[claim] = groups.map_err(|why| {
+                    failed(format!("you have more {claim} than fit into its token, and {why}")).hint(
+                        "An administrator adds \"User.Read\" to `scopes` in [console.openid], or uses app \
+                         roles with `role_claim = \"roles\"`.",
+                    )
+                })?;
+            }
+            self.person(&claims, subject)
         })
         .await
+    }
+
+    /// Verifies an ID token, and returns whom it is about.
+    fn verify(
+        &self,
+        client: &Client,
+        token: &CoreIdToken,
+        nonce: &Nonce,
+        access_token: &AccessToken,
+    ) -> Result<Subject, Failure> {
+        // The verifier requires the console among the audiences. The others are checked below.
+        let verifier = client.id_token_verifier().set_other_audience_verifier_fn(|_| true);
+        let claims = token.claims(&verifier, nonce).map_err(|error| failed(chain(&error)))?;
+        self.check_audiences(claims)?;
+        if let Some(wanted) = claims.access_token_hash() {
+            let algorithm = token.signing_alg().map_err(failed)?;
+            let key = token.signing_key(&verifier).map_err(failed)?;
+            let found = AccessTokenHash::from_token(access_token, algorithm, key);
+            if found.map_err(failed)? != *wanted {
+                return Err(failed("its access token belongs to another login"));
+            }
+        }
+        Ok(Subject { issuer: self.config.issuer.clone(), id: claims.subject().as_str().to_owned() })
+    }
+
+    /// Other audiences are accepted if the token was issued to the console, or if they are trusted.
+    fn check_audiences(&self, claims: &CoreIdTokenClaims) -> Result<(), Failure> {
+        let OpenIdConfig { client_id, trusted_audiences, .. } = &self.config;
+        if claims.authorized_party().is_some_and(|party| **party == *client_id) {
+            return Ok(());
+        }
+        let mut audiences = claims.audiences().iter().map(|audience| &**audience);
+        match audiences.find(|other| *other != client_id && !trusted_audiences.contains(other)) {
+            Some(other) => Err(failed(format!("its token also has the audience {other:?}"))
+                .hint("An administrator adds it to `trusted_audiences` in [console.openid].")),
+            None => Ok(()),
+        }
     }
 
     /// Name and role from the claims of a verified token.
@@ -246,6 +294,12 @@ impl Provider {
     }
 }
 
+/// Whether none of the keys that the client knows has signed the token.
+fn lacks_key(client: &Client, token: &CoreIdToken, nonce: &Nonce) -> bool {
+    let verifier = client.id_token_verifier().set_other_audience_verifier_fn(|_| true);
+    matches!(token.claims(&verifier, nonce), Err(ClaimsVerificationError::SignatureVerification(_)))
+}
+
 /// All claims of a verified token.
 fn payload(token: &CoreIdToken) -> Result<Value, Failure> {
     use base64::Engine;
@@ -271,7 +325,7 @@ mod tests {
             ("admin".to_owned(), vec!["backup".to_owned(), "root".to_owned()]),
         ]);
         let config = OpenIdConfig { roles, ..OpenIdConfig::default() };
-        let provider = Provider::new(config);
+        let provider = Provider::new(config, ProxyConfig::default());
         let subject = || Subject { issuer: "i".into(), id: "1".into() };
         let role = |groups: Value| {
             let claims = json!({ "preferred_username": "ann", "groups": groups });

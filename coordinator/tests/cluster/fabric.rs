@@ -176,6 +176,7 @@ impl Fabric {
             // The simulated storage nodes do not accept copies.
             console: ConsoleConfig { enabled: false, ..ConsoleConfig::default() },
             alerts: outrider_coordinator::config::AlertsConfig::default(),
+            proxy: outrider_coordinator::config::ProxyConfig::default(),
             copies: CopiesConfig { every: Duration::ZERO, look: Duration::ZERO },
             retention: outrider_coordinator::config::RetentionConfig::default(),
             leftovers: outrider_coordinator::config::LeftoversConfig::default(),

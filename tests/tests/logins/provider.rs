@@ -36,7 +36,8 @@ impl Next {
 
 struct Inner {
     address: SocketAddr,
-    key: EcdsaKeyPair,
+    /// The signing key with its id.
+    key: Mutex<(u32, EcdsaKeyPair)>,
     other_key: EcdsaKeyPair,
     next: Mutex<Next>,
     /// Parameters of the authorization request, by code. A code is good once.
@@ -73,7 +74,7 @@ impl Provider {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let provider = Self(Arc::new(Inner {
             address: listener.local_addr().expect("bound"),
-            key: new_key(),
+            key: Mutex::new((1, new_key())),
             other_key: new_key(),
             next: Mutex::new(Next::of("1", "nobody", json!([]))),
             codes: Mutex::default(),
@@ -97,6 +98,11 @@ impl Provider {
         *self.0.next.lock().expect("no panic") = next;
     }
 
+    /// Replaces the signing key by one with this id.
+    pub(crate) fn rotate_key(&self, id: u32) {
+        *self.0.key.lock().expect("no panic") = (id, new_key());
+    }
+
     fn answer(&self, mut stream: TcpStream) -> Option<()> {
         let mut lines = BufReader::new(stream.try_clone().ok()?);
         let (mut head, mut length) = (String::new(), 0);
@@ -116,6 +122,13 @@ impl Provider {
         let (status, location, answer) = match path {
             "/.well-known/openid-configuration" => ("200 OK", String::new(), self.description()),
             "/keys" => ("200 OK", String::new(), self.keys()),
+            "/v1.0/me/getMemberObjects"
+                if head.starts_with("POST") && head.contains("Bearer x") =>
+            {
+                let groups = self.0.next.lock().expect("no panic").groups.clone();
+                let status = if groups.is_null() { "403 Forbidden" } else { "200 OK" };
+                (status, String::new(), json!({ "value": groups }))
+            }
             "/authorize" => {
                 let back = self.authorize(&pairs(query));
                 ("302 Found", format!("Location: {back}\r\n"), json!({ "location": back }))
@@ -152,9 +165,10 @@ impl Provider {
 
     fn keys(&self) -> Value {
         // An uncompressed point: 4, x, y.
-        let (x, y) = self.0.key.public_key().as_ref()[1..].split_at(32);
+        let (id, key) = &*self.0.key.lock().expect("no panic");
+        let (x, y) = key.public_key().as_ref()[1..].split_at(32);
         let (x, y) = (URL_SAFE.encode(x), URL_SAFE.encode(y));
-        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "use": "sig", "kid": "1", "x": x, "y": y }] })
+        json!({ "keys": [{ "kty": "EC", "crv": "P-256", "use": "sig", "kid": id.to_string(), "x": x, "y": y }] })
     }
 
     /// Sends the browser back with a code.
@@ -197,9 +211,10 @@ impl Provider {
         for (name, lie) in next.lies.as_object().expect("an object") {
             claims[name] = lie.clone();
         }
-        let header = json!({ "alg": "ES256", "kid": "1", "typ": "JWT" });
+        let (id, key) = &*self.0.key.lock().expect("no panic");
+        let header = json!({ "alg": "ES256", "kid": id.to_string(), "typ": "JWT" });
         let text = [header, claims].map(|part| URL_SAFE.encode(part.to_string())).join(".");
-        let key = if next.forged { &self.0.other_key } else { &self.0.key };
+        let key = if next.forged { &self.0.other_key } else { key };
         let signature = key.sign(&SystemRandom::new(), text.as_bytes()).expect("signed");
         let token = format!("{text}.{}", URL_SAFE.encode(signature));
         Ok(json!({ "access_token": "x", "token_type": "Bearer", "id_token": token }))

@@ -1,0 +1,93 @@
+//! Opens the connection to a mail server.
+//!
+//! TLS is started here and not by lettre, so that mail trusts certificates and uses a proxy as the
+//! HTTP calls do.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lettre::transport::smtp::client::{AsyncSmtpConnection, AsyncTokioStream};
+use lettre::transport::smtp::extension::ClientId;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+
+use crate::config::{Encryption, MailConfig, ProxyConfig};
+use crate::outgoing::{self, Proxy, Stream, Trust};
+
+pub(super) const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes that a server may send before TLS starts.
+const MAX_PREAMBLE: u64 = 64 << 10;
+
+/// Host and port of the mail server. The default port depends on the encryption.
+fn server(config: &MailConfig) -> Result<(&str, u16), String> {
+    let usual = match config.encryption {
+        Encryption::Starttls => 587,
+        Encryption::Tls => 465,
+        Encryption::None => 25,
+    };
+    match config.server.rsplit_once(':') {
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
+            let port = port.parse().map_err(|_| format!("{port:?} is not a port"))?;
+            Ok((host.trim_matches(['[', ']']), port))
+        }
+        _ => Ok((config.server.trim_matches(['[', ']']), usual)),
+    }
+}
+
+pub(super) async fn open(
+    config: &MailConfig,
+    proxy: &ProxyConfig,
+) -> Result<AsyncSmtpConnection, String> {
+    let (host, port) = server(config)?;
+    let proxy = if config.use_proxy { Proxy::select(proxy, true, host, port)? } else { None };
+    let mut stream = match proxy {
+        Some(proxy) => proxy.tunnel(host, port).await?,
+        None => outgoing::connect(host, port).await?,
+    };
+    let (trust, client) = (Trust::System(config.ca_file.as_deref()), ClientId::default());
+    let stream = match config.encryption {
+        Encryption::None => stream,
+        Encryption::Tls => trust.encrypt(stream, host).await?,
+        Encryption::Starttls => {
+            request_tls(&mut stream, &client).await?;
+            // lettre waits for a greeting, which the server does not repeat.
+            let greeting = Bytes::from_static(b"220 ready\r\n");
+            trust.encrypt(stream, host).await?.preceded_by(greeting)
+        }
+    };
+    let connection = AsyncSmtpConnection::connect_with_transport(Box::new(stream), &client);
+    connection.await.map_err(|error| error.to_string())
+}
+
+/// The dialogue before the TLS handshake (RFC 3207). What the server sends beyond it is dropped with
+/// the buffer, so no unencrypted byte is taken for an encrypted one.
+async fn request_tls(stream: &mut Stream, client: &ClientId) -> Result<(), String> {
+    let mut reader = BufReader::new(stream.take(MAX_PREAMBLE));
+    let hello = format!("EHLO {client}\r\n");
+    for (command, step) in
+        [("", "the connection"), (hello.as_str(), "EHLO"), ("STARTTLS\r\n", "STARTTLS")]
+    {
+        let writer = reader.get_mut().get_mut();
+        writer.write_all(command.as_bytes()).await.map_err(|e| e.to_string())?;
+        writer.flush().await.map_err(|e| e.to_string())?;
+        let mut line = Vec::new();
+        while line.is_empty() || line.get(3) == Some(&b'-') {
+            line.clear();
+            if reader.read_until(b'\n', &mut line).await.map_err(|e| e.to_string())? == 0 {
+                return Err("the server closed the connection before STARTTLS".to_owned());
+            }
+        }
+        if !line.starts_with(b"2") {
+            let reply = String::from_utf8_lossy(&line);
+            return Err(format!("the server refused {step}: {}", reply.trim_end()));
+        }
+    }
+    Ok(())
+}
+
+impl AsyncTokioStream for Stream {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
