@@ -61,6 +61,8 @@ codes! {
     StateCopyOld = "state-copy-old",
     /// Storage nodes hold a fabric that this coordinator does not know.
     FabricLost = "fabric-lost",
+    /// Storage holds recovery points that no known key decrypts.
+    KeysMissing = "keys-missing",
     /// No operator has confirmed a recovered state.
     RecoveryUnconfirmed = "recovery-unconfirmed",
     /// Too few storage nodes have joined for a first layout.

@@ -65,6 +65,10 @@ fn attach(leader: &Leader, error: AttachError) -> Status {
             "the coordinators have just begun to lead and have no keys yet; try again",
         ),
         AttachError::Refused(refusal) => refused(&refusal),
+        error @ AttachError::TakingOver => {
+            status::status(&error_code::NO_LEADER, error.to_string())
+        }
+        AttachError::Withheld(why) => status::status(&error_code::DENIED, why),
     }
 }
 

@@ -1,112 +1,221 @@
-//! The leader keeps copies of the state on every storage node, so that the keys and the catalogue
-//! survive the loss of all coordinators.
+//! State backups and key records on the storage nodes: with them, the keys and the catalogue survive
+//! the loss of all coordinators.
 //!
-//! A copy is made at every change of keys or layout, and at intervals. Backups are leased only
-//! while the keys that they would write with are in a copy that enough nodes hold.
+//! The leader reads what a node holds before it writes there, and takes over what its state lacks
+//! ([`reconcile`]). It writes a backup at every change of keys or layout, for each node that lacks
+//! the newest one, on request, and at intervals ([`writer`]). Backups of VMs are leased only while
+//! their keys are on enough nodes. This file holds what the rest of the leader knows of that.
 
+mod reconcile;
+mod writer;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use futures::future::join_all;
-use outrider_process::backoff::Backoff;
-use outrider_process::causes::with_causes;
-use outrider_proto::frame::Space;
 use outrider_proto::ids::LayoutEpoch;
-use outrider_proto::layout::StorageNode;
 use outrider_proto::state_copy::CopyName;
-use outrider_storage_client::transport::{ChunkSession, ChunkTransport};
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
+use outrider_storage_client::transport::ChunkTransport;
+use tokio::sync::{Notify, watch};
 
 use crate::alarms::{Alarm, Code};
 use crate::leader::Leader;
-use crate::recovery::nodes::Nodes;
+use crate::leader::admission::Objection;
 use crate::recovery::seal::{CopySealer, keys_digest};
-use crate::state::State;
 use crate::state::domains::Keys;
 
-/// Storage nodes with an older protocol never remove a copy. They get one at changes, and otherwise
-/// only once in this time.
-const RARELY: Duration = Duration::from_secs(24 * 3600);
-/// The first protocol version whose nodes remove old copies.
-const REMOVES: u16 = 3;
-/// Number of sealed parts that wait for the storage nodes.
-const PARTS: usize = 2;
-/// Regular copies take at most this fraction of the time (one in `SHARE`).
-const SHARE: u32 = 20;
-/// Longest pause between two checks for changes.
-const LOOK: Duration = Duration::from_secs(1);
+pub(crate) use writer::Copier;
 
-/// The leader's record of the copies. Empty while this member does not lead.
-#[derive(Debug, Default)]
-pub(crate) struct Copies {
-    known: Mutex<Known>,
-    /// Interval between two copies. Zero disables them.
-    every: OnceLock<Duration>,
+/// Regular backups take at most this fraction of the time (one in `SHARE`).
+const SHARE: u32 = 20;
+/// How long an import waits until its keys are on the storage nodes.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How the leader reads and writes state backups.
+#[derive(Clone)]
+pub(crate) struct StorageAccess {
+    pub(crate) transport: Arc<dyn ChunkTransport>,
+    pub(crate) sealer: CopySealer,
 }
 
-#[derive(Debug, Default, Clone)]
+/// The leader's record of the state backups.
+#[derive(Default)]
+pub(crate) struct Copies {
+    known: Mutex<Known>,
+    /// Interval between two backups. Zero disables them.
+    every: OnceLock<Duration>,
+    access: OnceLock<StorageAccess>,
+    /// The last request that a written backup has met.
+    served: watch::Sender<u64>,
+    /// Ends the pause of the [`Copier`].
+    wake: Notify,
+}
+
+#[derive(Debug, Default)]
 struct Known {
+    /// Number of the last request for a backup.
+    requested: u64,
+    /// How often a storage node has attached.
+    attachments: u64,
+    /// Empty while this member does not lead.
+    term: TermFacts,
+}
+
+#[derive(Debug, Default)]
+struct TermFacts {
     newest: Option<Copy>,
     /// Why the last attempt failed, if it did.
     trouble: Option<String>,
+    /// The term in which enough nodes were read.
+    surveyed: Option<u64>,
+    /// Backups of older releases whose content showed that the state includes them.
+    included: BTreeSet<CopyName>,
+    /// The storage nodes that are not admitted.
+    objections: BTreeMap<String, Objection>,
 }
 
-/// A copy that enough nodes hold.
+/// A state backup that enough nodes hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Copy {
     pub(crate) at_ms: u64,
-    /// Number of nodes that hold the copy.
+    /// Number of nodes that hold the backup.
     pub(crate) nodes: usize,
-    generation: u64,
-    keys: String,
-    layout: LayoutEpoch,
-    /// How long it took to write the copy. Zero if an earlier leader wrote it.
+    content: Content,
+    /// How long it took to write the backup. Zero if an earlier leader wrote it.
     took: Duration,
 }
 
+/// The properties of a state whose change needs a new backup at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Content {
+    generation: u64,
+    keys: String,
+    layout: LayoutEpoch,
+    is_numbered: bool,
+}
+
 impl Copy {
-    /// Time until the next copy. A large state is copied less often.
+    /// Time until the next backup. A large state is backed up less often.
     fn lasts(&self, every: Duration) -> Duration {
         every.max(self.took * SHARE)
+    }
+
+    fn age(&self, now_ms: u64) -> Duration {
+        Duration::from_millis(now_ms.saturating_sub(self.at_ms))
+    }
+}
+
+impl Leader {
+    /// Has a state backup written, and waits until enough storage nodes hold one with everything
+    /// that was applied before the call. The request remains after the timeout.
+    ///
+    /// # Errors
+    /// Why there is no such backup yet.
+    pub(crate) async fn back_up_state(&self, timeout: Duration) -> Result<(), String> {
+        let copies = self.copies();
+        if copies.are_disabled() {
+            return Err("state backups are switched off by `[copies] every`".to_owned());
+        }
+        let request = copies.request();
+        let mut served = copies.served.subscribe();
+        let written = served.wait_for(|served| *served >= request);
+        if tokio::time::timeout(timeout, written).await.is_ok() {
+            return Ok(());
+        }
+        let trouble = copies.lock().term.trouble.clone();
+        Err(trouble.unwrap_or_else(|| "the state backup is still being written".to_owned()))
+    }
+
+    /// Waits until all keys are durable on the storage nodes.
+    ///
+    /// # Errors
+    /// Why they are not.
+    pub(crate) async fn secure_keys(&self) -> Result<(), String> {
+        let keys = self.member().replica().read(|state| state.keys.clone());
+        if keys.is_some_and(|keys| self.copies().hold(&keys)) {
+            return Ok(());
+        }
+        self.back_up_state(KEYS_TIMEOUT).await
     }
 }
 
 impl Copies {
     /// Whether data that is written with these keys can be read after the loss of all coordinators.
     pub(crate) fn hold(&self, keys: &Keys) -> bool {
-        self.every.get().is_some_and(Duration::is_zero)
-            || self.lock().newest.as_ref().is_some_and(|copy| copy.keys == keys_digest(keys))
+        self.are_disabled()
+            || self.newest().is_some_and(|copy| copy.content.keys == keys_digest(keys))
     }
 
     /// Whether rebuilt coordinators would know this layout.
     pub(crate) fn hold_layout(&self, epoch: LayoutEpoch) -> bool {
-        self.every.get().is_some_and(Duration::is_zero)
-            || self.lock().newest.as_ref().is_some_and(|copy| copy.layout >= epoch)
+        self.are_disabled() || self.newest().is_some_and(|copy| copy.content.layout >= epoch)
     }
 
-    /// The newest copy.
+    /// Whether the leader of this term has compared its state with enough storage nodes.
+    pub(crate) fn has_surveyed(&self, term: Option<u64>) -> bool {
+        self.are_disabled() || term.is_some() && self.lock().term.surveyed == term
+    }
+
+    /// The newest backup.
     pub(crate) fn newest(&self) -> Option<Copy> {
-        self.lock().newest.clone()
+        self.lock().term.newest.clone()
     }
 
-    /// An alarm if there is no copy, or if the newest one is old because new ones fail.
+    /// `None` until the process has opened its sockets.
+    pub(crate) fn access(&self) -> Option<&StorageAccess> {
+        self.access.get()
+    }
+
+    /// Has the keys and the newest backup written to a node that has just attached.
+    pub(crate) fn node_attached(&self) {
+        self.lock().attachments += 1;
+        self.wake.notify_one();
+    }
+
+    /// How often a storage node has attached to this process.
+    pub(crate) fn attachments(&self) -> u64 {
+        self.lock().attachments
+    }
+
+    /// Records why a node is not admitted, and returns the objection that now applies. A node's
+    /// backups are judged once, not each time that it tries to attach.
+    pub(crate) fn object(&self, node: &str, new: Objection) -> Objection {
+        let mut known = self.lock();
+        let objections = &mut known.term.objections;
+        match (objections.get(node), &new) {
+            (
+                Some(old @ (Objection::Ahead | Objection::Foreign | Objection::Recovered)),
+                Objection::Ahead | Objection::Unreachable(_),
+            ) => return old.clone(),
+            (_, Objection::Ahead) => self.wake.notify_one(),
+            _ => {}
+        }
+        objections.insert(node.to_owned(), new.clone());
+        new
+    }
+
+    pub(crate) fn withdraw_objection(&self, node: &str) {
+        self.lock().term.objections.remove(node);
+    }
+
+    /// The storage nodes that are not admitted.
+    pub(crate) fn objections(&self) -> BTreeMap<String, Objection> {
+        self.lock().term.objections.clone()
+    }
+
+    /// An alarm if there is no backup, or if the newest one is old because new ones fail.
     pub(crate) fn alarm(&self, now_ms: u64) -> Option<Alarm> {
-        let Known { newest, trouble } = self.lock().clone();
         let every = *self.every.get()?;
-        let trouble = trouble?;
-        let age = |copy: &Copy| Duration::from_millis(now_ms.saturating_sub(copy.at_ms));
-        let what = match &newest {
-            Some(copy) if age(copy) <= copy.lasts(every) * 2 => return None,
+        let trouble = self.lock().term.trouble.clone()?;
+        let what = match self.newest() {
+            Some(copy) if copy.age(now_ms) <= copy.lasts(every) * 2 => return None,
             Some(copy) => {
-                let minutes = Duration::from_secs(age(copy).as_secs() / 60 * 60);
+                let minutes = Duration::from_secs(copy.age(now_ms).as_secs() / 60 * 60);
                 let age = humantime::format_duration(minutes);
-                format!(
-                    "the newest copy of the coordinators' state on the storage nodes is {age} old: {trouble}"
-                )
+                format!("the newest state backup on the storage nodes is {age} old: {trouble}")
             }
             None => format!(
-                "no copy of the coordinators' state lies on enough storage nodes, and backups wait for one: {trouble}"
+                "too few storage nodes hold a state backup, and backups of VMs wait for one: {trouble}"
             ),
         };
         Some(Alarm::new(
@@ -117,225 +226,19 @@ impl Copies {
         ))
     }
 
+    /// Asks for a backup, and returns the number of the request.
+    fn request(&self) -> u64 {
+        let mut known = self.lock();
+        known.requested += 1;
+        self.wake.notify_one();
+        known.requested
+    }
+
+    fn are_disabled(&self) -> bool {
+        self.every.get().is_some_and(Duration::is_zero)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Makes the copies while this member leads.
-pub(crate) struct Copier {
-    pub(crate) leader: Arc<Leader>,
-    pub(crate) transport: Arc<dyn ChunkTransport>,
-    pub(crate) sealer: CopySealer,
-    /// Interval between two copies. Zero disables them.
-    pub(crate) every: Duration,
-}
-
-/// What a copy must contain.
-#[derive(Clone, PartialEq, Eq)]
-struct Needs {
-    generation: u64,
-    keys: String,
-    layout: LayoutEpoch,
-    min_durable: usize,
-    nodes: Vec<StorageNode>,
-}
-
-impl Needs {
-    /// `None` until there are keys and a layout to copy, and storage nodes to hold the copy.
-    fn of(state: &State) -> Option<Self> {
-        let layout = state.storage.layout();
-        let keys = state.keys.as_ref().filter(|_| !layout.pgs.is_empty())?;
-        Some(Self {
-            generation: state.generation,
-            keys: keys_digest(keys),
-            layout: layout.epoch,
-            min_durable: usize::from(layout.min_durable.max(1)),
-            nodes: state.storage.nodes.values().cloned().collect(),
-        })
-    }
-
-    fn are_met_by(&self, copy: &Copy) -> bool {
-        (copy.generation, &copy.keys, copy.layout) == (self.generation, &self.keys, self.layout)
-    }
-}
-
-impl Copier {
-    /// Runs until the token is cancelled.
-    pub(crate) async fn run(self, token: CancellationToken) {
-        let _ = self.leader.copies().every.set(self.every);
-        if self.every.is_zero() {
-            tracing::warn!(
-                "copies of the state are switched off: without the coordinators' disks no backup can be read"
-            );
-            return;
-        }
-        let mut applied = self.leader.member().replica().changes();
-        let mut pauses =
-            Backoff::new(Duration::from_millis(250), Duration::from_secs(30), Backoff::any_seed());
-        let mut last_term = None;
-        loop {
-            let round = async {
-                let pause = self.round(&mut last_term, &mut pauses).await;
-                tokio::time::sleep(pause).await;
-                // Applied entries wake this task, so that a change of keys or layout is copied at
-                // once.
-                let _ = tokio::time::timeout(LOOK, applied.changed()).await;
-            };
-            tokio::select! {
-                () = token.cancelled() => return,
-                () = round => {}
-            }
-        }
-    }
-
-    /// Checks once, and makes a copy if one is due. Returns the pause before the next check.
-    async fn round(&self, last_term: &mut Option<u64>, pauses: &mut Backoff) -> Duration {
-        const SHORT: Duration = Duration::from_millis(50);
-        let member = self.leader.member();
-        let Some(term) = member.leads() else {
-            if last_term.take().is_some() {
-                *self.leader.copies().lock() = Known::default();
-            }
-            return SHORT;
-        };
-        let Some(needs) = member.replica().read(Needs::of) else { return SHORT };
-        if *last_term != Some(term) {
-            // A copy by an earlier leader is as good as one that this leader would write.
-            let found = self.look(&needs).await;
-            *self.leader.copies().lock() = Known { newest: found, ..Known::default() };
-            *last_term = Some(term);
-            self.leader.wake();
-        }
-        let newest = self.leader.copies().lock().newest.clone();
-        let now = member.clock().unix_millis();
-        let age = |copy: &Copy| Duration::from_millis(now.saturating_sub(copy.at_ms));
-        let changed = newest.as_ref().is_none_or(|copy| !needs.are_met_by(copy));
-        if !changed && newest.as_ref().is_some_and(|copy| age(copy) < copy.lasts(self.every)) {
-            return SHORT;
-        }
-        let rarely = !changed && newest.as_ref().is_some_and(|copy| age(copy) < RARELY);
-        match self.copy(&needs, rarely).await {
-            Ok(copy) => {
-                pauses.reset();
-                if let Some(copy) = copy {
-                    tracing::info!(
-                        nodes = copy.nodes,
-                        "a copy of the state lies on the storage nodes"
-                    );
-                    *self.leader.copies().lock() = Known { newest: Some(copy), ..Known::default() };
-                    self.leader.wake();
-                    return SHORT;
-                }
-                LOOK.max(self.every)
-            }
-            Err(why) => {
-                let mut known = self.leader.copies().lock();
-                if known.trouble.is_none() {
-                    tracing::warn!(
-                        why,
-                        "no copy of the state could be kept on the storage nodes; it is tried again"
-                    );
-                }
-                known.trouble = Some(why);
-                pauses.next_wait()
-            }
-        }
-    }
-
-    /// The newest copy that enough nodes hold.
-    async fn look(&self, needs: &Needs) -> Option<Copy> {
-        let mut nodes = Nodes::connect(&*self.transport, &needs.nodes).await;
-        let copies = nodes.copies(&self.sealer).await;
-        nodes.close();
-        let (_, (head, nodes)) = copies
-            .whole
-            .into_iter()
-            .rev()
-            .find(|(_, (_, nodes))| nodes.len() >= needs.min_durable)?;
-        Some(Copy {
-            at_ms: head.at_ms,
-            nodes: nodes.len(),
-            generation: head.generation,
-            keys: head.keys,
-            layout: LayoutEpoch(head.layout),
-            took: Duration::ZERO,
-        })
-    }
-
-    /// Makes a copy on all nodes that answer. `None` if `rarely` is set and some nodes would never
-    /// remove it.
-    async fn copy(&self, needs: &Needs, rarely: bool) -> Result<Option<Copy>, String> {
-        let nodes = Nodes::connect(&*self.transport, &needs.nodes).await;
-        if rarely && nodes.sessions().iter().any(|s| s.opened().version < REMOVES) {
-            nodes.close();
-            return Ok(None);
-        }
-        let written = self.write(needs, &nodes).await;
-        nodes.close();
-        written.map(Some)
-    }
-
-    async fn write(&self, needs: &Needs, nodes: &Nodes) -> Result<Copy, String> {
-        let member = self.leader.member();
-        let began = member.clock().monotonic();
-        // Read this before the state, so that the state is at least as recent as the copy's name
-        // says.
-        let last = member.raft().metrics().borrow().last_applied;
-        let at_ms = member.clock().unix_millis();
-        let state = member.replica().read(State::clone);
-        let name = CopyName {
-            generation: state.generation,
-            term: last.map_or(0, |id| id.leader_id.term),
-            index: last.map_or(0, |id| id.index),
-            at_unix_ms: at_ms,
-        };
-        let copy = Copy {
-            at_ms,
-            nodes: 0,
-            generation: state.generation,
-            keys: state.keys.as_ref().map(keys_digest).unwrap_or_default(),
-            layout: state.storage.layout.epoch,
-            took: Duration::ZERO,
-        };
-        let (parts, mut sealed) = mpsc::channel(PARTS);
-        let sealer = self.sealer.clone();
-        let ca_pem = self.leader.settings().ca_pem.clone();
-        let cutting = tokio::task::spawn_blocking(move || {
-            sealer.cut(&name, &state, &ca_pem, |key, record| {
-                parts.blocking_send((key, record)).is_ok()
-            })
-        });
-        let mut takers: Vec<&Arc<dyn ChunkSession>> = nodes.sessions().iter().collect();
-        let mut why = nodes.silent.last().map(|error| with_causes(error));
-        while let Some((key, record)) = sealed.recv().await {
-            let puts =
-                takers.iter().map(|s| s.put_named(Space::State, key.clone(), 0, record.clone()));
-            let answers = join_all(puts).await;
-            let mut taken = answers.into_iter().map(|answer| match answer {
-                Ok(_) => true,
-                Err(error) => {
-                    why = Some(with_causes(&error));
-                    false
-                }
-            });
-            takers.retain(|_| taken.next().unwrap_or(false));
-            if takers.len() < needs.min_durable {
-                break;
-            }
-        }
-        drop(sealed);
-        let cut = cutting.await.map_err(|error| error.to_string())?;
-        if takers.len() < needs.min_durable {
-            let why = why.unwrap_or_else(|| "no more nodes are known".to_owned());
-            return Err(format!(
-                "{} of the {} storage nodes needed took it: {why}",
-                takers.len(),
-                needs.min_durable
-            ));
-        }
-        cut.map_err(|error| error.to_string())?;
-        let took = member.clock().monotonic().saturating_sub(began);
-        Ok(Copy { nodes: takers.len(), took, ..copy })
     }
 }

@@ -5,6 +5,7 @@
 //! What only the leader knows ([`LeaderTerm`]) ends with its leadership: sessions are cut, and all
 //! members attach to the next leader.
 
+pub(crate) mod admission;
 mod alarms;
 mod batches;
 mod beginning;
@@ -376,7 +377,7 @@ impl Leader {
         });
     }
 
-    fn abdicate(&self) {
+    pub(crate) fn abdicate(&self) {
         if let Some(leader_term) = self.lock().take() {
             tracing::info!(term = leader_term.term, "this member no longer leads");
             self.progress.lock().unwrap_or_else(PoisonError::into_inner).clear();

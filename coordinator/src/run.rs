@@ -33,7 +33,7 @@ use crate::api::people::PeopleService;
 use crate::api::storage::StorageService;
 use crate::config::{Config, ConfigConflict};
 use crate::console::{self, ConsoleSetup, PassingService, Site};
-use crate::copies::Copier;
+use crate::copies::{Copier, StorageAccess};
 use crate::enrolment::Enroller;
 use crate::folder::{self, FolderError, Owner};
 use crate::guest_files::GuestFiles;
@@ -281,12 +281,11 @@ async fn run_once(
         )?;
         let transport: Arc<dyn ChunkTransport> = Arc::new(transport);
         leader.transport.get_or_init(|| Arc::clone(&transport));
-        let copier = Copier {
-            leader: Arc::clone(&leader),
+        let access = StorageAccess {
             transport: Arc::clone(&transport),
             sealer: CopySealer::new(config.fabric, &kek, &config.name),
-            every: config.copies.every,
         };
+        let copier = Copier::new(Arc::clone(&leader), access, config.copies.every);
         group.spawn_critical("copies", copier.run(group.token()));
         if !config.copies.every.is_zero() {
             let returning = Returning { leader: Arc::clone(&leader), transport };

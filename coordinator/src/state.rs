@@ -9,6 +9,7 @@ pub(crate) mod absence;
 pub(crate) mod alerts;
 pub(crate) mod approvals;
 pub(crate) mod audit;
+pub(crate) mod backups;
 pub(crate) mod bindings;
 pub(crate) mod catalogue;
 pub(crate) mod change;
@@ -22,6 +23,7 @@ pub(crate) mod enrolment;
 mod excerpt;
 pub(crate) mod facts;
 mod forget;
+mod gathering;
 pub(crate) mod groups;
 pub(crate) mod hosts;
 pub(crate) mod images;
@@ -41,6 +43,7 @@ pub(crate) mod proofs;
 pub(crate) mod pruning;
 pub(crate) mod recovery;
 pub(crate) mod revocation;
+pub(crate) mod takeover;
 pub(crate) mod tallies;
 pub(crate) mod verified;
 pub(crate) mod vms;
@@ -88,6 +91,9 @@ pub(crate) struct State {
     pub(crate) generation: u64,
     /// The last recovery.
     pub(crate) recovery: Option<Recovery>,
+    /// The state backups that this state descends from.
+    #[serde(skip_serializing_if = "backups::Backups::is_empty")]
+    pub(crate) backups: backups::Backups,
     /// Wrapped keys. `None` until the first leader creates them.
     pub(crate) keys: Option<Keys>,
     /// The domain of groups without keys of their own. `None`: the fabric's first one.
@@ -247,6 +253,8 @@ impl State {
             Change::Layout(change) => self.change_layout(*change),
             Change::Prune(prune) => self.prune(*prune),
             Change::Recovery(change) => self.change_recovery(*change),
+            Change::BeginStateBackup { writer } => self.backups.begin(writer, now),
+            Change::Takeover(step) => self.take_over(*step, now),
             Change::Import(change) => self.change_import(*change, now),
             Change::Verified { point, level, check } => self.note_check(point, level, check),
             Change::RaiseLevel { level } => self.raise_level(level),

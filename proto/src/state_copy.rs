@@ -6,12 +6,35 @@
 //! ```text
 //! 0 1 'h' head or 'p' part · 1 8 generation · 9 8 term · 17 8 log index · 25 8 time (Unix ms) · 33 4 number of the part
 //! ```
+//!
+//! Key records share the space. Each holds the wrapped keys of one dedup domain, and is never
+//! replaced or removed:
+//! ```text
+//! 0 1 'k' · 1 16 dedup domain · 17 16 digest of the content
+//! ```
+
+use crate::ids::DomainId;
 
 /// Number of copies that a storage node keeps. Older ones are removed once a newer one is complete.
 pub const KEPT: usize = 2;
 /// Prefix of the keys of all heads.
 pub const HEADS: &[u8] = b"h";
 const PART: u8 = b'p';
+/// Prefix of the names of all key records.
+pub const KEY_RECORDS: &[u8] = b"k";
+
+/// The name of the key record with this content. Other content gets another name, so no coordinator
+/// has a reason to replace a key record.
+#[must_use]
+pub fn key_record_name(domain: DomainId, content: &[u8]) -> Vec<u8> {
+    [KEY_RECORDS, &domain.to_bytes(), &blake3::hash(content).as_bytes()[..16]].concat()
+}
+
+/// Whether a name is that of a key record.
+#[must_use]
+pub fn is_key_record(name: &[u8]) -> bool {
+    name.len() == 33 && name.starts_with(KEY_RECORDS)
+}
 
 /// Identifies a copy. The greatest value is the newest copy: generations are compared first, then
 /// positions in the log.

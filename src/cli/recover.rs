@@ -122,6 +122,9 @@ pub(crate) async fn force_new(args: ForceNew, json: bool) -> Done {
     if let Some(damaged) = &forced.damaged {
         println!("note       not all of the former database could be read: {damaged}");
     }
+    println!(
+        "note       if the storage nodes hold a newer state backup, this coordinator takes it over when it starts"
+    );
     next(&args.config, config.members.len());
     Ok(ExitCode::SUCCESS)
 }

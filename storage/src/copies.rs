@@ -3,6 +3,8 @@
 //! Records in segments cannot be removed individually, and a new copy is made every 15 minutes.
 //! Copies are therefore stored in separate files, so that old ones can be removed. The node reads
 //! only their names; the content is sealed.
+//!
+//! Key records arrive the same way. They have a folder of their own, from which nothing is removed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,10 +14,12 @@ use bytes::Bytes;
 use outrider_process::fs::{self, FsError};
 use outrider_process::generation::{Generation, GenerationError};
 use outrider_proto::record::Record;
-use outrider_proto::state_copy::{CopyName, KEPT, Piece};
+use outrider_proto::state_copy::{CopyName, KEPT, Piece, is_key_record};
 
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
+/// Subfolder for key records. Older releases remove every file in [`FOLDER`] that they do not know.
+const KEY_FOLDER: &str = "keys";
 const EXTENSION: &str = "record";
 
 /// Why a record of a copy was not stored.
@@ -32,6 +36,9 @@ pub enum CopyError {
         "this node holds {KEPT} newer copies of the coordinators' state: the coordinator that sent this one was set back in time"
     )]
     Outdated,
+    /// The node has another key record under this name.
+    #[error("this node holds another key record of that name, and never replaces one")]
+    KeyExists,
     /// A file operation failed.
     #[error("the copy of the coordinators' state was not kept")]
     Fs(#[from] FsError),
@@ -44,6 +51,7 @@ pub enum CopyError {
 #[derive(Debug)]
 pub struct StateCopies {
     dir: PathBuf,
+    key_dir: PathBuf,
     generation: Arc<Generation>,
     /// Keys of all durable records.
     keys: Mutex<BTreeSet<Vec<u8>>>,
@@ -62,9 +70,7 @@ impl StateCopies {
         let mut keys = BTreeSet::new();
         for entry in std::fs::read_dir(&dir).map_err(FsError::io("list", &dir))? {
             let path = entry.map_err(FsError::io("list", &dir))?.path();
-            let key = path.extension().is_some_and(|e| e == EXTENSION).then(|| path.file_stem());
-            let key = key.flatten().and_then(|stem| decode(stem.to_str()?));
-            match key.filter(|key| CopyName::parse(key).is_some()) {
+            match key_of(&path).filter(|key| CopyName::parse(key).is_some()) {
                 Some(key) => {
                     keys.insert(key);
                 }
@@ -72,7 +78,15 @@ impl StateCopies {
                 None => std::fs::remove_file(&path).map_err(FsError::io("remove", &path))?,
             }
         }
-        Ok(Self { dir, generation, keys: Mutex::new(keys), writing: Mutex::default() })
+        // The folder is created with its first record, so that a node starts on a full disk.
+        let key_dir = data_dir.join(KEY_FOLDER);
+        if key_dir.try_exists().map_err(FsError::io("look for", &key_dir))? {
+            for entry in std::fs::read_dir(&key_dir).map_err(FsError::io("list", &key_dir))? {
+                let path = entry.map_err(FsError::io("list", &key_dir))?.path();
+                keys.extend(key_of(&path).filter(|key| is_key_record(key)));
+            }
+        }
+        Ok(Self { dir, key_dir, generation, keys: Mutex::new(keys), writing: Mutex::default() })
     }
 
     /// The highest generation of the fabric that this node has seen.
@@ -85,6 +99,12 @@ impl StateCopies {
     #[must_use]
     pub fn count(&self) -> u64 {
         heads(&self.lock()).count() as u64
+    }
+
+    /// Whether the node holds neither a state backup nor a key record.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.count() == 0 && !self.lock().iter().any(|key| is_key_record(key))
     }
 
     /// Keys that start with `prefix`, in order.
@@ -116,8 +136,11 @@ impl StateCopies {
     }
 
     fn write(&self, key: Vec<u8>, record: &[u8]) -> Result<(), CopyError> {
-        let (name, piece) = CopyName::parse(&key).ok_or(CopyError::Name)?;
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_key_record(&key) {
+            return self.write_key_record(key, record);
+        }
+        let (name, piece) = CopyName::parse(&key).ok_or(CopyError::Name)?;
         self.generation.admit(name.generation)?;
         if heads(&self.lock()).filter(|other| *other > name).count() >= KEPT {
             return Err(CopyError::Outdated);
@@ -127,6 +150,25 @@ impl StateCopies {
         if piece == Piece::Head {
             self.prune();
         }
+        Ok(())
+    }
+
+    /// Stores a key record. An existing file is replaced only if it fails its checksums.
+    fn write_key_record(&self, key: Vec<u8>, record: &[u8]) -> Result<(), CopyError> {
+        let path = self.path(&key);
+        let id_of = |bytes: Vec<u8>| Record::decode(bytes.into()).ok().map(|record| record.id());
+        let existing = match std::fs::read(&path) {
+            Ok(bytes) => id_of(bytes),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => return Err(FsError::io("read", &path)(error).into()),
+        };
+        if existing.is_none() {
+            fs::create_dir_durable(&self.key_dir)?;
+            fs::write_atomic(&path, record)?;
+        } else if existing != id_of(record.to_vec()) {
+            return Err(CopyError::KeyExists);
+        }
+        self.lock().insert(key);
         Ok(())
     }
 
@@ -159,7 +201,8 @@ impl StateCopies {
         for byte in key {
             name.push_str(&format!("{byte:02x}"));
         }
-        self.dir.join(name).with_extension(EXTENSION)
+        let dir = if is_key_record(key) { &self.key_dir } else { &self.dir };
+        dir.join(name).with_extension(EXTENSION)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeSet<Vec<u8>>> {
@@ -174,6 +217,12 @@ fn heads(keys: &BTreeSet<Vec<u8>>) -> impl Iterator<Item = CopyName> {
     })
 }
 
+/// The key of the record in a file; `None` if the file's name is not that of a record.
+fn key_of(path: &Path) -> Option<Vec<u8>> {
+    path.extension().filter(|extension| *extension == EXTENSION)?;
+    decode(path.file_stem()?.to_str()?)
+}
+
 fn decode(hex: &str) -> Option<Vec<u8>> {
     let digits = hex.as_bytes().chunks(2);
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
@@ -181,6 +230,11 @@ fn decode(hex: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, WriterId};
+    use outrider_proto::record::Kind;
+    use outrider_proto::seal::{DomainKeys, Key32, Sealer};
+    use outrider_proto::state_copy::{KEY_RECORDS, key_record_name};
+
     use super::*;
 
     fn open(dir: &Path) -> Arc<StateCopies> {
@@ -228,5 +282,43 @@ mod tests {
         assert!(copies.keys(&unfinished).is_empty() && files(dir.path()) == 6);
         let before = copy(&copies, name(0, 99)).await.expect_err("from before the recovery");
         assert!(before.to_string().contains("outrider coordinator add"), "{before}");
+    }
+
+    fn sealed(name: &[u8], content: &[u8]) -> Bytes {
+        let keys = DomainKeys {
+            domain: DomainId::from_bytes([1; 16]),
+            id_key: Key32([2; 32]),
+            data_keys: [(KeyEpoch(1), Key32([3; 32]))].into(),
+            current: KeyEpoch(1),
+        };
+        let sealer = Sealer::new(Arc::new(keys), WriterId::of(FabricId::random(), "c1"));
+        let id = sealer.id_of(Kind::State, name, content);
+        sealer.seal(Kind::State, id, name, content).expect("sealed").bytes().clone()
+    }
+
+    #[tokio::test]
+    async fn a_key_record_is_never_pruned_and_replaced_only_when_it_is_corrupt() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let copies = open(dir.path());
+        assert!(copies.is_empty());
+        let key = key_record_name(DomainId::random(), b"wrapped");
+        let record = sealed(&key, b"wrapped");
+        copies.put(key.clone(), record.clone()).await.expect("stored");
+        assert!(!copies.is_empty());
+        copies.put(key.clone(), sealed(&key, b"wrapped")).await.expect("a repeated request");
+        let other = copies.put(key.clone(), sealed(&key, b"other")).await.expect_err("refused");
+        assert!(matches!(other, CopyError::KeyExists), "{other}");
+        for generation in 1..=4 {
+            copy(&copies, name(generation, 1)).await.expect("stored");
+        }
+        drop(copies);
+
+        let copies = open(dir.path());
+        assert_eq!(copies.keys(KEY_RECORDS), std::slice::from_ref(&key));
+        assert_eq!(copies.get(key.clone()).await, Some(record.clone()));
+        std::fs::write(copies.path(&key), &record[..record.len() - 1]).expect("written");
+        assert_eq!(copies.get(key.clone()).await, None);
+        copies.put(key.clone(), record.clone()).await.expect("repaired");
+        assert_eq!(copies.get(key).await, Some(record));
     }
 }

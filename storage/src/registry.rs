@@ -175,7 +175,7 @@ impl Registry {
             node: Some((&self.node).into()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             generation: self.copies.generation().highest(),
-            holds_data: self.copies.count() > 0 || self.store.status().chunks > 0,
+            holds_data: !self.copies.is_empty() || self.store.status().chunks > 0,
             collects: collect::VERSION,
         };
         self.send(&up, rpc::storage_up::What::Hello(hello)).await?;

@@ -116,7 +116,9 @@ impl From<CopyError> for Ending {
     fn from(error: CopyError) -> Self {
         let refusal = match &error {
             CopyError::Name => Refusal::Protocol,
-            CopyError::Generation(_) | CopyError::Outdated => Refusal::Denied,
+            CopyError::Generation(_) | CopyError::Outdated | CopyError::KeyExists => {
+                Refusal::Denied
+            }
             CopyError::Fs(_) => Refusal::Io,
             CopyError::Closed => Refusal::Unavailable,
         };

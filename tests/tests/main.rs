@@ -43,6 +43,7 @@ mod install;
 mod instant;
 mod interfaces;
 mod keeping;
+mod key_records;
 #[cfg(target_os = "linux")]
 mod kubernetes;
 mod last_copy;
@@ -54,6 +55,7 @@ mod lost_pages;
 mod members;
 mod migration;
 mod monitoring;
+mod old_state;
 mod own_keys;
 mod page_files;
 mod portable_copies;

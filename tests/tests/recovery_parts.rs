@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
+use outrider_tests::lost::copy_folder;
 use outrider_tests::operator::Operator;
 use outrider_tests::sabotage;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -137,19 +138,6 @@ async fn points_that_a_coordinator_has_forgotten_come_back_while_it_runs() {
     fabric.write(VM, 2 * MIB, 6).await;
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     fabric.assert_restores_exactly(&next, "alpha").await;
-}
-
-fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("made");
-    for entry in std::fs::read_dir(from).expect("a folder") {
-        let path = entry.expect("an entry").path();
-        let target = to.join(path.file_name().expect("a name"));
-        if path.is_dir() {
-            copy_folder(&path, &target);
-        } else {
-            std::fs::copy(&path, &target).expect("copied");
-        }
-    }
 }
 
 /// Waits until all hosts and the storage node are attached to this operator's coordinator.

@@ -16,16 +16,24 @@ impl Leader {
     /// coordinators have lost the fabric then. New keys or a new layout would prevent the recovery
     /// of the old fabric.
     pub(crate) fn holders_of_lost_data(&self) -> Vec<String> {
-        let begun =
-            |state: &State| !state.storage.layout.pgs.is_empty() || !state.points.is_empty();
-        if self.member.replica().read(begun) {
+        if self.has_begun() {
             return Vec::new();
         }
-        let holders = self.with_term(|term| {
+        // Nodes of older releases report their data only after they have attached.
+        let attached = self.with_term(|term| {
             let holding = term.storage.iter().filter(|(_, session)| session.holds_data());
             holding.map(|(name, _)| name.clone()).collect()
         });
-        holders.unwrap_or_default()
+        let mut holders: Vec<String> = attached.unwrap_or_default();
+        holders.extend(self.objections().into_keys());
+        holders
+    }
+
+    /// Whether the state has had a layout.
+    pub(super) fn has_begun(&self) -> bool {
+        let begun =
+            |state: &State| !state.storage.layout.pgs.is_empty() || !state.points.is_empty();
+        self.member.replica().read(begun)
     }
 
     /// Whether this leader may create the fabric's first keys. It waits for storage nodes, but not
@@ -38,7 +46,7 @@ impl Leader {
     }
 
     /// Whether a job may be leased. A backup writes with the fabric's keys, so it waits until they
-    /// are in a copy of the state.
+    /// are durable on the storage nodes.
     pub(super) fn may_write(&self, job: JobId) -> bool {
         let keys = self.member.replica().read(|state| {
             let job = state.jobs.get(job)?;
@@ -68,11 +76,21 @@ impl Leader {
                 "stop the coordinators, and run `outrider coordinator recover --kit FILE --config coordinator.toml` on one of them",
             ));
         }
-        if self.member.replica().read(State::is_unconfirmed) {
+        self.add_admission_alarms(alarms);
+        let (unconfirmed, taken_over) = self.member.replica().read(|state| {
+            let at_ms = state.recovery.as_ref().map(|recovery| recovery.at_ms);
+            (state.is_unconfirmed(), state.backups.taken_over_ms == at_ms)
+        });
+        if unconfirmed {
+            let what = if taken_over {
+                "the storage nodes held a newer or another state than the coordinators, which have taken it over"
+            } else {
+                "the coordinators were recovered"
+            };
             alarms.push(Alarm::new(
                 Code::RecoveryUnconfirmed,
                 "fabric",
-                "the coordinators were recovered, and nothing is deleted until an operator has checked the result",
+                format!("{what}, and nothing is deleted until an operator has checked the result"),
                 "compare `outrider point list` with what you expect, then run `outrider fabric confirm-recovery`",
             ));
         }

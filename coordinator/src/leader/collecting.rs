@@ -299,6 +299,7 @@ impl Leader {
             .member
             .replica()
             .read(|state| (obstacle(state, &nodes), state.storage.layout.epoch));
+        let obstacle = obstacle.or_else(|| self.deletion_obstacle());
         let unfinished = |(id, epoch): &Attempt| {
             let current = |job: &Job| job.current(*epoch).is_some();
             self.member.replica().read(|state| state.jobs.get(*id).is_some_and(current))

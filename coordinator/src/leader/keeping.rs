@@ -57,6 +57,9 @@ impl Leader {
             }
             let work = async {
                 self.push_locks();
+                if self.deletion_obstacle().is_some() {
+                    return self.advance_collection(term).await;
+                }
                 // Nothing may expire by a wrong clock.
                 if self.clock_is_trusted() {
                     self.expire().await?;

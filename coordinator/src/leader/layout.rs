@@ -13,6 +13,7 @@ use crate::layout::steps::{Report, Reports, blocked, next};
 use crate::metrics::gauge;
 use crate::raft::{ProposeError, levels};
 use crate::state::layout::{Slots, Storage};
+use crate::state::takeover::{Missed, Takeover};
 use crate::state::wishes::LayoutChange;
 use crate::state::{Change, Outcome};
 
@@ -35,7 +36,7 @@ impl Leader {
         let may = |state: &crate::state::State| {
             state.members.level >= levels::LAYOUT && !state.storage.layout.pgs.is_empty()
         };
-        if !replica.read(may) {
+        if !replica.read(may) || self.is_contested() {
             return Ok(());
         }
         let now = self.member.clock().monotonic();
@@ -52,7 +53,15 @@ impl Leader {
                 found = latest.0,
                 "storage nodes know a later layout"
             );
-            self.change_layout(LayoutChange::Overtake { epoch: latest }).await?;
+            // One step beyond a state backup leaves all data on the replicas that it names. After
+            // more steps, any node may hold the only copy.
+            let level = replica.read(|state| state.members.level);
+            if latest > current.next() && level >= levels::STATE_BACKUPS {
+                let missed = Missed { layout: Some(latest), ..Missed::default() };
+                self.propose(Change::Takeover(Box::new(Takeover::Missed(missed)))).await?;
+            } else {
+                self.change_layout(LayoutChange::Overtake { epoch: latest }).await?;
+            }
             return Ok(());
         }
         let seen = self.with_term(|term| {

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 
+use super::admission::Objection;
 use super::clocks::Clock;
 use super::rivals::Holder;
 use super::{Leader, LeaderTerm, Progress};
@@ -37,6 +38,10 @@ pub(crate) enum AttachError {
     NoKeys,
     #[error("{0}")]
     Refused(Refusal),
+    #[error("{0}")]
+    Withheld(String),
+    #[error("the coordinators are taking over the state backup on this node; try again")]
+    TakingOver,
 }
 
 /// An agent's stream, as its service sees it.
@@ -527,6 +532,7 @@ impl Leader {
         if let Some(found) = generation.filter(|own| *own < hello.generation) {
             let refusal = Refusal::Recovered { current: hello.generation, found };
             tracing::error!(storage = name, %refusal, "this coordinator dates from before a recovery");
+            self.copies.object(&name, Objection::Recovered);
             return Err(AttachError::Refused(refusal));
         }
         let known = self.member.replica().read(|state| {
@@ -535,10 +541,11 @@ impl Leader {
         });
         if !known
             && let Outcome::Refused(refusal) =
-                self.propose(Change::StorageSeen(Box::new(node))).await?
+                self.propose(Change::StorageSeen(Box::new(node.clone()))).await?
         {
             return Err(AttachError::Refused(refusal));
         }
+        self.admit(&node, hello.holds_data).await?;
         let (down, receiver) = mpsc::channel(SESSION_QUEUE);
         let over = CancellationToken::new();
         let guard = over.clone().drop_guard();
@@ -572,6 +579,7 @@ impl Leader {
             return Err(ProposeError::NotLeader { leader: self.member.leader_address() }.into());
         };
         tracing::info!(storage = name, term, "storage node attached");
+        self.copies.node_attached();
         self.wake.notify_one();
         Ok((StorageSession { name, number, over }, receiver))
     }

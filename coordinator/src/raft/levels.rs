@@ -72,6 +72,8 @@ pub(crate) const COPIES: u32 = 7;
 pub(crate) const COMPARISONS: u32 = 8;
 /// Since this level, the state knows QEMU VMs by their images.
 pub(crate) const IMAGES: u32 = 8;
+/// Since this level, state backups are numbered, and a leader takes over a newer one.
+pub(crate) const STATE_BACKUPS: u32 = 8;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.
@@ -154,6 +156,7 @@ pub(crate) fn level_of(change: &Change) -> u32 {
             KeepingChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => GROUPS,
             _ => KEEPING,
         },
+        Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,
         Change::Import(_) => IMPORTS,
         Change::CancelWithCode { .. } => TYPED_FACTS,
         Change::Verified { .. } => VERIFIED,

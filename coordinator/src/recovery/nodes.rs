@@ -1,22 +1,23 @@
-//! Connections to storage nodes, for reading copies of the state and root records.
+//! Connections to storage nodes, for reading state backups, key records and root records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{LayoutEpoch, NodeIncarnation, PointId, SessionId};
+use outrider_proto::ids::{DomainId, LayoutEpoch, NodeIncarnation, PointId, SessionId};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
-use outrider_proto::state_copy::{CopyName, HEADS, Piece};
+use outrider_proto::state_copy::{CopyName, HEADS, KEY_RECORDS, Piece};
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, Opening};
 
 use super::seal::{CopySealer, Head};
 use crate::state::State;
+use crate::state::domains::{Domain, Keys};
 
 /// Open sessions with storage nodes.
 pub(crate) struct Nodes {
@@ -28,12 +29,55 @@ pub(crate) struct Nodes {
     pub(crate) silent: Vec<TransportError>,
 }
 
-/// The copies of the state on the storage nodes.
-pub(crate) struct Copies {
-    /// Complete copies, with the names of the nodes that hold each.
-    pub(crate) whole: BTreeMap<CopyName, (Head, BTreeSet<String>)>,
+/// The state backups and key records on some storage nodes.
+#[derive(Default)]
+pub(crate) struct Holdings {
+    /// Complete state backups, with the names of the nodes that hold each.
+    pub(crate) backups: BTreeMap<CopyName, (Head, BTreeSet<String>)>,
     /// Heads that cannot be opened, with the node and the reason.
     pub(crate) unreadable: Vec<(CopyName, String, String)>,
+    /// Key records by name, with the names of the nodes that hold each.
+    pub(crate) keys: BTreeMap<Vec<u8>, (Keys, BTreeSet<String>)>,
+}
+
+impl Holdings {
+    /// The nodes whose newest state backup cannot be opened, with the reason.
+    pub(crate) fn sealed_otherwise(&self) -> impl Iterator<Item = (&String, &String)> {
+        let newest = self.unreadable.iter().filter(|(name, node, _)| {
+            !self.backups.range(*name..).any(|(_, (_, holders))| holders.contains(node))
+        });
+        newest.map(|(_, node, why)| (node, why))
+    }
+
+    /// The keys in the key records that `state` lacks.
+    pub(crate) fn unknown_keys(&self, state: &State) -> BTreeMap<DomainId, Domain> {
+        let all = self.keys.values().flat_map(|(keys, _)| &keys.domains);
+        let unknown = all.filter(|(id, _)| !state.has_domain(id));
+        unknown.map(|(id, domain)| (*id, domain.clone())).collect()
+    }
+
+    /// Disregards what these nodes hold.
+    pub(crate) fn without(&mut self, nodes: &BTreeSet<String>) {
+        let remains = |holders: &mut BTreeSet<String>| {
+            holders.retain(|holder| !nodes.contains(holder));
+            !holders.is_empty()
+        };
+        self.backups.retain(|_, (_, holders)| remains(holders));
+        self.keys.retain(|_, (_, holders)| remains(holders));
+        self.unreadable.retain(|(_, node, _)| !nodes.contains(node));
+    }
+}
+
+/// Why a state backup cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("part {number} of {parts} is corrupt or missing on all storage nodes that answer")]
+    Damaged { number: u32, parts: u32 },
+    /// A retry may succeed.
+    #[error("a part of it cannot be read")]
+    Transport(#[source] TransportError),
+    #[error("its text is not a state of the coordinators")]
+    Content(#[source] serde_json::Error),
 }
 
 /// Differences between the root records on the storage nodes and the catalogue.
@@ -137,74 +181,79 @@ impl Nodes {
         &self.sessions
     }
 
-    /// Finds the copies that the nodes hold, by their heads.
-    pub(crate) async fn copies(&mut self, sealer: &CopySealer) -> Copies {
-        let lists = self.sessions.iter().map(|s| s.list_named(Space::State, HEADS.to_vec()));
+    /// Lists the state backups and key records. A node that fails counts as silent from then on, so
+    /// nothing is written to a node that has not been read.
+    pub(crate) async fn holdings(&mut self, sealer: &CopySealer) -> Holdings {
+        let lists = self.sessions.iter().map(|session| {
+            let list = |prefix: &[u8]| session.list_named(Space::State, prefix.to_vec());
+            try_join(list(HEADS), list(KEY_RECORDS))
+        });
         let lists = join_all(lists).await;
-        let mut copies = Copies { whole: BTreeMap::new(), unreadable: Vec::new() };
+        let (mut found, mut failed) = (Holdings::default(), BTreeSet::new());
         for (session, list) in self.sessions.iter().zip(lists) {
             let node = &session.opened().node;
-            let list = match list {
+            let (heads, key_records) = match list {
                 Ok(list) => list,
                 Err(error) => {
                     self.silent.push(error);
+                    failed.insert(node.clone());
                     continue;
                 }
             };
-            for named in list {
+            for named in heads {
                 let Some((name, Piece::Head)) = CopyName::parse(&named.key) else { continue };
                 match sealer.open_head(&name, &named.record) {
                     Ok(head) => {
-                        let known = copies.whole.entry(name);
+                        let known = found.backups.entry(name);
                         known.or_insert_with(|| (head, BTreeSet::new())).1.insert(node.clone());
                     }
-                    Err(error) => {
-                        copies.unreadable.push((name, node.clone(), with_causes(&error)));
-                    }
+                    Err(error) => found.unreadable.push((name, node.clone(), with_causes(&error))),
                 }
             }
+            for named in key_records {
+                // A record under another key-encryption key is of no use here, and stays as it is.
+                let Ok(keys) = sealer.open_key_record(&named.key, &named.record) else { continue };
+                let known = found.keys.entry(named.key);
+                known.or_insert_with(|| (keys, BTreeSet::new())).1.insert(node.clone());
+            }
         }
-        copies
+        self.disconnect(&failed);
+        found
     }
 
-    /// Reads a copy. Each part may come from any node with a good one.
-    ///
-    /// # Errors
-    /// The part that no node has, or why the text is not a valid state.
+    /// Closes the sessions with these nodes.
+    pub(crate) fn disconnect(&mut self, nodes: &BTreeSet<String>) {
+        for session in self.sessions.extract_if(.., |s| nodes.contains(&s.opened().node)) {
+            session.close();
+        }
+    }
+
+    /// Reads a state backup. Each part may come from any node with an intact one.
     pub(crate) async fn read(
         &self,
         sealer: &CopySealer,
         name: &CopyName,
         head: &Head,
-    ) -> Result<State, String> {
+    ) -> Result<State, ReadError> {
         let mut text = Vec::new();
         for number in 0..head.parts() {
-            let mut why = "no storage node has it".to_owned();
-            let mut plain = None;
+            let mut part = Err(ReadError::Damaged { number: number + 1, parts: head.parts() });
             for session in &self.sessions {
-                let key = name.key(Piece::Part(number));
-                match session.list_named(Space::State, key).await {
+                match session.list_named(Space::State, name.key(Piece::Part(number))).await {
                     Ok(found) => {
-                        for named in found {
-                            match sealer.open_part(name, head, number, &named.record) {
-                                Ok(part) => plain = Some(part),
-                                Err(error) => why = with_causes(&error),
-                            }
+                        let mut records = found.iter().map(|named| &named.record);
+                        let open = |record| sealer.open_part(name, head, number, record).ok();
+                        if let Some(plain) = records.find_map(open) {
+                            part = Ok(plain);
+                            break;
                         }
                     }
-                    Err(error) => why = error.to_string(),
-                }
-                if plain.is_some() {
-                    break;
+                    Err(error) => part = Err(ReadError::Transport(error)),
                 }
             }
-            let part = plain.ok_or_else(|| {
-                format!("part {} of {} cannot be read: {why}", number + 1, head.parts())
-            })?;
-            text.extend_from_slice(&part);
+            text.extend_from_slice(&part?);
         }
-        serde_json::from_slice(&text)
-            .map_err(|error| format!("its text is not a state of the coordinators: {error}"))
+        serde_json::from_slice(&text).map_err(ReadError::Content)
     }
 
     /// Root records of points that `known` does not contain, and known points that were removed,

@@ -280,8 +280,8 @@ fn is_empty(dir: &Path) -> Result<bool, RebuildError> {
     }
 }
 
-/// Whether a state has no data. A coordinator that found no storage node may have created keys, but
-/// nothing was written with them.
+/// Whether a state has no data. A coordinator that found no storage node with data may have created
+/// keys and a layout, but nothing was written with them.
 fn has_nothing(state: &State) -> bool {
-    state.points.is_empty() && state.storage.layout.pgs.is_empty()
+    state.is_blank() || state.points.is_empty() && state.storage.layout.pgs.is_empty()
 }

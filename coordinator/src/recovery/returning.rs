@@ -4,14 +4,16 @@
 //! Points are missing from the catalogue if the leader was set back in time, or if the catalogue
 //! was recovered while a storage node was away. Their data is still on the storage nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::StorageNode;
+use outrider_proto::record::Record;
 use outrider_proto::root::Root;
+use outrider_proto::seal::Sealer;
 use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
@@ -19,10 +21,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::nodes::{Nodes, Roots};
 use super::points::{RootKeys, from_root};
+use crate::alarms::{Alarm, Code};
+use crate::keys::KeyRing;
 use crate::leader::Leader;
 use crate::raft::ProposeError;
 use crate::state::Change;
-use crate::state::keeping::KeepingChange;
+use crate::state::domains::Keys;
+use crate::state::keeping::{KeepingChange, moment};
 use crate::state::recovery::RecoveryChange;
 
 /// Interval between two comparisons under one leader.
@@ -30,6 +35,8 @@ const EVERY: Duration = Duration::from_secs(3600);
 /// Pause after a comparison that could not be completed.
 const AGAIN: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(250);
+/// The name under which this task reports alarms.
+const ALARMS: &str = "root records";
 const GRACE: Duration = Duration::from_secs(2);
 
 /// The task that compares the catalogue while this member leads.
@@ -42,7 +49,7 @@ impl Returning {
     /// Runs until the token is cancelled.
     pub(crate) async fn run(self, token: CancellationToken) {
         let work = async {
-            let mut last_term = None;
+            let mut compared = None;
             let mut due = Duration::ZERO;
             // Root records that do not belong to points and never will.
             let mut rejected = BTreeSet::new();
@@ -50,7 +57,17 @@ impl Returning {
                 let (member, now) =
                     (self.leader.member(), self.leader.member().clock().monotonic());
                 let leads = member.leads();
-                if leads.is_some() && (leads != last_term || now >= due) && self.is_ready() {
+                if leads.is_none() {
+                    self.leader.board().set(ALARMS, Vec::new());
+                }
+                // Each of these may make further root records or their data readable.
+                let view = leads.map(|term| {
+                    let attachments = self.leader.copies().attachments();
+                    member.replica().read(|state| {
+                        (term, attachments, state.storage.layout.epoch, state.backups.taken_over_ms)
+                    })
+                });
+                if view.is_some() && (view != compared || now >= due) && self.is_ready() {
                     let pause = match self.compare(&mut rejected).await {
                         Ok(true) => EVERY,
                         Ok(false) => AGAIN,
@@ -59,7 +76,7 @@ impl Returning {
                             AGAIN
                         }
                     };
-                    (last_term, due) = (leads, member.clock().monotonic() + pause);
+                    (compared, due) = (view, member.clock().monotonic() + pause);
                 }
                 tokio::time::sleep(LOOK).await;
             }
@@ -74,6 +91,7 @@ impl Returning {
     fn is_ready(&self) -> bool {
         let layout = self.leader.layout();
         self.leader.keys().is_some()
+            && !self.leader.is_contested()
             && !layout.pgs.is_empty()
             && layout.nodes.iter().any(|node| node.online)
     }
@@ -112,12 +130,18 @@ impl Returning {
                 return Ok(false);
             }
         };
+        let stored = replica.read(|state| state.keys.clone());
+        let (roots, keyless): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            roots.into_iter().partition(|(_, record)| decrypts(&keys, stored.as_ref(), record));
+        // A node that does not answer may be the one that holds such records.
+        if whole || !keyless.is_empty() {
+            self.leader.board().set(ALARMS, keys_missing(&keyless).into_iter().collect());
+        }
         if roots.is_empty() {
             return Ok(whole);
         }
         let settings = self.leader.settings();
         let writer = WriterId::of(settings.fabric, &format!("coordinator-{}", settings.id));
-        let stored = replica.read(|state| state.keys.clone());
         let keys = RootKeys::new(&keys, stored, writer);
         let (_layout, seen) = watch::channel(self.leader.layout());
         let client = StoreClient::over(Arc::clone(&self.transport), seen, Limits::default());
@@ -159,4 +183,31 @@ impl Returning {
         client.shutdown(GRACE).await;
         outcome.map(|()| whole)
     }
+}
+
+/// Whether the fabric's keys open a root record.
+fn decrypts(ring: &KeyRing, stored: Option<&Keys>, record: &Record) -> bool {
+    let header = record.header();
+    let domain = ring.domain(stored, Some(header.domain));
+    domain.is_ok_and(|domain| Sealer::new(domain.keys, header.writer).open(record).is_ok())
+}
+
+/// The alarm about root records that cannot be decrypted, if there are any.
+fn keys_missing(roots: &BTreeMap<PointId, Record>) -> Option<Alarm> {
+    let decoded = roots.values().filter_map(|record| Root::decode(record.clear()).ok());
+    let newest = decoded.max_by_key(|root| root.taken_unix_ms)?;
+    let (point, vm, taken) = (newest.point, newest.vm_guid, moment(newest.taken_unix_ms));
+    let what = match roots.len() {
+        1 => format!("recovery point {point} (VM {vm}, taken {taken})"),
+        count => {
+            format!("{count} recovery points (the newest is {point} of VM {vm}, taken {taken})")
+        }
+    };
+    Some(Alarm::new(
+        Code::KeysMissing,
+        "fabric",
+        format!("the storage nodes hold {what} that none of this fabric's keys decrypts"),
+        "start the storage nodes that are down, or copy the folder `keys` from a former storage node into the data folder of a \
+         stopped one: the leader takes the keys from there. Until then, back these VMs up again",
+    ))
 }

@@ -9,11 +9,12 @@ use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer};
-use outrider_proto::state_copy::{CopyName, Piece};
+use outrider_proto::state_copy::{CopyName, Piece, key_record_name};
 use serde::{Deserialize, Serialize};
 
 use crate::state::State;
-use crate::state::domains::Keys;
+use crate::state::backups::Stamp;
+use crate::state::domains::{Domain, Keys};
 
 /// Plain bytes of a part: small compared to the largest record, large compared to the cost of an
 /// fsync.
@@ -40,6 +41,9 @@ pub(crate) struct Head {
     pub(crate) ca_pem: String,
     /// Number of recovery points in the copy.
     pub(crate) points: u64,
+    /// Identifies the backup in the history of the state. Older releases write none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stamp: Option<Stamp>,
 }
 
 /// Why a record of a copy cannot be opened.
@@ -116,6 +120,28 @@ impl CopySealer {
         self.open(&name.key(Piece::Part(number)), record)
     }
 
+    /// Seals one key record for each dedup domain, and returns the records by name.
+    pub(crate) fn key_records(&self, keys: &Keys) -> Result<BTreeMap<Vec<u8>, Record>, SealError> {
+        let record = |(id, domain): (&DomainId, &Domain)| {
+            let alone = Keys {
+                fabric: keys.fabric,
+                ticket_key: keys.ticket_key.clone(),
+                ticket_public: keys.ticket_public.clone(),
+                domains: BTreeMap::from([(*id, domain.clone())]),
+                default_domain: keys.default_domain,
+            };
+            let plain = serde_json::to_vec(&alone).expect("keys have text keys only");
+            let name = key_record_name(*id, &plain);
+            self.seal(&name, &plain).map(|record| (name, record))
+        };
+        keys.domains.iter().map(record).collect()
+    }
+
+    /// Opens a key record.
+    pub(crate) fn open_key_record(&self, name: &[u8], record: &Record) -> Result<Keys, OpenError> {
+        serde_json::from_slice(&self.open(name, record)?).map_err(OpenError::Content)
+    }
+
     /// Seals a state part by part. `take` receives each record with its key, the head last, and
     /// returns whether to continue. At most one part of the text is in memory at a time.
     pub(crate) fn cut(
@@ -141,6 +167,7 @@ impl CopySealer {
             layout: state.storage.layout.epoch.0,
             ca_pem: ca_pem.to_owned(),
             points: state.points.len() as u64,
+            stamp: state.backups.latest,
         };
         let (key, plain) = (name.key(Piece::Head), serde_json::to_vec(&head)?);
         let record = self.seal(&key, &plain).map_err(io::Error::other)?;
@@ -204,6 +231,8 @@ fn given_up() -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use outrider_process::secret::{Secret, SecretBytes};
+
     use super::*;
     use crate::keys;
 
@@ -242,5 +271,27 @@ mod tests {
         sealer.open_part(&name, &head, 1, &records[0].1).expect_err("another part");
         let other = CopySealer::new(fabric, &KeyEncryptionKey::generate(), "c1");
         other.open_part(&name, &head, 0, &records[0].1).expect_err("another key");
+    }
+
+    #[test]
+    fn a_key_record_of_this_release_opens_and_gets_the_same_name_again() {
+        let golden = include_str!("../../tests/golden/key-record-v1.hex");
+        let bytes = hex::decode(golden.trim()).expect("hexadecimal");
+        let kek = KeyEncryptionKey::new(golden_kek());
+        let fabric = FabricId::from_bytes([7; 16]);
+        let sealer = CopySealer::new(fabric, &kek, "c1");
+        let record = Record::decode(bytes.into()).expect("a record");
+        let name = record.clear().to_vec();
+        let opened = sealer.open_key_record(&name, &record).expect("opens");
+        keys::KeyRing::open(&opened, fabric, &kek).expect("usable keys");
+        let again = sealer.key_records(&opened).expect("sealed");
+        assert_eq!(again[&name].id(), record.id());
+
+        let other = CopySealer::new(fabric, &KeyEncryptionKey::generate(), "c1");
+        other.open_key_record(&name, &record).expect_err("another key");
+    }
+
+    fn golden_kek() -> Secret<32> {
+        Secret::try_from(&SecretBytes::new(vec![9; 32])).expect("32 bytes")
     }
 }

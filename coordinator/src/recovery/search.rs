@@ -1,13 +1,16 @@
 //! Finds the newest state of a fabric on its storage nodes, using only a recovery kit.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use outrider_process::causes::with_causes;
 use outrider_process::identity::Identity;
 use outrider_process::kit::RecoveryKit;
-use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, WriterId};
+use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::{Layout, StorageNode};
+use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::state_copy::CopyName;
 use outrider_storage_client::quic::QuicTransport;
@@ -17,11 +20,14 @@ use outrider_storage_client::{
 };
 use tokio::sync::watch;
 
-use super::nodes::{Copies, Nodes, Roots, nameless};
-use super::points::{RootKeys, from_root};
+use super::history::{Verdict, includes, judge, rank};
+use super::nodes::{Holdings, Nodes, Roots, nameless};
+use super::points::{NotAPoint, RootKeys, from_root};
 use super::seal::{CopySealer, Head};
 use crate::keys::{KeyRing, KeysError};
 use crate::state::State;
+use crate::state::backups::Position;
+use crate::state::points::Point;
 
 /// How long connections may take to close.
 const GRACE: std::time::Duration = std::time::Duration::from_secs(2);
@@ -53,7 +59,7 @@ pub enum RecoveryError {
     },
     /// The storage nodes that answered hold no usable copy.
     #[error(
-        "no usable copy of the coordinators' state is on the storage nodes {nodes}{}: start the other storage nodes and try again",
+        "no usable copy of the coordinators' state is on the storage nodes {nodes}{}: start the other storage nodes, or name them with --storage, and try again",
         .tried.iter().map(|why| format!("; {why}")).collect::<String>()
     )]
     NoCopy {
@@ -82,8 +88,10 @@ pub struct Search<'a> {
 pub struct Found {
     pub(crate) fabric: FabricId,
     pub(crate) state: State,
-    pub(crate) keys: KeyRing,
-    pub(crate) layout: Layout,
+    /// How to read recovery points.
+    access: Access,
+    /// The same for the points of other histories, which lie under other layouts.
+    others: Vec<(BTreeSet<PointId>, Access)>,
     /// The authority's certificate, in the exact form that members know, PEM.
     pub(super) ca_pem: String,
     /// Log index of the copy.
@@ -106,9 +114,25 @@ impl std::fmt::Debug for Found {
     }
 }
 
+/// The keys that sign tickets for some storage nodes, and the layout of the data on them.
+pub(crate) struct Access {
+    pub(crate) keys: KeyRing,
+    pub(crate) layout: Layout,
+}
+
+/// A state backup from which no other one descends. There are several if coordinators went on
+/// without knowing of each other.
+struct History {
+    name: CopyName,
+    head: Head,
+    state: State,
+    /// The nodes whose newest state backup belongs to this history.
+    followers: BTreeSet<String>,
+}
+
 impl Search<'_> {
-    /// Reads the newest usable copy of the state, then adds the points that only root records
-    /// describe.
+    /// Reads the newest usable state backup, then adds the keys of all key records, what other
+    /// histories hold, and the points that only root records describe.
     ///
     /// # Errors
     /// [`RecoveryError`].
@@ -132,131 +156,213 @@ impl Search<'_> {
                 last: nodes.silent.pop(),
             });
         }
-        let mut remarks = Vec::new();
-        let (mut name, mut head, mut state) = newest(&mut nodes, &sealer, &mut remarks).await?;
-        // The kit may list only some of the nodes, and another one may hold a newer copy.
-        let answered = nodes.names();
-        let others: Vec<StorageNode> = state
-            .storage
-            .nodes
-            .values()
-            .filter(|node| !answered.contains(&node.name))
-            .cloned()
-            .collect();
-        if !others.is_empty() {
+        // The kit may list only some of the nodes, and another one may hold a newer backup, which
+        // names yet others.
+        let mut tried = nodes.names();
+        loop {
+            let holdings = nodes.holdings(&sealer).await;
+            let mut remarks = Vec::new();
+            let histories = histories(&nodes, &holdings, &sealer, &mut remarks).await;
+            let named = histories.iter().flat_map(|history| history.state.storage.nodes.values());
+            let others: Vec<StorageNode> =
+                named.filter(|node| tried.insert(node.name.clone())).cloned().collect();
+            let answered = nodes.sessions().len();
             nodes.add(Nodes::connect(&*transport, &others).await);
-            remarks.clear();
-            (name, head, state) = newest(&mut nodes, &sealer, &mut remarks).await?;
+            if nodes.sessions().len() == answered {
+                let found = self.combine(&mut nodes, transport, &holdings, histories, remarks);
+                let found = Box::pin(found).await;
+                nodes.close();
+                return found;
+            }
+        }
+    }
+
+    /// Recovers the first history, and merges the others into it.
+    async fn combine(
+        &self,
+        nodes: &mut Nodes,
+        transport: Arc<dyn ChunkTransport>,
+        holdings: &Holdings,
+        mut histories: Vec<History>,
+        mut remarks: Vec<String>,
+    ) -> Result<Found, RecoveryError> {
+        if histories.is_empty() {
+            return Err(RecoveryError::NoCopy { nodes: list(nodes), tried: remarks });
         }
         remarks.extend(nodes.silent.iter().map(|error| with_causes(error)));
-        let stored = state.keys.as_ref().ok_or_else(|| RecoveryError::NoCopy {
-            nodes: list(&nodes),
-            tried: vec!["the copy holds no keys".to_owned()],
-        })?;
-        let keys = KeyRing::open(stored, fabric, &self.kit.kek)?;
+        let fabric = self.kit.fabric;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(0);
         // Includes the clock, so that the generation differs from that of an abandoned recovery.
-        let generation = now.as_secs().max(name.generation + 1).max(name.term + 1);
-        state.recover(generation, name.at_unix_ms, u64::try_from(now.as_millis()).unwrap_or(0));
-        let layout = nodes.reached(state.storage.layout());
-        let mut found = Found {
+        let above = holdings.backups.keys().map(|name| name.generation.max(name.term) + 1);
+        let generation = above.fold(now.as_secs(), u64::max);
+        let layouts: Vec<Layout> =
+            histories.iter().map(|one| nodes.reached(readable(one, &histories))).collect();
+        let mut accesses = Vec::new();
+        for (History { name, state, .. }, layout) in histories.iter_mut().zip(layouts) {
+            state.add_domains(holdings.unknown_keys(state));
+            state.recover(generation, name.at_unix_ms, now_ms);
+            let stored = state.keys.as_ref().ok_or(KeysError::NoKey { what: "state backup" })?;
+            accesses.push(Access { keys: KeyRing::open(stored, fabric, &self.kit.kek)?, layout });
+        }
+        let mut roots = BTreeMap::new();
+        let listed = |id: &PointId| histories.iter().any(|one| one.state.points.contains_key(id));
+        match nodes.unknown_roots(listed).await {
+            Ok(Roots { unknown, removed }) => {
+                histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));
+                roots = unknown;
+            }
+            Err(error) => {
+                remarks
+                    .push(format!("points newer than the copy could not be looked for: {error}"));
+            }
+        }
+        let writer = WriterId::of(fabric, &self.identity.peer().name);
+        let (mut newer, mut left_out) = (Vec::new(), BTreeMap::new());
+        for (History { state, .. }, access) in histories.iter_mut().zip(&accesses) {
+            for (id, read) in read_roots(&transport, state, access, writer, &roots).await {
+                match read {
+                    Ok(point) => {
+                        roots.remove(&id);
+                        left_out.remove(&id);
+                        newer.push((point.vm_name.clone(), point.taken_ms));
+                        state.take_in(point);
+                    }
+                    Err(why) => drop(left_out.insert(id, with_causes(&why))),
+                }
+            }
+        }
+        newer.sort_by_key(|(_, taken)| *taken);
+        for (id, why) in left_out {
+            remarks.push(format!("root record {id} is not taken for a recovery point: {why}"));
+        }
+        let History { name, head, mut state, .. } = histories.remove(0);
+        let access = accesses.remove(0);
+        let mut others = Vec::new();
+        for (other, access) in histories.into_iter().zip(accesses) {
+            let ids = other.state.points.values().map(|point| point.id);
+            let only: BTreeSet<PointId> = ids.filter(|id| !state.points.contains_key(id)).collect();
+            remarks.push(format!(
+                "the state backup of {} is from coordinators that went on separately: its keys and its recovery points ({}) are \
+                 added, its groups and settings are not",
+                moment(&other.name),
+                only.len()
+            ));
+            state.merge(other.state);
+            others.push((only, access));
+        }
+        Ok(Found {
             fabric,
+            points: state.points.len(),
             state,
-            keys,
-            layout,
+            access,
+            others,
             ca_pem: head.ca_pem,
             copy_index: name.index,
             copy_ms: name.at_unix_ms,
             nodes: nodes.names().into_iter().collect(),
-            points: 0,
-            newer: Vec::new(),
+            newer,
             remarks,
-        };
-        found.take_in_roots(&mut nodes, transport, self.identity).await;
-        found.points = found.state.points.len();
-        nodes.close();
-        Ok(found)
+        })
     }
 }
 
 impl Found {
-    async fn take_in_roots(
-        &mut self,
-        nodes: &mut Nodes,
-        transport: Arc<dyn ChunkTransport>,
-        identity: &Identity,
-    ) {
-        let state = &self.state;
-        let roots = nodes.unknown_roots(|id| state.points.contains_key(id)).await;
-        let roots = match roots {
-            Ok(Roots { unknown, removed }) => {
-                self.state.forget_removed(&removed);
-                unknown
-            }
-            Err(error) => {
-                let why = format!("points newer than the copy could not be looked for: {error}");
-                self.remarks.push(why);
-                return;
-            }
-        };
-        let peer = identity.peer();
-        if roots.is_empty() {
-            return;
-        }
-        let keys = RootKeys::new(
-            &self.keys,
-            self.state.keys.clone(),
-            WriterId::of(self.fabric, &peer.name),
-        );
-        let (_layout, seen) = watch::channel(self.layout.clone());
-        let client = StoreClient::over(transport, seen, Limits::default());
-        let store = client.open_job(JobAccess {
-            job: JobId::random(),
-            ticket: JobTicket::default(),
-            lease_epoch: LeaseEpoch(0),
-        });
-        for (id, record) in roots {
-            let known = Root::decode(record.clear());
-            if known.is_ok_and(|root| !self.state.may_be_of(root.job, id, root.taken_unix_ms)) {
-                continue;
-            }
-            match Box::pin(from_root(&store, &keys, &record)).await {
-                Ok(point) => {
-                    self.newer.push((point.vm_name.clone(), point.taken_ms));
-                    self.state.take_in(point);
-                }
-                Err(why) => self.remarks.push(format!(
-                    "root record {id} is not taken for a recovery point: {}",
-                    with_causes(&why)
-                )),
-            }
-        }
-        drop(store);
-        client.shutdown(GRACE).await;
-        self.newer.sort_by_key(|(_, taken)| *taken);
+    /// How to read a recovery point.
+    pub(crate) fn access(&self, point: &PointId) -> &Access {
+        let other = self.others.iter().find(|(points, _)| points.contains(point));
+        other.map_or(&self.access, |(_, access)| access)
     }
 }
 
-/// The newest copy that can be read. Each unreadable one is added to the remarks.
-async fn newest(
-    nodes: &mut Nodes,
+/// The newest readable state backup of each history; the history that prevails comes first. Each
+/// unreadable backup is added to the remarks.
+async fn histories(
+    nodes: &Nodes,
+    holdings: &Holdings,
     sealer: &CopySealer,
     remarks: &mut Vec<String>,
-) -> Result<(CopyName, Head, State), RecoveryError> {
-    let Copies { whole, unreadable } = nodes.copies(sealer).await;
-    for (name, node, why) in unreadable {
-        remarks.push(format!("the copy of {} on {node} cannot be opened: {why}", moment(&name)));
+) -> Vec<History> {
+    for (name, node, why) in &holdings.unreadable {
+        remarks.push(format!("the copy of {} on {node} cannot be opened: {why}", moment(name)));
     }
-    for (name, (head, _)) in whole.into_iter().rev() {
-        match nodes.read(sealer, &name, &head).await {
-            Ok(state) => return Ok((name, head, state)),
-            Err(why) => remarks.push(format!(
-                "the copy of {} is damaged, an older one is taken: {why}",
-                moment(&name)
-            )),
+    let mut found: Vec<History> = Vec::new();
+    let mut placed = BTreeSet::new();
+    for (name, (head, holders)) in holdings.backups.iter().rev() {
+        let includes = |one: &History| includes(&one.state, Position::of(&one.name), name, head);
+        let mut place = found.iter().position(includes);
+        if place.is_none() {
+            let state = match nodes.read(sealer, name, head).await {
+                Ok(state) => state,
+                Err(why) => {
+                    let (when, why) = (moment(name), with_causes(&why));
+                    remarks.push(format!(
+                        "the copy of {when} is damaged, an older one is taken: {why}"
+                    ));
+                    continue;
+                }
+            };
+            let includes = |one: &History| {
+                judge(&one.state, Position::of(&one.name), name, &state) == Verdict::Included
+            };
+            place = found.iter().position(includes);
+            if place.is_none() {
+                let followers = BTreeSet::new();
+                found.push(History { name: *name, head: head.clone(), state, followers });
+            }
         }
+        let place = place.unwrap_or(found.len() - 1);
+        let followers = holders.iter().filter(|node| placed.insert(*node));
+        found[place].followers.extend(followers.cloned());
     }
-    Err(RecoveryError::NoCopy { nodes: list(nodes), tried: std::mem::take(remarks) })
+    // The sort is stable, so the newest of equal ranks stays first.
+    found.sort_by_key(|one| Reverse(rank(&one.state)));
+    found
+}
+
+/// The layout of a history, without the nodes that follow coordinators with other keys: these
+/// refuse its tickets.
+fn readable(history: &History, all: &[History]) -> Layout {
+    let full = history.state.storage.layout();
+    let foreign = all.iter().filter(|other| !other.state.has_origin_of(&history.state));
+    let lost: BTreeSet<&String> = foreign.flat_map(|other| &other.followers).collect();
+    let mut layout = Layout { moves: Vec::new(), ..full.clone() };
+    layout.nodes.retain(|node| !lost.contains(&node.name));
+    let place = |old: &u16| layout.place(&full.nodes.get(usize::from(*old))?.name);
+    let pgs = full.pgs.iter().map(|row| row.iter().filter_map(place).collect()).collect();
+    Layout { pgs, ..layout }
+}
+
+/// Reads the points that these root records describe, under the layout of one history.
+async fn read_roots(
+    transport: &Arc<dyn ChunkTransport>,
+    state: &State,
+    access: &Access,
+    writer: WriterId,
+    roots: &BTreeMap<PointId, Record>,
+) -> Vec<(PointId, Result<Point, NotAPoint>)> {
+    let mut read = Vec::new();
+    if roots.is_empty() {
+        return read;
+    }
+    let keys = RootKeys::new(&access.keys, state.keys.clone(), writer);
+    let (_layout, seen) = watch::channel(access.layout.clone());
+    let client = StoreClient::over(Arc::clone(transport), seen, Limits::default());
+    let store = client.open_job(JobAccess {
+        job: JobId::random(),
+        ticket: JobTicket::default(),
+        lease_epoch: LeaseEpoch(0),
+    });
+    for (id, record) in roots {
+        let known = Root::decode(record.clear());
+        if known.is_ok_and(|root| !state.may_be_of(root.job, *id, root.taken_unix_ms)) {
+            continue;
+        }
+        read.push((*id, Box::pin(from_root(&store, &keys, record)).await));
+    }
+    drop(store);
+    client.shutdown(GRACE).await;
+    read
 }
 
 fn list(nodes: &Nodes) -> String {

@@ -151,6 +151,10 @@ pub(crate) enum Change {
     Prune(Box<Prune>),
     /// Returns lost points, or confirms a recovery.
     Recovery(Box<RecoveryChange>),
+    /// Numbers the state backup that this leader is about to write.
+    BeginStateBackup { writer: u64 },
+    /// A step in taking over what the storage nodes hold and this state lacks.
+    Takeover(Box<super::takeover::Takeover>),
     /// A step in the import of a recovery point from a folder.
     Import(Box<ImportChange>),
     /// Removes a compromised host, and replaces the encryption keys.

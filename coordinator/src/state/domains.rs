@@ -59,6 +59,25 @@ impl State {
         Some(id)
     }
 
+    /// Whether the state holds the keys of a domain.
+    pub(crate) fn has_domain(&self, id: &DomainId) -> bool {
+        self.keys.as_ref().is_some_and(|keys| keys.domains.contains_key(id))
+    }
+
+    /// Adds keys that were found on the storage nodes. Known ones stay as they are.
+    pub(crate) fn add_domains(&mut self, domains: BTreeMap<DomainId, Domain>) {
+        for (id, domain) in domains {
+            self.add_domain(KeysOfGroup::Own(id, Box::new(domain)));
+        }
+    }
+
+    /// Whether both states go back to the same first keys. A coordinator that starts empty and
+    /// finds no storage node with data creates keys of its own.
+    pub(crate) fn has_origin_of(&self, other: &Self) -> bool {
+        let first = |state: &Self| state.keys.as_ref().map(|keys| keys.default_domain);
+        first(self) == first(other)
+    }
+
     /// The domain in which a VM is backed up. `None`: the fabric's first one.
     pub(crate) fn domain_of(&self, vm: &VmKey) -> Option<DomainId> {
         self.group_of(vm).and_then(|(_, group)| group.domain).or(self.shared_domain)

@@ -65,6 +65,11 @@ impl Imports for OperatorService {
         let from: DomainId = parse("BeginImportRequest", "domain", &r.domain).map_err(invalid)?;
         let ring = self.leader.keys().ok_or_else(no_keys)?;
         let state = self.read(State::clone);
+        self.leader.secure_keys().await.map_err(|why| {
+            Status::unavailable(format!(
+                "the encryption keys are not on enough storage nodes yet: {why}"
+            ))
+        })?;
         let source_keys = ring.domain(state.keys.as_ref(), Some(from)).ok();
         if source_keys.is_none() && !r.has_keys {
             return Err(Status::failed_precondition(

@@ -35,13 +35,16 @@ impl Found {
         let point = names::point(&self.state, point, vm).map_err(named)?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let keys = self.keys.domain(self.state.keys.as_ref(), point.domain);
+        let access = self.access(&point.id);
+        // The first domain of this state need not be the first one of the point's history.
+        let domain = point.domain.or(self.state.keys.as_ref().map(|keys| keys.default_domain));
+        let keys = access.keys.domain(self.state.keys.as_ref(), domain);
         let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
         Ok(rpc::ReadAccessReply {
             point: Some(view::point(&self.state, point)),
-            ticket: operator_ticket(self.fabric, &self.keys, point, operator, now),
+            ticket: operator_ticket(self.fabric, &access.keys, point, operator, now),
             keys: Some(keys.as_ref().into()),
-            layout: wire_layout(&self.layout),
+            layout: wire_layout(&access.layout),
             wrapped_keys: wrapped(self.state.keys.as_ref(), point.domain),
         })
     }

@@ -1,0 +1,243 @@
+//! Coordinators whose state is old, empty or foreign destroy nothing on the storage nodes: they
+//! take over what is there, or refuse with an alarm.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::fabric::MIB;
+use outrider_tests::lost::copy_folder;
+use outrider_tests::operator::run;
+use outrider_tests::{Fabric, Plan, eventually};
+use serde_json::Value;
+
+pub(crate) fn plan(coordinators: usize, storage: usize, min_durable: usize) -> Plan {
+    let hosts = vec!["alpha".to_owned()];
+    Plan { coordinators, storage, replicas: storage, min_durable, hosts, ..Plan::default() }
+}
+
+pub(crate) fn done(fabric: &Fabric, args: &[&str]) -> Value {
+    let args = [args, &["--json"]].concat();
+    let outcome = tokio::task::block_in_place(|| fabric.operator.cli(&args));
+    assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
+    outcome.json()
+}
+
+/// Creates a VM and backs it up with the shared keys.
+pub(crate) async fn shared_point(fabric: &Fabric, vm: &str) -> rpc::Point {
+    fabric.vm(vm, "alpha", 8 * MIB).await;
+    fabric.operator.backed_up(vm, BackupKind::Full).await
+}
+
+/// Creates a VM and backs it up in a group of the same name, which has keys of its own.
+pub(crate) async fn own_keys_point(fabric: &Fabric, vm: &str) -> rpc::Point {
+    fabric.vm(vm, "alpha", 8 * MIB).await;
+    done(fabric, &["group", "create", vm, "--every", "0s", "--vm", vm, "--own-keys"]);
+    fabric.operator.backed_up(vm, BackupKind::Full).await
+}
+
+/// Names of the files in a subfolder of a storage node.
+pub(crate) fn files(fabric: &Fabric, place: usize, folder: &str) -> BTreeSet<OsString> {
+    let entries = std::fs::read_dir(fabric.storage_dir(place).join(folder)).into_iter().flatten();
+    entries.map(|entry| entry.expect("an entry").file_name()).collect()
+}
+
+/// Moves all data of the first storage node to a new one, and collects what it leaves behind.
+async fn replace_first_node(fabric: &mut Fabric) {
+    let new = fabric.add_storage().await;
+    done(fabric, &["storage", "replace", "s1", &new, "--wait"]);
+    done(fabric, &["storage", "gc", "run", "--wait"]);
+}
+
+async fn copy_coordinator(fabric: &mut Fabric) {
+    fabric.coordinators[0].kill();
+    copy_folder(&fabric.coordinator_dir(0), &fabric.dir().join("copy"));
+    fabric.start_coordinator(0).await;
+    fabric.settled().await;
+}
+
+fn put_coordinator_back(fabric: &mut Fabric) {
+    fabric.lose_coordinator(0);
+    std::fs::rename(fabric.dir().join("copy"), fabric.coordinator_dir(0)).expect("renamed");
+}
+
+async fn has_group(fabric: &Fabric, name: &str) -> bool {
+    fabric.operator.groups().await.iter().any(|group| group.name == name)
+}
+
+/// Asserts that garbage collection waits for the operator, lets it run, and exports the points.
+async fn assert_points_survive_collection(fabric: &Fabric, points: &[&rpc::Point]) {
+    fabric.alarm("recovery-unconfirmed").await;
+    fabric.assert_points_return(points).await;
+    let status = done(fabric, &["storage", "gc", "status"]).to_string();
+    assert!(status.contains("confirm-recovery"), "{status}");
+    done(fabric, &["fabric", "confirm-recovery"]);
+    done(fabric, &["storage", "gc", "run", "--wait"]);
+    fabric.assert_points_return(points).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_folder_that_was_put_back_takes_over_newer_keys_and_the_newer_layout() {
+    let mut fabric = Fabric::start(plan(1, 1, 1)).await;
+    let early = shared_point(&fabric, "erp").await;
+    copy_coordinator(&mut fabric).await;
+    replace_first_node(&mut fabric).await;
+    let late = own_keys_point(&fabric, "payroll").await;
+
+    // The old state runs without storage nodes until its log is longer than the lost one.
+    fabric.storage.iter_mut().for_each(|node| node.kill());
+    put_coordinator_back(&mut fabric);
+    fabric.start_coordinator(0).await;
+    eventually("it leads", async || fabric.operator.vm("erp").await.map_err(|e| e.to_string()))
+        .await;
+    fabric.operator.group("busy", &["erp"], rpc::Policy::default()).await;
+    for _ in 0..300 {
+        fabric.operator.edit_group("busy", rpc::Policy::default()).await;
+    }
+    fabric.start_coordinator(0).await;
+    fabric.start_storage(0..2).await;
+
+    let alarm = fabric.alarm("recovery-unconfirmed").await;
+    assert!(alarm.what.contains("taken it over"), "{alarm:?}");
+    fabric.settled().await;
+    assert_points_survive_collection(&fabric, &[&early, &late]).await;
+    assert!(has_group(&fabric, "payroll").await);
+
+    // Its own state backups are accepted, and the kit opens everything.
+    fabric.write("payroll", MIB, 2).await;
+    let next = fabric.operator.backed_up("payroll", BackupKind::Incremental).await;
+    let last = own_keys_point(&fabric, "crm").await;
+    let kit = fabric.recovery_kit().await;
+    for point in [&late, &next, &last] {
+        fabric.assert_exports_offline(&kit, point).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn force_new_on_a_member_that_was_behind_takes_over_newer_keys_and_the_newer_layout() {
+    let mut fabric = Fabric::start(plan(3, 2, 2)).await;
+    let early = shared_point(&fabric, "erp").await;
+    fabric.coordinators[2].kill();
+    fabric.settled().await;
+    let late = own_keys_point(&fabric, "payroll").await;
+    replace_first_node(&mut fabric).await;
+    fabric.lose_coordinator(0);
+    fabric.lose_coordinator(1);
+
+    let config = fabric.dir().join("coordinator-c3.toml").display().to_string();
+    let args = ["coordinator", "force-new", "--config", &config];
+    let forced = tokio::task::block_in_place(|| run(&args, &[]));
+    assert_eq!(forced.code, Some(0), "{forced:?}");
+    fabric.start_coordinator(2).await;
+    fabric.settled().await;
+    assert!(has_group(&fabric, "payroll").await);
+    assert_points_survive_collection(&fabric, &[&early, &late]).await;
+
+    let kit = fabric.recovery_kit().await;
+    fabric.lose_coordinator(2);
+    let recovered = fabric.recover(&kit, 2);
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    fabric.start_coordinator(2).await;
+    fabric.settled().await;
+    fabric.assert_points_return(&[&early, &late]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_state_that_worked_with_old_nodes_merges_what_a_returning_node_holds() {
+    let mut fabric = Fabric::start(plan(1, 1, 1)).await;
+    let early = shared_point(&fabric, "erp").await;
+    fabric.snapshot_storage(0);
+    fabric.start_storage([0]).await;
+    copy_coordinator(&mut fabric).await;
+    replace_first_node(&mut fabric).await;
+    let on_second = own_keys_point(&fabric, "payroll").await;
+
+    // The machine with the coordinator, the first node and the agent is reverted to a snapshot.
+    fabric.storage[1].kill();
+    put_coordinator_back(&mut fabric);
+    fabric.roll_back_storage(0);
+    fabric.agents[0].restart();
+    fabric.start_coordinator(0).await;
+    fabric.start_storage([0]).await;
+    let on_first = own_keys_point(&fabric, "crm").await;
+    fabric.start_storage([1]).await;
+    fabric.settled().await;
+    assert_points_survive_collection(&fabric, &[&early, &on_second, &on_first]).await;
+    assert!(has_group(&fabric, "crm").await);
+}
+
+/// Waits for `fabric-lost`, and asserts that the old nodes keep their state backups.
+async fn assert_refuses(fabric: &mut Fabric, old: std::ops::Range<usize>) {
+    let backups = |fabric: &Fabric| -> Vec<_> {
+        old.clone().map(|place| files(fabric, place, "state-copies")).collect()
+    };
+    let before = backups(fabric);
+    fabric.start_storage(old.clone()).await;
+    let alarm = fabric.alarm("fabric-lost").await;
+    assert!(alarm.next.contains("outrider coordinator recover --kit"), "{alarm:?}");
+    assert_eq!(backups(fabric), before);
+}
+
+async fn recover(fabric: &mut Fabric, points: &[&rpc::Point]) {
+    let kit = fabric.recovery_kit().await;
+    for point in points {
+        fabric.assert_exports_offline(&kit, point).await;
+    }
+    fabric.lose_coordinator(0);
+    let recovered = fabric.recover(&kit, 0);
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    fabric.start_coordinator(0).await;
+    fabric.settled().await;
+    assert!(has_group(fabric, "payroll").await, "the original state prevails");
+    assert_points_survive_collection(fabric, points).await;
+}
+
+/// The machine of `outrider up` runs the coordinator and the first storage node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_machine_that_lost_coordinator_and_storage_node_loses_neither_old_nor_new_points() {
+    let mut fabric = Fabric::start(plan(1, 1, 1)).await;
+    fabric.add_storage().await;
+    done(&fabric, &["storage", "layout", "apply", "--copies", "2", "--min-durable", "2", "--wait"]);
+    let old = [shared_point(&fabric, "erp").await, own_keys_point(&fabric, "payroll").await];
+    fabric.storage.iter_mut().for_each(|node| node.kill());
+    fabric.lose_coordinator(0);
+    std::fs::remove_dir_all(fabric.storage_dir(0)).expect("removed");
+
+    // The fabric looks new, and its operator backs a VM up.
+    fabric.agents[0].restart();
+    fabric.start_coordinator(0).await;
+    fabric.start_storage([0]).await;
+    let new = shared_point(&fabric, "crm").await;
+    assert_refuses(&mut fabric, 1..2).await;
+    eventually("garbage collection is off", async || {
+        let status = done(&fabric, &["storage", "gc", "status"]).to_string();
+        if status.contains("began anew") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    let before = files(&fabric, 1, "state-copies");
+    let newer = own_keys_point(&fabric, "shop").await;
+    assert_eq!(files(&fabric, 1, "state-copies"), before);
+    recover(&mut fabric, &[&old[0], &old[1], &new, &newer]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_coordinator_that_meets_a_new_node_first_gives_way_to_the_old_ones() {
+    for nodes in [1, 3] {
+        let mut fabric = Fabric::start(plan(1, nodes, nodes.min(2))).await;
+        let old = own_keys_point(&fabric, "payroll").await;
+        fabric.add_storage().await;
+        fabric.storage.iter_mut().for_each(|node| node.kill());
+        fabric.lose_coordinator(0);
+        std::fs::remove_dir_all(fabric.storage_dir(nodes)).expect("removed");
+        fabric.start_coordinator(0).await;
+        fabric.start_storage([nodes]).await;
+        eventually("it has made keys, and a layout if one node is enough", async || {
+            let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
+            let begun = status.hosts_up == 1 && (nodes > 1 || status.state_copy.is_some());
+            if begun { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
+        assert_refuses(&mut fabric, 0..nodes).await;
+        recover(&mut fabric, &[&old]).await;
+    }
+}
