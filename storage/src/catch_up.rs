@@ -109,6 +109,7 @@ impl CatchUp {
         }
         self.followed.send_modify(|now| {
             now.names = compared.through(&layout, &self.name);
+            now.staying_names = compared.with_staying(&layout, &self.name);
             now.compared = layout.epoch;
         });
         complete &= self.take_over(&layout).await;

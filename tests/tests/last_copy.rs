@@ -274,3 +274,38 @@ async fn one_copy_restores_a_point_that_is_newer_than_the_state_backup() {
     let shown = cli(&fabric, &["point", "show", &point.point_id]).stdout;
     assert!(shown.contains("1 of 3 reachable now; no answer from s1, s2"), "{shown}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_machine_with_the_only_copy_can_be_given_up_and_the_damage_is_shown() {
+    let mut fabric = start(plan(3, 1, 1)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    done(&fabric, &["point", "lock", &point.point_id, "--until", "90days"]);
+    kill(&mut fabric, "s3").await;
+    refused(&fabric, &["storage", "remove", "s3", "--force"], "--lose-data");
+    done(&fabric, &["storage", "remove", "s3", "--force", "--lose-data"]);
+    layout(&fabric, "s3 is gone", |now| node(now, "s3").is_null()).await;
+    assert!(fabric.on_disks_of(&point, &["s1", "s2"]).missing > 0);
+    eventually("the point is shown as damaged", async || {
+        let now = fabric.operator.point(VM, &point.point_id).await;
+        if now.damage.is_empty() { Err(format!("{now:?}")) } else { Ok(()) }
+    })
+    .await;
+    assert_eq!(copies(&fabric, &point)["reachable"], 0);
+    refused(&fabric, &["storage", "drain", "s2", "--wait"], "none of the remaining storage nodes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_is_emptied_under_a_running_node_does_not_count() {
+    let mut fabric = start(plan(3, 2, 2)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    settled(&fabric).await;
+    let [off, emptied] = &replicas(&fabric)[..] else { panic!("two replicas") };
+    let segments = fabric.storage_dir(fabric.storage_place(emptied)).join("segments");
+    std::fs::remove_dir_all(segments).expect("removed");
+    assert_eq!(copies(&fabric, &point)["reachable"], 1);
+    layout(&fabric, "the node reports it", |now| now["unconfirmed_groups"] != 0).await;
+    kill(&mut fabric, off).await;
+    refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last copies");
+    restart(&mut fabric, emptied).await;
+    heals_with(&mut fabric, off, &point).await;
+}

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_process::shell::quote;
 use outrider_proto::ids::PgId;
 use outrider_proto::layout::Source;
 use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
@@ -22,8 +23,9 @@ pub(crate) enum Unsafe {
     )]
     FewerLockedCopies { locked: usize, least: u8 },
     #[error(
-        "storage node {node} is running and may hold copies of {locked} locked recovery points: move them with `outrider storage drain {node} --wait`, \
-         then remove it without --force"
+        "storage node {node} is running and may hold copies of {locked} locked recovery points: move them with `outrider storage drain {} --wait`, \
+         then remove it without --force",
+        quote(.node)
     )]
     RunningWithLocks { node: String, locked: usize },
     #[error(
@@ -31,7 +33,7 @@ pub(crate) enum Unsafe {
          that are down, wait until `outrider storage list` shows no waits, and try again. {}If {node} is lost for good, --force --lose-data gives up \
          what only it had; back up all VMs afterwards",
         .replicas.join(", "),
-        if *.drained { format!("`outrider storage drain {node} --cancel` copies back what it still has. ") } else { String::new() }
+        if *.drained { format!("`outrider storage drain {} --cancel` copies back what it still has. ", quote(.node)) } else { String::new() }
     )]
     Unconfirmed { node: String, groups: usize, replicas: Vec<String>, drained: bool },
 }

@@ -31,6 +31,8 @@ pub(crate) struct Report {
     pub(crate) looked: BTreeMap<PgId, LayoutEpoch>,
     /// The same for named records.
     pub(crate) names: LayoutEpoch,
+    /// The same for the named records of all nodes that stay.
+    pub(crate) staying_names: LayoutEpoch,
 }
 
 /// The next layout, if a step is possible. `due`: PGs that are ready no longer wait for the others.
@@ -203,11 +205,19 @@ fn let_go(storage: &Storage, reports: &Reports) -> Option<Slots> {
         return None;
     }
     let kept = |node: &u16| now.pgs.iter().any(|row| row.contains(node));
-    let goes = |node: u16| !stays(&now.nodes[usize::from(node)]) && !kept(&node);
-    let reported = |name: &String| reports.get(name).is_some_and(|r| r.names >= now.planned_at);
-    if !now.nodes.iter().filter(|name| stays(name)).all(reported) {
-        return None;
-    }
+    let all_compared = |epoch: fn(&Report) -> LayoutEpoch| {
+        let compared =
+            |name: &String| reports.get(name).is_some_and(|r| epoch(r) >= now.planned_at);
+        now.nodes.iter().filter(|name| stays(name)).all(compared)
+    };
+    let (with_quorum, with_staying) =
+        (all_compared(|r| r.names), all_compared(|r| r.staying_names));
+    let goes = |node: u16| {
+        let name = &now.nodes[usize::from(node)];
+        // There may never be a quorum without machines that are gone for good.
+        let copied = with_quorum || with_staying && storage.wishes.of(name).removing;
+        !stays(name) && !kept(&node) && copied
+    };
     let mut next = now.clone();
     let left: Vec<u16> = (0u16..).take(now.nodes.len()).filter(|node| !goes(*node)).collect();
     if left.len() == now.nodes.len() {

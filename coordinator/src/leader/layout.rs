@@ -149,6 +149,7 @@ impl Leader {
                 epoch: LayoutEpoch(seen.epoch),
                 looked: looked.collect(),
                 names: LayoutEpoch(seen.names_epoch),
+                staying_names: LayoutEpoch(seen.staying_names_epoch),
             };
             Some((name, report))
         });

@@ -118,6 +118,13 @@ impl Auditor {
             if std::mem::replace(&mut damaged, damaged_now) != damaged_now {
                 audit.complete.clear();
             }
+            if self.store.has_lost_its_disk() {
+                if !std::mem::take(&mut audit.complete).is_empty() {
+                    tracing::error!(dir = %self.store.dir().display(), "the segment files are gone; check the disk, then restart this storage node");
+                }
+                audit.unconfirmed.clone_from(&kept);
+                next = Instant::now() + POLL_INTERVAL;
+            }
             let due = audit.due(&layout, &kept);
             audit.unconfirmed.retain(|pg| due.contains(pg));
             self.publish(&audit);

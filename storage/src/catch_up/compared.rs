@@ -59,12 +59,22 @@ impl Compared {
     /// that was durable by then is on at least one of them.
     pub(super) fn through(&self, layout: &Layout, name: &str) -> LayoutEpoch {
         let others = layout.nodes.iter().filter(|node| node.name != name);
-        let seen = |name: &String| self.peers.get(name).map_or(LayoutEpoch(0), |seen| seen.epoch);
-        let mut epochs: Vec<LayoutEpoch> = others.map(|node| seen(&node.name)).collect();
+        let mut epochs: Vec<LayoutEpoch> = others.map(|node| self.epoch_of(&node.name)).collect();
         epochs.sort_unstable_by(|a, b| b.cmp(a));
         let needed = layout.nodes.len().saturating_sub(layout.min_durable.max(1).into());
         needed
             .checked_sub(1)
             .map_or(layout.epoch, |last| epochs.get(last).copied().unwrap_or_default())
+    }
+
+    /// The latest layout epoch at which this node has compared names with all nodes that stay.
+    pub(super) fn with_staying(&self, layout: &Layout, name: &str) -> LayoutEpoch {
+        let others = layout.nodes.iter().zip(0u16..).filter(|(node, _)| node.name != name);
+        let staying = others.filter(|(_, place)| layout.stays(*place));
+        staying.map(|(node, _)| self.epoch_of(&node.name)).min().unwrap_or(layout.epoch)
+    }
+
+    fn epoch_of(&self, node: &str) -> LayoutEpoch {
+        self.peers.get(node).map_or(LayoutEpoch(0), |seen| seen.epoch)
     }
 }

@@ -17,6 +17,8 @@ pub struct Followed {
     pub looked: BTreeMap<PgId, LayoutEpoch>,
     /// The same for named records.
     pub names: LayoutEpoch,
+    /// The same for the named records of all nodes that stay in the layout.
+    pub staying_names: LayoutEpoch,
     /// Number of PGs that are moving to this node.
     pub wanted: u32,
     /// Progress of these moves, in thousandths.
@@ -36,6 +38,7 @@ impl From<&Followed> for rpc::LayoutSeen {
             pg: now.looked.keys().map(|pg| pg.0.into()).collect(),
             pg_epoch: now.looked.values().map(|epoch| epoch.0).collect(),
             names_epoch: now.names.0,
+            staying_names_epoch: now.staying_names.0,
             wanted_pgs: now.wanted,
             done_permille: now.done_permille,
             copied_bytes: now.copied_bytes,

@@ -127,7 +127,9 @@ pub(super) async fn have_local(
     ids: &[ChunkId],
     send: &mut SendStream,
 ) -> Result<(), Ending> {
-    if !access.is_coordinator() {
+    if access.is_coordinator() {
+        require_disk(context)?;
+    } else {
         access.storage_only()?;
     }
     let mut answers = Vec::with_capacity(ids.len());
@@ -148,12 +150,21 @@ pub(super) async fn verify_local(
     send: &mut SendStream,
 ) -> Result<(), Ending> {
     access.storage_only()?;
+    require_disk(context)?;
     let layout = layout_of(context, layout_epoch)?;
     for pg in ids.iter().filter_map(|id| layout.pg_of(id)) {
         keeps(context, &layout, pg)?;
     }
     let answers = intact(context, ids).await?.into_iter().map(presence).collect();
     Ok(finish_with(send, &Frame::HaveAnswer { answers }).await?)
+}
+
+/// Deleted segments can still be read while their files are open, but they are not copies.
+fn require_disk(context: &RequestContext) -> Result<(), Ending> {
+    if context.store.has_lost_its_disk() {
+        return refuse(Refusal::Io, format!("the segment files of {} are gone", context.name));
+    }
+    Ok(())
 }
 
 fn presence(here: bool) -> Presence {

@@ -19,6 +19,18 @@ impl Store {
         &self.shared.losses
     }
 
+    /// Whether the index lists chunks although there are no segment files: the disk was emptied or
+    /// unmounted under the running process.
+    pub(crate) fn has_lost_its_disk(&self) -> bool {
+        self.status().chunks > 0
+            && match std::fs::read_dir(self.segments_dir()) {
+                Ok(files) => {
+                    !files.flatten().any(|file| segment::parse_name(&file.path()).is_some())
+                }
+                Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+            }
+    }
+
     /// Numbers of the segments in the tables.
     ///
     /// # Errors
