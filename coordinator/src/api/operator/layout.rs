@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::refusals::named;
 use super::{OperatorService, names};
-use crate::layout::guard::{Shortfall, approval, shortfall};
+use crate::layout::guard::{Shortfall, approval, check_copies, shortfall};
 use crate::layout::steps::{blocked, plan};
 use crate::leader::Leader;
 use crate::raft::levels;
@@ -190,6 +190,16 @@ impl Shown<'_> {
                 "its copies are made elsewhere; start it, and it gets its share again".to_owned(),
             ),
             () if wish.leaving && groups > 0 => ("draining", String::new()),
+            () if wish.leaving
+                && self.begun
+                && check_copies(storage, self.statuses, name, false).is_err() =>
+            {
+                (
+                    "drained",
+                    "keep it until the other storage nodes run and have confirmed their copies"
+                        .to_owned(),
+                )
+            }
             () if wish.leaving => {
                 ("drained", format!("stop it and run `outrider storage remove {}`", quote(name)))
             }
