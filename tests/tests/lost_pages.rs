@@ -4,6 +4,7 @@ use outrider_format::segment::SegmentKind;
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
+use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
 
 use crate::keeping::{collected, done, quick};
@@ -28,7 +29,7 @@ async fn a_damaged_point_holds_up_nothing_and_keeps_its_data_until_it_is_deleted
         sabotage::ruin(folder, SegmentKind::Pages, 0);
     }
     let below = on_disks();
-    fabric.storage.iter_mut().for_each(|node| node.restart());
+    fabric.storage.iter_mut().for_each(Process::restart);
     eventually("the damage is known", async || {
         let point = fabric.operator.point("damaged", &damaged.point_id).await;
         if point.damage.is_empty() { Err(format!("{point:?}")) } else { Ok(()) }

@@ -13,6 +13,7 @@ use super::disks;
 use super::members::{Away, How, Members, assert_no_panics};
 use super::plan::{MEMBERS, Member, Plan, Step, VMS};
 use crate::fabric::{Fabric, MIB, Plan as Site};
+use crate::process::Process;
 use crate::restores::in_place;
 use crate::small_disk::SmallDisk;
 use crate::wait::{DEADLINE, eventually};
@@ -67,6 +68,8 @@ struct World {
     /// Storage nodes that took their incarnation from a clock that was ahead. Emptied, they would
     /// take a lower one, which the coordinators refuse.
     were_ahead: BTreeSet<usize>,
+    /// Whether a storage node has lost its data before.
+    was_emptied: bool,
 }
 
 fn name(vm: usize) -> String {
@@ -111,6 +114,7 @@ impl World {
             deleted: BTreeSet::new(),
             clock_error_ms: 0,
             were_ahead: BTreeSet::new(),
+            was_emptied: false,
         }
     }
 
@@ -276,9 +280,12 @@ impl World {
                 if !self.away.take(members, member, How::Killed, *ms) || self.is_full(*storage) {
                     return Ok("another one is away, or its disk is full".to_owned());
                 }
-                if self.were_ahead.contains(storage) || !disks::empty(&self.fabric, *storage) {
+                if self.were_ahead.contains(storage)
+                    || !disks::empty(&self.fabric, *storage, self.was_emptied)
+                {
                     return Ok("only killed".to_owned());
                 }
+                self.was_emptied = true;
             }
             Step::SaveStates => {
                 let here = (0..MEMBERS).filter(|n| self.away.is_here(Member::Coordinator(*n)));
@@ -299,9 +306,9 @@ impl World {
                     let points = self.fabric.operator.points(&vm).await;
                     self.listed.extend(points.into_iter().map(|point| point.point_id));
                 }
-                self.fabric.coordinators.iter_mut().for_each(|process| process.kill());
+                self.fabric.coordinators.iter_mut().for_each(Process::kill);
                 (0..MEMBERS).for_each(|place| disks::restore_state(&self.fabric, place));
-                self.fabric.coordinators.iter_mut().for_each(|process| process.restart());
+                self.fabric.coordinators.iter_mut().for_each(Process::restart);
             }
             Step::WrongClock { member, minutes, ms } => {
                 if let Member::Storage(storage) = member {

@@ -20,12 +20,14 @@ pub(super) async fn mount(fabric: &mut Fabric) -> Vec<SmallDisk> {
     disks
 }
 
-/// Empties the data folder of a stopped storage node, unless another node lacks some of its records:
-/// that could be the second loss of a record with two replicas. Returns whether it did.
-pub(super) fn empty(fabric: &Fabric, place: usize) -> bool {
+/// Empties the data folder of a stopped storage node. With `careful`, only if each of its records is on
+/// another node: after an earlier loss, this could be the second one of a record with two replicas.
+/// Returns whether it did.
+pub(super) fn empty(fabric: &Fabric, place: usize, careful: bool) -> bool {
     let folder = fabric.storage_dir(place);
-    let own = sabotage::ids(&folder);
-    if !(0..MEMBERS).all(|other| sabotage::ids(&fabric.storage_dir(other)).is_superset(&own)) {
+    let others = (0..MEMBERS).filter(|other| *other != place);
+    let elsewhere = others.flat_map(|other| sabotage::ids(&fabric.storage_dir(other))).collect();
+    if careful && !sabotage::ids(&folder).is_subset(&elsewhere) {
         return false;
     }
     let data = std::fs::read_link(folder).expect("on its own file system");
