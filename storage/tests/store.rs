@@ -362,6 +362,7 @@ async fn a_failed_sync_is_never_tried_again() {
     assert!(matches!(store.sync().await, Err(StoreError::Failed { .. })));
     disk.fail_syncs(None);
     assert!(matches!(store.sync().await, Err(StoreError::Failed { .. })), "it worked, as if");
+    assert!(!store.awaits_space(), "a failing disk is left to the operator");
     let more = store.append(vec![append(record(9))]).await;
     assert!(matches!(more, Err(StoreError::Failed { .. })));
     assert!(ids.iter().all(|id| !store.contains(id).expect("asked")));
@@ -382,6 +383,7 @@ async fn space_that_a_sync_lacks_is_a_failed_sync() {
             disk.fail_syncs(Some(kind));
             let refused = store.append(vec![append(record(9))]).await;
             assert!(matches!(refused, Err(StoreError::Failed { .. })), "{before}: {refused:?}");
+            assert!(store.awaits_space(), "its node reopens it when there is space");
             disk.fail_syncs(None);
             let synced = store.sync().await;
             assert!(matches!(synced, Err(StoreError::Failed { .. })), "it worked, as if");

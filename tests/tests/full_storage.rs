@@ -6,7 +6,7 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 use outrider_tests::{Fabric, Plan, eventually};
 
-use crate::keeping::{done, quick};
+use crate::keeping::{collected, done, quick};
 
 const VM: &str = "ledger";
 
@@ -135,4 +135,28 @@ async fn a_node_without_a_free_byte_starts_serves_restores_and_resumes_when_spac
     assert_completes_without_a_failure(&fabric, &job).await;
     node_is(&fabric, "s1", "serving").await;
     fabric.assert_exports_exactly(&first).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_continue_beside_a_node_without_a_free_byte_which_catches_up_later() {
+    if !SmallDisk::is_supported() {
+        return;
+    }
+    let plan = Plan { storage: 3, replicas: 3, min_durable: 2, min_free: "8 MiB", ..quick("1s") };
+    let mut fabric = Fabric::start(plan).await;
+    let mut disk = fabric.move_to_small_disk(0, 96 * MIB).await;
+    let [first, _] = two_points(&fabric).await;
+    fabric.storage[0].kill();
+    std::fs::remove_file(fabric.storage_dir(0).join("reserve")).expect("there is a reserve");
+    disk.fill();
+    fabric.storage[0].restart();
+    fabric.storage[0].ready().await;
+    node_is(&fabric, "s1", "full").await;
+    rewrite(&fabric, 4 * MIB, 3).await;
+    let third = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    done(&fabric, &["point", "delete", &first.point_id]);
+    disk.free();
+    collected(&fabric).await;
+    node_is(&fabric, "s1", "serving").await;
+    fabric.assert_stored(&third, 3);
 }
