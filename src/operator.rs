@@ -354,6 +354,13 @@ impl Operator {
         ask!(self, RetentionClient, set_retention, request)
     }
 
+    pub(crate) async fn accept_retention(
+        &self,
+        request: rpc::AcceptRetentionRequest,
+    ) -> Result<rpc::GroupRetention, Status> {
+        ask!(self, RetentionClient, accept_retention, request)
+    }
+
     /// Starts a check in which storage nodes read everything, or all that one point needs. Repeated
     /// calls return its progress.
     pub(crate) async fn verify_storage(

@@ -10,6 +10,7 @@ pub(crate) mod comparisons;
 pub(crate) mod damage;
 pub(crate) mod members;
 pub(crate) mod proofs;
+pub(crate) mod retention;
 pub(crate) mod state;
 
 use std::collections::BTreeMap;
@@ -80,6 +81,8 @@ codes! {
     CopiesMissing = "copies-missing",
     /// Deleted recovery points still take space.
     SpaceNotCollected = "space-not-collected",
+    /// Recovery points keep the retention policy of a former group until an operator accepts the new one.
+    RetentionUnconfirmed = "retention-unconfirmed",
     HostDown = "host-down",
     /// The host is up, but its agent is not attached.
     HostSilent = "host-silent",

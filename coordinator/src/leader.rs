@@ -16,6 +16,7 @@ mod damage;
 mod introduction;
 mod keeping;
 mod layout;
+mod locks;
 mod progress;
 mod proofs;
 mod protection;
@@ -142,6 +143,8 @@ struct LeaderTerm {
     leftovers: Watch,
     /// Recovery points that are being removed.
     ending: keeping::Ending,
+    /// The locks that storage nodes have reported.
+    locks: locks::Ledger,
     /// Space collection on the storage nodes.
     collecting: collecting::Collecting,
     /// Layout changes in progress.
@@ -369,6 +372,7 @@ impl Leader {
             quiet: BTreeMap::new(),
             leftovers: Watch::default(),
             ending: keeping::Ending::default(),
+            locks: locks::Ledger::default(),
             collecting: collecting::Collecting::begin(),
             tending: layout::Tending::default(),
             verifies: damage::Verifies::default(),

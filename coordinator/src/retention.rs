@@ -42,6 +42,22 @@ impl Rule {
     pub(crate) fn keeps_all(self) -> bool {
         self == Self::default()
     }
+
+    /// Whether points that `other` keeps may expire under this rule.
+    pub(crate) fn keeps_less_than(self, other: Self) -> bool {
+        let numbers = |rule: Self| rule.periods().into_iter().chain([rule.last, rule.cycles]);
+        let fewer = || numbers(self).zip(numbers(other)).any(|(own, other)| own < other);
+        !self.keeps_all() && (other.keeps_all() || fewer())
+    }
+
+    /// Whether the time zone influences which points the rule keeps.
+    pub(crate) fn uses_calendar(self) -> bool {
+        self.periods().iter().any(|count| *count > 0)
+    }
+
+    fn periods(self) -> [u32; 6] {
+        [self.hourly, self.daily, self.weekly, self.monthly, self.quarterly, self.yearly]
+    }
 }
 
 /// A recovery point, as retention sees it.
@@ -65,6 +81,13 @@ pub(crate) enum Verdict {
     Expire,
 }
 
+impl Verdict {
+    /// Whether the point is kept for this reason alone.
+    pub(crate) fn is_only(&self, reason: &Why) -> bool {
+        matches!(self, Self::Keep(reasons) if reasons == std::slice::from_ref(reason))
+    }
+}
+
 /// Why a point is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Why {
@@ -73,6 +96,9 @@ pub(crate) enum Why {
     LastGood,
     Least,
     LastRunFailed,
+    /// The point dates from before its VM joined the group, and no operator has accepted the group's
+    /// policy for it.
+    FormerPolicy,
     Newest(u32),
     Cycle(u32),
     Of(Period, u32),
@@ -130,6 +156,10 @@ impl fmt::Display for Why {
             Self::Least => write!(f, "the newest {LEAST} points of a VM are always kept"),
             Self::LastRunFailed => f.write_str(
                 "the VM's last backup failed; nothing expires before a newer one succeeds",
+            ),
+            Self::FormerPolicy => f.write_str(
+                "it keeps its former retention policy, because the VM changed its group; `outrider group retention accept` \
+                 applies the new one",
             ),
             Self::Newest(count) => write!(f, "it is among the newest {count}"),
             Self::Cycle(count) => {
@@ -241,6 +271,24 @@ mod tests {
                 point(&day.with().hour(if n % 2 == 0 { 6 } else { 18 }).build().expect("a time"))
             })
             .collect()
+    }
+
+    #[test]
+    fn a_rule_keeps_less_if_any_of_its_numbers_is_lower() {
+        let all = Rule::default();
+        let week = Rule { daily: 7, ..all };
+        let month = Rule { daily: 30, ..all };
+        let both = Rule { weekly: 4, ..week };
+        for (old, new, expected) in [
+            (all, week, true),
+            (week, all, false),
+            (month, week, true),
+            (week, month, false),
+            (week, both, false),
+            (both, month, true),
+        ] {
+            assert_eq!(new.keeps_less_than(old), expected, "{old:?} to {new:?}");
+        }
     }
 
     #[test]

@@ -206,6 +206,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[Disk]) ->
         parent: Some(PointId::random()),
         number: 0,
         taken_of: None,
+        group: None,
         domain: None,
     }
 }

@@ -1,6 +1,7 @@
 //! `outrider group`
 
 mod choice;
+pub(super) mod effect;
 mod keep;
 mod policy;
 pub(super) mod retention;
@@ -342,11 +343,13 @@ fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
     let Some(group) = &reply.group else { return };
     if json {
         let moves: Vec<_> = reply.moves.iter().map(shown::moved_json).collect();
-        output::json(&json!({ "ok": true, "group": view::group(group), "moved": moves }));
+        let answer = json!({ "ok": true, "group": view::group(group), "moved": moves });
+        output::json(&effect::added(answer, reply.retention.as_ref()));
         return;
     }
     println!("{}  {}", group.group_id, group.name);
     for moved in reply.moves.iter().filter(|moved| !moved.from.is_empty()) {
         eprintln!("{}", shown::moved(moved));
     }
+    effect::print(reply.retention.as_ref());
 }

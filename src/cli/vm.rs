@@ -101,9 +101,8 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             let heir = connection.open()?.inherit_vm(&vm, &from).await?;
             let (name, points, group) = (&heir.name, heir.points, &heir.group);
             if json {
-                output::json(
-                    &json!({ "ok": true, "name": name, "points": points, "group": group }),
-                );
+                let answer = json!({ "ok": true, "name": name, "points": points, "group": group });
+                output::json(&super::group::effect::added(answer, heir.retention.as_ref()));
             } else {
                 let place = match group.as_str() {
                     "" => "it is in no protection group".to_owned(),
@@ -112,6 +111,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 eprintln!(
                     "VM {name:?} continues that history: it has {points} recovery points now, and {place}"
                 );
+                super::group::effect::print(heir.retention.as_ref());
             }
             Ok(ExitCode::SUCCESS)
         }

@@ -43,6 +43,8 @@ const FILE: &str = "fabric-facts";
 /// Maximum size of a coordinator's message, bytes: enough for the manifests and groups of two
 /// million recovery points.
 const MAX_MESSAGE: usize = 72 << 20;
+/// Number of locks in one message, which keeps it far below gRPC's limit of 4 MiB.
+const LOCKS_PER_REPORT: usize = 10_000;
 
 /// The last data received from the coordinators.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -177,7 +179,9 @@ impl Registry {
             generation: self.copies.generation().highest(),
             holds_data: !self.copies.is_empty() || self.store.status().chunks > 0,
             collects: collect::VERSION,
+            reports_locks: true,
         };
+        self.collecting.remover.locks.reset_revision();
         self.send(&up, rpc::storage_up::What::Hello(hello)).await?;
         let outgoing = futures::stream::unfold(outgoing, |mut outgoing| async move {
             outgoing.recv().await.map(|message| (message, outgoing))
@@ -211,8 +215,16 @@ impl Registry {
                             self.send(&up, rpc::storage_up::What::Removed(removed)).await?;
                         }
                         Some(rpc::storage_down::What::Locks(locks)) => {
-                            self.take_locks(locks).await?;
+                            let (report, revision) = (locks.report, locks.revision);
+                            let locks = self.take_locks(locks).await?;
+                            if report {
+                                self.report_locks(&up, &locks, Some(revision)).await?;
+                            }
                             self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
+                        }
+                        Some(rpc::storage_down::What::ListLocks(_)) => {
+                            let locks = self.collecting.remover.locks.list();
+                            self.report_locks(&up, &locks, None).await?;
                         }
                         Some(rpc::storage_down::What::Verify(orders)) => {
                             self.scrubbing.asked.send_replace(wire::orders(orders)?);
@@ -313,8 +325,9 @@ impl Registry {
         Ok(())
     }
 
-    /// Stores locks of recovery points. The next status report confirms that they are in force.
-    async fn take_locks(&self, message: rpc::PointLocks) -> Result<(), Status> {
+    /// Stores locks of recovery points, and returns them with the time that remains on this node. The
+    /// next status report confirms that they are durable.
+    async fn take_locks(&self, message: rpc::PointLocks) -> Result<Vec<NewLock>, Status> {
         let mut locks = Vec::with_capacity(message.locks.len());
         for lock in &message.locks {
             locks.push(NewLock {
@@ -323,12 +336,33 @@ impl Registry {
                 duration_ms: lock.duration_ms,
             });
         }
+        let points: Vec<_> = locks.iter().map(|lock| lock.point).collect();
         let (known, revision) = (Arc::clone(&self.collecting.remover.locks), message.revision);
         let kept = tokio::task::spawn_blocking(move || known.take(revision, &locks)).await;
         if let Ok(Err(error)) = kept {
             tracing::error!(%error, "locks of recovery points cannot be kept; the coordinators do not count on them");
         }
-        Ok(())
+        Ok(points.iter().filter_map(|point| self.collecting.remover.locks.get(point)).collect())
+    }
+
+    /// Answers the locks of a revision, or without one the request for all locks.
+    async fn report_locks(
+        &self,
+        up: &mpsc::Sender<rpc::StorageUp>,
+        locks: &[NewLock],
+        revision: Option<u64>,
+    ) -> Result<(), Status> {
+        for page in locks.chunks(LOCKS_PER_REPORT) {
+            let locks = page.iter().copied().map(Into::into).collect();
+            let report = rpc::LockReport { locks, ..Default::default() };
+            self.send(up, rpc::storage_up::What::Locks(report)).await?;
+        }
+        let end = rpc::LockReport {
+            locks: Vec::new(),
+            ends_list: revision.is_none(),
+            ends_revision: revision,
+        };
+        self.send(up, rpc::storage_up::What::Locks(end)).await
     }
 
     fn status(&self) -> rpc::StorageStatus {

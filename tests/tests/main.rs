@@ -49,6 +49,8 @@ mod kubernetes;
 mod last_copy;
 mod layout;
 mod leaving;
+#[cfg(target_os = "linux")]
+mod locks;
 mod logins;
 mod losses;
 mod lost_pages;
@@ -77,6 +79,7 @@ mod restore_failures;
 mod restore_many;
 mod restore_takeover;
 mod restore_trees;
+mod retention;
 mod scrub;
 #[cfg(target_os = "linux")]
 mod served_disks;

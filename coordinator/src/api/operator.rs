@@ -2,6 +2,7 @@
 
 mod access;
 mod approvals;
+mod effects;
 mod groups;
 mod hosts;
 mod imports;
@@ -250,7 +251,10 @@ impl Operator for OperatorService {
         };
         let now_ms = self.leader.member().clock().unix_millis();
         let change = self.read(|state| groups::create(state, changes, None, now_ms))?;
-        self.change_one_group(change).await
+        let group = self.change_one_group(change).await?;
+        // This reply has no place for a warning, so the state backup is only requested.
+        let _ = self.leader.back_up_state(std::time::Duration::ZERO).await;
+        Ok(group)
     }
 
     async fn edit_group(

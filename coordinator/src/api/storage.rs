@@ -68,6 +68,7 @@ impl StorageRegistry for StorageService {
                     Ok(Some(What::Status(status))) => leader.storage_status(&session, status),
                     Ok(Some(What::Clock(answer))) => leader.storage_clock(&session, &answer),
                     Ok(Some(What::Removed(removed))) => leader.roots_removed(&session, &removed),
+                    Ok(Some(What::Locks(report))) => leader.locks_reported(&session, &report),
                     Ok(Some(What::Hello(_))) => {}
                     Ok(None) | Err(_) => break,
                 }

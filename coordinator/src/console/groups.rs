@@ -197,7 +197,7 @@ pub(super) async fn one(call: Call) -> Answer {
     let rule = rule_of(&state, &group);
     Ok(json_of(json!({
         "group": shown(&state, &group), "members": members(&state, &vms), "listed": members(&state, &listed),
-        "runs": runs, "retention": retention::effect(&state, &vms, rule, &group.zone, now),
+        "runs": runs, "retention": retention::effect(&state, &vms, rule, &group, now),
     })))
 }
 
@@ -229,7 +229,7 @@ pub(super) async fn preview(call: Call) -> Answer {
     let runs = reply.runs.iter().take(LISTED).map(|r| run(r.at_unix_ms, json::kind(r.kind())));
     Ok(json_of(json!({
         "members": members(&state, &vms), "total": vms.len(), "moved": moved, "runs": runs.collect::<Vec<_>>(),
-        "retention": retention::effect(&state, &vms, rule, &after.zone, call.console.now_ms()),
+        "retention": retention::effect(&state, &vms, rule, &after, call.console.now_ms()),
     })))
 }
 
@@ -240,22 +240,30 @@ async fn save(call: Call, group: String) -> Answer {
         return Err(Failure::bad("`group` and `days` are for previews"));
     }
     let keep = wanted.keep.take();
-    let saved = change(&call, &group, wanted, false).await?.group.unwrap_or_default();
+    let reply = change(&call, &group, wanted, false).await?;
+    let (saved, mut effect) = (reply.group.unwrap_or_default(), reply.retention);
     if let Some(keep) = keep {
         let (id, rule) = (saved.group_id.clone(), keep.rule());
         if call.console.read(|state| rule_of(state, &saved)) != rule {
             let request = rpc::SetRetentionRequest { group: id, rule: Some(keep.into()) };
             let set = call.console.operator.set_retention(call.ask(request)).await;
-            set.map_err(|status| {
+            let set = set.map_err(|status| {
                 let name = &saved.name;
                 Failure::from(status).during(&format!(
                     "the group {name:?} is saved, but not how many recovery points it keeps"
                 ))
             })?;
+            effect = set.into_inner().effect;
         }
     }
     let shown = call.console.read(|state| shown(state, &saved));
-    Ok(json_of(json!({ "group": shown })))
+    let mut answer = json!({ "group": shown });
+    let effect = effect.unwrap_or_default();
+    answer["expiring"] = effect.expiring.into();
+    if !effect.not_durable.is_empty() {
+        answer["not_durable"] = effect.not_durable.into();
+    }
+    Ok(json_of(answer))
 }
 
 pub(super) async fn create(call: Call) -> Answer {

@@ -56,6 +56,7 @@ impl Leader {
         alarms.extend(self.trace_alarms());
         alarms.extend(self.collection_alarms());
         alarms.extend(self.layout_alarms());
+        alarms.extend(self.retention_alarms());
         self.add_recovery_alarms(&mut alarms);
         alarms
     }

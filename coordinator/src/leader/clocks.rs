@@ -26,6 +26,8 @@ pub(super) struct Clock {
     number: u64,
     asked: Option<(Duration, u64)>,
     measured: Option<Offset>,
+    /// The leader's monotonic and wall clock at that measurement.
+    measured_at: (Duration, u64),
 }
 
 /// Another clock minus the leader's.
@@ -56,10 +58,24 @@ impl Clock {
         let there = answer.unix_ms.cast_signed();
         let ms = there.saturating_sub(asked_ms.saturating_add(half).cast_signed());
         self.measured = Some(Offset { ms, give_ms: half });
+        self.measured_at = (asked, asked_ms);
+    }
+
+    /// The offset now, including any step of the leader's wall clock since the measurement.
+    fn offset(&self, now: Duration, now_ms: u64) -> Option<Offset> {
+        let (measured, (then, then_ms)) = (self.measured?, self.measured_at);
+        let passed = u64::try_from(now.saturating_sub(then).as_millis()).unwrap_or(u64::MAX);
+        let step =
+            now_ms.cast_signed().saturating_sub(then_ms.saturating_add(passed).cast_signed());
+        Some(Offset { ms: measured.ms.saturating_sub(step), ..measured })
     }
 }
 
 impl Offset {
+    fn is_near(self) -> bool {
+        self.ms.unsigned_abs() <= TRUST_MS.saturating_add(self.give_ms)
+    }
+
     /// An alarm, if the clocks certainly differ by more than is tolerated.
     pub(crate) fn alarm(self, object: &str) -> Option<Alarm> {
         let differs = self.ms.unsigned_abs();
@@ -123,16 +139,36 @@ impl Leader {
     /// Whether most clocks of hosts and storage nodes agree with this leader's. False until some
     /// were compared.
     pub(crate) fn clock_is_trusted(&self) -> bool {
+        most_agree(&self.offsets(self.member().clock().unix_millis()))
+    }
+
+    /// Whether most clocks of hosts and storage nodes are far ahead of this leader's.
+    pub(crate) fn clock_is_behind(&self) -> bool {
+        let offsets = self.offsets(self.member().clock().unix_millis());
+        offsets.iter().filter(|offset| offset.ms > 0 && !offset.is_near()).count() * 2
+            > offsets.len()
+    }
+
+    /// A time that is not ahead, Unix milliseconds: the leader's if its clock is trusted, otherwise the
+    /// earliest that any clock shows. 0 until some were compared.
+    pub(super) fn cautious_now_ms(&self) -> u64 {
+        let now_ms = self.member().clock().unix_millis();
+        let offsets = self.offsets(now_ms);
+        if most_agree(&offsets) {
+            return now_ms;
+        }
+        let earliest = offsets.iter().map(|offset| offset.ms.min(0)).min();
+        earliest.map_or(0, |ms| now_ms.saturating_add_signed(ms))
+    }
+
+    fn offsets(&self, now_ms: u64) -> Vec<Offset> {
+        let now = self.member().clock().monotonic();
         self.with_term(|term| {
             let agents = term.agents.values().map(|agent| &agent.clock);
             let clocks = agents.chain(term.storage.values().map(|node| &node.clock));
-            let offsets: Vec<Offset> = clocks.filter_map(|clock| clock.measured).collect();
-            let near = |offset: &&Offset| {
-                offset.ms.unsigned_abs() <= TRUST_MS.saturating_add(offset.give_ms)
-            };
-            offsets.iter().filter(near).count() * 2 > offsets.len()
+            clocks.filter_map(|clock| clock.offset(now, now_ms)).collect()
         })
-        .unwrap_or(false)
+        .unwrap_or_default()
     }
 
     pub(super) fn clock_alarms(&self) -> Vec<Alarm> {
@@ -144,6 +180,10 @@ impl Leader {
         });
         alarms.unwrap_or_default()
     }
+}
+
+fn most_agree(offsets: &[Offset]) -> bool {
+    offsets.iter().filter(|offset| offset.is_near()).count() * 2 > offsets.len()
 }
 
 /// When a recovery point was taken: the agent's time, limited to between the job's creation and now
@@ -169,6 +209,17 @@ mod tests {
         assert_eq!(clock.measured, Some(Offset { ms: 0, give_ms: 2_000 }));
         clock.answered(&rpc::ClockAnswer { number: 99, unix_ms: 0 }, later);
         assert_eq!(clock.measured.map(|offset| offset.ms), Some(0), "an answer to nothing");
+    }
+
+    #[test]
+    fn a_step_of_the_leaders_clock_ends_trust_before_the_next_measurement() {
+        let mut clock = Clock::default();
+        let (start, later) = (Duration::from_secs(100), Duration::from_secs(110));
+        let number = clock.question(start, 9_000_000).expect("it is time").number;
+        clock.answered(&rpc::ClockAnswer { number, unix_ms: 9_000_000 }, start);
+        let trusted = |now_ms| most_agree(clock.offset(later, now_ms).as_slice());
+        assert!(trusted(9_010_000));
+        assert!(!trusted(9_010_000 + 3_600_000) && !trusted(9_010_000 - 3_600_000));
     }
 
     #[test]

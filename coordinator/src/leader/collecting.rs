@@ -436,7 +436,7 @@ impl Leader {
         let now_ms = self.member.clock().unix_millis();
         let (obstacle, deleted, locked) = self.member.replica().read(|state| {
             let keeping = &state.keeping;
-            let locked = keeping.locks.values().filter(|lock| lock.until_ms > now_ms).count();
+            let locked = keeping.locks.keys().filter_map(|id| state.lock_of(id, now_ms)).count();
             let deleted = keeping.deleted.len() + keeping.removing.len();
             (obstacle(state, &nodes), deleted as u64, locked as u64)
         });

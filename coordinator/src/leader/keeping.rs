@@ -1,12 +1,11 @@
-//! Ends recovery points. Expired points are deleted, points that were deleted long enough ago are
-//! removed from the storage nodes, and locks are sent to the nodes that enforce them.
+//! Ends recovery points. Expired points are deleted, and points that were deleted long enough ago are
+//! removed from the storage nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::tz::TimeZone;
-use outrider_proto::ids::{DutyId, PointId, VmKey, WriterId};
+use outrider_proto::ids::{DutyId, PointId, WriterId};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
@@ -14,18 +13,27 @@ use tokio_util::sync::CancellationToken;
 
 use super::Leader;
 use super::sessions::StorageSession;
+use crate::alarms::{Alarm, retention};
 use crate::raft::{ProposeError, levels};
-use crate::retention::{Rule, Verdict, judge};
 use crate::state::keeping::{KeepingChange, Mode, RETENTION, Removing};
 use crate::state::{Change, State};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Maximum number of points in one command, and of removal records in one message.
-const BATCH: usize = 500;
+pub(super) const BATCH: usize = 500;
 /// Longest pause between two searches for expired points.
 const EXPIRE: Duration = Duration::from_secs(600);
 /// Pause before storage nodes are asked again to remove points that they kept.
 const AGAIN: Duration = Duration::from_secs(5);
+/// Shortest pause between two scans of all points or locks.
+const MIN_SCAN_PAUSE: Duration = Duration::from_millis(500);
+/// Such scans take at most one part in this many of the time.
+const SCAN_SHARE: u32 = 50;
+
+/// When to repeat a scan of all points or locks that ran from `began` until `now`.
+pub(super) fn next_scan(began: Duration, now: Duration) -> Duration {
+    now + MIN_SCAN_PAUSE.max(now.saturating_sub(began) * SCAN_SHARE)
+}
 
 /// The leader's state of recovery points that are being removed.
 #[derive(Debug, Default)]
@@ -38,6 +46,9 @@ pub(super) struct Ending {
     removed: BTreeMap<PointId, BTreeSet<String>>,
     /// For each point, why a node keeps it.
     kept: BTreeMap<PointId, String>,
+    /// Alarms about points that keep a former retention policy, and when to derive them again.
+    alarms: Vec<Alarm>,
+    next_review: Duration,
 }
 
 impl Leader {
@@ -56,12 +67,14 @@ impl Leader {
                 continue;
             }
             let work = async {
-                self.push_locks();
+                self.exchange_locks().await?;
+                self.review_policies().await;
                 if self.deletion_obstacle().is_some() {
                     return self.advance_collection(term).await;
                 }
-                // Nothing may expire by a wrong clock.
-                if self.clock_is_trusted() {
+                // Nothing may expire by a wrong clock, or before forgotten locks are back.
+                if self.clock_is_trusted() && !self.is_reading_locks() {
+                    self.end_locks().await?;
                     self.expire().await?;
                     self.begin_removals().await?;
                 }
@@ -75,6 +88,24 @@ impl Leader {
                 },
             }
         }
+    }
+
+    /// Derives the alarms about points that keep a former retention policy.
+    async fn review_policies(&self) {
+        let began = self.member.clock().monotonic();
+        if self.with_term(|term| began >= term.ending.next_review) != Some(true) {
+            return;
+        }
+        let state = self.member.replica().read(State::clone);
+        let now_ms = self.member.clock().unix_millis();
+        let found = tokio::task::spawn_blocking(move || retention::seen(&state, now_ms)).await;
+        let Ok(alarms) = found else { return };
+        let next = next_scan(began, self.member.clock().monotonic());
+        self.with_term(|term| (term.ending.alarms, term.ending.next_review) = (alarms, next));
+    }
+
+    pub(super) fn retention_alarms(&self) -> Vec<Alarm> {
+        self.with_term(|term| term.ending.alarms.clone()).unwrap_or_default()
     }
 
     /// Deletes the points that no rule keeps.
@@ -99,7 +130,7 @@ impl Leader {
         // Cloning the state is cheap, and the search takes long in a large fabric.
         let state = self.member.replica().read(State::clone);
         let now_ms = self.member.clock().unix_millis();
-        let found = tokio::task::spawn_blocking(move || expired(&state, now_ms)).await;
+        let found = tokio::task::spawn_blocking(move || state.expired(now_ms)).await;
         let Ok(points) = found else { return Ok(()) };
         for part in points.chunks(BATCH) {
             tracing::info!(points = part.len(), "recovery points have expired");
@@ -128,6 +159,7 @@ impl Leader {
             });
             over.map(|(id, _)| *id).take(BATCH).collect()
         });
+        let points = self.unlocked_on_storage(points);
         if !points.is_empty() {
             self.propose(Change::Keep(Box::new(KeepingChange::Remove { points }))).await?;
         }
@@ -183,7 +215,15 @@ impl Leader {
             WriterId::of(self.settings.fabric, &format!("coordinator-{}", self.settings.id));
         let sealer = Sealer::new(Arc::clone(&keys.first().keys), writer);
         let mut records = Vec::with_capacity(removing.len());
+        // A removal record is final, so no node gets one while another node would refuse it.
+        let unlocked = self.unlocked_on_storage(removing.iter().map(|(id, _)| *id).collect());
+        if unlocked.is_empty() {
+            return Ok(());
+        }
         for (point, Removing { at_ms, .. }) in removing {
+            if !unlocked.contains(&point) {
+                continue;
+            }
             match (Removal { point, removed_unix_ms: at_ms }).seal(&sealer) {
                 Ok(record) => records.push((point, record.bytes().to_vec())),
                 Err(error) => tracing::error!(%error, "a removal record cannot be sealed"),
@@ -208,12 +248,16 @@ impl Leader {
 
     /// Records which points a storage node has removed.
     pub(crate) fn roots_removed(&self, session: &StorageSession, answer: &rpc::RemovedRoots) {
+        let now = self.member.clock().monotonic();
         self.with_term(|term| {
             for point in answer.point_ids.iter().filter_map(|id| id.parse().ok()) {
                 term.ending.removed.entry(point).or_default().insert(session.name.clone());
                 term.ending.kept.remove(&point);
             }
             for kept in &answer.kept {
+                if let Some(lock) = &kept.lock {
+                    term.locks.record(&session.name, lock, now);
+                }
                 if let Ok(point) = kept.point_id.parse() {
                     let why = format!("{}: {}", session.name, kept.why);
                     term.ending.kept.insert(point, why);
@@ -227,59 +271,6 @@ impl Leader {
         self.with_term(|term| term.ending.kept.clone()).unwrap_or_default()
     }
 
-    /// Sends new locks to storage nodes that do not have the latest revision, and all of them to those
-    /// that have just attached.
-    fn push_locks(&self) {
-        let revision = self.member.replica().read(|state| state.keeping.locks_revision);
-        let behind = |node: &super::sessions::Storage| {
-            node.collects > 0 && revision > 0 && node.locks != Some(revision)
-        };
-        // They keep the locks that they have. Of the revisions that were sent, the earliest counts.
-        let sent = self.with_term(|term| {
-            let nodes = term.storage.values().filter(|node| behind(node));
-            nodes.map(|node| node.locks).min()
-        });
-        let Some(Some(sent)) = sent else { return };
-        let locks = self.member.replica().read(|state| rpc::PointLocks {
-            revision: state.keeping.locks_revision,
-            locks: state
-                .keeping
-                .locks
-                .iter()
-                .filter(|(_, lock)| sent.is_none_or(|sent| lock.revision > sent))
-                .map(|(point, lock)| rpc::PointLock {
-                    point_id: point.to_string(),
-                    until_unix_ms: lock.until_ms,
-                    duration_ms: lock.until_ms.saturating_sub(lock.at_ms),
-                })
-                .collect(),
-        });
-        self.with_term(|term| {
-            // One that has attached meanwhile needs them all.
-            let nodes = term.storage.values_mut().filter(|node| behind(node) && node.locks >= sent);
-            for node in nodes {
-                let what = Some(rpc::storage_down::What::Locks(locks.clone()));
-                if node.down.try_send(Ok(rpc::StorageDown { what })).is_ok() {
-                    node.locks = Some(locks.revision);
-                }
-            }
-        });
-    }
-
-    /// The storage nodes of the layout that enforce all locks up to `revision`, and those that do
-    /// not yet.
-    pub(crate) fn enforced(&self, revision: u64) -> (Vec<String>, Vec<String>) {
-        let nodes = self.member.replica().read(|state| state.storage.layout.nodes.clone());
-        self.with_term(|term| {
-            let enforces = |name: &String| {
-                let status = term.storage.get(name).and_then(|node| node.status());
-                status.is_some_and(|status| status.locks_revision >= revision)
-            };
-            nodes.into_iter().partition(enforces)
-        })
-        .unwrap_or_default()
-    }
-
     /// Storage nodes of the layout whose release does not support locks and removal.
     pub(crate) fn old_storage(&self) -> Vec<String> {
         let nodes = self.member.replica().read(|state| state.storage.layout.nodes.clone());
@@ -289,28 +280,4 @@ impl Leader {
         })
         .unwrap_or_default()
     }
-}
-
-/// Finds the points that no rule keeps.
-fn expired(state: &State, now_ms: u64) -> Vec<PointId> {
-    let failed = state.last_run_failed();
-    let mut expired = Vec::new();
-    for vm in state.vms.keys() {
-        let (Some(rule), zone) = state.retention_of(vm) else { continue };
-        expired.extend(expired_of(state, vm, (rule, &zone), failed.contains(vm), now_ms));
-    }
-    expired
-}
-
-fn expired_of(
-    state: &State,
-    vm: &VmKey,
-    (rule, zone): (Rule, &TimeZone),
-    failed: bool,
-    now_ms: u64,
-) -> Vec<PointId> {
-    let points = state.candidates(vm, now_ms);
-    let verdicts = judge(&points, Some(rule), failed, zone);
-    let gone = points.iter().zip(verdicts).filter(|(_, verdict)| *verdict == Verdict::Expire);
-    gone.map(|(point, _)| point.id).collect()
 }

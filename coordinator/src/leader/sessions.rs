@@ -128,8 +128,7 @@ pub(super) struct Storage {
     pub(super) collects: u32,
     /// The last collection and step that were sent to it.
     pub(super) ordered: Option<(u64, rpc::CollectionStep)>,
-    /// Revision of the locks that were last sent to it.
-    pub(super) locks: Option<u64>,
+    pub(super) locks: super::locks::Exchange,
     pub(super) clock: Clock,
     pub(super) damage: super::damage::Sent,
     /// Whether it reported data when it attached.
@@ -566,7 +565,7 @@ impl Leader {
                 status: None,
                 collects: hello.collects,
                 ordered: None,
-                locks: None,
+                locks: super::locks::Exchange::new(hello.reports_locks),
                 clock: Clock::default(),
                 damage: super::damage::Sent::default(),
                 held_data: hello.holds_data,

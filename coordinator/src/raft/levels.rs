@@ -74,6 +74,9 @@ pub(crate) const COMPARISONS: u32 = 8;
 pub(crate) const IMAGES: u32 = 8;
 /// Since this level, state backups are numbered, and a leader takes over a newer one.
 pub(crate) const STATE_BACKUPS: u32 = 8;
+/// Since this level, locks are read back from storage nodes and end only when these confirm it, points
+/// remember their protection group, and undeleted points and the last ones with a disk are held.
+pub(crate) const RETENTION: u32 = 8;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.
@@ -154,6 +157,10 @@ pub(crate) fn level_of(change: &Change) -> u32 {
         Change::Keep(change) => match &**change {
             KeepingChange::Ask { .. } | KeepingChange::Settle { .. } => APPROVALS,
             KeepingChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => GROUPS,
+            KeepingChange::AdoptLocks { .. }
+            | KeepingChange::EndLocks { .. }
+            | KeepingChange::AcceptPolicy { .. }
+            | KeepingChange::Undelete { hold_by: Some(_), .. } => RETENTION,
             _ => KEEPING,
         },
         Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,

@@ -85,6 +85,8 @@ pub(crate) enum ReadError {
 pub(crate) struct Roots {
     /// Root records of points that are missing from the catalogue.
     pub(crate) unknown: BTreeMap<PointId, Record>,
+    /// The same for points that some nodes have removed.
+    pub(crate) partly_removed: BTreeMap<PointId, Record>,
     /// Points in the catalogue that every storage node has removed.
     pub(crate) removed: Vec<PointId>,
 }
@@ -100,9 +102,11 @@ impl Found {
     /// Points that only some nodes have removed are neither unknown nor removed: their removal is
     /// still running.
     fn judged(self, known: impl Fn(&PointId) -> bool) -> Roots {
-        let unknown = self.records.into_iter().filter(|(id, _)| !self.removed.contains(id));
+        let records = self.records.into_iter().map(|(id, (_, record))| (id, record));
+        let (partly_removed, unknown) = records.partition(|(id, _)| self.removed.contains(id));
         Roots {
-            unknown: unknown.map(|(id, (_, record))| (id, record)).collect(),
+            unknown,
+            partly_removed,
             removed: self
                 .removed
                 .into_iter()

@@ -162,6 +162,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         parent: None,
         number: 0,
         taken_of: None,
+        group: None,
         domain: None,
     }
 }

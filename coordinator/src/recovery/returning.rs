@@ -57,6 +57,9 @@ impl Returning {
                 let (member, now) =
                     (self.leader.member(), self.leader.member().clock().monotonic());
                 let leads = member.leads();
+                if self.leader.take_unlisted_locks() {
+                    due = now;
+                }
                 if leads.is_none() {
                     self.leader.board().set(ALARMS, Vec::new());
                 }
@@ -112,7 +115,10 @@ impl Returning {
         whole &= nodes.silent.is_empty();
         nodes.close();
         let roots = match roots {
-            Ok(Roots { unknown, mut removed }) => {
+            Ok(Roots { mut unknown, partly_removed, mut removed }) => {
+                // The nodes that enforce a lock have kept the point.
+                let locked = |id: &PointId| replica.read(|s| s.keeping.locks.contains_key(id));
+                unknown.extend(partly_removed.into_iter().filter(|(id, _)| locked(id)));
                 // Only a state that was set back still lists them.
                 removed.retain(listed);
                 if whole && !removed.is_empty() {

@@ -208,7 +208,7 @@ impl Search<'_> {
         let mut roots = BTreeMap::new();
         let listed = |id: &PointId| histories.iter().any(|one| one.state.points.contains_key(id));
         match nodes.unknown_roots(listed).await {
-            Ok(Roots { unknown, removed }) => {
+            Ok(Roots { unknown, removed, .. }) => {
                 histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));
                 roots = unknown;
             }

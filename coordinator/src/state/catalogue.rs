@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::ids::{GroupId, PointId, VmKey};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -75,6 +75,28 @@ impl Points {
             let mut point = Arc::unwrap_or_clone(point);
             point.pass_to(to);
             self.insert(point.id, point);
+        }
+    }
+
+    /// The VMs that have points.
+    pub(super) fn vms(&self) -> impl Iterator<Item = &VmKey> {
+        self.by_vm.keys()
+    }
+
+    /// Assigns the chosen points of a VM to a protection group.
+    pub(super) fn regroup(
+        &mut self,
+        vm: &VmKey,
+        group: Option<GroupId>,
+        chosen: impl Fn(&Point) -> bool,
+    ) {
+        let changes = |point: &Point| point.group != group && chosen(point);
+        if !self.of(vm).any(changes) {
+            return;
+        }
+        for point in self.by_vm.get_mut(vm).into_iter().flatten().filter(|point| changes(point)) {
+            Arc::make_mut(point).group = group;
+            self.by_id.insert(point.id, Arc::clone(point));
         }
     }
 

@@ -6,7 +6,6 @@ pub(crate) mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::tz::TimeZone;
 use outrider_proto::backup_options::BackupOptions;
 use outrider_proto::ids::{DomainId, GroupId, VmKey};
 use serde::{Deserialize, Serialize};
@@ -89,10 +88,9 @@ impl Group {
         }
     }
 
-    /// The time zone in which the days of the group begin.
-    pub(crate) fn time_zone(&self) -> TimeZone {
-        let name = self.schedule.as_ref().map_or(&self.zone, |schedule| &schedule.zone);
-        TimeZone::get(name).unwrap_or(TimeZone::UTC)
+    /// IANA name of the time zone in which the days of the group begin. Empty: UTC.
+    pub(crate) fn zone_name(&self) -> &str {
+        self.schedule.as_ref().map_or(&self.zone, |schedule| &schedule.zone)
     }
 
     /// Whether the next run is so far away that only a wrong clock can have set it. Clocks that

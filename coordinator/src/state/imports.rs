@@ -80,7 +80,8 @@ impl State {
                     return Outcome::ReceiptsVoid;
                 }
                 self.imports.remove(&source);
-                self.points.insert(id, *point);
+                let group = self.group_for_new_point(&point.vm);
+                self.points.insert(id, Point { group, ..*point });
                 self.hold_imported(id, now);
                 Outcome::Committed(id)
             }

@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
-use jiff::tz::TimeZone;
 use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use super::approvals::Approvals;
 use super::jobs::{End, Job, Stage, Work};
+use super::locks::{FoundLock, Lock};
 use super::points::Point;
 use super::{Outcome, Refusal, State, order};
 use crate::raft::levels;
@@ -21,6 +21,8 @@ use crate::retention::{Candidate, LEAST, Rule};
 
 /// Who deletes points that have expired.
 pub(crate) const RETENTION: &str = "retention";
+/// The reason of the hold on an undeleted point.
+pub(crate) const UNDELETED: &str = "it was undeleted; `outrider point release` ends the hold";
 
 /// What the state keeps besides the catalogue.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -50,17 +52,6 @@ pub(crate) struct Hold {
     pub(crate) by: String,
     pub(crate) why: String,
     pub(crate) at_ms: u64,
-}
-
-/// Prevents the removal of a point before a given time.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Lock {
-    pub(crate) by: String,
-    pub(crate) at_ms: u64,
-    pub(crate) until_ms: u64,
-    /// The revision of the locks with which it was set; 0: unknown, and earlier than the others.
-    #[serde(default)]
-    pub(crate) revision: u64,
 }
 
 /// A deleted point. It is no longer in the catalogue.
@@ -96,6 +87,9 @@ pub(crate) enum KeepingChange {
     },
     Undelete {
         points: Vec<PointId>,
+        /// Holds the points in this name, so that retention does not delete them again.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        hold_by: Option<String>,
     },
     Hold {
         points: Vec<PointId>,
@@ -109,6 +103,21 @@ pub(crate) enum KeepingChange {
         points: Vec<PointId>,
         by: String,
         until_ms: u64,
+    },
+    /// Records locks that storage nodes enforce. Their points return to the catalogue if they were
+    /// deleted.
+    AdoptLocks {
+        locks: Vec<FoundLock>,
+    },
+    /// Ends locks that have expired on all storage nodes. Each point comes with the expiry time that
+    /// was checked, so that an extension in the meantime stays.
+    EndLocks {
+        locks: Vec<(PointId, u64)>,
+    },
+    /// Applies a group's retention policy to the points that these VMs brought along.
+    AcceptPolicy {
+        group: GroupId,
+        vms: Vec<VmKey>,
     },
     /// Records that an operator's machine reads the point.
     Read {
@@ -156,6 +165,8 @@ pub(crate) enum Protection {
     Locked {
         by: String,
         until_ms: u64,
+        /// Whether that time has passed by the coordinator's clock.
+        overdue: bool,
     },
     Held {
         by: String,
@@ -172,9 +183,15 @@ pub(crate) enum Protection {
 impl std::fmt::Display for Protection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Locked { by, until_ms } => {
+            Self::Locked { by, until_ms, overdue: false } => {
                 write!(f, "it is locked by {by} until {}", moment(*until_ms))
             }
+            Self::Locked { by, until_ms, overdue: true } => write!(
+                f,
+                "it is locked by {by} until all storage nodes confirm that its lock, set to end at {}, has expired in their \
+                 running time; check `outrider status` for offline nodes and wrong clocks",
+                moment(*until_ms)
+            ),
             Self::Held { by, why } if why.is_empty() => write!(f, "it is held by {by}"),
             Self::Held { by, why } => write!(f, "it is held by {by}: {why}"),
             Self::Restored(job) => write!(f, "restore {job} reads it"),
@@ -187,13 +204,14 @@ impl std::fmt::Display for Protection {
 impl KeepingChange {
     /// Action and object for the audit log.
     pub(crate) fn describe(&self, state: &State) -> (String, String) {
+        let named = |id: &GroupId| state.groups.get(id).map(|g| g.name.clone()).unwrap_or_default();
         let deleted: Vec<PointId>;
         let (action, points) = match self {
             Self::Delete { points, .. } => {
                 deleted = points.iter().map(|(point, _)| *point).collect();
                 ("delete recovery point", &deleted)
             }
-            Self::Undelete { points } => ("undelete recovery point", points),
+            Self::Undelete { points, .. } => ("undelete recovery point", points),
             Self::Hold { points, .. } => ("hold recovery point", points),
             Self::Release { points } => ("release recovery point", points),
             Self::Lock { points, .. } => ("lock recovery point", points),
@@ -202,9 +220,17 @@ impl KeepingChange {
                 deleted = vec![*point];
                 ("open recovery point", &deleted)
             }
-            Self::SetRule { group, .. } => {
-                let name = state.groups.get(group).map(|group| group.name.clone());
-                return ("change retention".to_owned(), name.unwrap_or_default());
+            Self::AdoptLocks { locks } => {
+                deleted = locks.iter().map(|lock| lock.point).collect();
+                ("recover lock", &deleted)
+            }
+            Self::EndLocks { locks } => {
+                deleted = locks.iter().map(|(point, _)| *point).collect();
+                ("end lock", &deleted)
+            }
+            Self::SetRule { group, .. } => return ("change retention".to_owned(), named(group)),
+            Self::AcceptPolicy { group, .. } => {
+                return ("accept retention".to_owned(), named(group));
             }
             Self::Ask { what, .. } => return ("ask a second operator".to_owned(), what.clone()),
             Self::Settle { what } => return ("approve".to_owned(), what.clone()),
@@ -223,11 +249,6 @@ impl Keeping {
     /// Whether the point was deleted and must not return from a root record.
     pub(crate) fn has_ended(&self, point: &PointId) -> bool {
         self.deleted.contains_key(point) || self.removing.contains_key(point)
-    }
-
-    /// The lock of a point, unless it has expired.
-    pub(crate) fn locked(&self, point: &PointId, now: u64) -> Option<&Lock> {
-        self.locks.get(point).filter(|lock| lock.until_ms > now)
     }
 }
 
@@ -264,24 +285,6 @@ impl State {
         self.keep(KeepingChange::Removed { points: points.to_vec() }, 0);
     }
 
-    /// The retention rule of a VM's group, and the time zone in which its days begin.
-    pub(crate) fn retention_of(&self, vm: &VmKey) -> (Option<Rule>, TimeZone) {
-        match self.group_of(vm) {
-            Some((id, group)) => (self.keeping.rules.get(&id).copied(), group.time_zone()),
-            None => (None, TimeZone::UTC),
-        }
-    }
-
-    /// Locks a new point if the VM's group wants that.
-    pub(super) fn lock_new_point(&mut self, point: PointId, vm: &VmKey, now: u64) {
-        let Some((_, group)) = self.group_of(vm).filter(|(_, group)| group.lock_for_ms > 0) else {
-            return;
-        };
-        let (by, until_ms) =
-            (format!("group {:?}", group.name), now.saturating_add(group.lock_for_ms));
-        self.lock_points(&[point], &by, until_ms, now);
-    }
-
     /// VMs whose last backup failed.
     pub(crate) fn last_run_failed(&self) -> std::collections::BTreeSet<VmKey> {
         let failed = |job: &&Job| matches!(job.stage, Stage::Ended { end: End::Failed, .. });
@@ -291,8 +294,9 @@ impl State {
     /// What protects a point from removal, apart from retention rules.
     pub(crate) fn protection(&self, point: &Point, now: u64) -> Option<Protection> {
         let id = &point.id;
-        if let Some(lock) = self.keeping.locked(id, now) {
-            return Some(Protection::Locked { by: lock.by.clone(), until_ms: lock.until_ms });
+        if let Some(lock) = self.lock_of(id, now) {
+            let (by, until_ms) = (lock.by.clone(), lock.until_ms);
+            return Some(Protection::Locked { by, until_ms, overdue: until_ms <= now });
         }
         if let Some(hold) = self.keeping.holds.get(id) {
             return Some(Protection::Held { by: hold.by.clone(), why: hold.why.clone() });
@@ -323,7 +327,9 @@ impl State {
             KeepingChange::Delete { points, by, why, mode } => {
                 self.delete_points(points, &by, &why, mode, now)
             }
-            KeepingChange::Undelete { points } => self.undelete_points(&points),
+            KeepingChange::Undelete { points, hold_by } => {
+                self.undelete_points(&points, hold_by.as_deref(), now)
+            }
             KeepingChange::Hold { points, by, why } => {
                 if let Some(refusal) = self.not_listed(&points) {
                     return refusal.into();
@@ -346,6 +352,9 @@ impl State {
             KeepingChange::Lock { points, by, until_ms } => {
                 self.lock_points(&points, &by, until_ms, now)
             }
+            KeepingChange::AdoptLocks { locks } => self.adopt_locks(locks),
+            KeepingChange::EndLocks { locks } => self.end_locks(&locks),
+            KeepingChange::AcceptPolicy { group, vms } => self.accept_policy(group, &vms),
             KeepingChange::Read { point, until_ms } => {
                 if !self.points.contains_key(&point) {
                     return Refusal::UnknownPoint(point).into();
@@ -386,6 +395,7 @@ impl State {
                 if !self.groups.contains_key(&group) {
                     return Refusal::UnknownGroup(group).into();
                 }
+                self.spare_former_members(group, rule);
                 if rule.keeps_all() {
                     self.keeping.rules.remove(&group);
                 } else {
@@ -396,7 +406,7 @@ impl State {
         }
     }
 
-    fn not_listed(&self, points: &[PointId]) -> Option<Refusal> {
+    pub(super) fn not_listed(&self, points: &[PointId]) -> Option<Refusal> {
         let missing = points.iter().find(|point| !self.points.contains_key(point))?;
         Some(match self.keeping.deleted.contains_key(missing) {
             true => Refusal::PointDeleted(*missing),
@@ -482,7 +492,7 @@ impl State {
         }
     }
 
-    fn undelete_points(&mut self, points: &[PointId]) -> Outcome {
+    fn undelete_points(&mut self, points: &[PointId], hold_by: Option<&str>, now: u64) -> Outcome {
         for id in points {
             if self.keeping.removing.contains_key(id) {
                 return Refusal::TooLate(*id).into();
@@ -494,32 +504,11 @@ impl State {
         for id in points {
             if let Some(deleted) = self.keeping.deleted.remove(id) {
                 self.points.insert(*id, deleted.point);
+                if let Some(by) = hold_by {
+                    let hold = Hold { by: by.to_owned(), why: UNDELETED.to_owned(), at_ms: now };
+                    self.keeping.holds.insert(*id, hold);
+                }
             }
-        }
-        Outcome::Done
-    }
-
-    fn lock_points(&mut self, points: &[PointId], by: &str, until_ms: u64, now: u64) -> Outcome {
-        if let Some(refusal) = self.not_listed(points) {
-            return refusal.into();
-        }
-        let later = |id: &&PointId| {
-            self.keeping.locked(id, now).is_some_and(|lock| lock.until_ms > until_ms)
-        };
-        if let Some(id) = points.iter().find(later) {
-            let why = "it is locked for longer already, and a lock cannot be shortened".to_owned();
-            return Refusal::PointKept { point: *id, why }.into();
-        }
-        self.keeping.locks_revision += 1;
-        let revision = self.keeping.locks_revision;
-        for point in points {
-            let lock = Lock { by: by.to_owned(), at_ms: now, until_ms, revision };
-            self.keeping.locks.insert(*point, lock);
-        }
-        let over = self.keeping.locks.iter().filter(|(_, lock)| lock.until_ms <= now);
-        let over: Vec<PointId> = over.map(|(id, _)| *id).collect();
-        for id in over {
-            self.keeping.locks.remove(&id);
         }
         Outcome::Done
     }
@@ -539,7 +528,7 @@ impl State {
     /// Whether a deleted point is neither locked nor read any more.
     pub(crate) fn may_remove(&self, id: &PointId, now: u64) -> bool {
         self.restored_by(id).is_none()
-            && self.keeping.locked(id, now).is_none()
+            && self.lock_of(id, now).is_none()
             && self.keeping.readers.get(id).is_none_or(|until| *until <= now)
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, State};
+use crate::raft::levels;
 
 /// The coordinators of this fabric.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +20,9 @@ pub(crate) struct Members {
 
 impl State {
     pub(super) fn raise_level(&mut self, level: u32) -> Outcome {
+        if self.members.level < levels::RETENTION && level >= levels::RETENTION {
+            self.assign_points_to_groups();
+        }
         self.members.level = self.members.level.max(level);
         Outcome::Done
     }

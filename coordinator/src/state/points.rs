@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use outrider_proto::ids::{
-    ChunkId, DomainId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch, PointId,
-    VmIncarnation, VmKey,
+    ChunkId, DomainId, GroupId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch,
+    PointId, VmIncarnation, VmKey,
 };
 use outrider_proto::model::{self, OmittedDisk};
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,9 @@ pub(crate) struct Point {
     /// Empty for points of version 0.1.0, so read it through [`Point::disks_only`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) disks_only: String,
+    /// The protection group whose retention policy may expire the point. `None`: no group's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<GroupId>,
 }
 
 impl Point {
@@ -167,6 +170,7 @@ impl State {
             domain: job.domain,
             omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
             disks_only: if self.stores_typed_facts() { p.disks_only } else { String::new() },
+            group: self.group_for_new_point(&job.vm),
         };
         point.number = self.next_number();
         if let Some(comparison) = p.comparison {
@@ -175,6 +179,8 @@ impl State {
         let vm = point.vm.clone();
         self.points.insert(point.id, point);
         self.lock_new_point(p.point, &vm, now);
+        self.regroup_covered_points(&vm);
+        self.hold_missing_disks(&vm, p.point, now);
         if let Some(job) = self.jobs.get_mut(p.job) {
             job.committed = Some(p.point);
             job.data_safe = true;

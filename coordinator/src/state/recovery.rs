@@ -15,6 +15,7 @@ use super::imports::job_of;
 use super::jobs::End;
 use super::points::Point;
 use super::{Outcome, State};
+use crate::raft::levels;
 
 /// Why VMs have no base after a recovery.
 pub(crate) const UNBASED: &str =
@@ -122,15 +123,28 @@ impl State {
                 self.unread_since_recovery.insert(point.vm.clone());
             }
         }
-        if point.job == job_of(point.id) {
-            self.hold_imported(point.id, point.committed_ms);
+        let (id, vm, at_ms) = (point.id, point.vm.clone(), point.committed_ms);
+        let imported = point.job == job_of(id);
+        let group = self.group_for_new_point(&vm);
+        self.points.insert(id, Point { group, ..point });
+        if imported {
+            self.hold_imported(id, at_ms);
+        } else if self.members.level >= levels::RETENTION {
+            // The lock of its group may not have reached a storage node before the state was lost.
+            if !self.keeping.locks.contains_key(&id) {
+                self.lock_new_point(id, &vm, at_ms);
+            }
+            self.hold_missing_disks(&vm, id, at_ms);
         }
-        self.points.insert(point.id, point);
     }
 
     /// Whether a root record of this job, taken at `taken_ms`, may belong to a committed point. A
     /// running job will report its commit itself. Of a pruned job, only the commit is recorded.
     pub(crate) fn may_be_of(&self, job: JobId, point: PointId, taken_ms: u64) -> bool {
+        // Only committed points can be locked.
+        if self.members.level >= levels::RETENTION && self.keeping.locks.contains_key(&point) {
+            return true;
+        }
         if job == job_of(point) {
             return self.imports.values().all(|import| import.point != point);
         }

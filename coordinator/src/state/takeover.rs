@@ -108,6 +108,7 @@ impl State {
         let own = std::mem::replace(self, backup);
         self.backups.staged.clear();
         self.backups.include_all(&own.backups);
+        self.raise_level(own.members.level);
         // These describe the coordinators that run now.
         self.generation = own.generation;
         self.members = own.members;
@@ -159,6 +160,7 @@ impl State {
                 self.keeping.holds.entry(id).or_insert_with(|| hold.clone());
             }
         }
+        self.spare_points_of_longer_rules(&other);
         self.add_domains(other.keys.map(|keys| keys.domains).unwrap_or_default());
         for (entry, revoked) in other.enrolment.revoked {
             self.enrolment.revoked.entry(entry).or_insert(revoked);

@@ -7,7 +7,9 @@ mod duties;
 mod groups;
 mod invariants;
 mod jobs;
+mod locks;
 mod pruning;
+mod retention;
 
 use outrider_proto::ids::{
     ChunkId, DutyId, GroupId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch,

@@ -6,7 +6,7 @@ use outrider_proto::rpc;
 use crate::report::Failure;
 
 /// Retention. The newest three points of a VM and its last good one always stay.
-#[derive(Debug, Clone, Default, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct KeepArgs {
     /// Keep the newest N recovery points of each VM
     #[arg(long, value_name = "N")]
@@ -38,6 +38,11 @@ pub(crate) struct KeepArgs {
 }
 
 impl KeepArgs {
+    /// Whether any option was given.
+    pub(crate) fn is_given(&self) -> bool {
+        *self != Self::default()
+    }
+
     /// Applies the given options to the rule `now`. Returns `None` if no option was given.
     ///
     /// # Errors
@@ -49,17 +54,7 @@ impl KeepArgs {
         if self.keep_all {
             return Ok(Some(rpc::RetentionRule::default()));
         }
-        let given = [
-            self.keep_last,
-            self.keep_hourly,
-            self.keep_daily,
-            self.keep_weekly,
-            self.keep_monthly,
-            self.keep_yearly,
-            self.keep_quarterly,
-            self.keep_cycles,
-        ];
-        if given.iter().all(Option::is_none) {
+        if !self.is_given() {
             return Ok(None);
         }
         let now = now.unwrap_or_default();

@@ -1,12 +1,13 @@
 //! `outrider group retention`
 
+use std::collections::{BTreeSet, HashMap};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_process::shell::quote;
 use outrider_proto::rpc;
 use serde_json::{Value, json};
 
+use super::effect;
 use super::keep::{KeepArgs, words};
 use crate::cli::connect::Connection;
 use crate::cli::{Done, view};
@@ -16,7 +17,7 @@ use crate::report::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show which recovery points are kept, which expire, and why; changes nothing
+    /// Show which recovery points are kept, which expire, and why; changes nothing. Options count as they do for `set`
     Preview {
         /// Only points of this VM (name or id)
         #[arg(long, conflicts_with = "group")]
@@ -41,6 +42,17 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Apply a group's retention policy to the recovery points that its VMs made before they joined it. Until then these
+    /// points do not expire
+    Accept {
+        /// Its name or id
+        group: String,
+        /// Only for this VM (name or id)
+        #[arg(long)]
+        vm: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// List how many recovery points each protection group keeps
     List(Connection),
 }
@@ -52,9 +64,9 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
                 point_id: String::new(),
                 vm: vm.unwrap_or_default(),
                 group: group.unwrap_or_default(),
-                rule: keep.rule(None)?,
+                rule: None,
             };
-            let mut points = connection.open()?.explain_retention(request).await?.points;
+            let mut points = preview(&connection.open()?, request, &keep).await?;
             let gone = points.iter().filter(|point| point.state == "expires").count();
             let all = points.len();
             points.retain(|point| !expiring || point.state == "expires");
@@ -72,15 +84,11 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
                 Failure::usage("no number is given")
                     .hint("For example --keep-daily 14, or --keep-all.")
             })?;
-            if json {
-                output::json(&json!({ "ok": true, "group": group_rule(&group) }));
-            } else {
-                println!("{}  keeps {}", group.group_name, words(group.rule.as_ref()));
-                eprintln!(
-                    "see what expires with `outrider group retention preview --group {}`",
-                    quote(&group.group_name)
-                );
-            }
+            changed(&group, json);
+        }
+        Command::Accept { group, vm, connection } => {
+            let request = rpc::AcceptRetentionRequest { group, vm: vm.unwrap_or_default() };
+            changed(&connection.open()?.accept_retention(request).await?, json);
         }
         Command::List(connection) => {
             let groups = connection.open()?.retention_rules().await?;
@@ -97,6 +105,55 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The points that `request` asks for, as they would be after `set` with these options for their groups.
+async fn preview(
+    operator: &Operator,
+    request: rpc::ExplainRetentionRequest,
+    keep: &KeepArgs,
+) -> Result<Vec<rpc::KeptPoint>, Failure> {
+    let points = operator.explain_retention(request.clone()).await?.points;
+    if !keep.is_given() {
+        return Ok(points);
+    }
+    let vm = |kept: &rpc::KeptPoint| view::vm_key(kept.point.as_ref().and_then(|p| p.vm.as_ref()));
+    let mut group_of = HashMap::new();
+    for group in operator.groups().await? {
+        group_of
+            .extend(group.vms.iter().map(|vm| (view::vm_key(Some(vm)), group.group_id.clone())));
+    }
+    let rules = operator.retention_rules().await?;
+    let groups: BTreeSet<_> = points.iter().map(|kept| group_of.get(&vm(kept))).collect();
+    let id = |kept: &rpc::KeptPoint| kept.point.as_ref().map(|point| point.point_id.clone());
+    let mut judged = HashMap::new();
+    for group in groups {
+        let now = rules.iter().find(|rule| Some(&rule.group_id) == group);
+        let request = rpc::ExplainRetentionRequest {
+            group: group.cloned().unwrap_or_default(),
+            rule: keep.rule(now.and_then(|now| now.rule))?,
+            ..request.clone()
+        };
+        // For VMs without a group the request covers other VMs, too.
+        let answer = operator.explain_retention(request).await?.points.into_iter();
+        let own = answer.filter(|kept| group_of.get(&vm(kept)) == group);
+        judged.extend(own.map(|kept| (id(&kept), kept)));
+    }
+    Ok(points.iter().filter_map(|kept| judged.remove(&id(kept))).collect())
+}
+
+/// Shows a group's rule, and what its change does to the recovery points.
+fn changed(group: &rpc::GroupRetention, json: bool) {
+    let effect = group.effect.as_ref();
+    if json {
+        output::json(&effect::added(json!({ "ok": true, "group": group_rule(group) }), effect));
+        return;
+    }
+    println!("{}  keeps {}", group.group_name, words(group.rule.as_ref()));
+    if effect.is_some_and(|effect| effect.expiring == 0) {
+        eprintln!("0 recovery points expire now");
+    }
+    effect::print(effect);
 }
 
 /// Changes a group's rule according to the given options. Returns `None` if no option was given.

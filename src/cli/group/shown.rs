@@ -97,9 +97,10 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
             .runs
             .iter()
             .map(|run| json!({ "at_unix_ms": run.at_unix_ms, "kind": view::kind(run.kind()) }));
-        output::json(&json!({
+        let answer = json!({
             "ok": true, "group": view::group(group), "moved": moves, "runs": runs.collect::<Vec<_>>(),
-        }));
+        });
+        output::json(&super::effect::counted(answer, reply.retention.as_ref()));
         return;
     }
     let members = group.vms.iter().map(|key| {
@@ -122,6 +123,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
     for moved in reply.moves.iter().filter(|moved| moved.to != group.name) {
         println!("{}", self::moved(moved));
     }
+    super::effect::print(reply.retention.as_ref());
     if !group.remarks.is_empty() {
         println!("\nremarks: {}", group.remarks);
     }

@@ -9,6 +9,7 @@ use outrider_proto::rpc;
 use serde_json::json;
 
 use crate::cli::connect::Connection;
+use crate::cli::group::effect;
 use crate::cli::group::retention::{kept, print};
 use crate::cli::{Done, duration};
 use crate::output;
@@ -36,7 +37,7 @@ pub(crate) enum Keeping {
         #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
         why: String,
     },
-    /// Bring deleted recovery points back
+    /// Bring deleted recovery points back, and hold them so that retention does not delete them again
     Undelete(Points),
     /// Keep recovery points until they are released, whatever the retention rule says
     Hold {
@@ -78,7 +79,9 @@ pub(crate) async fn run(command: Keeping, json: bool) -> Done {
             (answer, "bring them back with `outrider point undelete`")
         }
         Keeping::Undelete(points) => {
-            (points.connection.open()?.undelete_points(request(&points)).await?, "")
+            let answer = points.connection.open()?.undelete_points(request(&points)).await?;
+            let held = answer.points.iter().any(|point| !point.held_by.is_empty());
+            (answer, if held { "held; end the hold with `outrider point release`" } else { "" })
         }
         Keeping::Hold { points, why } => {
             let request = rpc::PointsRequest { why, ..request(&points) };
@@ -100,9 +103,13 @@ pub(crate) async fn run(command: Keeping, json: bool) -> Done {
     };
     if json {
         let points: Vec<_> = answer.points.iter().map(kept).collect();
-        output::json(&json!({ "ok": true, "points": points }));
+        output::json(&effect::added(
+            json!({ "ok": true, "points": points }),
+            answer.effect.as_ref(),
+        ));
     } else {
         print(&answer.points);
+        effect::print(answer.effect.as_ref());
         if !hint.is_empty() {
             eprintln!("{hint}");
         }
@@ -115,16 +122,18 @@ fn locked(answer: rpc::KeptPoints, json: bool) -> Done {
     let lacking = &answer.lacking_nodes;
     if json {
         let points: Vec<_> = answer.points.iter().map(kept).collect();
-        output::json(&json!({
+        let shown = json!({
             "ok": lacking.is_empty(), "points": points, "enforced_by": answer.storage_nodes,
             "not_yet_enforced_by": lacking,
-        }));
+        });
+        output::json(&effect::added(shown, answer.effect.as_ref()));
     } else {
         for kept in &answer.points {
             let id = kept.point.as_ref().map(|p| p.point_id.as_str()).unwrap_or_default();
             println!("{id}  locked until {}", output::time(kept.locked_until_unix_ms));
         }
         eprintln!("enforced by {} storage nodes", answer.storage_nodes.len());
+        effect::print(answer.effect.as_ref());
     }
     if lacking.is_empty() {
         return Ok(ExitCode::SUCCESS);

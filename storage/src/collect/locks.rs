@@ -2,7 +2,7 @@
 //!
 //! A lock expires after a certain running time of this node, counted from when the node received
 //! the lock. Changes of the wall clock and downtime do not shorten it, and no coordinator can
-//! remove it.
+//! remove it. The leading coordinator reads the locks back, so they survive the loss of its state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use std::time::Duration;
 use outrider_process::clock::Clock;
 use outrider_process::fs::{self, FsError};
 use outrider_proto::ids::PointId;
+use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -22,15 +23,21 @@ const FILE: &str = "point-locks";
 /// Interval at which the running time is saved. A crash extends locks by at most this time.
 const KEEP: Duration = Duration::from_secs(60);
 
-/// A lock, as described by the coordinator.
+/// A lock with its remaining time, as coordinators and storage nodes exchange it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewLock {
     /// The point.
     pub point: PointId,
     /// Expiry time by the coordinator's clock, which identifies the lock.
     pub until_unix_ms: u64,
-    /// Length of the lock.
+    /// Remaining time of the lock.
     pub duration_ms: u64,
+}
+
+impl From<NewLock> for rpc::PointLock {
+    fn from(NewLock { point, until_unix_ms, duration_ms }: NewLock) -> Self {
+        Self { point_id: point.to_string(), until_unix_ms, duration_ms }
+    }
 }
 
 /// Content of the file.
@@ -40,6 +47,9 @@ struct Kept {
     ran_ms: u64,
     revision: u64,
     locks: BTreeMap<PointId, Lock>,
+    /// The revision of the locks in memory. It is ahead of `revision` while they cannot be saved.
+    #[serde(skip)]
+    received: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -47,6 +57,14 @@ struct Lock {
     until_unix_ms: u64,
     /// Expiry, as a running time of this node.
     ends_ms: u64,
+}
+
+impl Lock {
+    /// `None` if the lock has expired at the running time `ran_ms`.
+    fn remaining(self, point: PointId, ran_ms: u64) -> Option<NewLock> {
+        let duration_ms = self.ends_ms.checked_sub(ran_ms).filter(|left| *left > 0)?;
+        Some(NewLock { point, until_unix_ms: self.until_unix_ms, duration_ms })
+    }
 }
 
 /// The locks of a storage node.
@@ -82,7 +100,7 @@ impl Locks {
     /// durable when this returns. Blocks.
     ///
     /// # Errors
-    /// [`FsError`]: the locks are in force, but will be lost at a restart.
+    /// [`FsError`]: the locks are in force, but not durable until a later attempt to save them succeeds.
     pub fn take(&self, revision: u64, locks: &[NewLock]) -> Result<(), FsError> {
         let mut state = self.lock();
         let now = self.ran(&state);
@@ -94,9 +112,8 @@ impl Locks {
                 *lock = Lock { ends_ms: lock.ends_ms.max(ends_ms), ..fresh };
             }
         }
-        self.save(&state)?;
-        state.revision = revision;
-        Ok(())
+        state.received = revision;
+        self.save(&mut state)
     }
 
     /// The revision of the last locks that were saved.
@@ -105,13 +122,31 @@ impl Locks {
         self.lock().revision
     }
 
+    /// Resets the revision for a new leader. A recovered coordinator uses the same numbers again.
+    pub fn reset_revision(&self) {
+        let mut state = self.lock();
+        (state.revision, state.received) = (0, 0);
+    }
+
+    /// The lock of a point; `None` if the point is not locked.
+    #[must_use]
+    pub fn get(&self, point: &PointId) -> Option<NewLock> {
+        let state = self.lock();
+        state.locks.get(point)?.remaining(*point, self.ran(&state))
+    }
+
+    /// All locks that have not expired.
+    #[must_use]
+    pub fn list(&self) -> Vec<NewLock> {
+        let state = self.lock();
+        let now = self.ran(&state);
+        state.locks.iter().filter_map(|(point, lock)| lock.remaining(*point, now)).collect()
+    }
+
     /// Remaining time of a point's lock; `None` if the point is not locked.
     #[must_use]
     pub fn left(&self, point: &PointId) -> Option<Duration> {
-        let state = self.lock();
-        let ends = state.locks.get(point)?.ends_ms;
-        let left = ends.checked_sub(self.ran(&state)).filter(|left| *left > 0)?;
-        Some(Duration::from_millis(left))
+        self.get(point).map(|lock| Duration::from_millis(lock.duration_ms))
     }
 
     /// Saves the running time regularly until cancelled.
@@ -139,7 +174,7 @@ impl Locks {
         if state.locks.is_empty() && !self.path.exists() {
             return Ok(());
         }
-        self.save(&state)
+        self.save(&mut state)
     }
 
     fn ran(&self, state: &Kept) -> u64 {
@@ -147,12 +182,14 @@ impl Locks {
         state.ran_ms.saturating_add(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn save(&self, state: &Kept) -> Result<(), FsError> {
-        let now = Kept { ran_ms: self.ran(state), revision: 0, locks: state.locks.clone() };
+    fn save(&self, state: &mut Kept) -> Result<(), FsError> {
+        let now = Kept { ran_ms: self.ran(state), locks: state.locks.clone(), ..Kept::default() };
         let mut bytes = postcard::to_stdvec(&now).expect("numbers always encode");
         let sum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
-        fs::write_atomic(&self.path, &bytes)
+        fs::write_atomic(&self.path, &bytes)?;
+        state.revision = state.received;
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept> {
@@ -204,8 +241,22 @@ mod tests {
         assert_eq!(locks.left(&point), Some(6 * HOUR), "an earlier end changes nothing");
         locks.take(3, &[lock(point, 20, 8 * HOUR)]).expect("kept");
         assert_eq!((locks.left(&point), locks.revision()), (Some(8 * HOUR), 3));
-        clock.advance(8 * HOUR);
-        assert_eq!(locks.left(&point), None);
+        clock.advance(HOUR);
+        assert_eq!(locks.list(), [lock(point, 20, 7 * HOUR)], "it reports the remaining time");
+        clock.advance(7 * HOUR);
+        assert_eq!((locks.left(&point), locks.list()), (None, Vec::new()));
+    }
+
+    #[test]
+    fn locks_that_could_not_be_saved_are_enforced_and_confirmed_later() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (folder, point) = (dir.path().join("later"), PointId::random());
+        let locks = open(&folder, &Arc::new(ManualClock::at(1_000)));
+        locks.take(4, &[lock(point, 10, HOUR)]).expect_err("the folder is missing");
+        assert_eq!((locks.left(&point), locks.revision()), (Some(HOUR), 0));
+        std::fs::create_dir(&folder).expect("created");
+        locks.keep().expect("kept");
+        assert_eq!(locks.revision(), 4);
     }
 
     #[test]

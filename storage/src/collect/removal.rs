@@ -76,7 +76,8 @@ impl Remover {
             match removed {
                 Ok(()) => answer.point_ids.push(point_id),
                 Err(why) => {
-                    answer.kept.push(rpc::RootKept { point_id, why: with_causes(&why) });
+                    let lock = point.and_then(|point| self.locks.get(&point)).map(Into::into);
+                    answer.kept.push(rpc::RootKept { point_id, why: with_causes(&why), lock });
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Collects the root records of all storage nodes.
 //!
 //! Each node eventually has all root records, but some may be missing at any given time. Therefore
-//! all nodes are asked. A root record counts if this node has it, or if another node has it and
-//! this node has no record of its removal.
+//! all nodes are asked. A root record counts as long as any node has it, even if this node has
+//! removed the point: the other node may have refused the removal because of a lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,11 +70,6 @@ pub(super) async fn all(
             for (key, fence) in names {
                 let Some(point) = point(&key) else { continue };
                 if fence == REMOVAL_FENCE || found.contains_key(&point) {
-                    continue;
-                }
-                // Over the years there are many removal records, so they are not kept in memory.
-                let own = store.find_named(Space::Root, &key)?;
-                if own.is_some_and(|own| own.fence == REMOVAL_FENCE) {
                     continue;
                 }
                 if let Some(manifest) = read.get(&point) {

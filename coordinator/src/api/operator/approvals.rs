@@ -8,7 +8,6 @@ use tonic::Status;
 
 use super::OperatorService;
 use crate::api::refused;
-use crate::retention::Rule;
 use crate::state::approvals::{Asked, PATIENCE_MS};
 use crate::state::keeping::{KeepingChange, moment};
 use crate::state::{Change, Command, Outcome, State};
@@ -46,13 +45,14 @@ impl OperatorService {
         ))
     }
 
-    /// Refuses a change that the state would refuse, before a second operator is asked for.
-    pub(super) fn check(&self, change: &KeepingChange) -> Result<(), Status> {
+    /// The state as it would be after a change. Refuses what the state would refuse, before a second
+    /// operator is asked for.
+    pub(super) fn check(&self, change: &KeepingChange) -> Result<State, Status> {
         let change = Change::Keep(Box::new(change.clone()));
         let mut state = self.read(State::clone);
         match state.apply(Command { at_ms: self.now(), change }) {
             Outcome::Refused(refusal) => Err(refused(&refusal)),
-            _ => Ok(()),
+            _ => Ok(state),
         }
     }
 
@@ -63,46 +63,5 @@ impl OperatorService {
             return Ok(());
         }
         self.keep(KeepingChange::Settle { what: what.to_owned() }).await
-    }
-}
-
-/// Whether points that the old rule keeps may expire under the new one.
-pub(super) fn keeps_less(old: Rule, new: Rule) -> bool {
-    let numbers = |rule: Rule| {
-        [
-            rule.last,
-            rule.hourly,
-            rule.daily,
-            rule.weekly,
-            rule.monthly,
-            rule.quarterly,
-            rule.yearly,
-            rule.cycles,
-        ]
-    };
-    let fewer = || numbers(old).iter().zip(numbers(new)).any(|(old, new)| new < *old);
-    !new.keeps_all() && (old.keeps_all() || fewer())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_rule_that_keeps_less_needs_a_second_operator() {
-        let all = Rule::default();
-        let week = Rule { daily: 7, ..all };
-        let month = Rule { daily: 30, ..all };
-        let both = Rule { weekly: 4, ..week };
-        for (old, new, expected) in [
-            (all, week, true),
-            (week, all, false),
-            (month, week, true),
-            (week, month, false),
-            (week, both, false),
-            (both, month, true),
-        ] {
-            assert_eq!(keeps_less(old, new), expected, "{old:?} to {new:?}");
-        }
     }
 }

@@ -17,7 +17,7 @@ use super::names::{self, NameError};
 use super::refusals::{named, refuse_replica};
 use super::retention::LONGEST_LOCK_MS;
 use super::schedules::{self, Wishes};
-use super::{OperatorService, no_keys, view};
+use super::{OperatorService, effects, no_keys, view};
 use crate::api::{refused, wire};
 use crate::leader::Leader;
 use crate::raft::levels;
@@ -90,9 +90,13 @@ impl Groups for OperatorService {
             Outcome::Refused(refusal) => return Err(refused(&refusal)),
             other => return Err(Status::internal(format!("the state answered {other:?}"))),
         };
+        let mut retention = effects::of_group_change(&before, &after, id, now_ms);
         if !preview {
             self.propose(change).await?;
             tracing::info!(operator = peer.name, group = %id, "a protection group was changed");
+            if effects::concerns_retention(&before, &after, id) {
+                retention = self.made_durable(retention).await;
+            }
         }
         let until_ms = now_ms.saturating_add(u64::from(days).saturating_mul(DAY_MS));
         let (shown, runs) = match after.groups.get(&id) {
@@ -114,6 +118,7 @@ impl Groups for OperatorService {
                 })
                 .collect(),
             points,
+            retention: Some(retention),
         }))
     }
 
@@ -149,12 +154,18 @@ impl Groups for OperatorService {
             .map_err(named)?;
         // A clone continues under the id of the VM whose place it takes.
         let heir = if self.read(|state| state.is_clone_of(&vm, &from)) { &from } else { &vm };
-        self.propose(Change::InheritVm { vm: vm.clone(), from: from.clone() }).await?;
+        let change = Change::InheritVm { vm: vm.clone(), from: from.clone() };
+        let (mut after, at_ms) = (self.read(State::clone), self.now());
+        after.apply(Command { at_ms, change: change.clone() });
+        let retention = effects::of_vms(&after, std::slice::from_ref(heir), at_ms);
+        self.propose(change).await?;
+        let retention = Some(self.made_durable(retention).await);
         tracing::info!(operator = peer.name, %vm, %from, "a VM continues the history of another one");
         Ok(Response::new(self.read(|state| rpc::InheritVmReply {
             name: state.vms.get(heir).map(|vm| vm.name.clone()).unwrap_or_default(),
             points: state.points.of(heir).count() as u64,
             group: state.group_of(heir).map(|(_, group)| group.name.clone()).unwrap_or_default(),
+            retention,
         })))
     }
 }

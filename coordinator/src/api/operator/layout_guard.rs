@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl OperatorService {
     /// Refuses a change that would give up copies without proof, or copies of locked points.
     pub(super) async fn check_layout_change(&self, change: &LayoutChange) -> Result<(), Status> {
+        self.leader.locks_read_back().await;
         let (storage, locked) =
             self.read(|state| (state.storage.clone(), state.keeping.locks.len()));
         let possible = storage.clone().wish(change.clone());

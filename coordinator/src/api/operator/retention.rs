@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::tz::TimeZone;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
@@ -12,14 +11,16 @@ use outrider_proto::rpc::retention_server::{Retention, RetentionServer};
 use outrider_proto::status::status;
 use tonic::{Request, Response, Status};
 
-use super::approvals::keeps_less;
+use super::effects;
 use super::names::{self, NameError};
 use super::refusals::named;
 use super::{OperatorService, view};
 use crate::leader::Leader;
-use crate::retention::{Rule, Verdict, judge};
-use crate::state::keeping::{Deleted, KeepingChange, Mode, moment};
+use crate::raft::levels;
+use crate::retention::{Rule, Verdict};
+use crate::state::keeping::{Deleted, KeepingChange, Mode, UNDELETED, moment};
 use crate::state::points::Point;
+use crate::state::retention::RetentionPolicy;
 use crate::state::{Change, State};
 
 /// Longest duration of a lock, which cannot be undone.
@@ -65,6 +66,35 @@ impl OperatorService {
             .read(|state| points.iter().filter_map(|id| seen.one(state, id)).collect::<Vec<_>>());
         rpc::KeptPoints { points, ..rpc::KeptPoints::default() }
     }
+
+    /// The same, once a state backup contains the change that was just made.
+    async fn shown_durably(
+        &self,
+        points: &[PointId],
+        effect: rpc::RetentionEffect,
+    ) -> rpc::KeptPoints {
+        rpc::KeptPoints { effect: Some(self.made_durable(effect).await), ..self.shown(points) }
+    }
+
+    /// Carries out a change of a group's retention, and reports what it does to the points of `vms`.
+    /// If `approval` is set, a second operator may have to ask for the same `what`.
+    async fn change_retention(
+        &self,
+        (group, vms): (GroupId, &[VmKey]),
+        change: KeepingChange,
+        (what, approval): (&str, Option<&str>),
+    ) -> Result<Response<rpc::GroupRetention>, Status> {
+        let effect = effects::of_vms(&self.check(&change)?, vms, self.now());
+        if let Some(by) = approval {
+            self.approved(what, by).await?;
+        }
+        self.keep(change).await?;
+        self.settled(what).await?;
+        let effect = Some(self.made_durable(effect).await);
+        let view = self.read(|state| group_view(state, group));
+        let view = view.ok_or_else(|| named(NameError::UnknownGroup(group.to_string())))?;
+        Ok(Response::new(rpc::GroupRetention { effect, ..view }))
+    }
 }
 
 /// What a view of kept points needs besides the state.
@@ -72,6 +102,8 @@ struct Seen {
     now: u64,
     delay_ms: u64,
     kept_by_storage: std::collections::BTreeMap<PointId, String>,
+    /// Remaining time of locks that the storage nodes enforce beyond their expiry time.
+    overdue_locks: std::collections::BTreeMap<PointId, u64>,
 }
 
 impl Seen {
@@ -81,6 +113,7 @@ impl Seen {
             now: service.now(),
             delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
             kept_by_storage: service.leader.kept_by_storage(),
+            overdue_locks: service.leader.overdue_locks(),
         }
     }
 
@@ -109,13 +142,14 @@ impl Seen {
 
     fn listed(&self, state: &State, point: &Point) -> rpc::KeptPoint {
         let hold = state.keeping.holds.get(&point.id);
-        let lock = state.keeping.locked(&point.id, self.now);
+        let until_ms = state.lock_of(&point.id, self.now).map_or(0, |lock| lock.until_ms);
+        let overdue = self.overdue_locks.get(&point.id).map(|left| self.now.saturating_add(*left));
         rpc::KeptPoint {
             point: Some(view::point(state, point)),
             state: "kept".to_owned(),
             held_by: hold.map(|hold| hold.by.clone()).unwrap_or_default(),
             held_why: hold.map(|hold| hold.why.clone()).unwrap_or_default(),
-            locked_until_unix_ms: lock.map_or(0, |lock| lock.until_ms),
+            locked_until_unix_ms: until_ms.max(overdue.unwrap_or(0)),
             ..rpc::KeptPoint::default()
         }
     }
@@ -127,7 +161,7 @@ impl Seen {
             reasons.push(deleted.why.clone());
         }
         if !state.may_remove(&point.id, self.now) {
-            reasons.push("it is still being read, and removed afterwards".to_owned());
+            reasons.push("it is still locked or being read, and removed afterwards".to_owned());
         }
         rpc::KeptPoint {
             state: "deleted".to_owned(),
@@ -144,13 +178,12 @@ impl Seen {
         &self,
         state: &State,
         vm: &VmKey,
-        (rule, zone): (Option<Rule>, &TimeZone),
+        policy: &RetentionPolicy,
         failed: bool,
     ) -> Vec<rpc::KeptPoint> {
-        let candidates = state.candidates(vm, self.now);
-        let verdicts = judge(&candidates, rule, failed, zone);
-        let points = state.history(vm).into_iter().zip(verdicts);
-        points
+        let verdicts = state.verdicts(vm, policy, failed, self.now).into_iter();
+        verdicts
+            .filter_map(|(id, verdict)| Some((state.points.get(&id)?, verdict)))
             .map(|(point, verdict)| {
                 let (state_word, reasons) = match verdict {
                     Verdict::Keep(why) => ("kept", why.iter().map(ToString::to_string).collect()),
@@ -214,6 +247,7 @@ fn group_view(state: &State, id: GroupId) -> Option<rpc::GroupRetention> {
             quarterly: rule.quarterly,
             cycles: rule.cycles,
         }),
+        effect: None,
     })
 }
 
@@ -225,6 +259,7 @@ impl Retention for OperatorService {
     ) -> Result<Response<rpc::KeptPoints>, Status> {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
+        self.leader.locks_read_back().await;
         let points = self.read(|state| ids(state, &r))?;
         let change = KeepingChange::Delete {
             points: points.iter().map(|point| (*point, DutyId::random())).collect(),
@@ -236,6 +271,13 @@ impl Retention for OperatorService {
         names.sort();
         let what = format!("delete {}{}", names.join(" "), if r.last { " --last" } else { "" });
         self.check(&change)?;
+        if self.leader.clock_is_behind() {
+            return Err(status(
+                &error_code::BUSY,
+                "the clock of the leading coordinator is behind most others, which would shorten the time in which the points can be \
+                 undeleted; correct it (see `outrider status`), and try again",
+            ));
+        }
         self.approved(&what, &peer.name).await?;
         self.keep(change).await?;
         self.settled(&what).await?;
@@ -250,9 +292,20 @@ impl Retention for OperatorService {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
         let points = self.read(|state| ids(state, &r))?;
-        self.keep(KeepingChange::Undelete { points: points.clone() }).await?;
+        let by = peer.name.clone();
+        if self.read(|state| state.members.level) >= levels::RETENTION {
+            self.keep(KeepingChange::Undelete { points: points.clone(), hold_by: Some(by) })
+                .await?;
+        } else {
+            // Older coordinators need two commands for this.
+            let mut deleted = points.clone();
+            self.read(|state| deleted.retain(|id| state.keeping.deleted.contains_key(id)));
+            self.keep(KeepingChange::Undelete { points: points.clone(), hold_by: None }).await?;
+            self.keep(KeepingChange::Hold { points: deleted, by, why: UNDELETED.to_owned() })
+                .await?;
+        }
         tracing::info!(operator = peer.name, points = points.len(), "recovery points came back");
-        Ok(Response::new(self.shown(&points)))
+        Ok(Response::new(self.shown_durably(&points, rpc::RetentionEffect::default()).await))
     }
 
     async fn hold_points(
@@ -266,7 +319,7 @@ impl Retention for OperatorService {
             KeepingChange::Hold { points: points.clone(), by: peer.name.clone(), why: why(&r)? };
         self.keep(change).await?;
         tracing::info!(operator = peer.name, points = points.len(), "recovery points are held");
-        Ok(Response::new(self.shown(&points)))
+        Ok(Response::new(self.shown_durably(&points, rpc::RetentionEffect::default()).await))
     }
 
     async fn release_points(
@@ -276,13 +329,15 @@ impl Retention for OperatorService {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
         let points = self.read(|state| ids(state, &r))?;
-        self.keep(KeepingChange::Release { points: points.clone() }).await?;
+        let change = KeepingChange::Release { points: points.clone() };
+        let effect = effects::of_points(&self.check(&change)?, &points, self.now());
+        self.keep(change).await?;
         tracing::info!(
             operator = peer.name,
             points = points.len(),
             "recovery points were released"
         );
-        Ok(Response::new(self.shown(&points)))
+        Ok(Response::new(self.shown_durably(&points, effect).await))
     }
 
     async fn lock_points(
@@ -323,6 +378,7 @@ impl Retention for OperatorService {
         );
         let revision = self.read(|state| state.keeping.locks_revision);
         let until = tokio::time::Instant::now() + CONFIRMED;
+        let shown = self.shown_durably(&points, rpc::RetentionEffect::default()).await;
         let (storage_nodes, lacking_nodes) = loop {
             let (enforce, lack) = self.leader.enforced(revision);
             if lack.is_empty() || tokio::time::Instant::now() >= until {
@@ -330,7 +386,7 @@ impl Retention for OperatorService {
             }
             tokio::time::sleep(LOOK).await;
         };
-        Ok(Response::new(rpc::KeptPoints { storage_nodes, lacking_nodes, ..self.shown(&points) }))
+        Ok(Response::new(rpc::KeptPoints { storage_nodes, lacking_nodes, ..shown }))
     }
 
     async fn list_deleted_points(
@@ -365,6 +421,7 @@ impl Retention for OperatorService {
     ) -> Result<Response<rpc::KeptPoints>, Status> {
         self.enter(&request).await?;
         let r = request.into_inner();
+        self.leader.locks_read_back().await;
         let seen = Seen::new(self);
         let points = self.read_copy(|state| {
             let mut wanted = None;
@@ -392,9 +449,9 @@ impl Retention for OperatorService {
             let given = r.rule.as_ref().map(read_rule);
             let mut points = Vec::new();
             for vm in vms {
-                let (rule, zone) = state.retention_of(&vm);
-                let rule = (given.or(rule), &zone);
-                points.extend(seen.judged(state, &vm, rule, failed.contains(&vm)));
+                let mut policy = state.retention_of(&vm);
+                policy.rule = given.unwrap_or(policy.rule);
+                points.extend(seen.judged(state, &vm, &policy, failed.contains(&vm)));
             }
             if let Some(id) = wanted {
                 points.retain(|kept| kept.point.as_ref().is_some_and(|p| p.point_id == id));
@@ -414,15 +471,43 @@ impl Retention for OperatorService {
         let rule = read_rule(&r.rule.unwrap_or_default());
         let old = self.read(|state| state.keeping.rules.get(&group).copied().unwrap_or_default());
         let what = format!("keep rule of group {group}: {rule:?}");
-        if keeps_less(old, rule) {
-            self.approved(&what, &peer.name).await?;
-        }
-        self.keep(KeepingChange::SetRule { group, rule }).await?;
-        self.settled(&what).await?;
+        let approval = rule.keeps_less_than(old).then_some(peer.name.as_str());
+        let vms = self.read_copy(|state| state.members(group));
+        let change = KeepingChange::SetRule { group, rule };
+        let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
         tracing::info!(operator = peer.name, group_id = %group, ?rule, "the retention of a group changed");
-        self.read(|state| group_view(state, group))
-            .map(Response::new)
-            .ok_or_else(|| named(NameError::UnknownGroup(r.group)))
+        Ok(reply)
+    }
+
+    async fn accept_retention(
+        &self,
+        request: Request<rpc::AcceptRetentionRequest>,
+    ) -> Result<Response<rpc::GroupRetention>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let (group, vms) = self.read_copy(|state| {
+            let group = names::group(state, &r.group).map_err(named)?;
+            let mut vms = state.members(group);
+            if !r.vm.is_empty() {
+                let vm = names::vm(state, &r.vm).map_err(named)?;
+                if !vms.contains(&vm) {
+                    return Err(Status::failed_precondition(format!(
+                        "VM {:?} is not in protection group {:?}; `outrider vm list` shows its group",
+                        r.vm, r.group
+                    )));
+                }
+                vms = vec![vm];
+            }
+            vms.retain(|vm| state.has_foreign_points(vm, group));
+            Ok((group, vms))
+        })?;
+        let keys: Vec<String> = vms.iter().map(ToString::to_string).collect();
+        let what = format!("accept the retention policy of group {group} for {}", keys.join(" "));
+        let approval = (!vms.is_empty()).then_some(peer.name.as_str());
+        let change = KeepingChange::AcceptPolicy { group, vms: vms.clone() };
+        let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
+        tracing::info!(operator = peer.name, group_id = %group, vms = vms.len(), "a retention policy was accepted");
+        Ok(reply)
     }
 
     async fn list_retention(

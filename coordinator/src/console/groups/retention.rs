@@ -1,13 +1,13 @@
 //! How many recovery points a group keeps, and what a rule would remove.
 
-use jiff::tz::TimeZone;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::retention::{Rule, Verdict, judge};
+use crate::retention::{Rule, Verdict};
 use crate::state::State;
+use crate::state::retention::RetentionPolicy;
 
 /// A retention rule. Without a number it keeps everything.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
@@ -45,18 +45,24 @@ pub(super) fn shown(rule: Rule) -> Value {
     })
 }
 
-/// How many recovery points of these VMs there are, and how many the rule would remove now. `zone`:
-/// the time zone in which days begin; UTC if it is empty.
-pub(super) fn effect(state: &State, vms: &[VmKey], rule: Rule, zone: &str, now: u64) -> Value {
+/// How many recovery points of these VMs there are, and how many the rule would remove now as
+/// the rule of `group`.
+pub(super) fn effect(
+    state: &State,
+    vms: &[VmKey],
+    rule: Rule,
+    group: &rpc::Group,
+    now: u64,
+) -> Value {
     let points: usize = vms.iter().map(|vm| state.points.of(vm).count()).sum();
     let mut expire = 0;
     if !rule.keeps_all() {
         let failed = state.last_run_failed();
-        let zone = TimeZone::get(zone).unwrap_or(TimeZone::UTC);
+        let policy =
+            RetentionPolicy { group: group.group_id.parse().ok(), rule, zone: group.zone.clone() };
         for vm in vms {
-            let candidates = state.candidates(vm, now);
-            let verdicts = judge(&candidates, Some(rule), failed.contains(vm), &zone);
-            expire += verdicts.iter().filter(|verdict| **verdict == Verdict::Expire).count();
+            let verdicts = state.verdicts(vm, &policy, failed.contains(vm), now);
+            expire += verdicts.iter().filter(|(_, verdict)| *verdict == Verdict::Expire).count();
         }
     }
     json!({ "points": points, "expire": expire })

@@ -38,8 +38,8 @@ pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
     let groups = groups.collect();
     let mut numbers: Vec<_> = numbers.into_iter().map(|(group, number)| (number, group)).collect();
     numbers.sort_unstable();
-    let claim = |point: &Point| match state.keeping.locks.get(&point.id) {
-        Some(lock) if lock.until_ms > now_ms => Claim::Locked,
+    let claim = |point: &Point| match state.lock_of(&point.id, now_ms) {
+        Some(_) => Claim::Locked,
         _ if state.points.contains_key(&point.id) => Claim::Kept,
         _ => Claim::Deleted,
     };

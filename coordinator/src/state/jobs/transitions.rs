@@ -231,6 +231,7 @@ impl State {
         // A restore that failed did not make the reference point of the VM that stays.
         let owes = self.open_duties(&vm).any(|duty| !(in_place && duty.removes_base()));
         let clean = report.host_clean && !(occupied && owes);
+        let disks = self.jobs.committed(id).and_then(|point| self.missing_disks_warning(point));
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
         // For a backup, the commit decides whether data is safe, not the agent's report.
         job.data_safe = match job.work {
@@ -241,7 +242,8 @@ impl State {
         job.host_clean = clean;
         job.error_code = report.error_code;
         job.message = report.message;
-        job.warnings = job.takeover_note().into_iter().chain(report.warnings).collect();
+        job.warnings =
+            job.takeover_note().into_iter().chain(disks).chain(report.warnings).collect();
         job.stats = report.stats;
         job.restored_vm = report.restored_vm;
         job.commands.extend(report.commands);

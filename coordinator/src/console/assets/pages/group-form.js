@@ -3,7 +3,7 @@
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
 import { check, choice, lines, number, numbers, request, text } from "../form.js";
-import { PERIODS, failure, may } from "../parts.js";
+import { PERIODS, failure, may, say } from "../parts.js";
 import { t, word } from "../texts.js";
 import { effect, groupPage } from "./groups.js";
 
@@ -109,7 +109,9 @@ export const groupForm = {
       event.preventDefault();
       save.disabled = true;
       try {
-        const { group: saved } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, request(fields, isNew));
+        const { group: saved, not_durable: why } = await ask(isNew ? "POST" : "PATCH", isNew ? "/groups" : `/groups/${encodeURIComponent(wanted)}`, request(fields, isNew));
+        // The next page clears all notices first.
+        if (why) addEventListener("hashchange", () => say(`${t("notDurable")} (${why})`), { once: true });
         location.hash = groupPage(saved);
       } catch (error) {
         refused.replaceChildren(failure(error));

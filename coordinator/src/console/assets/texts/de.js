@@ -254,6 +254,7 @@ export default {
   changeGroup: "{name} ändern",
   edit: "Bearbeiten",
   save: "Speichern",
+  notDurable: "Gespeichert, aber noch in keiner Zustandssicherung auf den Speicherknoten: Bei einer Wiederherstellung der Koordinatoren ginge die Änderung verloren.",
   delete: "Löschen",
   pause: "Anhalten",
   pausedNow: "Der Zeitplan ruht. Begonnene Aufträge laufen weiter.",

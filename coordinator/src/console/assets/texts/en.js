@@ -254,6 +254,7 @@ export default {
   changeGroup: "Change {name}",
   edit: "Edit",
   save: "Save",
+  notDurable: "Saved, but not yet in a state backup on the storage nodes: a recovery of the coordinators would lose the change.",
   delete: "Delete",
   pause: "Pause",
   pausedNow: "The schedule is paused. Jobs that have begun go on.",

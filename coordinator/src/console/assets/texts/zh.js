@@ -251,6 +251,7 @@ export default {
   changeGroup: "修改 {name}",
   edit: "编辑",
   save: "保存",
+  notDurable: "已保存，但尚未写入存储节点上的状态备份：恢复协调器时会丢失此更改。",
   delete: "删除",
   pause: "暂停",
   pausedNow: "计划已暂停。已开始的任务会继续。",
