@@ -125,7 +125,7 @@ pub(crate) async fn run(
             host_clean: host_clean.is_none(),
             error: host_clean,
             warnings,
-            restored_vm: None,
+            ..Outcome::default()
         },
         Err(error) if error.is_superseded() => Outcome::failed(error, false),
         Err(error) => {

@@ -25,7 +25,7 @@ use crate::precheck::{self, Situation, Space};
 #[cfg(unix)]
 use crate::status::Status;
 
-/// Number of VMs whose facts are shown.
+/// Number of VMs whose facts are shown even if nothing is wrong with them.
 const SAMPLES: usize = 3;
 /// Timeout of one query to the provider.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -257,17 +257,20 @@ async fn vms(hyperv: &HyperV, out: &mut Vec<Finding>) {
         Verdict::Good,
         format!("{} VMs on this host", realized.len()),
     ));
-    for vm in realized.iter().take(SAMPLES) {
+    for (place, vm) in realized.iter().enumerate() {
         let what = format!("{} ({})", vm.name, vm.guid);
         let reported = async {
             let state = hyperv.vm(vm.guid).await?;
             let foreign = hyperv.checkpoints(vm.guid).await?;
             Ok::<_, crate::hypervisor::HypervisorError>((state, foreign))
         };
-        out.push(match reported.await {
+        let found = match reported.await {
             Ok((state, checkpoints)) => sample(what, &state, &checkpoints),
             Err(e) => finding("VMs", what, Verdict::Differs, e.to_string()),
-        });
+        };
+        if place < SAMPLES || found.verdict != Verdict::Good {
+            out.push(found);
+        }
     }
 }
 
@@ -282,7 +285,8 @@ fn sample(what: String, state: &VmState, checkpoints: &[crate::hypervisor::Check
     };
     let (obstacle, warnings) = precheck::check(state, situation);
     if let Some(obstacle) = obstacle {
-        return finding("VMs", what, Verdict::Differs, obstacle.sentence);
+        let verdict = if obstacle.passes { Verdict::Differs } else { Verdict::Stops };
+        return finding("VMs", what, verdict, obstacle.sentence);
     }
     let wanted = Wanted {
         wanted: Consistency::Application,
@@ -294,7 +298,7 @@ fn sample(what: String, state: &VmState, checkpoints: &[crate::hypervisor::Check
         Ok(plan) => plan.ways.first().map_or_else(String::new, |way| {
             format!("would be {}: {}", consistency::text(way.gives), way.reason)
         }),
-        Err(e) => return finding("VMs", what, Verdict::Differs, e.to_string()),
+        Err(e) => return finding("VMs", what, Verdict::Stops, e.to_string()),
     };
     let remarks: Vec<String> = warnings.into_iter().chain(precheck::untracked(state)).collect();
     let verdict = if remarks.is_empty() { Verdict::Good } else { Verdict::Differs };

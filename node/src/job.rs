@@ -96,6 +96,8 @@ pub(crate) struct Outcome {
     pub(crate) error: Option<JobError>,
     pub(crate) warnings: Vec<String>,
     pub(crate) restored_vm: Option<VmKey>,
+    /// What a successful attempt observed, such as the sign of a boot. It needs no action.
+    pub(crate) summary: String,
 }
 
 impl Outcome {

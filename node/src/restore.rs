@@ -129,12 +129,13 @@ async fn restore(
     let result = restore_vm(context, message, &vm, work, &reader, &mut warnings).await;
     let restored = |guid| Some(VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary });
     match result {
-        Ok((guid, clean)) => Outcome {
+        Ok(Restored { guid, clean, summary }) => Outcome {
             data_safe: true,
             host_clean: clean,
             restored_vm: restored(guid),
             warnings,
             error: None,
+            summary,
         },
         Err(Failure { error, made, clean }) => Outcome {
             // If the VM exists but could not be started, the restore has failed. If it was started
@@ -144,8 +145,17 @@ async fn restore(
             restored_vm: made.and_then(restored),
             warnings,
             error: Some(error),
+            ..Outcome::default()
         },
     }
+}
+
+/// The result of a successful restore.
+struct Restored {
+    guid: VmGuid,
+    /// Whether the restore left nothing on the host except the VM.
+    clean: bool,
+    summary: String,
 }
 
 /// Why a restore failed, and the VM that exists nevertheless.
@@ -169,7 +179,7 @@ async fn restore_vm(
     work: &rpc::RestoreWork,
     reader: &Reader,
     warnings: &mut Vec<String>,
-) -> Result<(VmGuid, bool), Failure> {
+) -> Result<Restored, Failure> {
     context.phase("reading the manifest");
     let manifest_id: ChunkId = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
     let manifest = fetch_manifest(reader, manifest_id).await?;
@@ -238,7 +248,12 @@ async fn restore_vm(
     }
     warnings.append(&mut restore.notes);
     let (clean, vm) = (restore.clean, restore.progress.made);
-    made.map(|vm| (vm, clean)).map_err(|error| Failure { error, made: vm, clean })
+    let summary = std::mem::take(&mut restore.summary);
+    made.map(|guid| Restored { guid, clean, summary }).map_err(|error| Failure {
+        error,
+        made: vm,
+        clean,
+    })
 }
 
 /// Removes the planned VM that an attempt left when its agent died. It has the name of the VM that

@@ -76,7 +76,11 @@ fn tell(role: Role, findings: &[Finding], json: bool) -> ExitCode {
             .iter()
             .map(|f| [f.area.to_owned(), f.what.clone(), verdict(f).to_owned(), f.detail.clone()]);
         println!("{}", output::table(["area", "what", "verdict", "found"], rows.collect()));
+        let differs = findings.iter().filter(|finding| finding.verdict == Verdict::Differs).count();
         match stops {
+            0 if differs > 0 => {
+                eprintln!("nothing here stops {work}; read the rows marked \"differs\" ({differs})")
+            }
             0 => eprintln!("nothing here stops {work}"),
             1 => eprintln!("1 thing stops {work}"),
             n => eprintln!("{n} things stop {work}"),

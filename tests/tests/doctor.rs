@@ -102,10 +102,10 @@ async fn a_qemu_host_is_reported_which_vms_are_backed_up() {
     })
     .await;
     has(&found, "VMs", &["web: ", "1 disks can be backed up", "crash-consistent"]);
-    has(&found, "VMs", &["db (process", "is not backed up", "db.qmp"]);
+    has(&found, "VMs", &["db (process", "stops backups", "is not backed up", "db.qmp"]);
     has(&found, "tools", &["qemu-img: good"]);
     has(&found, "storage", &["s1", "answers over UDP"]);
-    assert_eq!(found.code, Some(0), "{found:?}");
+    assert_eq!(found.code, Some(1), "a VM is not backed up: {found:?}");
     // The check leaves the monitor usable for an agent.
     let again = doctor("node", &config);
     has(&again, "VMs", &["web: ", "1 disks can be backed up"]);

@@ -86,10 +86,11 @@ async fn a_group_proves_its_vms_and_a_test_vm_is_never_taken_for_one_of_them() {
     assert_eq!((&*proof.result, &proof.point_id), ("proven", &point.point_id), "{proof:?}");
     let job = fabric.operator.ended(&proof.job_id).await;
     assert!(job.host_clean && job.restored_vm.is_none(), "{job:?}");
-    assert!(job.warnings.join("\n").contains("has booted"), "{job:?}");
+    assert!(job.reason.contains("has booted"), "{job:?}");
+    assert_eq!((job.state.as_str(), &job.warnings), ("completed", &Vec::new()));
     let guid = &point.vm.as_ref().expect("a VM").guid;
     let screen = fabric.dir().join(format!("node-alpha/screens/{guid}.bmp"));
-    assert!(job.warnings.join("\n").contains(&*screen.to_string_lossy()), "{job:?}");
+    assert!(job.reason.contains(&*screen.to_string_lossy()), "{job:?}");
     let picture = std::fs::read(screen).expect("a picture of the screen");
     let red_at_the_top = picture.starts_with(b"BM") && picture.ends_with(&[0, 0xf8]);
     assert!(red_at_the_top && picture.len() == 66 + 640 * 480 * 2);

@@ -37,12 +37,12 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
     let at_once = ["--instant", "--boot-check", "2m", "--boot-text", "guest: ready"];
     let text = restore("by-text", &at_once);
     assert_eq!(text.code, Some(0), "{text:?}");
-    let reported = text.json()["jobs"][0]["warnings"].to_string();
+    let reported = text.json()["jobs"][0]["reason"].to_string();
     assert!(reported.contains("has booted") && reported.contains("guest: ready"), "{reported}");
     if has_agent {
         let agent = restore("by-agent", &["--boot-check"]);
         assert_eq!(agent.code, Some(0), "{agent:?}");
-        let reported = agent.json()["jobs"][0]["warnings"].to_string();
+        let reported = agent.json()["jobs"][0]["reason"].to_string();
         assert!(
             reported.contains("has booted") && reported.contains("guest agent answers"),
             "{reported}"

@@ -171,7 +171,8 @@ async fn a_boot_check_tells_what_was_seen_and_one_that_hyperv_cannot_make_is_ref
         power_on: false,
         ..copy_to(&point, "beta", "second")
     };
-    let reported = report(&fabric, request).await;
+    let job = fabric.operator.restore(request).await.expect("started");
+    let reported = fabric.operator.done(&job.job_id).await.reason;
     assert!(
         reported.contains("VM \"second\" has booted") && reported.contains("heartbeat"),
         "{reported}"

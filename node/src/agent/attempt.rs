@@ -72,7 +72,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
         data_safe: outcome.data_safe,
         host_clean: outcome.host_clean,
         error_code: outcome.error.as_ref().map(|e| e.code().code.to_owned()).unwrap_or_default(),
-        message: outcome.error.as_ref().map(ToString::to_string).unwrap_or_default(),
+        message: outcome.error.as_ref().map_or(outcome.summary, ToString::to_string),
         retry: outcome.error.as_ref().is_some_and(JobError::retry),
         stats: Some(figures.into()),
         warnings: outcome.warnings,

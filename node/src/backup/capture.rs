@@ -138,19 +138,15 @@ pub(super) async fn run(
     let mut sets = ConfigSets::new(start.chunk_size);
     let config = sets.save(context, &open.checkpoint, &pipeline).await?;
     let mut said = Vec::new();
-    let mut disks_only = String::new();
-    if let Some(why) = context.hypervisor.definition_obstacle(&open.checkpoint).await? {
+    let is_defined = config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name)));
+    let undefined = "the checkpoint has no file that defines the VM (.vmcx); see what keeps the host from writing it, and back up again";
+    let obstacle = context.hypervisor.definition_obstacle(&open.checkpoint).await?;
+    let disks_only = obstacle.or_else(|| (!is_defined).then(|| undefined.to_owned()));
+    if let Some(why) = &disks_only {
         let sentence =
             format!("only the disks of this point can be restored, no VM can be made of it: {why}");
         warnings.push(sentence.clone());
         said.push(sentence);
-        disks_only = why;
-    } else if !config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name))) {
-        warnings.push(
-            "the checkpoint has no file that defines the VM (.vmcx): this point restores as disks alone (outrider export); see \
-             what keeps the host from writing it, and back up again"
-                .into(),
-        );
     }
     let machine = machine(context, open, warnings).await?;
     context.phase("running");
@@ -206,7 +202,7 @@ pub(super) async fn run(
         journal,
         layers,
         said,
-        disks_only,
+        disks_only: disks_only.unwrap_or_default(),
     })
 }
 

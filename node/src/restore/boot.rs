@@ -54,9 +54,10 @@ impl Restore<'_> {
         let sentence = booting.sentence(&self.target.name);
         if booting.sign.is_some() {
             tracing::info!(%vm, sentence, "boot check");
-            self.notes.push(sentence);
-            let shown = |file: PathBuf| format!("its screen is in {}", file.display());
-            self.notes.extend(booting.picture.map(shown));
+            self.summary = match booting.picture {
+                Some(file) => format!("{sentence}; its screen is in {}", file.display()),
+                None => sentence,
+            };
             return Ok(());
         }
         if let Some(replaced) = &self.progress.replaced {

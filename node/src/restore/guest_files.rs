@@ -59,7 +59,7 @@ pub(crate) async fn run(
         host_clean,
         error,
         warnings,
-        restored_vm: None,
+        ..Outcome::default()
     }
 }
 

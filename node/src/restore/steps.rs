@@ -49,6 +49,8 @@ pub(super) struct Restore<'a> {
     pub(super) loan: Option<Loan>,
     /// Notes for the report: what was adjusted, lost or removed.
     pub(super) notes: Vec<String>,
+    /// The result of a boot check that passed.
+    pub(super) summary: String,
     /// Whether the restore left nothing on the host except the restored VM.
     pub(super) clean: bool,
 }
@@ -82,6 +84,7 @@ impl<'a> Restore<'a> {
             files,
             loan: None,
             notes,
+            summary: String::new(),
             clean: true,
         }
     }

@@ -35,6 +35,7 @@ pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) ->
         restored_vm: made.map(key),
         warnings: notes,
         error,
+        ..Outcome::default()
     }
 }
 

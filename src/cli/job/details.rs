@@ -95,6 +95,9 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
         ("backup", false) => vec![format!("{name}: recovery point {}", point(job))],
         _ => vec![format!("{name}: {} {}", job.kind, job.state)],
     };
+    if job.kind == "restore" && !job.reason.is_empty() {
+        lines.push(format!("  {}", output::plain(&job.reason)));
+    }
     if !job.point_damage.is_empty() {
         lines.push(format!("  DAMAGED: {}", job.point_damage));
     }

@@ -195,8 +195,9 @@ fn results(plan: &rpc::RestoresPlan) -> Vec<[String; 6]> {
                 let began = job.attempts.first().map_or(job.ended_unix_ms, |a| a.started_unix_ms);
                 let took = output::millis(job.ended_unix_ms.saturating_sub(began));
                 let why = match (job.reason.as_str(), job.warnings.len()) {
-                    ("", 0) => String::new(),
-                    ("", warnings) => {
+                    (reason, warnings)
+                        if warnings > 0 && (reason.is_empty() || has_succeeded(job)) =>
+                    {
                         format!("{warnings} warnings: `outrider job show {}`", job.job_id)
                     }
                     (reason, _) => reason.to_owned(),

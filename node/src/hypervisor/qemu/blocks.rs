@@ -63,6 +63,12 @@ impl Disk {
         self.device.contains("/machine/system.flash")
     }
 
+    /// Whether the guest sees it as a disk. Firmware flash and drives without a device are not
+    /// captured, and a recovery point is complete without them.
+    pub(super) fn is_guest_disk(&self) -> bool {
+        !self.is_firmware() && !self.device.is_empty()
+    }
+
     /// The id of this disk.
     pub(super) fn id(&self, vm: VmGuid) -> DiskId {
         disk_id(vm, &self.slot)
@@ -145,7 +151,7 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> Disk {
                 Some("its device has no id; start the VM with id=... at the -device");
         }
     }
-    if disk.is_firmware() || disk.device.is_empty() {
+    if !disk.is_guest_disk() {
         disk.uncapturable = Some("it is the firmware's memory and not a disk");
     } else if is_filter(&disk.format) {
         disk.uncapturable = Some("a filter of another program is between the VM and its image");
@@ -310,5 +316,7 @@ mod tests {
         let found = disks(&devices, &nodes, &[]);
         let own: Vec<bool> = found.iter().map(Disk::is_own).collect();
         assert_eq!(own, [false, false, true]);
+        let of_guest: Vec<bool> = found.iter().map(Disk::is_guest_disk).collect();
+        assert_eq!(of_guest, [false, true, true]);
     }
 }

@@ -151,13 +151,11 @@ impl Definition {
         Ok(Rewritten { definition, copies: images.copies, notes: images.notes })
     }
 
-    /// Why no VM can be defined from it, with any options. That another program manages the
-    /// original VM is not an obstacle.
+    /// Why no VM can be defined from it, with any options.
     pub(super) fn obstacle(&self) -> Option<String> {
         if self.argv.is_empty() {
             return Some(UNREADABLE.into());
         }
-        passable(&network::disconnected(&self.argv)).ok()?;
         let restored = |(at, disk): (usize, &DefinedDisk)| {
             (disk.slot.clone(), PathBuf::from(format!("/outrider/{at}")))
         };
@@ -228,7 +226,7 @@ const UNREADABLE: &str = "it holds no command line: the agent could not read /pr
 
 /// Fails if the command line uses file descriptors that only the program that started the VM could
 /// pass.
-fn passable(argv: &[String]) -> Result<(), String> {
+pub(super) fn passable(argv: &[String]) -> Result<(), String> {
     let inherited = |a: &&String| {
         a.contains("/dev/fdset/")
             || a.split([',', ' ']).any(|p| {
@@ -238,8 +236,8 @@ fn passable(argv: &[String]) -> Result<(), String> {
     };
     match argv.iter().find(inherited) {
         Some(argument) => Err(format!(
-            "its command line uses a file that only its starter could pass ({argument}): define the VM through that program \
-             (libvirt: virsh define) with the restored disks"
+            "another program, such as libvirt, started the VM and passed it open files ({argument}): export the disks with \
+             `outrider export`, and define the VM in that program"
         )),
         None => Ok(()),
     }
@@ -416,7 +414,8 @@ mod tests {
     #[test]
     fn what_no_vm_can_be_made_of_is_known_when_it_is_backed_up() {
         assert_eq!(definition(&[]).obstacle(), None);
-        assert_eq!(definition(&["-chardev", "socket,fd=3"]).obstacle(), None, "libvirt's own");
+        let of_libvirt = definition(&["-chardev", "socket,fd=3"]).obstacle();
+        assert!(of_libvirt.is_some_and(|why| why.contains("libvirt")));
         let unread = Definition { argv: Vec::new(), ..definition(&[]) };
         let why = unread.obstacle().expect("nothing to start");
         assert!(why.contains("/proc/PID/cmdline"), "{why}");

@@ -7,8 +7,11 @@ use std::time::Duration;
 use outrider_process::doctor::{Finding, Verdict, folder};
 use outrider_process::tasks::TaskGroup;
 
+use super::blocks::Disk;
+use super::definition::passable;
 use super::error::QemuError;
 use super::machine::{Machine, stem};
+use super::network;
 use super::options::Options;
 use super::process::started_with;
 use super::qmp::QmpError;
@@ -40,7 +43,11 @@ pub(crate) async fn examine(
         }
     };
     let processes = processes();
-    out.extend(processes.iter().filter_map(|p| p.without_monitor(&config.sockets)));
+    out.extend(
+        processes
+            .iter()
+            .filter_map(|p| p.without_monitor(&config.sockets).or_else(|| p.disks_only())),
+    );
     if let Some(pid) = agent.filter(|_| !monitors.is_empty()) {
         let detail = format!(
             "{} VMs have a monitor for Outrider, which the running agent (process {pid}) uses; `outrider vm list` shows them",
@@ -133,6 +140,14 @@ impl Process {
             socket.display()
         );
         let what = format!("{name} (process {})", self.pid);
+        Some(Finding::new(AREA, what, Verdict::Stops, detail))
+    }
+
+    /// Reports a VM that Outrider cannot create again from its recovery points.
+    fn disks_only(&self) -> Option<Finding> {
+        let why = passable(&network::disconnected(&self.arguments)).err()?;
+        let what = format!("{} (process {})", self.name().as_deref().unwrap_or("VM"), self.pid);
+        let detail = format!("can be restored as disks only: {why}");
         Some(Finding::new(AREA, what, Verdict::Differs, detail))
     }
 }
@@ -162,7 +177,8 @@ async fn look_at(monitor: &Path) -> Finding {
 }
 
 async fn judged(machine: &Machine) -> Result<Finding, QemuError> {
-    let disks = machine.disks().await?;
+    let mut disks = machine.disks().await?;
+    disks.retain(Disk::is_guest_disk);
     let found = |verdict, detail: String| Finding::new(AREA, machine.name.clone(), verdict, detail);
     let version = machine.qmp.version();
     if version < super::OLDEST {
@@ -222,6 +238,10 @@ mod tests {
         assert!(db.is_vm());
         let found = db.without_monitor(sockets).expect("nobody backs it up");
         assert!(found.what.starts_with("db (process 7"), "{found:?}");
+        assert_eq!(found.verdict, Verdict::Stops);
+        assert_eq!(web.disks_only(), None);
+        let managed = process("qemu-kvm -name db -chardev socket,id=charmonitor,fd=30");
+        assert!(managed.disks_only().is_some_and(|found| found.detail.contains("libvirt")));
         assert!(found.detail.contains("-qmp unix:/run/vms/db.qmp,server=on"), "{found:?}");
         assert!(!process("qemu-img create a.qcow2").is_vm());
     }

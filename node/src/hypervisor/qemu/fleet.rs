@@ -4,7 +4,7 @@
 //! The folder is checked twice a second. A socket without a listener (its VM is off) is retried at
 //! the same interval.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,8 +34,6 @@ const SCRATCH: Duration = Duration::from_secs(1);
 const FIRST_LOOK: Duration = Duration::from_secs(5);
 /// Capacity of the queue of changes.
 const CHANGES: usize = 256;
-/// The folder of libvirt's own sockets, which are detected but not used.
-const LIBVIRT: &str = "/var/lib/libvirt/qemu";
 
 /// All QEMU processes.
 #[derive(Clone)]
@@ -87,14 +85,12 @@ impl Fleet {
         let looking = fleet.clone();
         let stop = tasks.token();
         tasks.spawn("sockets", async move {
-            let mut reported = BTreeSet::new();
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(LOOK) => {}
                 }
                 looking.look();
-                report_libvirt(&mut reported);
             }
         });
         let (scanning, stop) = (fleet.clone(), tasks.token());
@@ -515,20 +511,6 @@ async fn hint_at_bitmaps(machine: &Machine) {
             disk = disk.slot,
             "a disk whose image keeps no bitmaps: after a migration without the capability dirty-bitmaps it is read in full"
         );
-    }
-}
-
-/// Logs once per libvirt domain how Outrider can access it.
-fn report_libvirt(reported: &mut BTreeSet<PathBuf>) {
-    for entry in std::fs::read_dir(LIBVIRT).into_iter().flatten().flatten() {
-        let monitor = entry.path().join("monitor.sock");
-        if monitor.exists() && reported.insert(monitor.clone()) {
-            tracing::info!(
-                monitor = %monitor.display(),
-                "a libvirt domain: its monitor is libvirtd's; a second one through qemu:commandline lets Outrider protect it \
-                 (docs/qemu.md)"
-            );
-        }
     }
 }
 

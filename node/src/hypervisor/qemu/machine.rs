@@ -242,7 +242,7 @@ impl Machine {
         // Until the VM is resumed here, it may still resume at the source.
         let holds_disks = disks.iter().all(|d| d.active);
         let volumes = mounts::volumes(disks.iter().map(|disk| disk.image.as_path()));
-        let disks = disks.into_iter().map(|d| DiskSeen {
+        let disks = disks.into_iter().filter(Disk::is_guest_disk).map(|d| DiskSeen {
             disk_id: Some(d.id(self.vm)),
             size: d.size,
             path: d.image.display().to_string(),

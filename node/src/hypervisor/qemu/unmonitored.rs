@@ -1,5 +1,6 @@
 //! QEMU processes whose command line names a monitor in the sockets folder, and that the agent does
 //! not reach through it. `virt-clone` copies the monitor's path, and a socket serves one process.
+//! Also libvirt domains that were given no such monitor.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,14 @@ const SCANS_IF_SHARED: u32 = 2;
 /// Scans after which any other process is shown. A QEMU may need that long to start.
 const SCANS: u32 = 15;
 
-/// A QEMU process with a monitor for the agent.
+/// A QEMU process that the agent should back up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) pid: i32,
     pub(super) name: String,
     pub(super) socket: PathBuf,
+    /// False for a libvirt domain without a monitor for the agent; `socket` is the one it lacks.
+    has_monitor: bool,
 }
 
 /// For how many scans in a row each process has been out of reach.
@@ -37,9 +40,9 @@ impl Unmonitored {
         let before = std::mem::take(&mut self.0);
         let mut shown = Vec::new();
         for process in processes {
-            let other =
-                processes.iter().find(|p| p.socket == process.socket && p.pid != process.pid);
-            let peer = connected.get(&process.socket);
+            let mut monitored = processes.iter().filter(|p| p.has_monitor && process.has_monitor);
+            let other = monitored.find(|p| p.socket == process.socket && p.pid != process.pid);
+            let peer = connected.get(&process.socket).filter(|_| process.has_monitor);
             if peer.is_some_and(|peer| other.is_none() || *peer == Some(process.pid)) {
                 continue;
             }
@@ -54,6 +57,10 @@ impl Unmonitored {
                      its own, and restart the VMs that are not backed up",
                     other.name
                 ),
+                None if !process.has_monitor => format!(
+                    "libvirt started it without a monitor for Outrider; add one with the socket {socket} to the domain (docs/qemu.md), \
+                     then shut the VM down and start it"
+                ),
                 None => format!(
                     "its monitor socket {socket} was removed or does not answer; check that no other VM or program uses that path, \
                      and restart the VM"
@@ -67,7 +74,8 @@ impl Unmonitored {
     }
 }
 
-/// The QEMU processes whose command lines name a monitor in this folder. Blocks.
+/// The QEMU processes whose command lines name a monitor in this folder, and libvirt domains
+/// without any monitor for an agent. Blocks.
 pub(super) fn scan(folder: &Path) -> Vec<Process> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
@@ -84,7 +92,7 @@ fn parse(pid: i32, arguments: &[String], folder: &Path) -> Option<Process> {
         words.filter_map(|word| word.strip_prefix("path=").or(word.strip_prefix("unix:")));
     let is_monitor =
         |path: &&str| path.ends_with(".qmp") && Path::new(path).parent() == Some(folder);
-    let socket = PathBuf::from(paths.find(is_monitor)?);
+    let socket = paths.find(is_monitor).map(PathBuf::from);
     let name =
         arguments.iter().skip_while(|argument| *argument != "-name").nth(1).and_then(|name| {
             let options = Options::parse(name);
@@ -93,7 +101,13 @@ fn parse(pid: i32, arguments: &[String], folder: &Path) -> Option<Process> {
                 .map(str::to_owned)
                 .or_else(|| name.split(',').next().map(str::to_owned))
         });
-    Some(Process { pid, name: name.unwrap_or_else(|| stem(&socket)), socket })
+    if let Some(socket) = socket {
+        let name = name.unwrap_or_else(|| stem(&socket));
+        return Some(Process { pid, name, socket, has_monitor: true });
+    }
+    let has = |text: &str| arguments.iter().any(|argument| argument.contains(text));
+    let name = name.filter(|_| has("id=charmonitor") && !has(".qmp"))?;
+    Some(Process { pid, socket: folder.join(format!("{name}.qmp")), name, has_monitor: false })
 }
 
 #[cfg(test)]
@@ -103,6 +117,18 @@ mod tests {
     fn process(pid: i32, line: &str) -> Option<Process> {
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
         parse(pid, &arguments, Path::new("/vms"))
+    }
+
+    #[test]
+    fn a_libvirt_domain_without_a_monitor_is_shown_with_the_socket_that_it_lacks() {
+        let line = "qemu -name guest=db -chardev socket,id=charmonitor,fd=30";
+        assert_eq!(process(1, &format!("{line} -qmp unix:/other/db.qmp")), None);
+        assert_eq!(process(1, "qemu -name db"), None);
+        let domains = [process(1, line).expect("a domain")];
+        let mut unmonitored = Unmonitored::default();
+        let shown: Vec<_> =
+            (0..SCANS).flat_map(|_| unmonitored.update(&domains, &BTreeMap::new())).collect();
+        assert!(matches!(&shown[..], [(_, held)] if held.why.contains("/vms/db.qmp")), "{shown:?}");
     }
 
     #[test]
