@@ -92,10 +92,13 @@ codes! {
     BackupFailing = "backup-failing",
     /// The newest recovery point of a VM is older than its schedule allows.
     BackupLate = "backup-late",
-    /// A run was due, but the VM has no recovery point. Or the VM left its group behind in another
-    /// cluster.
+    /// A run was due, but the VM has no recovery point. Or the VM left its group by itself.
     BackupMissing = "backup-missing",
-    /// The last test restore of a VM failed.
+    /// A VM has missed several runs because its group is paused, or it is off or gone.
+    BackupStopped = "backup-stopped",
+    /// The newest recovery point of a VM lacks a disk, or no VM can be created from it.
+    BackupIncomplete = "backup-incomplete",
+    /// The last test restore or verification of a VM failed.
     ProofFailed = "proof-failed",
     /// The last successful test restore of a VM is older than twice the interval of its group.
     ProofLate = "proof-late",

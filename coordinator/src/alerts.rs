@@ -30,11 +30,10 @@ use tokio_util::sync::CancellationToken;
 use crate::alarms::{Alarm, Code};
 use crate::config::{AlertsConfig, ProxyConfig};
 use crate::leader::Leader;
-use crate::schedule::protection::Condition;
 use crate::state::Change;
 use crate::state::alerts::Sent;
 use crate::state::jobs::Jobs;
-use news::{Message, Standing};
+use news::{Coverage, Message, Standing};
 pub(crate) use pace::Pace;
 pub(crate) use receiver::all as receivers;
 use receiver::{NotSent, Receiver};
@@ -125,11 +124,10 @@ impl Alerts {
         if waits || !pace.reports(last.unwrap_or(began_ms), now_ms) {
             return;
         }
-        let protected = self.leader.protection();
-        let protected = protected.vms.values();
-        let protected = protected.filter(|vm| vm.condition == Condition::Protected).count();
+        let overview = self.leader.protection();
+        let vms = self.leader.member().replica().read(|state| Coverage::of(state, &overview));
         let fabric = self.leader.settings().fabric.to_string();
-        let message = Message::report(&self.leader.alarms(), protected, &fabric);
+        let message = Message::report(&self.leader.alarms(), &vms, &fabric);
         self.deliver(line, &message, until(record, now_ms)).await;
     }
 

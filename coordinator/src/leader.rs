@@ -137,6 +137,8 @@ struct LeaderTerm {
     rivals: rivals::Rivals,
     /// Since when each host is silent, and whether that was reported to [`Follow`] already.
     quiet: BTreeMap<String, (Duration, bool)>,
+    /// When each agent last sent a message, Unix milliseconds. It outlives the agent's session.
+    last_heard: BTreeMap<String, u64>,
     /// Since when each VM runs on two hosts.
     twice: BTreeMap<VmKey, Duration>,
     /// What backups left on hosts, as of the last check.
@@ -370,6 +372,7 @@ impl Leader {
             certificates: BTreeMap::new(),
             rivals: rivals::Rivals::default(),
             quiet: BTreeMap::new(),
+            last_heard: BTreeMap::new(),
             leftovers: Watch::default(),
             ending: keeping::Ending::default(),
             locks: locks::Ledger::default(),
@@ -485,9 +488,10 @@ impl Leader {
 
     /// The attached agents, and what else the scheduler needs from the leader.
     pub(crate) fn live(&self) -> Live {
-        let lent = self.lent();
+        let (lent, storage_outage) = (self.lent(), self.storage_outage());
         let live = self.with_term(|term| Live {
             lent,
+            storage_outage,
             attached: term
                 .agents
                 .iter()
@@ -502,12 +506,9 @@ impl Leader {
         live.unwrap_or_default()
     }
 
-    /// When each attached agent last sent a message, Unix milliseconds.
+    /// When each agent last sent a message to this leader, Unix milliseconds.
     pub(crate) fn heard(&self) -> BTreeMap<String, u64> {
-        let heard = self.with_term(|term| {
-            term.agents.iter().map(|(host, agent)| (host.clone(), agent.heard_ms)).collect()
-        });
-        heard.unwrap_or_default()
+        self.with_term(|term| term.last_heard.clone()).unwrap_or_default()
     }
 
     /// The layout, with the online state of each storage node.
@@ -526,6 +527,7 @@ impl Leader {
         let term = self.with_term(|leader_term| {
             leader_term.agents.remove(host);
             leader_term.quiet.remove(host);
+            leader_term.last_heard.remove(host);
             leader_term.certificates.remove(&format!("host/{host}"));
             leader_term.leftovers.forget(host);
             leader_term.term

@@ -75,6 +75,8 @@ pub(crate) struct Live {
     pub(crate) litter: BTreeMap<VmKey, u64>,
     /// Number of storage nodes of the layout that are connected.
     pub(crate) storage_nodes: usize,
+    /// Offline storage nodes without which nothing can be restored.
+    pub(crate) storage_outage: Vec<String>,
     /// Restores whose VMs run from their recovery points, and since when; Unix milliseconds.
     pub(crate) lent: BTreeMap<JobId, u64>,
 }

@@ -207,8 +207,12 @@ impl State {
             Change::ReleaseTracking { vm, duty } => self.release_tracking(&vm, duty),
             Change::ForgetHost { host, by, force } => self.forget_host(&host, &by, force, now),
             Change::Distrust(new) => self.distrust(*new, now),
-            Change::VmSeen(sighting) => self.vm_seen(*sighting, now),
-            Change::VmPlaced { vm, host } => self.vm_placed(&vm, &host, now),
+            Change::VmSeen(seen) => {
+                self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))
+            }
+            Change::VmPlaced { vm, host } => {
+                self.noting_dropout(&vm, now, |state| state.vm_placed(&vm, &host, now))
+            }
             Change::VmDuplicate { vm, duplicate } => self.vm_duplicate(&vm, duplicate),
             Change::VmCopied { vm, host, runs } => self.vm_copied(&vm, host, runs),
             Change::VmGone { vm } => self.vm_gone(&vm, now),

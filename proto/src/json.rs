@@ -147,6 +147,8 @@ pub fn condition(condition: &str) -> &str {
         "never-backed-up" => "never backed up",
         "no-group" => "in no group",
         "on-demand" => "only on demand",
+        "test-failed" => "test failed",
+        "disks-only" => "disks only",
         "" => "unknown",
         condition => condition,
     }
@@ -177,6 +179,7 @@ pub fn vm(v: &rpc::Vm) -> Value {
         "incarnation": v.incarnation, "state": v.state, "disks": disks(&v.disks), "group_id": v.group_id,
         "group_name": v.group_name, "last_point_unix_ms": v.last_point_unix_ms, "points": v.points,
         "bound_reference_point": v.bound_reference_point, "duties": duties, "duplicate": v.duplicate,
+        "condition_severity": v.condition_severity,
         "condition": v.condition, "condition_why": v.condition_why, "condition_next": v.condition_next,
         "proof": v.proof.as_ref().map(proof), "notes": v.notes, "folders": v.folders,
         "cluster_group": v.cluster_group,
@@ -217,7 +220,7 @@ fn policy(p: &rpc::Policy) -> Value {
         "after_command": after_command, "before_must_succeed": command_failure_fails,
         "check_within_ms": p.check_within_ms,
         "compare_within_ms": compare_within_ms.unwrap_or(crate::backup_options::COMPARE_WITHIN_MS),
-        "checkpoint_space": checkpoint_space,
+        "checkpoint_space": checkpoint_space, "accept_incomplete": p.accept_incomplete,
         "checkpoints": if flat_checkpoints { "flat" } else { "tree" },
         "prove": p.proof.as_ref().filter(|rule| rule.every_ms > 0).map(|rule| json!({
             "every_ms": rule.every_ms, "host": rule.host, "folder": rule.folder,

@@ -95,10 +95,14 @@ pub(super) async fn report(args: ReportArgs, json: bool) -> Done {
     let rows = rows(&found["vms"], |vm| {
         let throughout = match vm["throughout"].as_bool() {
             Some(true) => "throughout".to_owned(),
-            Some(false) => {
-                let gap = vm["longest_gap_ms"].as_u64().unwrap_or_default();
-                format!("gap of {}", output::millis(gap))
-            }
+            Some(false) => match vm["protected_since_unix_ms"].as_u64() {
+                Some(since) => format!("only since {}", output::time(since)),
+                None if vm["had_gap"] == false => format!("not now: {}", text(&vm["condition"])),
+                None => {
+                    let gap = vm["longest_gap_ms"].as_u64().unwrap_or_default();
+                    format!("gap of {}", output::millis(gap))
+                }
+            },
             None => "not scheduled".to_owned(),
         };
         let proven = vm["proven_unix_ms"].as_u64().map(output::time);

@@ -26,7 +26,7 @@ pub(super) struct Run {
     /// Of a group: only VMs whose last run failed
     #[arg(long, requires = "group")]
     failed: bool,
-    /// Wait for the end, and exit with 1 unless every job is done
+    /// Wait for the end, and exit with 1 unless every VM was backed up
     #[arg(long)]
     wait: bool,
     /// Wait no longer than this: the jobs go on, and the exit code is 4

@@ -58,7 +58,7 @@ pub(super) enum Command {
         /// Add a VM by name or id; may be given several times
         #[arg(long = "vm", value_name = "VM")]
         vms: Vec<String>,
-        /// Remove a VM that was added by name
+        /// Remove a VM that was added by name, or confirm that a VM has left the group
         #[arg(long = "remove-vm", value_name = "VM")]
         removed: Vec<String>,
         #[command(flatten)]
@@ -147,7 +147,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             let mut wanted = rpc::Policy::default();
             policy.apply(&mut wanted)?;
             let mut changes = choice.changes();
-            times.apply(&mut changes);
+            times.apply(&mut changes, None);
             (changes.name, changes.add_vms, changes.policy) = (Some(name), vms, Some(wanted));
             changes.lock_for_ms = lock_for.map(policy::millis);
             changes.own_keys = own_keys;
@@ -182,8 +182,9 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             connection,
         } => {
             let operator = connection.open()?;
+            let known = known(&operator, &group).await?;
             let mut changes = choice.changes();
-            times.apply(&mut changes);
+            times.apply(&mut changes, Some(&known));
             (changes.name, changes.add_vms, changes.remove_vms) = (name, vms, removed);
             changes.lock_for_ms = lock_for.map(policy::millis);
             changes.own_keys = own_keys;
@@ -192,7 +193,6 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 changes.policy_of_vm.clone_from(vm);
             }
             if policy.is_given() {
-                let known = known(&operator, &group).await?;
                 let mut wanted = match &only_for {
                     Some(vm) => policy_of(&operator, known, vm).await?,
                     None => known.policy.unwrap_or_default(),
@@ -211,13 +211,20 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
             let reply = operator.change_group(request).await?;
             changed(&reply, json);
-            if !json {
+            if !json && reply.unchanged {
+                eprintln!("unchanged; the group has these settings already");
+            } else if !json {
                 eprintln!("changed; this applies to runs that begin from now on");
             }
         }
         Command::Preview { group, days, vms, removed, choice, times, connection } => {
+            let operator = connection.open()?;
+            let known = match &group {
+                Some(group) => Some(known(&operator, group).await?),
+                None => None,
+            };
             let mut changes = choice.changes();
-            times.apply(&mut changes);
+            times.apply(&mut changes, known.as_ref());
             (changes.add_vms, changes.remove_vms) = (vms, removed);
             if group.is_none() {
                 changes.name = Some("preview".to_owned());
@@ -230,7 +237,6 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 days,
                 ..Default::default()
             };
-            let operator = connection.open()?;
             let reply = operator.change_group(request).await?;
             let vms = operator.vms("").await?;
             shown::preview(&reply, &vms, json);
@@ -320,7 +326,7 @@ async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, Failure> 
     let found = operator.groups().await?;
     found.into_iter().find(|g| g.name == group || g.group_id == group).ok_or_else(|| {
         Failure::refused(format!("no protection group {group:?} is known"))
-            .hint("List the groups with `outrider group list`.")
+            .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
     })
 }
 
@@ -330,9 +336,7 @@ async fn policy_of(
     group: rpc::Group,
     vm: &str,
 ) -> Result<rpc::Policy, Failure> {
-    let is_meant = |found: &rpc::Vm| found.name == vm || view::vm_key(found.key.as_ref()) == vm;
-    let vms = operator.vms("").await?;
-    let keys: Vec<_> = vms.into_iter().filter(is_meant).filter_map(|found| found.key).collect();
+    let keys: Vec<_> = operator.vms(vm).await?.into_iter().filter_map(|found| found.key).collect();
     let own = group.own_policies.into_iter();
     let own = own.filter(|own| own.vm.as_ref().is_some_and(|key| keys.contains(key)));
     Ok(own.filter_map(|own| own.policy).next().or(group.policy).unwrap_or_default())
@@ -343,7 +347,7 @@ fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
     let Some(group) = &reply.group else { return };
     if json {
         let moves: Vec<_> = reply.moves.iter().map(shown::moved_json).collect();
-        let answer = json!({ "ok": true, "group": view::group(group), "moved": moves });
+        let answer = json!({ "ok": true, "group": view::group(group), "moved": moves, "changed": !reply.unchanged });
         output::json(&effect::added(answer, reply.retention.as_ref()));
         return;
     }

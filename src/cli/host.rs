@@ -79,7 +79,10 @@ async fn list(connection: &Connection, json: bool) -> Done {
         return Ok(ExitCode::SUCCESS);
     }
     let rows = hosts.into_iter().map(|h| {
-        let heard = output::ago(h.last_heard_unix_ms);
+        let heard = match h.last_heard_unix_ms {
+            0 => "not by this leader".to_owned(),
+            heard => output::ago(heard),
+        };
         [
             h.name,
             h.realm,

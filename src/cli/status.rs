@@ -14,8 +14,6 @@ use crate::report::Exit;
 
 /// Maximum number of unprotected VMs that are listed.
 const SHOWN: usize = 20;
-/// Code of the alarm that no restore can complete.
-const UNREADABLE: &str = "storage-unreadable";
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -168,22 +166,13 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
 /// none.
 fn protection(s: &rpc::StatusReply) -> String {
     let mut text = format!("{} protected", s.vms_protected);
-    if s.vms_protected > 0 && s.alarm_list.iter().any(|alarm| alarm.code == UNREADABLE) {
-        text.push_str(" (none can be restored until storage is back)");
-    }
-    if s.vms_lacking_disks > 0 {
-        text.push_str(&format!(
-            " ({} with disks left out: see `outrider vm list`)",
-            s.vms_lacking_disks
-        ));
-    }
     for found in s.conditions.iter().filter(|found| found.condition != "protected") {
         text.push_str(&format!(", {} {}", found.vms, view::condition(&found.condition)));
     }
     text
 }
 
-/// Lists VMs without a sufficiently recent recovery point, with the reason for each. What to do follows,
+/// Lists VMs that are not protected, with the reason for each. What to do follows,
 /// unless an alarm says it.
 fn unprotected(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
     if s.unprotected.is_empty() {

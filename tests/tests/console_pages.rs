@@ -243,7 +243,7 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     browser.shows("7 daily").await;
 
     browser.press("Report").await;
-    browser.shows("was protected throughout").await;
+    browser.shows("protected only since").await;
     picture(&browser, "report");
     is_open_to_all(&browser, "report");
 

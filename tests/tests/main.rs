@@ -83,6 +83,7 @@ mod retention;
 mod scrub;
 #[cfg(target_os = "linux")]
 mod served_disks;
+mod settings;
 #[cfg(target_os = "linux")]
 mod shares;
 mod soak;

@@ -95,8 +95,13 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     let daily = Policy { every_ms: 86_400_000, ..Policy::default() };
     fabric.operator.group("daily", &vms, daily.clone()).await;
     futures::future::join_all(vms.map(|vm| fabric.operator.backed_up(vm, BackupKind::Full))).await;
-    prometheus.finds("sum(up) == 4 unless sum(outrider_coordinator_alarms) > 0").await;
-    prometheus.finds("outrider_coordinator_vm_protection{condition='protected'} == 4").await;
+    prometheus
+        .finds(
+            "sum(up) == 4 unless sum(outrider_coordinator_alarms{code!='backup-incomplete'}) > 0",
+        )
+        .await;
+    prometheus.finds("outrider_coordinator_vm_protection{condition='protected'} == 3").await;
+    prometheus.finds("outrider_coordinator_vm_protection{condition='incomplete'} == 1").await;
 
     let method = || "CreateSnapshot".to_owned();
     let description = "a VSS writer failed".to_owned();
@@ -146,7 +151,7 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     }
     assert_eq!(unreadable(), true, "the first screen does not promise a restore");
     let status = fabric.operator.cli(&["status"]).stdout;
-    assert!(status.contains("1 protected (none can be restored"), "{status}");
+    assert!(status.contains("0 protected, 3 failing, 1 unavailable"), "{status}");
     fabric.coordinators[0].kill();
     prometheus.finds("ALERTS{alertname='OutriderWithoutLeader'}").await;
 }

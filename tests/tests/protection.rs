@@ -1,6 +1,6 @@
 //! A VM that is reported as protected can be restored. For any other VM, the reason is reported.
 
-use outrider_lab::{CreateVm, DiskSource};
+use outrider_lab::{CreateVm, DiskSource, VmShape};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;
@@ -26,6 +26,58 @@ async fn until_condition(fabric: &Fabric, name: &str, condition: &str) -> Value 
         if vm["condition"] == condition { Ok(vm) } else { Err(vm.to_string()) }
     })
     .await
+}
+
+/// Waits until `status --check` reports an alarm with this code; empty: none at all.
+async fn until_check(fabric: &Fabric, code: &str) {
+    eventually(&format!("the check reports {code:?}"), async || {
+        let check = fabric.operator.cli(&["status", "--check"]);
+        let found = match code {
+            "" => check.code == Some(0),
+            code => {
+                check.code == Some(5) && check.stdout.lines().any(|line| line.starts_with(code))
+            }
+        };
+        if found { Ok(()) } else { Err(format!("{check:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_drops_out_is_left_out_or_loses_its_storage_is_never_green() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let notes = |text: &str| VmShape { notes: Some(text.into()), ..VmShape::default() };
+    for name in ["web", "db", "old"] {
+        fabric.vm(name, "alpha", 4 * MIB).await;
+    }
+    let members = ["--match", "*", "--except-label", "backup=none", "--every", "4h"];
+    good(&fabric, &[&["group", "create", "all"][..], &members].concat());
+    good(&fabric, &["backup", "run", "--group", "all", "--wait"]);
+    until_condition(&fabric, "web", "protected").await;
+
+    fabric.lab.shape_vm("db", notes("backup=none")).await.expect("changed");
+    until_check(&fabric, "backup-missing vm/").await;
+    good(&fabric, &["group", "edit", "all", "--remove-vm", "db"]);
+    until_check(&fabric, "").await;
+
+    fabric.lab.delete_vm("old").await.expect("deleted");
+    until_condition(&fabric, "old", "gone").await;
+    let ran = fabric.operator.cli(&["backup", "run", "--group", "all", "--wait"]);
+    assert!(ran.code == Some(1) && ran.stderr.contains("did not back up old"), "{ran:?}");
+
+    fabric.storage[0].kill();
+    until_condition(&fabric, "web", "unavailable").await;
+    let plan = ["restore", "--vm", "web", "--name", "copy", "--plan", "--json"];
+    let plan = fabric.operator.cli(&plan).json();
+    assert_eq!((&plan["ok"], &plan["plan"]["expected_ms"]), (&false.into(), &0.into()), "{plan}");
+    assert!(plan["plan"]["obstacles"][0].to_string().contains("start s1"), "{plan}");
+
+    let killed_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).expect("after 1970");
+    fabric.agent("beta").kill();
+    until_check(&fabric, "host-silent host/beta").await;
+    let hosts = fabric.operator.hosts().await.expect("listed");
+    let beta = hosts.iter().find(|host| host.name == "beta").expect("known");
+    assert!(beta.last_heard_unix_ms + 8_000 > killed_ms, "{beta:?}, killed at {killed_ms}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,12 +115,18 @@ async fn a_vm_whose_runs_fail_is_an_alarm_until_one_succeeds_and_what_its_point_
     })
     .await;
     assert!(ran.stdout.contains("warning: disk") && ran.stdout.contains("not part of"), "{ran:?}");
-    let vm = until_condition(&fabric, "sql", "protected").await;
+    let vm = until_condition(&fabric, "sql", "incomplete").await;
     assert_eq!(vm["condition_why"], "is backed up without 1 of its disks");
-    let status = good(&fabric, &["status", "--json"]).json();
-    assert_eq!(status["status"]["vms_protected"], 1, "{status}");
-    let alarms = status["status"]["alarm_list"].to_string();
-    assert!(!alarms.contains("backup-"), "{alarms}");
+    let status = good(&fabric, &["status", "--json"]).json()["status"].take();
+    assert_eq!((&status["vms_protected"], &status["vms_lacking_disks"]), (&0.into(), &1.into()));
+    let check = fabric.operator.cli(&["status", "--check"]);
+    assert!(
+        check.code == Some(5) && check.stdout.starts_with("backup-incomplete vm/"),
+        "{check:?}"
+    );
+    good(&fabric, &["group", "edit", "strict", "--only-for", "sql", "--accept-incomplete"]);
+    until_check(&fabric, "").await;
+    assert_eq!(listed(&fabric, "sql")["condition"], "incomplete");
 
     let points = good(&fabric, &["point", "list", "--vm", "sql"]);
     assert!(points.stdout.contains("1 disk missing"), "{points:?}");

@@ -1,8 +1,8 @@
-//! Alarms about VMs that are not proven restorable. Pure.
+//! Alarms about VMs whose test restores are overdue. A failed one is part of the VM's condition.
+//! Pure.
 
 use std::collections::BTreeMap;
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::GroupId;
 
 use super::{Alarm, Code};
@@ -28,10 +28,8 @@ pub(crate) fn seen(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm
     }
     let alarm = groups.into_iter().map(|((code, group), vms)| {
         let group = state.groups.get(&group).map_or("", |group| group.name.as_str());
-        let what = match code {
-            Code::ProofFailed => "failed their last test restore",
-            _ => "have not been proven restorable for more than twice as long as the group allows",
-        };
+        let what =
+            "have not been proven restorable for more than twice as long as the group allows";
         let what = format!("{vms} VMs of protection group {group:?} {what}");
         Alarm::new(code, format!("group/{group}"), what, "`outrider vm list` shows each")
     });
@@ -40,18 +38,8 @@ pub(crate) fn seen(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm
 
 fn alarm(wanted: &Wanted<'_>, now_ms: u64) -> Option<Alarm> {
     let (name, object) = (&wanted.vm.name, format!("vm/{}", wanted.key));
-    if let Some(last) = wanted.last
-        && let ProofResult::Failed(why) = &last.result
-    {
-        let ago = span(now_ms.saturating_sub(last.ended_ms));
-        let what = format!("VM {name:?} failed its test restore {ago} ago: {why}");
-        let next = format!(
-            "`outrider job show {}` has the details; try again with `outrider restore --vm {} --name NAME --boot-check --disconnect --wait`, \
-             which keeps the VM for you to look at",
-            last.job,
-            quote(&wanted.key)
-        );
-        return Some(Alarm::new(Code::ProofFailed, object, what, next));
+    if wanted.last.is_some_and(|last| matches!(last.result, ProofResult::Failed(_))) {
+        return None;
     }
     let age = now_ms.saturating_sub(wanted.proven_ms());
     if age <= wanted.rule.every_ms.saturating_mul(2) {
@@ -99,9 +87,13 @@ mod tests {
             policy: Policy { proof: Some(proof), ..Policy::default() },
             created_ms: 1,
         })));
+        let alarms = |w: &World, now: u64| {
+            let overview = Overview::of(&w.state, now);
+            [crate::alarms::backups::seen(&w.state, &overview), seen(&w.state, &overview, now)]
+                .concat()
+        };
         let codes = |w: &World, now: u64| -> Vec<Code> {
-            let seen = seen(&w.state, &Overview::of(&w.state, now), now);
-            seen.into_iter().map(|alarm| alarm.code).collect()
+            alarms(w, now).into_iter().map(|alarm| alarm.code).collect()
         };
         assert_eq!(codes(&w, 3 * HOUR), []);
         assert_eq!(codes(&w, 3 * HOUR + 1), [Code::ProofLate]);
@@ -109,7 +101,7 @@ mod tests {
         let failed = Report { host_clean: true, message: "no memory".into(), ..Report::default() };
         attempt(&mut w, job, failed, None);
         assert_eq!(codes(&w, 3 * HOUR + 1), [Code::ProofFailed]);
-        let text = seen(&w.state, &Overview::of(&w.state, HOUR), HOUR)[0].to_string();
+        let text = alarms(&w, HOUR)[0].to_string();
         assert!(text.contains("no memory") && text.contains(&job.to_string()), "{text}");
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
         let good = Report { data_safe: true, host_clean: true, ..Report::default() };

@@ -1,6 +1,6 @@
 //! Alarms that follow from the replicated state and from the members attached to the leader. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use outrider_process::config::ByteSize;
 use outrider_process::shell::quote;
@@ -8,6 +8,7 @@ use outrider_proto::rpc::StorageStatus;
 
 use super::{Alarm, Code};
 use crate::schedule::Live;
+use crate::schedule::protection::flaws::storage_outage;
 use crate::state::State;
 
 /// A storage node that will be full within this many days is an alarm.
@@ -102,19 +103,14 @@ pub(crate) fn seen(
     alarms
 }
 
-/// The data of each VM is spread over all placement groups, so one without a replica stops all restores.
 fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) -> Option<Alarm> {
-    let layout = &state.storage.layout;
-    let name = |place: &u16| layout.nodes.get(usize::from(*place)).map(String::as_str);
-    let answers = |place: &u16| name(place).is_some_and(|name| storage.contains_key(name));
-    let silent = layout.pgs.iter().filter(|replicas| !replicas.iter().any(answers));
-    let nodes: BTreeSet<&str> = silent.flatten().filter_map(name).collect();
+    let nodes = storage_outage(state, |node| storage.contains_key(node));
     (!nodes.is_empty()).then(|| {
         Alarm::new(
             Code::StorageUnreadable,
             "fabric",
             "no VM can be restored or backed up now, because all copies of some data are on storage nodes that are not connected",
-            format!("start {}, and check the network", Vec::from_iter(nodes).join(", ")),
+            format!("start {}, and check the network", nodes.join(", ")),
         )
     })
 }

@@ -79,6 +79,20 @@ const OF_PROTECTION: &[(&str, Code, Harm)] = &[
         s.w.apply(Change::VmSeen(Box::new(sighting(&s.vm, "moved"))));
         s.w.place(&s.vm, "far");
     }),
+    ("a test restore cannot write its disks", ProofFailed, |s| s.fail_proof(&error::HOST_UNFIT, false)),
+    ("a test restore does not boot", ProofFailed, |s| s.fail_proof(&error::NOT_BOOTED, true)),
+    ("all storage nodes are offline", StorageUnreadable, |s| s.storage.clear()),
+    ("the VM is renamed and matches no pattern", BackupMissing, |s| {
+        s.w.apply(Change::VmSeen(Box::new(sighting(&s.vm, "renamed"))));
+    }),
+    ("a pause is forgotten", BackupStopped, |s| {
+        s.w.state.groups.values_mut().for_each(|g| g.paused = Some(Paused { by: "ann".into(), since_ms: 1 }));
+        s.w.now += 4 * DAY;
+    }),
+    ("the VM stays away", BackupStopped, |s| {
+        s.w.apply(Change::VmGone { vm: s.vm.clone() });
+        s.w.now += 4 * DAY;
+    }),
     ("the only point is damaged", PointDamaged, |s| s.damage(&[s.point])),
     ("the newest point is damaged, and the one before is too old", PointDamaged, |s| {
         s.w.now += 2 * DAY;
@@ -99,8 +113,6 @@ const OF_PROTECTION: &[(&str, Code, Harm)] = &[
 #[rustfmt::skip]
 const OF_THE_FABRIC: &[(&str, Code, Harm)] = &[
     ("an older point is damaged", PointDamaged, |s| { s.back_up(); s.damage(&[s.point]); }),
-    ("a test restore cannot write its disks", ProofFailed, |s| s.fail_proof(&error::HOST_UNFIT, false)),
-    ("a test restore does not boot", ProofFailed, |s| s.fail_proof(&error::NOT_BOOTED, true)),
     ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY; s.back_up(); }),
     ("a cleanup fails", HostNotClean, |s| {
         s.leave_checkpoint();
@@ -117,7 +129,6 @@ const OF_THE_FABRIC: &[(&str, Code, Harm)] = &[
     ("a host's clock is ahead", ClockOff, |s| s.host_clock_ms = 9_000),
     ("there is no layout", NoLayout, |s| s.w.state.storage.layout.pgs.clear()),
     ("a storage node is offline", StorageOffline, |s| { s.storage.remove("s1"); }),
-    ("all storage nodes are offline", StorageUnreadable, |s| s.storage.clear()),
     ("a storage node is full", StorageFull, |s| s.node().state = "full".into()),
     ("a storage node cannot write", StorageReadOnly, |s| s.node().state = "read-only".into()),
     ("a storage node is full in three days", StorageFills, |s| s.node().full_in_days = Some(3)),

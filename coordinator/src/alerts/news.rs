@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::alarms::Alarm;
+use crate::schedule::protection::{Condition, Overview, Summary};
+use crate::state::State;
 use crate::state::alerts::Known;
 
 /// Maximum number of alarms that a notification names.
@@ -84,6 +86,24 @@ impl Standing {
     }
 }
 
+/// What the regular report says about VMs.
+#[derive(Debug, Default)]
+pub(super) struct Coverage {
+    summary: Summary,
+    /// The worst VMs that are not protected: name, condition and cause.
+    unprotected: Vec<(String, Condition, String)>,
+}
+
+impl Coverage {
+    pub(super) fn of(state: &State, overview: &Overview) -> Self {
+        let worst = overview.worst(Condition::is_at_risk).take(NAMED).filter_map(|key| {
+            let found = overview.vms.get(key)?;
+            Some((state.vms.get(key)?.name.clone(), found.condition, found.why.clone()))
+        });
+        Self { summary: Summary::of(overview.vms.values()), unprotected: worst.collect() }
+    }
+}
+
 /// A notification, as text and as JSON.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Message {
@@ -128,16 +148,29 @@ impl Message {
         Self::new(subject, text, fabric, &json!({ "began": all, "ended": over }))
     }
 
-    /// The regular report: that all is well, or what is not.
-    pub(super) fn report(alarms: &[Alarm], protected: usize, fabric: &str) -> Self {
-        let mut text = format!(
-            "{} can be restored to a state as recent as their schedule asks for.\n\n",
-            count(protected, "VM")
-        );
+    /// The regular report. All is well only if there is no alarm and every VM is protected.
+    pub(super) fn report(alarms: &[Alarm], coverage: &Coverage, fabric: &str) -> Self {
+        let Summary { vms, protected, .. } = coverage.summary;
+        let share = format!("{protected} of {} protected", count(vms, "VM"));
         let subject = match alarms.len() {
-            0 => "Outrider: all is well".to_owned(),
-            standing => format!("Outrider: {} to act on", count(standing, "alarm")),
+            0 if vms > 0 && protected == vms => "Outrider: all is well".to_owned(),
+            0 => format!("Outrider: {share}"),
+            active => format!("Outrider: {} to act on, {share}", count(active, "alarm")),
         };
+        let mut text = format!(
+            "{protected} of {} can be restored to a state as recent as their schedule asks for.\n\n",
+            count(vms, "VM")
+        );
+        for (name, _, why) in &coverage.unprotected {
+            let _ = writeln!(text, "- {name:?} {why}");
+        }
+        match (vms - protected).saturating_sub(coverage.unprotected.len()) {
+            0 if protected == vms => {}
+            0 => text.push('\n'),
+            more => {
+                let _ = writeln!(text, "and {more} more: run `outrider vm list`\n");
+            }
+        }
         for alarm in alarms.iter().take(NAMED) {
             let _ = writeln!(text, "{}\n  What to do: {}\n", alarm.what, alarm.next);
         }
@@ -148,7 +181,12 @@ impl Message {
             json!({ "code": alarm.code.as_str(), "object": alarm.object, "what": alarm.what, "next": alarm.next })
         });
         let (standing, nothing): (Vec<Value>, [Value; 0]) = (standing.collect(), []);
-        let lists = json!({ "began": nothing, "ended": nothing, "report": { "alarms": standing, "protected": protected } });
+        let unprotected = coverage.unprotected.iter().map(|(name, condition, why)| {
+            json!({ "name": name, "condition": condition.as_str(), "why": why })
+        });
+        let unprotected: Vec<Value> = unprotected.collect();
+        let report = json!({ "alarms": standing, "protected": protected, "vms": vms, "unprotected": unprotected });
+        let lists = json!({ "began": nothing, "ended": nothing, "report": report });
         Self::new(subject, text, fabric, &lists)
     }
 
@@ -215,13 +253,25 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_well_only_without_alarms() {
-        let well = Message::report(&[], 3, "f");
+    fn a_report_is_well_only_without_alarms_and_with_all_vms_protected() {
+        let summary = Summary { vms: 3, protected: 3, ..Summary::default() };
+        let all = Coverage { summary, unprotected: Vec::new() };
+        let well = Message::report(&[], &all, "f");
         assert_eq!(well.subject, "Outrider: all is well");
-        assert!(well.text.starts_with("3 VMs can be restored"), "{}", well.text);
-        let not = Message::report(&[alarm("s1")], 1, "f");
-        assert_eq!(not.subject, "Outrider: 1 alarm to act on");
+        assert!(well.text.starts_with("3 of 3 VMs can be restored"), "{}", well.text);
+        let not = Message::report(&[alarm("s1")], &all, "f");
+        assert_eq!(not.subject, "Outrider: 1 alarm to act on, 3 of 3 VMs protected");
         assert!(not.text.contains("What to do: start it"), "{}", not.text);
+        let none = Message::report(&[], &Coverage::default(), "f");
+        assert_eq!(none.subject, "Outrider: 0 of 0 VMs protected");
+
+        let mut w = crate::state::tests::World::new();
+        w.vm(1, "hv1");
+        let ungrouped = Coverage::of(&w.state, &Overview::of(&w.state, w.now));
+        let not = Message::report(&[], &ungrouped, "f");
+        assert_eq!(not.subject, "Outrider: 0 of 1 VM protected");
+        assert!(not.text.contains("- \"vm1\" is in no protection group"), "{}", not.text);
+        assert_eq!(not.json["report"]["unprotected"][0]["condition"], "no-group");
     }
 
     #[test]

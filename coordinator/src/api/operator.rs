@@ -351,7 +351,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<rpc::Job>, Status> {
         self.enter(&request).await?;
         let r = request.into_inner();
-        let job = self.read(|state| restores::job(state, r))?;
+        let job = self.read(|state| restores::feasible_job(state, r))?;
         self.create(job).await.map(Response::new)
     }
 

@@ -132,7 +132,10 @@ fn http_status(code: &ErrorCode) -> StatusCode {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let error = json!({ "message": self.message, "hint": self.hint, "code": self.code });
+        // A message that names the command of the general advice has the specific advice.
+        let command = self.hint.split('`').nth(1);
+        let hint = if command.is_some_and(|c| self.message.contains(c)) { "" } else { &self.hint };
+        let error = json!({ "message": self.message, "hint": hint, "code": self.code });
         let leaderless = self.is_leaderless();
         let mut response = (self.status, Json(json!({ "error": error }))).into_response();
         if leaderless {

@@ -15,7 +15,7 @@ use super::{Console, jobs};
 use crate::acting::scope;
 use crate::alarms::Code;
 use crate::api::operator::Sight;
-use crate::schedule::protection::Condition;
+use crate::schedule::protection::{Condition, Summary};
 use crate::state::State;
 
 /// Maximum numbers of VMs at risk, of protected VMs and of running jobs that the overview lists.
@@ -59,6 +59,7 @@ fn confined(mut whole: rpc::StatusReply, sight: &Sight) -> rpc::StatusReply {
         alarms: whole.alarm_list.iter().map(|a| format!("{}; {}", a.what, a.next)).collect(),
         vms: count(state.vms.len()),
         vms_protected: count(counts.get(&Condition::Protected).copied().unwrap_or_default()),
+        vms_lacking_disks: count(counts.get(&Condition::Incomplete).copied().unwrap_or_default()),
         conditions: conditions.collect(),
         unprotected: sight.worst(Condition::is_at_risk, NAMED),
         jobs_running: count(state.jobs.running().count()),
@@ -155,9 +156,23 @@ fn room(console: &Console, reply: &rpc::StatusReply) -> Value {
         days.is_none() && reply.storage.iter().all(|node| node.growth_bytes_per_day.is_some());
     json!({
         "stored_bytes": sum(|node| node.stored_bytes), "free_bytes": sum(|node| node.free_bytes),
+        "usable_bytes": console.read(|state| usable_bytes(state, &reply.storage)),
         "growth_bytes_per_day": pace, "growth_of_each_bytes_per_day": of_each, "days_until_full": days,
         "steady": steady,
     })
+}
+
+/// How much more backup data fits, counting each byte once. Every node takes the share of its
+/// placement groups, so the first one that is full is the limit. `None` while no node reports.
+fn usable_bytes(state: &State, nodes: &[rpc::StorageNodeStatus]) -> Option<u64> {
+    let layout = &state.storage.layout;
+    let limits = nodes.iter().filter_map(|status| {
+        let node = status.node.as_ref().filter(|node| node.online)?;
+        let place = layout.nodes.iter().position(|name| *name == node.name)?;
+        let held = layout.pgs.iter().flatten().filter(|other| usize::from(**other) == place);
+        status.free_bytes.saturating_mul(layout.pgs.len() as u64).checked_div(held.count() as u64)
+    });
+    limits.min()
 }
 
 /// [`pace`], computed at most once in [`PACE_LASTS_MS`].
@@ -188,6 +203,7 @@ pub(super) async fn overview(call: Call) -> Answer {
     let at_risk: usize = Condition::ALL.into_iter().filter(|c| c.is_at_risk()).map(count).sum();
     let counts = BTreeMap::from(Condition::ALL.map(|c| (c.as_str(), count(c))));
     let newest = sight.vms().filter_map(|(_, _, protection)| protection?.newest_ms).max();
+    let summary = Summary::of(sight.vms().filter_map(|(_, _, protection)| protection));
     let list = |vms: Vec<rpc::Vm>| vms.iter().map(json::vm).collect::<Vec<_>>();
     let running = state.jobs.running().map(|(job, _)| job);
     let running = jobs::newest_first(&call.console, running).take(RUNNING);
@@ -200,6 +216,26 @@ pub(super) async fn overview(call: Call) -> Answer {
         "jobs_running": status.jobs_running, "alarms": shown["alarm_list"], "room": room(&call.console, &status),
         "hosts_up": status.hosts_up, "hosts_down": status.hosts_down, "storage": shown["storage"],
         "storage_unreadable": status.alarm_list.iter().any(|alarm| alarm.code == Code::StorageUnreadable.as_str()),
+        "severity": summary.severity.as_str(), "without_point": summary.without_point,
         "points": status.points, "moves": latest_moves(state, MOVES),
     })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::tests::World;
+
+    #[test]
+    fn usable_space_counts_each_byte_once_and_ends_with_the_fullest_node() {
+        let mut state = World::new().state;
+        let nodes = [("s1", 60), ("s2", 40), ("s3", 60)].map(|(name, free_bytes)| {
+            let node = rpc::StorageNode { name: name.into(), online: true, ..Default::default() };
+            rpc::StorageNodeStatus { node: Some(node), free_bytes, ..Default::default() }
+        });
+        assert_eq!(usable_bytes(&state, &nodes), Some(40));
+        state.storage.layout.pgs = vec![vec![0, 1], vec![1, 2], vec![2, 0]];
+        assert_eq!(usable_bytes(&state, &nodes), Some(60));
+        assert_eq!(usable_bytes(&state, &[]), None);
+    }
 }

@@ -212,7 +212,7 @@ pub(super) async fn preview(call: Call) -> Answer {
     let reply = change(&call, &group, wanted, true).await?;
     let after = reply.group.unwrap_or_default();
     let state = call.console.read(State::clone);
-    let rule = keep.map_or_else(|| rule_of(&state, &after), Keep::rule);
+    let rule = keep.unwrap_or_default().applied(rule_of(&state, &after));
     let vms = keys(&after);
     let moved: Vec<Value> = reply
         .moves
@@ -229,6 +229,7 @@ pub(super) async fn preview(call: Call) -> Answer {
     let runs = reply.runs.iter().take(LISTED).map(|r| run(r.at_unix_ms, json::kind(r.kind())));
     Ok(json_of(json!({
         "members": members(&state, &vms), "total": vms.len(), "moved": moved, "runs": runs.collect::<Vec<_>>(),
+        "zone": after.zone,
         "retention": retention::effect(&state, &vms, rule, &after, call.console.now_ms()),
     })))
 }
@@ -243,9 +244,10 @@ async fn save(call: Call, group: String) -> Answer {
     let reply = change(&call, &group, wanted, false).await?;
     let (saved, mut effect) = (reply.group.unwrap_or_default(), reply.retention);
     if let Some(keep) = keep {
-        let (id, rule) = (saved.group_id.clone(), keep.rule());
-        if call.console.read(|state| rule_of(state, &saved)) != rule {
-            let request = rpc::SetRetentionRequest { group: id, rule: Some(keep.into()) };
+        let now = call.console.read(|state| rule_of(state, &saved));
+        let (id, rule) = (saved.group_id.clone(), keep.applied(now));
+        if now != rule {
+            let request = rpc::SetRetentionRequest { group: id, rule: Some(retention::wire(rule)) };
             let set = call.console.operator.set_retention(call.ask(request)).await;
             let set = set.map_err(|status| {
                 let name = &saved.name;

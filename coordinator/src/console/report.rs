@@ -34,6 +34,8 @@ fn shown(record: &Record) -> Value {
         "condition": record.condition.as_str(), "points": record.points,
         "newest_unix_ms": record.newest_ms, "succeeded": record.succeeded, "failed": record.failed,
         "longest_gap_ms": record.longest_gap_ms, "throughout": record.throughout,
+        "had_gap": record.had_gap, "protected_since_unix_ms": record.since_ms,
+        "condition_severity": record.severity.as_str(),
         "proven_unix_ms": record.proven_ms, "proof_failed": record.proof_failed,
     })
 }
@@ -42,10 +44,11 @@ fn spreadsheet(records: &[Record]) -> String {
     let headers = "VM,Id,Group,Host,Condition now,Protected throughout,Longest gap (hours),Backups completed,Backups failed,\
                    Recovery points,Newest recovery point (UTC),Proven restorable (UTC),Last test restore failed because";
     let row = |record: &Record| {
-        let throughout = match record.throughout {
-            Some(true) => "yes",
-            Some(false) => "no",
-            None => "not scheduled",
+        let throughout = match (record.throughout, record.since_ms) {
+            (_, Some(_)) => "no, only since its first backup",
+            (Some(true), _) => "yes",
+            (Some(false), _) => "no",
+            (None, _) => "not scheduled",
         };
         vec![
             csv::text(&record.name),
@@ -74,7 +77,9 @@ pub(super) async fn report(call: Call) -> Answer {
     }
     let to = call.console.now_ms();
     let from = to.saturating_sub(days * DAY_MS);
-    let history = History::of(&call.sight().await?.state, from, to);
+    let sight = call.sight().await?;
+    let judged = sight.vms().filter_map(|(key, vm, found)| Some((key, vm, found?)));
+    let history = History::of(&sight.state, judged, from, to);
     if csv::is_wanted(&format)? {
         let name = format!("outrider-report-{}.csv", csv::day(to));
         return Ok(attached(&name, CSV, None, spreadsheet(&history.records)));
@@ -88,6 +93,7 @@ pub(super) async fn report(call: Call) -> Answer {
         "total": history.records.len(),
         "scheduled": count(|r| r.throughout.is_some()),
         "throughout": count(|r| r.throughout == Some(true)),
+        "since_first_backup": count(|r| r.since_ms.is_some()),
         "proven": count(|r| r.throughout.is_some() && r.proven_ms.is_some()),
         "days": days.collect::<Vec<_>>(),
         "vms": history.records.iter().take(ROWS).map(shown).collect::<Vec<_>>(),

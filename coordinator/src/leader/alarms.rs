@@ -14,7 +14,7 @@ const EVERY: Duration = Duration::from_secs(1);
 /// first vote is split.
 const LEADERLESS: Duration = Duration::from_secs(3);
 /// Time in which agents and storage nodes find a new leader.
-const SETTLING: Duration = Duration::from_secs(10);
+pub(super) const SETTLING: Duration = Duration::from_secs(10);
 
 impl Leader {
     /// The alarms of this member itself, whether it leads or not.

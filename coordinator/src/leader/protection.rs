@@ -4,14 +4,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::Leader;
+use super::alarms::SETTLING;
 use crate::metrics::{InCondition, InGroup, Metrics, gauge};
 use crate::schedule::proofs;
-use crate::schedule::protection::{Condition, Overview};
+use crate::schedule::protection::{Condition, Overview, flaws};
 use crate::state::State;
 
 /// A result is reused for this many times as long as it took to compute, so that computing takes at
 /// most a fiftieth of the time.
 const SHARE: u32 = 50;
+/// With fewer VMs, a result is never reused, so that a command sees the effect of the one before it.
+const SMALL: usize = 100;
 /// With this many VMs, callers use a result for `GRACE` longer. The update of the metrics renews it
 /// in that time, so that no request waits for the computation.
 const LARGE: usize = 1_000;
@@ -59,9 +62,22 @@ impl Leader {
         let began = clock.monotonic();
         // Works on a clone, so that nothing waits for it.
         let state = self.member.replica().read(State::clone);
-        let overview = Arc::new(Overview::of(&state, clock.unix_millis()));
+        // Storage nodes need some time to find a new leader.
+        let settled = self.with_term(|term| began.saturating_sub(term.began) > SETTLING);
+        let outage = if settled == Some(true) { self.storage_outage() } else { Vec::new() };
+        let overview = Arc::new(Overview::new(&state, &outage, clock.unix_millis()));
         let ended = clock.monotonic();
-        Look { until: ended + ended.saturating_sub(began) * SHARE, overview }
+        let share = if overview.vms.len() < SMALL { 0 } else { SHARE };
+        Look { until: ended + ended.saturating_sub(began) * share, overview }
+    }
+
+    /// The offline storage nodes without which nothing can be restored. Only the leader knows them.
+    pub(super) fn storage_outage(&self) -> Vec<String> {
+        let outage = self.with_term(|term| {
+            let is_online = |node: &str| term.storage.contains_key(node);
+            self.member.replica().read(|state| flaws::storage_outage(state, is_online))
+        });
+        outage.unwrap_or_default()
     }
 
     /// Updates the metrics about protection. Only the leader's are meaningful.

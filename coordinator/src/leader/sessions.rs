@@ -77,8 +77,6 @@ pub(super) struct Agent {
     pub(super) sent: Sent,
     /// Number of the latest heartbeat; 0: none yet.
     pub(super) beat: u64,
-    /// When the agent was last heard, Unix milliseconds.
-    pub(super) heard_ms: u64,
     /// When the agent was last heard, by the leader's monotonic clock.
     heard: Duration,
     /// When the leader last renewed leases without a heartbeat.
@@ -263,7 +261,7 @@ impl Leader {
             }
             let number = leader_term.number();
             let sent = Sent { leases: ended, ..Sent::default() };
-            let heard_ms = self.member.clock().unix_millis();
+            leader_term.last_heard.insert(host.clone(), self.member.clock().unix_millis());
             let agent = Agent {
                 number,
                 boot_id,
@@ -272,7 +270,6 @@ impl Leader {
                 down,
                 sent,
                 beat: 0,
-                heard_ms,
                 heard: pushed,
                 pushed,
                 surveys: super::surveys::Asked::default(),
@@ -338,7 +335,7 @@ impl Leader {
                 return;
             };
             agent.beat = agent.beat.max(beat);
-            agent.heard_ms = heard_ms;
+            term.last_heard.insert(session.host.clone(), heard_ms);
             agent.heard = heard;
             for (held, boot_id) in held {
                 let offered = agent.sent.leases.get_mut(&held);

@@ -77,6 +77,9 @@ pub(crate) const STATE_BACKUPS: u32 = 8;
 /// Since this level, locks are read back from storage nodes and end only when these confirm it, points
 /// remember their protection group, and undeleted points and the last ones with a disk are held.
 pub(crate) const RETENTION: u32 = 8;
+/// Since this level, groups record the VMs that left them without an edit, and can accept incomplete
+/// recovery points.
+pub(crate) const PROTECTION: u32 = 8;
 /// Since this level, hosts restore single files.
 const FILES: u32 = 7;
 /// Since this level, another host continues a restore whose host is down.

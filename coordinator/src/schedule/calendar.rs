@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::facts::BackupKind;
 use blackout::Blackout;
-use rules::{Rule, When};
+use rules::{Days, Rule, When};
 
 /// How far ahead the next run of a rule is searched for. The next 29 February may be eight years
 /// away.
@@ -331,6 +331,21 @@ pub(crate) fn interval(rule: &str) -> Option<u64> {
         Ok(Rule { kind: BackupKind::Incremental, when: When::Every(every) }) => Some(every),
         _ => None,
     }
+}
+
+/// Whether two rules mean the same, however they are spelled.
+pub(crate) fn same_rule(one: &str, other: &str) -> bool {
+    one == other || rules::parse(one).is_ok_and(|one| rules::parse(other) == Ok(one))
+}
+
+/// Whether the meaning of a rule depends on [`Schedule::from_ms`].
+pub(crate) fn counts_from_start(rule: &str) -> bool {
+    rules::parse(rule).is_ok_and(|rule| {
+        matches!(
+            rule.when,
+            When::Every(_) | When::Days { days: Days::Cycle(_) | Days::Once(_), .. }
+        )
+    })
 }
 
 fn thoroughness(kind: BackupKind) -> u8 {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::calendar::{Calendar, Run};
+use super::calendar::{Calendar, Run, Schedule};
 use crate::state::facts::BackupKind;
 use crate::state::groups::{Group, NO_MORE_RUNS};
 
@@ -55,13 +55,38 @@ fn waited_since(calendar: &Calendar, at_ms: u64) -> u64 {
     closed.last().unwrap_or(at_ms)
 }
 
-/// The first run after `after_ms`, for a group that is created, changed or resumed at that time.
+/// The first run after `after_ms`, for a group that is created or changed at that time.
 pub(crate) fn next_run(group: &Group, after_ms: u64) -> Option<u64> {
     match &group.schedule {
         Some(schedule) => Calendar::new(schedule).ok()?.next(after_ms).map(|run| run.at_ms),
         None if group.policy.every_ms == 0 => None,
         None => Some(after_ms.saturating_add(group.policy.every_ms)),
     }
+}
+
+/// The next run of a group that is resumed now. A pause skips runs and does not shift later ones.
+pub(crate) fn resumed(group: &Group, now_ms: u64) -> Option<u64> {
+    let every = group.policy.every_ms;
+    match group.next_run_ms.filter(|next| !group.is_beyond_reason(*next, now_ms)) {
+        Some(next) if next > now_ms => Some(next),
+        Some(next) if group.schedule.is_none() && every > 0 => {
+            Some(next_interval(next, every, now_ms))
+        }
+        _ => next_run(group, now_ms),
+    }
+}
+
+/// The first time after `now_ms` that lies a multiple of `every_ms` after `from_ms`.
+pub(crate) fn next_interval(from_ms: u64, every_ms: u64, now_ms: u64) -> u64 {
+    let passed = now_ms.saturating_sub(from_ms) / every_ms.max(1);
+    from_ms.saturating_add(every_ms.saturating_mul(passed.saturating_add(1)))
+}
+
+/// The first run after `after_ms` that the group's calendar would have had, if it was set only later.
+pub(crate) fn backdated_run(group: &Group, after_ms: u64) -> Option<u64> {
+    let schedule = group.schedule.as_ref().filter(|schedule| schedule.from_ms > after_ms)?;
+    let backdated = Schedule { from_ms: after_ms, ..schedule.clone() };
+    Calendar::new(&backdated).ok()?.next(after_ms).map(|run| run.at_ms)
 }
 
 /// The runs of a group before `until_ms`, at most `most`.
@@ -102,6 +127,10 @@ pub(crate) fn span(ms: u64) -> String {
     const HOUR: u64 = 60 * MINUTE;
     const DAY: u64 = 24 * HOUR;
     let seconds = ms / 1000;
+    if seconds >= 30 * DAY {
+        // humantime would continue with months of 30.44 days.
+        return format!("{}days", seconds / DAY);
+    }
     let unit = match seconds {
         0..MINUTE => 1,
         MINUTE..HOUR => MINUTE,

@@ -1,6 +1,7 @@
 //! Protection groups and their policies.
 
 pub(crate) mod change;
+mod dropouts;
 mod patterns;
 pub(crate) mod roster;
 
@@ -63,6 +64,10 @@ pub(crate) struct Group {
     /// The dedup domain with the encryption keys of its backups. `None`: the shared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) domain: Option<DomainId>,
+    /// Former members that stopped matching without an edit of the group, and when; Unix
+    /// milliseconds.
+    #[serde(default, with = "pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) dropouts: BTreeMap<VmKey, u64>,
 }
 
 impl Group {
@@ -85,6 +90,7 @@ impl Group {
             lock_for_ms: 0,
             own_policies: BTreeMap::new(),
             domain: None,
+            dropouts: BTreeMap::new(),
         }
     }
 
@@ -115,6 +121,9 @@ pub(crate) struct Policy {
     pub(crate) minimum: Consistency,
     /// Chunk size in bytes; 0: that of the domain.
     pub(crate) chunk_size: u32,
+    /// Whether recovery points that lack a disk, or restore as disks only, raise no alarm.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) accept_incomplete: bool,
     #[serde(flatten)]
     pub(crate) options: BackupOptions,
     /// After a host crash, all data is read and compared within this time, milliseconds; 0: at the
@@ -138,6 +147,7 @@ impl Default for Policy {
             wanted: Consistency::Application,
             minimum: Consistency::Crash,
             chunk_size: 0,
+            accept_incomplete: false,
             options: BackupOptions { require_all_disks: true, ..BackupOptions::default() },
             check_within_ms: week(),
             proof: None,
@@ -206,6 +216,7 @@ impl State {
             group.next_run_ms = (policy.every_ms > 0).then(|| now.saturating_add(policy.every_ms));
         }
         group.policy = policy;
+        self.prune_dropouts();
         Outcome::Group(id)
     }
 

@@ -80,7 +80,7 @@ pub(in crate::cli) struct Times {
     /// `full sun at 02:00`; may be given several times
     #[arg(long = "schedule", value_name = "RULE")]
     rules: Vec<String>,
-    /// Time zone of the schedule, such as Europe/Berlin; this machine's unless given
+    /// Time zone of the schedule, such as Europe/Berlin; a group that has none yet gets this machine's
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
     /// Hours in which runs may start, such as `20:00-06:00`, `mon-fri 20:00-06:00` or `sat,sun`
@@ -98,7 +98,11 @@ pub(in crate::cli) struct Times {
 }
 
 impl Times {
-    pub(super) fn apply(self, changes: &mut rpc::GroupChanges) {
+    /// `group`: the group as it is; `None` for a new one.
+    pub(super) fn apply(self, changes: &mut rpc::GroupChanges, group: Option<&rpc::Group>) {
+        let here = || TimeZone::system().iana_name().map(str::to_owned);
+        let needs_zone = self.needs_zone(group);
+        changes.zone = self.zone.or_else(|| needs_zone.then(here).flatten());
         let every = self.every.map(|every| match every {
             Duration::ZERO => String::new(),
             every => format!("every {}", humantime::format_duration(every)),
@@ -108,10 +112,18 @@ impl Times {
         changes.blackouts = texts(self.blackouts);
         changes.first_full_hours = texts(self.first_full_hours);
         changes.stop_at_end = self.stop_at_end;
-        let lists = [&changes.rules, &changes.hours, &changes.blackouts, &changes.first_full_hours];
-        let scheduled = lists.iter().any(|list| list.is_some());
-        let here = || TimeZone::system().iana_name().map(str::to_owned);
-        changes.zone = self.zone.or_else(|| if scheduled { here() } else { None });
+    }
+
+    /// Whether the group gets this machine's time zone. The zone also decides where the days of
+    /// retention begin, so an existing group gets it only with its first local times.
+    fn needs_zone(&self, group: Option<&rpc::Group>) -> bool {
+        let lists = [&self.hours, &self.blackouts, &self.first_full_hours];
+        let is_local = lists.into_iter().flatten().any(|text| !text.is_empty())
+            || self.rules.iter().any(|rule| rule.contains(':'));
+        match group {
+            Some(group) => group.zone.is_empty() && group.schedule.is_none() && is_local,
+            None => is_local || self.every.is_some() || !self.rules.is_empty(),
+        }
     }
 }
 

@@ -31,6 +31,9 @@ pub(in crate::cli) struct PolicyArgs {
     /// Fail when a disk cannot be captured, instead of leaving it out with a warning
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     require_all_disks: Option<bool>,
+    /// Raise no alarm for VMs whose recovery points lack a disk or restore as disks only; they still do not count as protected
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    accept_incomplete: Option<bool>,
     /// Read everything each time instead of asking the hypervisor what changed
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     no_change_tracking: Option<bool>,
@@ -169,6 +172,7 @@ impl PolicyArgs {
         set(&mut policy.no_quiesce, self.no_quiesce);
         set(&mut policy.truncate_logs, self.truncate_logs);
         set(&mut policy.require_all_disks, self.require_all_disks);
+        set(&mut policy.accept_incomplete, self.accept_incomplete);
         set(&mut policy.no_change_tracking, self.no_change_tracking);
         set(&mut policy.skip_page_files, self.skip_page_files);
         if let Some(space) = self.checkpoint_space {

@@ -41,6 +41,7 @@ pub(in crate::cli) async fn follow(
     let failed: Vec<_> = seen.iter().filter(|job| has_ended(job) && !has_succeeded(job)).collect();
     let ok = stopped.is_none()
         && failed.is_empty()
+        && skipped.is_empty()
         && seen.iter().all(|job| job.point_damage.is_empty());
     if json {
         output::json(&summary(ok, &seen, skipped));
@@ -53,6 +54,11 @@ pub(in crate::cli) async fn follow(
         }
         for job in seen.iter().filter(|job| !has_ended(job)) {
             eprintln!("{}", goes_on(job));
+        }
+        if !skipped.is_empty() {
+            let names: Vec<_> =
+                skipped.iter().map(|vm| output::plain(&vm.name).to_string()).collect();
+            eprintln!("error: this run did not back up {}", names.join(", "));
         }
     }
     Ok(match stopped {

@@ -16,7 +16,7 @@ use crate::leftovers::{Bounds, Chain, Checkpoint, Kind, VmLeftovers, Watch};
 use crate::raft::levels::LEVEL;
 use crate::raft::peers::{Facts, PeerView};
 use crate::schedule::Live;
-use crate::schedule::protection::{Condition, Overview};
+use crate::schedule::protection::{Condition, Overview, flaws};
 use crate::state::groups::{NewGroup, Policy};
 use crate::state::jobs::Report;
 use crate::state::proofs::ProofRule;
@@ -78,7 +78,12 @@ impl Scene {
     }
 
     pub(super) fn is_protected(&self) -> bool {
-        Overview::of(&self.w.state, self.w.now).vms[&self.vm].condition == Condition::Protected
+        self.overview().vms[&self.vm].condition == Condition::Protected
+    }
+
+    fn overview(&self) -> Overview {
+        let outage = flaws::storage_outage(&self.w.state, |node| self.storage.contains_key(node));
+        Overview::new(&self.w.state, &outage, self.w.now)
     }
 
     /// The alarms in the first message to a receiver with the default settings.
@@ -100,7 +105,7 @@ impl Scene {
 
     fn alarms(&self) -> Vec<Alarm> {
         let (state, now) = (&self.w.state, self.w.now);
-        let overview = Overview::of(state, now);
+        let overview = self.overview();
         [
             alarms::members::seen(&self.members, 1, LEVEL, true, |free| free == 0),
             alarms::state::seen(state, &self.live, &self.storage, true),

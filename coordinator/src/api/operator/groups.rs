@@ -109,6 +109,7 @@ impl Groups for OperatorService {
         let points = holder.members(id).iter().map(|vm| holder.points.of(vm).count() as u64).sum();
         Ok(Response::new(rpc::ChangeGroupReply {
             group: shown,
+            unchanged: before.groups == after.groups,
             moves: moves(&before, &after),
             runs: runs
                 .into_iter()
@@ -280,16 +281,19 @@ fn edit(
     after.vms.extend(edit.add.iter().cloned());
     after.patterns = edit.patterns.clone().unwrap_or(after.patterns);
     after.only = edit.only.clone().unwrap_or(after.only);
-    protects_something(&after)?;
-    edit.pause = match paused {
+    if after != *group {
+        protects_something(&after)?;
+    }
+    edit.pause = match paused.filter(|paused| *paused != group.paused.is_some()) {
         None => None,
         Some(true) => Some(Pause::Begin { by: by.to_owned() }),
         Some(false) => {
             if let Some(timing) = &edit.timing {
                 after.schedule.clone_from(&timing.schedule);
+                after.next_run_ms = timing.next_run_ms;
             }
             after.policy = edit.policy.clone().unwrap_or(after.policy);
-            Some(Pause::End { next_run_ms: timing::next_run(&after, now_ms) })
+            Some(Pause::End { next_run_ms: timing::resumed(&after, now_ms) })
         }
     };
     let scheduled = edit
@@ -425,7 +429,9 @@ fn proof(
     if every_ms == 0 {
         return Ok(None);
     }
-    if !host.is_empty() && !state.hosts.contains_key(&host) {
+    // A host that was removed since must not block edits of other settings.
+    let is_new = now.is_none_or(|rule| rule.host != host);
+    if is_new && !host.is_empty() && !state.hosts.contains_key(&host) {
         return Err(named(NameError::UnknownHost(host)));
     }
     let folder = names::host_folder(folder)?;
@@ -454,9 +460,15 @@ pub(super) fn policy(
         wanted: wire::to_consistency(p.wanted()).unwrap_or(default.wanted),
         minimum: wire::to_consistency(p.minimum()).unwrap_or(default.minimum),
         chunk_size,
+        accept_incomplete: p.accept_incomplete,
         check_within_ms: p.check_within_ms.unwrap_or(default.check_within_ms),
         proof: proof(state, p.proof, rule, now_ms)?,
     };
+    if policy.accept_incomplete && state.members.level < levels::PROTECTION {
+        return Err(Status::failed_precondition(
+            "--accept-incomplete can be set when all coordinators run this release",
+        ));
+    }
     for command in [&policy.options.before_command, &policy.options.after_command] {
         if !command.is_empty() {
             names::check_name("command", command).map_err(named)?;

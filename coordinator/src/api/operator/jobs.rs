@@ -147,12 +147,23 @@ impl OperatorService {
                 Outcome::Refused(refusal) => {
                     let wait = tokio::time::timeout_at(until, self.cleanup_ended(&refusal));
                     if !wait.await.unwrap_or(false) {
-                        return Err(refused(&refusal));
+                        return Err(self.busy(&refusal).unwrap_or_else(|| refused(&refusal)));
                     }
                 }
                 _ => return self.job(id),
             }
         }
+    }
+
+    /// Says which job keeps a VM busy, and what holds that job up.
+    fn busy(&self, refusal: &Refusal) -> Option<Status> {
+        let Refusal::Busy { job, .. } = refusal else { return None };
+        let rpc::Job { kind, vm_name, reason, .. } = self.job(*job).ok()?;
+        let cause = if reason.is_empty() { reason } else { format!(" ({reason})") };
+        let message = format!(
+            "a {kind} of VM {vm_name:?} is under way{cause}; wait for it, or cancel it with `outrider job cancel {job}`"
+        );
+        Some(outrider_proto::status::status(refusal.code(), message))
     }
 
     pub(super) fn job_id(&self, text: &str) -> Result<JobId, Status> {

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use super::{OperatorService, restores, view};
 use crate::leader::Leader;
 use crate::schedule::Live;
+use crate::schedule::protection::flaws;
 use crate::state::State;
 use crate::state::facts::Consistency;
 use crate::state::jobs::{End, Job, Restore, Stage, Work};
@@ -55,20 +56,19 @@ pub(super) fn plan(
     };
     let in_the_way = in_the_way(state, point, &restore);
     let disk_bytes = size(point);
-    let harm = state
-        .harm(point)
-        .map(|(what, next)| format!("{what}; {next}"))
-        .or_else(|| state.suspicion(point));
+    let mut all = flaws::obstacles(state, point, &live.storage_outage);
+    all.extend(obstacles(state, live, point, &restore, in_the_way));
     Ok(rpc::RestorePlan {
         point: Some(view::point(state, point)),
-        obstacles: obstacles(state, live, point, &restore, in_the_way),
-        remarks: harm.into_iter().chain(remarks(point)).collect(),
+        remarks: [flaws::warnings(state, point), remarks(point)].concat(),
         replaces: in_the_way
             .filter(|_| restore.overwrite)
             .map(|(_, vm)| vm.name.clone())
             .unwrap_or_default(),
         expected_ms: rate(state)
+            .filter(|_| all.is_empty())
             .map_or(0, |bytes_a_second| disk_bytes.saturating_mul(1000) / bytes_a_second.max(1)),
+        obstacles: all,
         disk_bytes,
         host: restore.host,
         name: restore.name,
@@ -139,7 +139,7 @@ fn obstacles(
 
 /// Remarks about the point for the operator.
 fn remarks(point: &Point) -> Vec<String> {
-    let mut remarks: Vec<String> = point.omitted_disks().into_iter().map(|d| d.message).collect();
+    let mut remarks = Vec::new();
     match point.consistency {
         Consistency::Crash => {
             remarks

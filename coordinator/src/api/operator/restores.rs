@@ -9,9 +9,21 @@ use super::refusals::{named, no_host};
 use crate::leader::new_job;
 use crate::raft::levels;
 use crate::schedule;
+use crate::schedule::protection::flaws;
 use crate::state::State;
 use crate::state::jobs::{BootCheck, NewJob, Restore, Work};
 use crate::state::vms::Vm;
+
+/// Like [`job`], but refuses a point from which no VM can be created. A restore in place would
+/// otherwise cost the VM its change tracking before it fails.
+pub(super) fn feasible_job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Status> {
+    let job = job(state, r)?;
+    let Work::Restore(restore) = &job.work else { return Ok(job) };
+    match state.points.get(&restore.point).and_then(flaws::disks_only_refusal) {
+        Some(refusal) => Err(Status::failed_precondition(refusal)),
+        None => Ok(job),
+    }
+}
 
 /// The restore job, if the point, the host and the names are valid.
 pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Status> {

@@ -1,5 +1,7 @@
 //! Selects the VMs that an operator's request backs up, and explains why others are skipped.
 
+use std::collections::HashSet;
+
 use outrider_proto::error_code;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
@@ -40,7 +42,7 @@ pub(super) fn choose(
         }
         ("", group) if !group.is_empty() => {
             let id = names::group(state, group).map_err(named)?;
-            let members = state.members(id);
+            let members = without_replaced(state, state.members(id));
             if members.is_empty() {
                 return Err(status(
                     &error_code::UNKNOWN_VM,
@@ -66,6 +68,19 @@ pub(super) fn choose(
         }
         _ => Err(Status::invalid_argument("name either a VM or a protection group")),
     }
+}
+
+/// Drops members that are gone if the group has a VM of the same name on a host, as after a restore
+/// under a new id. A run does not miss them.
+fn without_replaced(state: &State, mut members: Vec<VmKey>) -> Vec<VmKey> {
+    let vms = members.iter().filter_map(|key| state.vms.get(key));
+    let present: HashSet<&str> =
+        vms.filter(|vm| vm.gone_since_ms.is_none()).map(|vm| vm.name.as_str()).collect();
+    members.retain(|key| {
+        let gone = state.vms.get(key).filter(|vm| vm.gone_since_ms.is_some() && !state.is_off(vm));
+        gone.is_none_or(|vm| !present.contains(vm.name.as_str()))
+    });
+    members
 }
 
 /// Why a VM cannot be backed up now. If only its host is silent, the job waits instead.

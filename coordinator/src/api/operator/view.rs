@@ -49,7 +49,7 @@ pub(super) fn hosts(state: &State, live: &Live, heard: &BTreeMap<String, u64>) -
             hypervisor: host.hypervisor.clone(),
             vms: vms.get(name.as_str()).copied().unwrap_or_default(),
             jobs: jobs.get(name.as_str()).copied().unwrap_or_default(),
-            last_heard_unix_ms: heard.get(name).copied().unwrap_or(host.attached_ms),
+            last_heard_unix_ms: heard.get(name).copied().unwrap_or_default(),
         })
         .collect()
 }
@@ -93,6 +93,9 @@ pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<r
                 duties: state.open_duties(&key).map(wire::duty).collect(),
                 duplicate: vm.duplicate,
                 condition: condition.map_or("", Condition::as_str).to_owned(),
+                condition_severity: protection
+                    .map_or("", |found| found.severity().as_str())
+                    .to_owned(),
                 condition_why: protection.map(|found| found.why.clone()).unwrap_or_default(),
                 condition_next: protection.map(|found| found.next.clone()).unwrap_or_default(),
                 proof: state.proofs.get(&key).map(proof),
@@ -172,6 +175,7 @@ fn policy(policy: &Policy) -> rpc::Policy {
         wanted: wire::consistency(policy.wanted).into(),
         minimum: wire::consistency(policy.minimum).into(),
         chunk_size: policy.chunk_size,
+        accept_incomplete: policy.accept_incomplete,
         check_within_ms: Some(policy.check_within_ms),
         proof: policy.proof.as_ref().map(|rule| rpc::ProofRule {
             every_ms: rule.every_ms,
@@ -425,11 +429,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             vms: count(state.vms.len()),
             vms_protected: count(protected),
             vms_lacking_disks: count(
-                overview
-                    .vms
-                    .values()
-                    .filter(|vm| vm.condition == Condition::Protected && !vm.why.is_empty())
-                    .count(),
+                counts.get(&Condition::Incomplete).copied().unwrap_or_default(),
             ),
             jobs_running: count(state.jobs.running().count()),
             points: state.points.len() as u64,

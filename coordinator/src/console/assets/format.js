@@ -50,6 +50,16 @@ export function moment(at) {
   return new Date(at).toLocaleString(language, { dateStyle: "medium", timeStyle: "short" });
 }
 
+/** A point in time with its weekday, in a named time zone; UTC if the browser does not know the name. */
+export function zoned(at, zone) {
+  const text = (timeZone) => `${new Date(at).toLocaleString(language, { weekday: "short", year: "numeric", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23", timeZone })} ${timeZone}`;
+  try {
+    return text(zone || "UTC");
+  } catch {
+    return text("UTC");
+  }
+}
+
 /** The day in the browser's zone, as 2026-12-18. */
 export function day(at) {
   const date = new Date(at);

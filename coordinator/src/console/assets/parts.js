@@ -17,20 +17,12 @@ export function may(role) {
 }
 
 // One colour means one thing, and a sign says the same without colour.
-const SEVERITY = {
-  failing: "bad",
-  "never-backed-up": "bad",
-  damaged: "bad",
-  late: "bad",
-  gone: "warn",
-  paused: "warn",
-  "no-group": "warn",
-  protected: "good",
-};
+const SEVERITY = { ok: "good", info: "plain", warning: "warn", critical: "bad" };
 const SIGNS = { bad: "✕", warn: "!", good: "✓", busy: "→", plain: "·" };
 
-export function severity(condition) {
-  return SEVERITY[condition] ?? "plain";
+/** The colour of a virtual machine, or of all. The coordinator decides; one of an older release does not say. */
+export function severity({ condition, condition_severity: level }) {
+  return SEVERITY[level] ?? (condition === "protected" ? "good" : "warn");
 }
 
 /** A sentence of the coordinator, whose commands stand between backquotes. */
@@ -44,7 +36,7 @@ export function badge(level, text) {
 }
 
 export function condition(vm) {
-  return badge(severity(vm.condition), word("condition", vm.condition));
+  return badge(severity(vm), word("condition", vm.condition));
 }
 
 /** A time that stays relative while the page is open. */

@@ -22,6 +22,7 @@ pub(super) struct PolicyChange {
     minimum: Option<String>,
     chunk_size: Option<u32>,
     require_all_disks: Option<bool>,
+    accept_incomplete: Option<bool>,
     allow_offline: Option<bool>,
     no_quiesce: Option<bool>,
     truncate_logs: Option<bool>,
@@ -89,6 +90,7 @@ impl PolicyChange {
         }
         set(&mut policy.chunk_size, self.chunk_size);
         set(&mut policy.require_all_disks, self.require_all_disks);
+        set(&mut policy.accept_incomplete, self.accept_incomplete);
         set(&mut policy.allow_offline, self.allow_offline);
         set(&mut policy.no_quiesce, self.no_quiesce);
         set(&mut policy.truncate_logs, self.truncate_logs);

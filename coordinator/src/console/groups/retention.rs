@@ -9,32 +9,38 @@ use crate::retention::{Rule, Verdict};
 use crate::state::State;
 use crate::state::retention::RetentionPolicy;
 
-/// A retention rule. Without a number it keeps everything.
+/// Changes of a retention policy. Omitted numbers keep their values; all 0 keeps everything.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Keep {
-    last: u32,
-    hourly: u32,
-    daily: u32,
-    weekly: u32,
-    monthly: u32,
-    yearly: u32,
-    quarterly: u32,
-    cycles: u32,
+    last: Option<u32>,
+    hourly: Option<u32>,
+    daily: Option<u32>,
+    weekly: Option<u32>,
+    monthly: Option<u32>,
+    yearly: Option<u32>,
+    quarterly: Option<u32>,
+    cycles: Option<u32>,
 }
 
 impl Keep {
-    pub(super) fn rule(self) -> Rule {
-        let Self { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles } = self;
-        Rule { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles }
+    pub(super) fn applied(self, now: Rule) -> Rule {
+        Rule {
+            last: self.last.unwrap_or(now.last),
+            hourly: self.hourly.unwrap_or(now.hourly),
+            daily: self.daily.unwrap_or(now.daily),
+            weekly: self.weekly.unwrap_or(now.weekly),
+            monthly: self.monthly.unwrap_or(now.monthly),
+            yearly: self.yearly.unwrap_or(now.yearly),
+            quarterly: self.quarterly.unwrap_or(now.quarterly),
+            cycles: self.cycles.unwrap_or(now.cycles),
+        }
     }
 }
 
-impl From<Keep> for rpc::RetentionRule {
-    fn from(keep: Keep) -> Self {
-        let Keep { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles } = keep;
-        Self { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles }
-    }
+pub(super) fn wire(rule: Rule) -> rpc::RetentionRule {
+    let Rule { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles } = rule;
+    rpc::RetentionRule { last, hourly, daily, weekly, monthly, yearly, quarterly, cycles }
 }
 
 pub(super) fn shown(rule: Rule) -> Value {

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use outrider_proto::ids::VmKey;
 
-use crate::schedule::protection::{Condition, Overview, Protection, grace_ms};
+use crate::schedule::protection::{Condition, Protection, Severity, flaws, grace_ms};
 use crate::state::State;
 use crate::state::jobs::{End, Stage, Work};
 use crate::state::proofs::{ProofResult, is_test_vm};
@@ -33,21 +33,27 @@ pub(super) struct Record {
     pub(super) group: String,
     pub(super) host: String,
     pub(super) condition: Condition,
+    pub(super) severity: Severity,
     pub(super) points: usize,
     pub(super) newest_ms: Option<u64>,
     pub(super) succeeded: u32,
     pub(super) failed: u32,
-    /// Longest time without a new recovery point.
+    /// Longest time without a new, complete recovery point.
     pub(super) longest_gap_ms: u64,
-    /// Whether no gap was longer than the schedule allows. `None` without a schedule.
+    /// Whether that is longer than the schedule allows.
+    pub(super) had_gap: bool,
+    /// Whether the VM was protected from the start of the period until now. `None` without a
+    /// schedule.
     pub(super) throughout: Option<bool>,
+    /// The VM's first backup, if it lies in the period and the VM has been protected ever since.
+    pub(super) since_ms: Option<u64>,
     /// When the VM was last proven restorable, if that was in the period.
     pub(super) proven_ms: Option<u64>,
     /// Why the last test restore failed. Empty if it did not.
     pub(super) proof_failed: String,
 }
 
-/// Backups that ended within 24 hours.
+/// Backups that ended on one day in UTC.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Day {
     pub(super) from_ms: u64,
@@ -67,13 +73,16 @@ struct Runs {
 }
 
 impl History {
-    pub(super) fn of(state: &State, from_ms: u64, to_ms: u64) -> Self {
+    pub(super) fn of<'s>(
+        state: &'s State,
+        vms: impl Iterator<Item = (&'s VmKey, &'s Vm, &'s Protection)>,
+        from_ms: u64,
+        to_ms: u64,
+    ) -> Self {
         let from_ms = from_ms.max(state.jobs.pruned().ended_until_ms).min(to_ms);
         let (mut runs, days) = backups(state, from_ms, to_ms);
-        let overview = Overview::of(state, to_ms);
         let mut records = Vec::new();
-        for (key, protection) in &overview.vms {
-            let Some(vm) = state.vms.get(key) else { continue };
+        for (key, vm, protection) in vms {
             if protection.condition == Condition::Copy || is_test_vm(&vm.name) {
                 continue;
             }
@@ -88,18 +97,17 @@ impl History {
 /// Gaps come first, then VMs without a schedule, then those that were not proven restorable.
 fn urgency(record: &Record) -> u8 {
     match (record.throughout, record.proven_ms) {
-        (Some(false), _) => 0,
+        (Some(false), _) if record.since_ms.is_none() => 0,
         (None, _) => 1,
-        (Some(true), None) => 2,
-        (Some(true), Some(_)) => 3,
+        (Some(_), None) => 2,
+        (Some(_), Some(_)) => 3,
     }
 }
 
 /// The backups that ended in the period, by VM and by day.
 fn backups(state: &State, from_ms: u64, to_ms: u64) -> (BTreeMap<&VmKey, Runs>, Vec<Day>) {
-    let count = to_ms.saturating_sub(from_ms).div_ceil(DAY_MS);
-    // The last day ends now.
-    let first = to_ms.saturating_sub(count * DAY_MS);
+    let first = from_ms / DAY_MS * DAY_MS;
+    let count = (to_ms - first) / DAY_MS + 1;
     let day = |n: u64| Day { from_ms: first + n * DAY_MS, ..Day::default() };
     let mut days: Vec<Day> = (0..count).map(day).collect();
     let mut runs: BTreeMap<&VmKey, Runs> = BTreeMap::new();
@@ -109,13 +117,15 @@ fn backups(state: &State, from_ms: u64, to_ms: u64) -> (BTreeMap<&VmKey, Runs>, 
             continue;
         }
         let of_vm = runs.entry(&job.vm).or_default();
+        let is_complete = |id| state.points.get(&id).is_none_or(flaws::is_complete);
+        let protects = job.committed.is_some_and(is_complete);
         if at_ms < from_ms {
-            if job.committed.is_some() {
+            if protects {
                 of_vm.before = of_vm.before.max(Some(at_ms));
             }
             continue;
         }
-        if job.committed.is_some() {
+        if protects {
             of_vm.made.push(at_ms);
         }
         let place = usize::try_from((at_ms - first) / DAY_MS).unwrap_or(usize::MAX);
@@ -145,14 +155,18 @@ fn record(
 ) -> Record {
     let group = protection.group.and_then(|id| state.groups.get(&id));
     let mut made = runs.made;
-    made.extend(state.points.of(key).map(|point| point.committed_ms));
-    let exists = !made.is_empty();
+    let complete = state.points.of(key).filter(|point| flaws::is_complete(point));
+    made.extend(complete.map(|point| point.committed_ms));
+    // Tallies stand for backups whose jobs were removed, which all lie before the period.
+    let is_older = runs.before.is_some() || state.tallies.contains_key(key);
+    let first_ms = made.iter().min().copied().filter(|first| !is_older && *first > period.start);
     // Only the time counts in which there was the VM. A gap may have begun before the period.
     let from = runs.before.unwrap_or_else(|| period.start.max(vm.first_seen_ms));
     let to = vm.gone_since_ms.map_or(period.end, |gone| gone.min(period.end));
     let longest_gap_ms = longest_gap(from, to, made);
     let every = group.map_or(0, |group| group.policy.every_ms);
-    let allowed = every.saturating_add(grace_ms(every));
+    let had_gap = every > 0 && longest_gap_ms > every.saturating_add(grace_ms(every));
+    let is_unbroken = protection.condition == Condition::Protected && !had_gap;
     let proof = state.proofs.get(key);
     let proof_failed = match proof.map(|proof| &proof.result) {
         Some(ProofResult::Failed(why)) => why.clone(),
@@ -164,12 +178,15 @@ fn record(
         group: group.map(|group| group.name.clone()).unwrap_or_default(),
         host: vm.host.clone().unwrap_or_default(),
         condition: protection.condition,
+        severity: protection.severity(),
         points: state.points.of(key).count(),
         newest_ms: protection.newest_ms,
         succeeded: runs.succeeded,
         failed: runs.failed,
         longest_gap_ms,
-        throughout: (every > 0).then_some(exists && longest_gap_ms <= allowed),
+        had_gap,
+        throughout: (every > 0).then_some(is_unbroken && first_ms.is_none()),
+        since_ms: first_ms.filter(|_| is_unbroken),
         proven_ms: proof.and_then(|proof| proof.proven_ms).filter(|at| period.contains(at)),
         proof_failed,
     }
@@ -193,6 +210,7 @@ mod tests {
     use outrider_proto::ids::GroupId;
 
     use super::*;
+    use crate::schedule::protection::Overview;
     use crate::state::Change;
     use crate::state::groups::{NewGroup, Policy};
     use crate::state::tests::World;
@@ -203,6 +221,34 @@ mod tests {
             world.commit(job, epoch);
         }
         world.finish(job, epoch, true, None);
+    }
+
+    fn history(world: &World, from_ms: u64) -> History {
+        let (state, overview) = (&world.state, Overview::of(&world.state, world.now));
+        let vms = state.vms.iter().map(|(key, vm)| (key, vm, &overview.vms[key]));
+        History::of(state, vms, from_ms, world.now)
+    }
+
+    #[test]
+    fn a_vm_is_protected_throughout_only_from_the_start_of_the_period_until_now() {
+        let mut world = World::new();
+        world.now = 100 * DAY_MS + 1_000;
+        let vm = world.vm(1, "hv1");
+        let id = world.group_with("daily", &vm);
+        let policy = Policy { every_ms: DAY_MS, ..Policy::default() };
+        world.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
+        back_up(&mut world, &vm, true);
+        world.now += 60_000;
+        let month = history(&world, world.now - 30 * DAY_MS);
+        let record = &month.records[0];
+        assert_eq!((record.throughout, record.had_gap), (Some(false), false));
+        assert!(record.since_ms.is_some_and(|since| since > 100 * DAY_MS), "{record:?}");
+        let today = Day { from_ms: 100 * DAY_MS, succeeded: 1, failed: 0 };
+        assert_eq!(month.days.last(), Some(&today));
+        assert_eq!(history(&world, world.now - 1_000).records[0].throughout, Some(true));
+        world.apply(Change::VmGone { vm });
+        let record = history(&world, world.now - 1_000).records.remove(0);
+        assert_eq!((record.throughout, record.since_ms), (Some(false), None));
     }
 
     #[test]
@@ -225,7 +271,8 @@ mod tests {
             back_up(&mut world, &gap, !(2..5).contains(&day));
             world.now += DAY_MS;
         }
-        let history = History::of(&world.state, from, world.now);
+        let later = history(&world, from + 4 * DAY_MS);
+        let history = history(&world, from + 1_000);
         let of = |vm: &VmKey| history.records.iter().find(|r| r.vm == *vm).expect("listed");
         assert_eq!(of(&good).throughout, Some(true));
         assert_eq!((of(&gap).throughout, of(&gap).failed), (Some(false), 3));
@@ -235,7 +282,6 @@ mod tests {
         let failed: Vec<u32> = history.days.iter().map(|day| day.failed).collect();
         assert_eq!(failed.iter().sum::<u32>(), 3, "{failed:?}");
 
-        let later = History::of(&world.state, from + 4 * DAY_MS, world.now);
         let of = |vm: &VmKey| later.records.iter().find(|r| r.vm == *vm).expect("listed");
         assert_eq!(of(&gap).throughout, Some(false), "the gap had begun before the period");
         assert_eq!(of(&good).throughout, Some(true));

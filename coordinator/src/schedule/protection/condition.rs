@@ -9,8 +9,16 @@ pub(crate) enum Condition {
     Never,
     /// The newest recovery points are damaged, and no undamaged one is recent enough.
     Damaged,
+    /// The VM would be protected, but storage nodes that a restore needs are offline.
+    Unavailable,
+    /// The last test restore of the VM, or a verification of its newest recovery point, failed.
+    TestFailed,
     /// The newest recovery point is older than the schedule allows.
     Late,
+    /// The disks of the newest recovery point can be restored, but no VM can be created from it.
+    DisksOnly,
+    /// The newest recovery point lacks a disk of the VM.
+    Incomplete,
     /// No host has the VM any more.
     Gone,
     /// The VM is off, and its hypervisor can read only running VMs.
@@ -23,22 +31,61 @@ pub(crate) enum Condition {
     OnDemand,
     /// The VM is a replica, a test failover or a duplicate of another VM.
     Copy,
-    /// The VM has a recent enough recovery point.
+    /// The VM has a complete and recent enough recovery point, and nothing speaks against a restore.
     Protected,
 }
 
+/// How urgently operators should look at a VM; the least urgent first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    #[default]
+    Ok,
+    Info,
+    Warning,
+    Critical,
+}
+
+impl Severity {
+    /// The stable name in the API.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
 impl Condition {
+    pub(super) fn severity(self, has_alarm: bool) -> Severity {
+        match self {
+            Self::Protected => Severity::Ok,
+            Self::Copy | Self::OnDemand => Severity::Info,
+            Self::DisksOnly | Self::Incomplete => Severity::Warning,
+            // These begin harmlessly: a first run is not due yet, or a pause is short.
+            Self::Never | Self::Gone | Self::Off | Self::Paused | Self::Ungrouped if !has_alarm => {
+                Severity::Warning
+            }
+            _ => Severity::Critical,
+        }
+    }
+
     /// Whether operators should look at the VM.
     pub(crate) fn is_at_risk(self) -> bool {
         self < Self::Copy
     }
 
     /// All conditions.
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Failing,
         Self::Never,
         Self::Damaged,
+        Self::Unavailable,
+        Self::TestFailed,
         Self::Late,
+        Self::DisksOnly,
+        Self::Incomplete,
         Self::Gone,
         Self::Off,
         Self::Paused,
@@ -54,7 +101,11 @@ impl Condition {
             Self::Failing => "failing",
             Self::Never => "never-backed-up",
             Self::Damaged => "damaged",
+            Self::Unavailable => "unavailable",
+            Self::TestFailed => "test-failed",
             Self::Late => "late",
+            Self::DisksOnly => "disks-only",
+            Self::Incomplete => "incomplete",
             Self::Gone => "gone",
             Self::Off => "off",
             Self::Paused => "paused",

@@ -2,9 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use outrider_proto::model::OmittedDisk;
+
 use super::*;
+use crate::schedule::calendar::Schedule;
+use crate::state::groups::change::{Edit, GroupChange, Only, Pause};
 use crate::state::groups::{NewGroup, Policy};
+use crate::state::jobs::Report;
+use crate::state::points::Point;
+use crate::state::proofs::tests::{attempt, test_restore};
 use crate::state::tests::{World, sighting};
+use crate::state::verified::{Check, Level};
 use crate::state::vms::Sighting;
 use crate::state::{Change, Command, Outcome};
 
@@ -45,18 +53,189 @@ fn conditions(w: &World, vms: &[&VmKey]) -> Vec<Condition> {
     vms.iter().map(|vm| seen(w, vm).condition).collect()
 }
 
-#[test]
-fn disks_that_the_newest_point_leaves_out_are_mentioned() {
+fn verdict(w: &World, vm: &VmKey) -> (Condition, Vec<Code>) {
+    let found = seen(w, vm);
+    (found.condition, found.alarms().map(|(code, ..)| code).collect())
+}
+
+fn edit(w: &mut World, id: GroupId, edit: Edit) {
+    let change = GroupChange::Edit { id, edit: Box::new(edit) };
+    assert_eq!(w.apply(Change::Group(Box::new(change))), Outcome::Group(id));
+}
+
+/// A VM that has just been backed up, in a daily group that takes it by its name.
+fn protected() -> (World, VmKey, GroupId) {
     let mut w = World::new();
+    w.now = 100 * DAY;
+    w.apply(Change::RaiseLevel { level: crate::raft::levels::LEVEL });
     let vm = w.vm(1, "hv1");
-    group(&mut w, "daily", &[&vm], DAY);
+    let id = group(&mut w, "daily", &[], DAY);
+    edit(&mut w, id, Edit { patterns: Some(vec!["vm*".into()]), ..Edit::default() });
     back_up(&mut w, &vm);
-    assert_eq!(seen(&w, &vm).why, "");
-    let mut point = w.state.history(&vm)[0].clone();
-    point.omitted = vec![outrider_proto::model::OmittedDisk::new("0/1", "q.vhdx", "it is shared")];
+    assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
+    (w, vm, id)
+}
+
+fn change_point(w: &mut World, vm: &VmKey, change: impl FnOnce(&mut Point)) -> Point {
+    let mut point = w.state.history(vm)[0].clone();
+    change(&mut point);
     w.state.points = State::default().points;
-    w.state.points.insert(point.id, point);
+    w.state.points.insert(point.id, point.clone());
+    point
+}
+
+#[test]
+fn a_point_that_lacks_a_disk_or_the_vm_does_not_protect_even_if_the_group_accepts_it() {
+    let (mut w, vm, id) = protected();
+    let firmware = OmittedDisk::new("f", "OVMF.fd", "it is the firmware's memory and not a disk");
+    change_point(&mut w, &vm, |point| point.omitted = vec![firmware]);
+    assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
+
+    let shared = OmittedDisk::new("0/1", "q.vhdx", "it is shared");
+    let point = change_point(&mut w, &vm, |point| point.omitted.push(shared));
+    assert_eq!(verdict(&w, &vm), (Condition::Incomplete, vec![Code::BackupIncomplete]));
     assert_eq!(seen(&w, &vm).why, "is backed up without 1 of its disks");
+    assert_eq!(flaws::obstacles(&w.state, &point, &[]), [""; 0]);
+    assert_eq!(flaws::warnings(&w.state, &point).len(), 1);
+
+    let point = change_point(&mut w, &vm, |point| point.disks_only = "libvirt".into());
+    assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![Code::BackupIncomplete]));
+    assert!(flaws::obstacles(&w.state, &point, &[])[0].contains("outrider export --point"));
+
+    let policy = Policy { every_ms: DAY, accept_incomplete: true, ..Policy::default() };
+    edit(&mut w, id, Edit { own_policy: Some((vm.clone(), Some(policy))), ..Edit::default() });
+    assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![]));
+}
+
+#[test]
+fn no_vm_is_protected_while_all_replicas_of_some_data_are_offline() {
+    let (w, vm, _) = protected();
+    assert_eq!(flaws::storage_outage(&w.state, |node| node == "s2"), [""; 0]);
+    let outage = flaws::storage_outage(&w.state, |_| false);
+    let overview = Overview::new(&w.state, &outage, w.now);
+    assert_eq!(overview.vms[&vm].condition, Condition::Unavailable);
+    let summary = Summary { vms: 1, protected: 0, without_point: 0, severity: Severity::Critical };
+    assert_eq!(Summary::of(overview.vms.values()), summary);
+    let obstacles = flaws::obstacles(&w.state, w.state.history(&vm)[0], &outage);
+    assert!(obstacles[0].contains("start s1, s2, s3"), "{obstacles:?}");
+}
+
+#[test]
+fn a_failed_test_counts_until_one_passes_whatever_else_happens() {
+    let (mut w, vm, _) = protected();
+    let point = w.state.history(&vm)[0].id;
+    let test = |w: &mut World, data_safe| {
+        let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
+        attempt(w, job, Report { data_safe, host_clean: true, ..Report::default() }, None);
+    };
+    let failed = (Condition::TestFailed, vec![Code::ProofFailed]);
+    test(&mut w, false);
+    assert_eq!(verdict(&w, &vm), failed, "the group schedules no tests");
+    back_up(&mut w, &vm);
+    assert_eq!(verdict(&w, &vm), failed, "a new backup proves nothing");
+    let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
+    w.apply(Change::Cancel { job, by: "op".into() });
+    assert_eq!(verdict(&w, &vm), failed, "nor does a cancelled test");
+    fail(&mut w, &vm);
+    assert_eq!(
+        verdict(&w, &vm),
+        (Condition::Failing, vec![Code::BackupFailing, Code::ProofFailed])
+    );
+    back_up(&mut w, &vm);
+    test(&mut w, true);
+    assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
+
+    let point = w.state.latest(&vm).expect("a point").id;
+    let checks = [
+        (Level::Content, "a chunk is missing", Condition::TestFailed),
+        (Level::Presence, "", Condition::TestFailed),
+        (Level::Content, "", Condition::Protected),
+    ];
+    for (level, failure, condition) in checks {
+        let check = Check { at_ms: w.now, took_ms: 1, by: "op".into(), failure: failure.into() };
+        w.apply(Change::Verified { point, level, check });
+        assert_eq!(seen(&w, &vm).condition, condition, "{level:?} {failure}");
+    }
+}
+
+#[test]
+fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
+    type Stop = fn(&mut World, &VmKey, GroupId);
+    let stops: [(Condition, Stop); 3] = [
+        (Condition::Paused, |w, _, id| {
+            edit(w, id, Edit { pause: Some(Pause::Begin { by: "ann".into() }), ..Edit::default() });
+        }),
+        (Condition::Gone, |w, vm, _| {
+            assert_eq!(w.apply(Change::VmGone { vm: vm.clone() }), Outcome::Done)
+        }),
+        (Condition::Off, |w, vm, _| {
+            w.state.hosts.get_mut("hv1").expect("a host").hypervisor = "qemu".into();
+            w.apply(Change::VmGone { vm: vm.clone() });
+        }),
+    ];
+    for (condition, stop) in stops {
+        let (mut w, vm, id) = protected();
+        stop(&mut w, &vm, id);
+        w.now += 3 * DAY;
+        assert_eq!(verdict(&w, &vm), (condition, vec![]));
+        w.now += 7 * HOUR;
+        assert_eq!(verdict(&w, &vm), (condition, vec![Code::BackupStopped]));
+        let successor = w.vm(2, "hv2");
+        w.apply(Change::VmSeen(Box::new(sighting(&successor, "vm1"))));
+        assert_eq!(seen(&w, &vm).alarm.is_some(), condition == Condition::Paused, "{condition:?}");
+    }
+}
+
+#[test]
+fn a_vm_that_drops_out_by_itself_is_an_alarm_and_one_that_an_edit_excludes_is_not() {
+    let (mut w, vm, id) = protected();
+    let rename = |w: &mut World, name| w.apply(Change::VmSeen(Box::new(sighting(&vm, name))));
+    let (dropped, excluded) =
+        ((Condition::Ungrouped, vec![Code::BackupMissing]), (Condition::Ungrouped, vec![]));
+    rename(&mut w, "erp");
+    w.state = serde_json::from_slice(&serde_json::to_vec(&w.state).expect("JSON")).expect("read");
+    assert_eq!(verdict(&w, &vm), dropped);
+    rename(&mut w, "vm1");
+    assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
+
+    let on = |host: &str| {
+        let only = Only { hosts: vec![host.to_owned()], ..Only::default() };
+        Edit { only: Some(only), ..Edit::default() }
+    };
+    edit(&mut w, id, on("hv2"));
+    assert_eq!(verdict(&w, &vm), excluded);
+    edit(&mut w, id, on("hv1"));
+    w.place(&vm, "hv2");
+    assert_eq!(verdict(&w, &vm), dropped, "it migrated");
+
+    let rest = group(&mut w, "rest", &[], 0);
+    edit(&mut w, rest, Edit { patterns: Some(vec!["*".into()]), ..Edit::default() });
+    assert_eq!(verdict(&w, &vm), (Condition::OnDemand, vec![Code::BackupMissing]));
+    edit(&mut w, id, Edit { remove: [vm.clone()].into(), ..Edit::default() });
+    assert_eq!(verdict(&w, &vm), (Condition::OnDemand, vec![]), "an operator has confirmed it");
+}
+
+#[test]
+fn a_schedule_that_starts_anew_all_the_time_does_not_hide_an_old_point() {
+    let (mut w, vm, id) = protected();
+    for (passed, condition) in [(DAY, Condition::Protected), (7 * HOUR, Condition::Late)] {
+        w.now += passed;
+        let group = w.state.groups.get_mut(&id).expect("the group");
+        let rules = vec!["every 24h".to_owned()];
+        group.schedule = Some(Schedule { rules, from_ms: w.now - MINUTE, ..Schedule::default() });
+        group.next_run_ms = Some(w.now - MINUTE + DAY);
+        assert_eq!(seen(&w, &vm).condition, condition);
+    }
+}
+
+#[test]
+fn a_vm_whose_first_backup_is_under_way_is_not_told_to_start_one() {
+    let (mut w, ..) = protected();
+    let new = w.vm(2, "hv1");
+    assert_eq!(seen(&w, &new).severity(), Severity::Warning, "no run was due yet");
+    let (job, _) = w.leased(&new, "hv1");
+    let found = seen(&w, &new);
+    assert!(found.why.ends_with("under way") && found.next.contains(&job.to_string()), "{found:?}");
 }
 
 #[test]

@@ -129,6 +129,7 @@ impl State {
         }
         self.take_vms(id, &group.vms);
         self.groups.insert(id, group);
+        self.prune_dropouts();
         Outcome::Group(id)
     }
 
@@ -144,6 +145,7 @@ impl State {
         let domain = edit.keys.map(|keys| self.add_domain(keys));
         let Some(group) = self.groups.get_mut(&id) else { return Refusal::UnknownGroup(id).into() };
         group.vms.retain(|vm| !edit.remove.contains(vm));
+        group.dropouts.retain(|vm, _| !edit.remove.contains(vm));
         group.vms.extend(edit.add);
         set(&mut group.name, edit.name);
         set(&mut group.patterns, edit.patterns);
@@ -177,6 +179,7 @@ impl State {
             }
             None => {}
         }
+        self.prune_dropouts();
         Outcome::Group(id)
     }
 

@@ -3,7 +3,7 @@
 import { ask } from "../api.js";
 import { statistics, withStatistics } from "../charts.js";
 import { h } from "../dom.js";
-import { duration, moment } from "../format.js";
+import { duration, zoned } from "../format.js";
 import { PERIODS, action, badge, confirm, empty, may, prose, restoreLink, table, vmName, when } from "../parts.js";
 import { t, word } from "../texts.js";
 
@@ -159,22 +159,22 @@ export const group = {
             ),
           more,
         ),
-        h("div", { class: "side" }, h("section", null, h("h2", null, t("nextRuns")), runList(runs))),
+        h("div", { class: "side" }, h("section", null, h("h2", null, t("nextRuns")), runList(runs, shown.zone))),
       ),
       statistics(data),
     ];
   },
 };
 
-/** The next runs, with the kind where it is not the usual one. */
-export function runList(runs) {
+/** The next runs in the group's time zone, with the kind where it is not the usual one. */
+export function runList(runs, zone) {
   if (runs.length === 0) return h("p", { class: "quiet" }, t("noRuns"));
   const kind = (run) => (run.kind === "incremental" ? null : h("span", { class: "quiet" }, ` ${run.kind}`));
-  return h("ul", { class: "plain" }, runs.slice(0, LISTED).map((run) => h("li", null, moment(run.at_unix_ms), kind(run))));
+  return h("ul", { class: "plain" }, runs.slice(0, LISTED).map((run) => h("li", null, zoned(run.at_unix_ms, zone), kind(run))));
 }
 
 /** What a group with other settings would be: members, moves, runs, and what retention would remove. */
-export function effect({ members, total, moved, runs, retention }) {
+export function effect({ members, total, moved, runs, zone, retention }) {
   const leaves = moved.filter((vm) => !vm.joins);
   const joins = moved.filter((vm) => vm.joins);
   return [
@@ -184,7 +184,7 @@ export function effect({ members, total, moved, runs, retention }) {
     joins.length > 0 && h("ul", null, joins.slice(0, LISTED).map((vm) => h("li", null, t("takenFrom", { vm: vm.name, group: vm.from })))),
     leaves.length > 0 && h("ul", null, leaves.slice(0, LISTED).map((vm) => h("li", null, vm.to ? t("goesTo", { vm: vm.name, group: vm.to }) : badge("warn", t("leftAlone", { vm: vm.name }))))),
     h("h3", null, t("nextRuns")),
-    runList(runs),
+    runList(runs, zone),
     h("h3", null, t("points")),
     retention.points === 0 ? h("p", { class: "quiet" }, t("noPoints")) : h("p", null, retention.expire > 0 ? badge("warn", t("wouldExpire", { n: retention.expire, of: retention.points })) : t("wouldKeep", { n: retention.points })),
   ];

@@ -67,7 +67,7 @@ export const jobs = {
         table(
           [
             { title: t("vm"), main: true, cell: (job) => h("a", { href: `#/jobs/${job.job_id}`, class: "name" }, job.vm_name) },
-            { title: t("kind"), cell: (job) => [word("kind", job.kind), job.backup_kind && `, ${job.backup_kind}`] },
+            { title: t("kind"), cell: (job) => [word("kind", job.kind), job.backup_kind && `, ${job.point_kind || job.backup_kind}`] },
             { title: t("state"), cell: jobState },
             { title: t("progress"), text: true, cell: jobProgress },
             { title: t("host"), cell: (job) => hosts(job) },
@@ -91,7 +91,7 @@ function hosts(job) {
 
 function restored(job) {
   if (!job.restored_vm || isOpen(job) || !job.state.startsWith("completed")) return null;
-  return h("div", { class: "notice" }, h("p", null, t("restoredAs"), " ", h("a", { href: vmPage(job.restored_vm) }, `${job.vm_name} · ${job.host}`)), id(job.restored_vm));
+  return h("div", { class: "notice" }, h("p", null, t("restoredAs"), " ", h("a", { href: vmPage(job.restored_vm) }, `${job.target_name || job.vm_name} · ${job.host}`)), id(job.restored_vm));
 }
 
 export const job = {

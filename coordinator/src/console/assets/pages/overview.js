@@ -6,23 +6,18 @@ import { bytes } from "../format.js";
 import { backUp, badge, condition, empty, isOpen, jobProgress, jobState, prose, restoreLink, severity, table, vmName, vmPage, when } from "../parts.js";
 import { t, word } from "../texts.js";
 
-function answer({ total, counts, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
-  const of = (level) =>
-    Object.entries(counts).reduce((sum, [name, count]) => sum + (severity(name) === level ? count : 0), 0);
-  const [bad, open] = [of("bad"), of("warn")];
-  const safe = of("good");
+function answer({ counts, at_risk: open, severity: worst, without_point: bare, newest_point_unix_ms: newest, storage_unreadable: unreadable }) {
+  const safe = counts.protected;
   const sentence = () => {
     if (unreadable) return ["bad", t("storageUnreadable")];
-    if (bad) return ["bad", t("someUnsafe", { bad, n: total })];
-    if (open) return ["warn", t("someOpen", { n: open })];
     // Without a schedule nothing says how old a recovery point may be.
-    if (safe === 0) return ["plain", t("noneScheduled")];
-    if (safe < total) return ["good", t("scheduledSafe", { n: safe })];
-    return ["good", total === 1 ? t("oneSafe") : t("allSafe", { n: total })];
+    if (safe === 0 && open === counts["on-demand"]) return ["plain", t("noneScheduled")];
+    if (open) return [severity({ condition_severity: worst }), t("someUnsafe", { bad: open, n: open + safe })];
+    return ["good", safe === 1 ? t("oneSafe") : t("allSafe", { n: safe })];
   };
   const [level, text] = sentence();
   const proof = newest ? [" ", t("newestPoint", { time: "" }).replace(/[.。]\s*$/, ""), when(newest)] : null;
-  return h("div", { class: `answer ${level}` }, h("h1", null, badge(level, text)), h("p", { class: "quiet" }, proof));
+  return h("div", { class: `answer ${level}` }, h("h1", null, badge(level, text)), h("p", { class: "quiet" }, bare > 0 && t("withoutPoint", { n: bare }), proof));
 }
 
 function reason(vm) {
@@ -55,7 +50,7 @@ export function roomLine({ room }) {
   const days = room.days_until_full;
   return [
     h("p", null, days === null ? t(room.steady ? "notFilling" : "noPace") : badge(roomLevel(days), t("daysLeft", { n: days }))),
-    h("p", { class: "quiet" }, `${t("stored", { bytes: bytes(room.stored_bytes) })} · ${t("free", { bytes: bytes(room.free_bytes) })}`),
+    h("p", { class: "quiet" }, t("stored", { bytes: bytes(room.stored_bytes) }), Number.isFinite(room.usable_bytes) && ` · ${t("usable", { bytes: bytes(room.usable_bytes) })}`),
   ];
 }
 
@@ -64,7 +59,7 @@ function protectedList({ protected: vms = [], counts }) {
   const columns = [
     { title: t("vm"), main: true, cell: (vm) => vmName(vm.vm, vm.name) },
     { title: t("newest"), cell: (vm) => when(vm.last_point_unix_ms) },
-    { title: t("proof"), cell: (vm) => (vm.proof?.result === "failed" ? badge("bad", t("proofFailedNow")) : when(vm.proof?.proven_unix_ms)) },
+    { title: t("proof"), cell: (vm) => when(vm.proof?.proven_unix_ms) },
     { title: "", cell: (vm) => restoreLink(vm.vm) },
   ];
   const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
@@ -99,8 +94,8 @@ export const overview = {
         h("div", { class: "why" }, reason(vm)),
         h("div", { class: "buttons" }, vm.points ? restoreLink(vm.vm) : null, ["gone", "off"].includes(vm.condition) ? null : backUp(vm.vm)),
       );
-    const urgent = data.vms.filter((vm) => severity(vm.condition) !== "plain");
-    const others = data.vms.filter((vm) => severity(vm.condition) === "plain");
+    const urgent = data.vms.filter((vm) => severity(vm) !== "plain");
+    const others = data.vms.filter((vm) => severity(vm) === "plain");
     const list = (title, vms) => vms.length > 0 && [h("h2", null, t(title)), h("ul", { class: "vms" }, vms.map(row))];
     const more = data.at_risk > data.vms.length;
     const running = data.jobs.filter((job) => isOpen(job));

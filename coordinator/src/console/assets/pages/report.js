@@ -10,21 +10,25 @@ import { t } from "../texts.js";
 const PERIODS = [7, 30, 90];
 const DAY = 86400000;
 
-function verdict({ scheduled, throughout, total }) {
+function verdict({ scheduled, throughout, since_first_backup: newer = 0, total }) {
   if (total === 0) return ["plain", t("noVms")];
   if (scheduled === 0) return ["warn", t("noneScheduled")];
-  if (throughout === scheduled) return ["good", t("allThroughout", { n: scheduled })];
-  return ["bad", t("someGaps", { bad: scheduled - throughout, n: scheduled })];
+  const bad = scheduled - throughout - newer;
+  if (bad > 0) return ["bad", t("someGaps", { bad, n: scheduled })];
+  if (newer > 0) return ["plain", t("someNewer", { newer, n: scheduled })];
+  return [scheduled === total ? "good" : "plain", t("allThroughout", { n: scheduled })];
 }
 
 function chart(days) {
   const [good, bad] = ["succeeded", "failed"].map((name) => days.reduce((sum, one) => sum + one[name], 0));
-  return bars(days.map((one) => ({ ...one, period: day(one.unix_ms + DAY / 2) })), t("runsInAll", { good, bad }));
+  return bars(days.map((one) => ({ ...one, period: new Date(one.unix_ms).toISOString().slice(0, 10) })), t("runsInAll", { good, bad }));
 }
 
 function kept(vm) {
   if (vm.throughout === null) return badge("plain", t("notScheduled"));
-  return badge(vm.throughout ? "good" : "bad", vm.throughout ? t("throughout") : t("gapOf", { time: duration(vm.longest_gap_ms) }));
+  if (vm.throughout) return badge("good", t("throughout"));
+  if (vm.protected_since_unix_ms) return badge("plain", t("protectedSince", { time: moment(vm.protected_since_unix_ms) }));
+  return badge("bad", vm.had_gap ? t("gapOf", { time: duration(vm.longest_gap_ms) }) : t("notProtectedNow"));
 }
 
 function proven(vm) {

@@ -73,7 +73,7 @@ export const storage = {
             { title: "Hypervisor", cell: (host) => host.hypervisor },
             { title: t("vms"), number: true, cell: (host) => host.vms },
             { title: t("jobs"), number: true, cell: (host) => host.jobs },
-            { title: t("lastHeard"), cell: (host) => when(host.last_heard_unix_ms) },
+            { title: t("lastHeard"), cell: (host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("notHeard")) },
           ],
           hosts,
           { label: t("hosts"), row: (host) => ({ "data-key": host.name }) },

@@ -9,7 +9,7 @@ import { backUp, badge, condition, empty, filesLink, id, isOpen, jobProgress, jo
 import { language, t, word } from "../texts.js";
 
 const ROWS = 100;
-const CONDITIONS = ["failing", "never-backed-up", "damaged", "late", "gone", "off", "paused", "no-group", "on-demand", "copy", "protected"];
+const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "test-failed", "late", "disks-only", "incomplete", "gone", "off", "paused", "no-group", "on-demand", "copy", "protected"];
 
 let typing;
 
