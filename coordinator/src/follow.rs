@@ -321,6 +321,10 @@ impl Follow {
         facts.traits.images = match known {
             _ if state.members.level < levels::IMAGES => Images::default(),
             Some(vm) if images.is_empty() => vm.traits.images.clone(),
+            // After an upgrade, only the host that has the VM can say which images are its own.
+            Some(vm) if vm.traits.images.is_empty() && is_held_elsewhere(vm, host) => {
+                Images::default()
+            }
             _ if images.is_empty() => Images::default(),
             _ => Images { host: host.to_owned(), ..images },
         };
@@ -579,6 +583,10 @@ impl Follow {
 /// not.
 fn is_defined(facts: &Sighting, host: &str, state: &State) -> bool {
     facts.state == "off" && state.hosts.get(host).is_some_and(|host| host.hypervisor == "qemu")
+}
+
+fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {
+    vm.gone_since_ms.is_none() && vm.host.as_deref().is_some_and(|holder| holder != host)
 }
 
 /// Whether the host runs a copy of the VM, which does not take its place.

@@ -247,11 +247,12 @@ impl Clones {
         let runs_elsewhere = self.reports.get(key).into_iter().flatten().any(|(other, report)| {
             other != host && report.stand_in.is_none() && !silent.contains(other)
         });
-        let snapshot_or_commit =
-            overlap(&now.backing, &known.top) || overlap(&now.top, &known.backing);
+        // On another host, an overlay is a linked clone, unless the VM's host has failed.
+        let snapshot_or_commit = (on_same_host || vm.gone_since_ms.is_none())
+            && (overlap(&now.backing, &known.top) || overlap(&now.top, &known.backing));
         let moved = on_same_host && instance.hints.previous_missing;
         let explained =
-            || has_its_name && (snapshot_or_commit || moved) || was_restored(key, host, state);
+            || has_its_name && (snapshot_or_commit || moved) || was_restored(host, instance, state);
         (runs_elsewhere || !explained()).then_some(vm)
     }
 
@@ -280,26 +281,34 @@ fn is_same_process(host: &str, now: &Images, known: &Images) -> bool {
     known.host == host && !known.process.is_empty() && known.process == now.process
 }
 
-/// Whether the VM was restored with its UUID on this host, and has not been backed up since.
-fn was_restored(key: &VmKey, host: &str, state: &State) -> bool {
+/// Whether the VM was restored with its UUID on this host, and has not been backed up since. A clone
+/// that ran there before the restore is not its result.
+fn was_restored(host: &str, instance: &Instance, state: &State) -> bool {
+    let key = &instance.facts.vm;
     let backed_up_ms = state.points.of(key).map(|point| point.committed_ms).max().unwrap_or(0);
+    let seen_ms = state.vms.get(&stand_in(host, instance)).map_or(u64::MAX, |vm| vm.first_seen_ms);
     let restores_it = |job: &Job| {
         let Work::Restore(restore) = &job.work else { return false };
         let is_running = job.vm == *key && job.lease().is_some() && restore.keep_guid;
         (is_running || job.restored_vm.as_ref() == Some(key)) && restore.test.is_none()
     };
-    let mut jobs = state.jobs.iter().filter(|job| job.created_ms >= backed_up_ms);
+    let mut jobs =
+        state.jobs.iter().filter(|job| (backed_up_ms..=seen_ms).contains(&job.created_ms));
     jobs.any(|job| restores_it(job) && job.attempts.last().is_some_and(|last| last.host == host))
+}
+
+/// The key under which an instance is shown if it is a clone.
+fn stand_in(host: &str, instance: &Instance) -> VmKey {
+    let (key, paths) = (&instance.facts.vm, instance.facts.traits.images.paths());
+    let hash = blake3::hash(format!("{key}\0{host}\0{}", paths.join("\0")).as_bytes());
+    VmKey { guid: VmGuid::from_bytes(std::array::from_fn(|i| hash.as_bytes()[i])), ..key.clone() }
 }
 
 /// The instance under an id of its own, as a VM that cannot be backed up.
 fn as_clone(host: &str, instance: &Instance, original: &Vm) -> Instance {
-    let key = &instance.facts.vm;
-    let paths = instance.facts.traits.images.paths();
-    let hash = blake3::hash(format!("{key}\0{host}\0{}", paths.join("\0")).as_bytes());
-    let guid = VmGuid::from_bytes(std::array::from_fn(|i| hash.as_bytes()[i]));
+    let (key, paths) = (&instance.facts.vm, instance.facts.traits.images.paths());
     let mut clone = instance.clone();
-    clone.facts.vm.guid = guid;
+    clone.facts.vm = stand_in(host, instance);
     clone.facts.is_copy = true;
     clone.facts.traits.images.clone_of = Some(key.guid);
     clone.facts.held_back = format!(

@@ -1,7 +1,10 @@
 //! Rule F18.
 
+use outrider_proto::ids::ChunkId;
+
 use super::*;
 use crate::state::images::Image;
+use crate::state::jobs::{Restore, Work};
 
 /// An instance of VM 1 whose backing chain has these inodes, top first.
 fn with_images(inodes: &[u64], process: &str) -> Instance {
@@ -87,7 +90,7 @@ fn f18_other_images_are_those_of_a_clone_unless_something_explains_them() {
             changed(&[10], |i| i.facts.traits.images.top[0].path = "/x".into()),
             false,
         ),
-        ("snapshot while off", "hv2", with_images(&[11, 10, 1], "second"), false),
+        ("snapshot while off", "hv1", with_images(&[11, 10, 1], "second"), false),
         ("commit while off", "hv1", with_images(&[1], "second"), false),
         ("block copy", "hv1", with_images(&[20], "first"), false),
         ("file replaced", "hv1", same_path.clone(), false),
@@ -95,6 +98,7 @@ fn f18_other_images_are_those_of_a_clone_unless_something_explains_them() {
         ("copy on the same host", "hv1", with_images(&[20], "second"), true),
         ("copy at the same path of another host", "hv2", same_path, true),
         ("copy on a host that once had the VM", "hv2", missing, true),
+        ("linked clone on another host", "hv2", with_images(&[11, 10, 1], "second"), true),
         ("linked clone", "hv1", changed(&[11, 10, 1], |i| i.facts.name = "test".into()), true),
         ("clone that was migrated", "hv2", changed(&[20], |i| i.hints.arrived = true), true),
     ] {
@@ -136,4 +140,47 @@ fn f18_an_operator_can_give_a_clone_the_place_of_the_original() {
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
     l.seen("hv1", with_images(&[10, 1], "again"));
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 1), "the former original");
+}
+
+#[test]
+fn f18_a_failover_after_an_unreported_snapshot_moves_the_vm() {
+    let mut l = production();
+    l.seen("hv2", with_images(&[11, 10, 1], "second"));
+    assert_eq!(clones(&l).len(), 1, "the VM runs on hv1");
+    l.silent("hv1", true);
+    l.hear(Event::Review);
+    assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
+}
+
+#[test]
+fn f18_a_clone_whose_agent_is_upgraded_first_does_not_become_the_original() {
+    let mut l = Lead::new();
+    l.w.apply(Change::RaiseLevel { level: levels::LEVEL });
+    l.inventory("hv1", vec![alone(&key(1))]);
+    l.inventory("hv2", vec![with_images(&[20], "clone")]);
+    l.inventory("hv1", vec![with_images(&[10], "first")]);
+    l.gone("hv1", &key(1));
+    assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv1", 1)), 1));
+}
+
+#[test]
+fn f18_a_vm_that_is_restored_with_its_uuid_is_not_a_clone() {
+    let mut l = production();
+    let (job, epoch) = l.w.leased(&key(1), "hv1");
+    let crate::state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
+        panic!("it commits")
+    };
+    l.w.finish(job, epoch, true, None);
+    l.gone("hv1", &key(1));
+    l.seen("hv2", with_images(&[30], "clone"));
+    l.w.now += 1000;
+    let copy = Restore::copy(point, ChunkId([3; 32]), "hv2".into(), "vm".into());
+    let restore = Restore { keep_guid: true, ..copy };
+    let job = l.w.create(&key(1), Work::Restore(Box::new(restore))).expect("a job");
+    l.w.lease(job, "hv2");
+    l.hear(Event::Review);
+    assert_eq!(clones(&l).len(), 1, "it ran there before the restore");
+    l.gone("hv2", &key(1));
+    l.seen("hv2", with_images(&[20], "restored"));
+    assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
 }
