@@ -13,9 +13,7 @@ use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
 use outrider_files::walk::{Step, walk};
-use outrider_files::{
-    Cause, Choice, GuestSource, Place, PointDisk, RecordSource, Volumes, transfer,
-};
+use outrider_files::{Cause, Choice, GuestSource, PointDisk, RecordSource, Volumes, transfer};
 use outrider_node::store::{ChunkStore, StoreError};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::Manifest;
@@ -147,7 +145,7 @@ fn list(volumes: &Volumes, wanted: GuestPlace, most: usize) -> Result<Value, Fai
     Ok(json!({
         "disk": place.volume.disk, "volume": place.volume.name, "path": place.path(), "total": total,
         "entries": entries_json(&listing), "trouble": listing.trouble.as_ref().map(ToString::to_string),
-        "doubt": place.volume.doubt(),
+        "doubt": Some(place.doubts().join("; ")).filter(|doubts| !doubts.is_empty()),
     }))
 }
 
@@ -170,23 +168,21 @@ fn find(
         }
     };
     let (mut found, mut troubles, mut whole) = (Vec::new(), 0_u64, true);
-    for Place { volume, fs, found: start, .. } in &places {
-        let mut each = |names: &[Name], step: Step<'_>| {
+    for place in &places {
+        let mut each = |_: &[Name], step: Step<'_>| {
             if found.len() >= most || Instant::now() > until {
                 return Err(Ended);
             }
-            volume.renew();
             match step {
-                Step::Entry(entry) if pattern.fits(&entry.name) => {
-                    let path: Vec<Name> = start.names.iter().chain(names).cloned().collect();
-                    found.push(found_json(volume, &path, entry, &fs.stat(entry.id)));
+                Step::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
+                    found.push(found_json(volume, on_volume, entry, &fs.stat(entry.id)));
                 }
-                Step::Entry(_) => {}
+                Step::Entry { .. } | Step::Note(_) => {}
                 Step::Trouble(_) => troubles += 1,
             }
             Ok(())
         };
-        whole &= walk(*fs, start.id, &mut each).is_ok();
+        whole &= walk(place, &mut each).is_ok();
     }
     Ok(json!({ "found": found, "whole": whole, "troubles": troubles }))
 }
@@ -194,7 +190,7 @@ fn find(
 fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result<(), Failure> {
     let path = wanted.path.as_deref().unwrap_or("/");
     let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
-    let name = place.found.names.last().map_or_else(
+    let name = place.names().last().map_or_else(
         || format!("disk {} volume {}", place.volume.disk, place.volume.name),
         ToString::to_string,
     );

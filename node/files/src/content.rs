@@ -5,7 +5,7 @@
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use outrider_disk::guest::{FileId, FileSystem, GuestError, Name, Stat};
+use outrider_disk::guest::{FileId, FileKind, FileSystem, GuestError, Name, Stat};
 use outrider_disk::{ByteRange, RangeSet};
 
 use crate::error::{ContentError, FilesError};
@@ -56,6 +56,12 @@ impl<'a> Content<'a> {
             if extents.iter().any(|e| volume.left_out().overlaps(e.disk.start, e.disk.len)) {
                 return Err(FilesError::LeftOut { path: path_of(names) });
             }
+        }
+        // A directory's index may be out of date about the kind of a file.
+        if stat.kind != FileKind::File {
+            return Err(
+                volume.error(GuestError::NotAFile { path: path_of(names), kind: stat.kind.text() })
+            );
         }
         if let Some(reason) = &stat.unreadable {
             let detail = reason.clone();

@@ -90,6 +90,14 @@ pub enum FilesError {
         /// Descriptions of these volumes.
         volumes: Vec<String>,
     },
+    /// The path is below a mount point whose device cannot be found or read.
+    #[error("{path} cannot be read: {mount}")]
+    Mount {
+        /// The path.
+        path: String,
+        /// What is mounted where, and why it cannot be read.
+        mount: String,
+    },
     /// The backup omitted the file's content.
     #[error(
         "{path} is a page or swap file whose content the group's policy leaves out of backups: there is nothing to read"

@@ -1,115 +1,358 @@
-//! Finds the mount points of a Linux guest's volumes in its `/etc/fstab`. Entries with device names
-//! that depend on the kernel's detection order are ignored.
+//! The directory tree of a Linux guest, put together from its volumes as the guest mounts them.
+//!
+//! A mount hides what the volume beneath has in its place. So where the mounted device is not
+//! found, the path is refused: the hidden files are usually an old copy.
+//!
+//! | file | idea |
+//! | --- | --- |
+//! | `table` | reads `/etc/fstab` and mount units |
+//! | `device` | finds the volume of a device |
 
-use outrider_disk::guest::Name;
+mod device;
+mod table;
 
-use crate::volumes::{Place, Volume};
+use std::collections::BTreeMap;
+use std::ops::Bound;
 
-/// Maximum size in bytes of an `/etc/fstab` that is read.
-const MAX_FSTAB: u64 = 256 << 10;
+use outrider_disk::guest::resolve::{Found, MAX_LINKS};
+use outrider_disk::guest::{FileKind, GuestError, Name, path};
 
-/// Mount points, each with the index of its volume, sorted from the longest path. Empty if there is
-/// no `fstab`, or more than one.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mounts(Vec<(Vec<Vec<u8>>, usize)>);
+use crate::error::FilesError;
+use crate::volumes::{Place, Volume, path_of};
+use device::Device;
+use table::MountEntry;
+
+/// The mounts of one Linux installation.
+#[derive(Debug)]
+pub(crate) struct Mounts {
+    /// Index of the volume at `/`.
+    pub(crate) root: usize,
+    /// By the mount point, with its links resolved.
+    points: BTreeMap<Vec<Name>, Mount>,
+    /// Why the guest's table of mounts could not be read.
+    unreadable: Option<String>,
+}
+
+/// What is mounted on a directory.
+#[derive(Debug, Clone)]
+pub(crate) struct Mount {
+    device: String,
+    pub(crate) source: MountSource,
+    /// Whether nothing on the volume confirms that it is the device.
+    is_inferred: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum MountSource {
+    Volume(Node),
+    /// Nothing that a backup of the disks would hold in this place, with the reason.
+    NotOnDisk(String),
+    /// Data that cannot be found or read, with the reason.
+    Unknown(String),
+}
+
+/// A file of the volume with this index.
+type Node = (usize, Found);
+
+/// A path of the guest in a tree of mounts.
+pub(crate) struct GuestPath<'a> {
+    pub(crate) volumes: &'a [Volume],
+    pub(crate) mounts: &'a Mounts,
+    pub(crate) names: Vec<Name>,
+}
+
+impl Mount {
+    /// "the guest mounts DEVICE on POINT", with the reason if that cannot be read.
+    pub(crate) fn describe(&self, point: &[Name]) -> String {
+        let device = Name::from(self.device.as_str());
+        let what = format!("the guest mounts {device} on {}", path_of(point));
+        match &self.source {
+            MountSource::Volume(_) => what,
+            MountSource::NotOnDisk(why) | MountSource::Unknown(why) => format!("{what}: {why}"),
+        }
+    }
+}
 
 impl Mounts {
-    pub(crate) fn read(volumes: &[Volume]) -> Self {
-        let tables =
-            volumes.iter().enumerate().filter_map(|(at, volume)| Some((at, fstab(volume)?)));
-        let tables: Vec<(usize, Vec<u8>)> = tables.collect();
-        let [(root, table)] = &tables[..] else { return Self::default() };
-        let mut mounts = vec![(Vec::new(), *root)];
-        for (device, point) in entries(table) {
-            let volume = volumes.iter().position(|volume| is_device(volume, &device));
-            if let Some(volume) = volume.filter(|_| !point.is_empty()) {
-                mounts.push((point, volume));
+    /// The Linux installations on the volumes; usually one or none.
+    pub(crate) fn read(volumes: &[Volume]) -> Vec<Self> {
+        let tables = volumes.iter().enumerate().filter_map(|(at, v)| Some((at, table::read(v)?)));
+        let mut tables: Vec<_> = tables.collect();
+        // A copy of the root volume has an `fstab`, too. It names another volume as the root, or is
+        // mounted by the true one.
+        let named = |table: &Result<Vec<MountEntry>, String>, as_root: bool| -> Vec<usize> {
+            let entries = table.iter().flatten().filter(|entry| (entry.depth() == 0) == as_root);
+            let of =
+                |device: Device| (0..volumes.len()).filter(move |at| device.names(&volumes[*at]));
+            entries.map(Device::of).flat_map(of).collect()
+        };
+        retain_some(&mut tables, |(at, table)| {
+            let roots = named(table, true);
+            roots.is_empty() || roots.contains(at)
+        });
+        let mounted: Vec<usize> =
+            tables.iter().flat_map(|(_, table)| named(table, false)).collect();
+        retain_some(&mut tables, |(at, _)| !mounted.contains(at));
+        tables.into_iter().map(|(root, table)| Self::build(volumes, root, table)).collect()
+    }
+
+    fn build(volumes: &[Volume], root: usize, table: Result<Vec<MountEntry>, String>) -> Self {
+        let unreadable = table.as_ref().err().cloned();
+        let mut mounts = Self { root, points: BTreeMap::new(), unreadable };
+        let entries = table.unwrap_or_default();
+        let identified = device::identify(volumes, root, &entries);
+        let mut entries: Vec<_> = entries.iter().zip(identified).collect();
+        // Parents first; bind mounts last, since they refer to the others.
+        entries.sort_by_key(|(entry, _)| if entry.is_bind() { usize::MAX } else { entry.depth() });
+        for (entry, volume) in entries {
+            mounts.add(volumes, entry, volume);
+        }
+        mounts
+    }
+
+    fn add(&mut self, volumes: &[Volume], entry: &MountEntry, volume: Result<usize, String>) {
+        let (point, beneath) = self.resolve(volumes, &entry.point, true);
+        if point.is_empty() {
+            return;
+        }
+        let mut carried = Vec::new();
+        let mut source = if entry.is_bind() {
+            let (from, node) = self.resolve(volumes, entry.device.as_bytes(), true);
+            if entry.has_option("rbind") {
+                let below = self
+                    .below(&from)
+                    .map(|(at, mount)| ([&point[..], &at[from.len()..]].concat(), mount.clone()));
+                carried.extend(below);
+            }
+            match (node, self.covering(&from).map(|(_, mount)| &mount.source)) {
+                (Ok(node), _) => MountSource::Volume(node),
+                (Err(_), Some(source @ MountSource::NotOnDisk(_))) => source.clone(),
+                (Err(error), _) => MountSource::Unknown(error.to_string()),
+            }
+        } else if Device::of(entry) == Device::NotOnDisk {
+            MountSource::NotOnDisk(format!(
+                "that is not a volume of its disks (type {})",
+                Name::from(entry.kind.as_str())
+            ))
+        } else {
+            let root = volume
+                .and_then(|at| Ok((at, volumes[at].root().map_err(|e| e.to_string())?.found)));
+            root.map_or_else(MountSource::Unknown, MountSource::Volume)
+        };
+        if entry.is_manual() {
+            let has_files = beneath.is_ok_and(|(at, found)| {
+                volumes[at].file_system().is_ok_and(|fs| !path::readable(fs, found.id).0.is_empty())
+            });
+            if has_files {
+                let why = "only on request (noauto), and the directory has files of its own";
+                source = MountSource::Unknown(why.to_owned());
+            } else if let MountSource::Unknown(why) = source {
+                source = MountSource::NotOnDisk(format!("only on request (noauto), and {why}"));
             }
         }
-        mounts.sort_by_key(|(point, _)| std::cmp::Reverse(point.len()));
-        Self(mounts)
+        if let Some(other) = self.points.get(&point).filter(|other| other.device != entry.device) {
+            let is_same = matches!((&other.source, &source), (MountSource::Volume(a), MountSource::Volume(b)) if a == b);
+            if entry.is_manual() || is_same {
+                return;
+            }
+            source = MountSource::Unknown(format!(
+                "it also mounts {} there",
+                Name::from(other.device.as_str())
+            ));
+        }
+        let is_inferred = matches!(Device::of(entry), Device::Hardware { .. })
+            && !entry.is_bind()
+            && matches!(&source, MountSource::Volume((at, _)) if !device::was_mounted(&volumes[*at], entry));
+        self.points.insert(point, Mount { device: entry.device.clone(), source, is_inferred });
+        self.points.extend(carried);
     }
 
-    /// Finds a file by its path as the guest sees it.
-    pub(crate) fn locate<'v>(
-        &self,
-        volumes: &'v [Volume],
+    /// The mount on exactly this directory.
+    pub(crate) fn at(&self, names: &[Name]) -> Option<&Mount> {
+        self.points.get(names)
+    }
+
+    /// The mounts below a directory.
+    pub(crate) fn below<'a>(
+        &'a self,
+        names: &'a [Name],
+    ) -> impl Iterator<Item = (&'a [Name], &'a Mount)> {
+        let later = self.points.range::<[Name], _>((Bound::Excluded(names), Bound::Unbounded));
+        later
+            .map(|(point, mount)| (&point[..], mount))
+            .take_while(move |(point, _)| point.starts_with(names))
+    }
+
+    /// The innermost mount that holds a path. `None` for the root volume.
+    fn covering(&self, names: &[Name]) -> Option<(&[Name], &Mount)> {
+        let found =
+            (1..=names.len()).rev().find_map(|len| self.points.get_key_value(&names[..len]));
+        found.map(|(point, mount)| (&point[..], mount))
+    }
+
+    /// Finds a file by its path as the guest sees it. The inner error means that the path is not
+    /// below a mount point and the root volume lacks it, so another volume may be meant.
+    pub(crate) fn locate<'a>(
+        &'a self,
+        volumes: &'a [Volume],
         path: &[u8],
         follow: bool,
-    ) -> Option<Place<'v>> {
-        let parts = split(path);
-        let (point, volume) = self.0.iter().find(|(point, _)| parts.starts_with(point))?;
-        volumes.get(*volume)?.locate(&parts[point.len()..].join(&b'/'), follow).ok()
+    ) -> Result<Result<Place<'a>, FilesError>, FilesError> {
+        if let Some(why) = &self.unreadable {
+            let mount = format!("the guest's mounts on {} are unknown ({why})", volumes[self.root]);
+            return Err(FilesError::Mount { path: Name::from_bytes(path).to_string(), mount });
+        }
+        let (names, node) = self.resolve(volumes, path, follow);
+        match node {
+            Ok(node) => GuestPath { volumes, mounts: self, names }.place(&node).map(Ok),
+            Err(error) if self.covering(&names).is_none() => Ok(Err(error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Where the guest sees something else than a volume has at or below a path of its own.
+    pub(crate) fn notes_on(&self, volume: usize, names: &[Name]) -> Vec<String> {
+        let mut mounted = self.points.iter().filter_map(|(point, mount)| match &mount.source {
+            MountSource::Volume((at, found)) if *at == volume && found.names.is_empty() => {
+                Some(&point[..])
+            }
+            _ => None,
+        });
+        let Some(base) = (self.root == volume).then_some(&[][..]).or_else(|| mounted.next()) else {
+            return Vec::new();
+        };
+        let whole = [base, names].concat();
+        let above = self.covering(&whole).filter(|(point, _)| point.len() > base.len());
+        let below =
+            self.below(&whole).filter(|(_, m)| !matches!(m.source, MountSource::NotOnDisk(_)));
+        let note = |(point, mount): (&[Name], &Mount)| {
+            format!("{}; this volume has only the directory beneath it", mount.describe(point))
+        };
+        above.into_iter().chain(below).map(note).collect()
+    }
+
+    /// Resolves links and crosses mount points. Returns the path without links, also if it does not
+    /// exist. A mount is found even if a directory above it is missing or unreadable.
+    fn resolve(
+        &self,
+        volumes: &[Volume],
+        path: &[u8],
+        follow: bool,
+    ) -> (Vec<Name>, Result<Node, FilesError>) {
+        let root = match volumes[self.root].root() {
+            Ok(place) => (self.root, place.found),
+            Err(error) => return (Vec::new(), Err(error)),
+        };
+        // For the root and each name: the file, or the index of the error that hides it.
+        let mut nodes: Vec<Result<Node, usize>> = vec![Ok(root)];
+        let (mut names, mut errors, mut links) = (Vec::new(), Vec::new(), 0);
+        let mut parts = reversed_parts(path);
+        while let Some(name) = parts.pop() {
+            if name.as_bytes() == b".." {
+                names.pop();
+                nodes.truncate(names.len() + 1);
+                continue;
+            }
+            let parent = &nodes[names.len()];
+            names.push(name);
+            let step = match (self.at(&names), parent) {
+                (Some(Mount { source: MountSource::Volume(node), .. }), _) => {
+                    Ok((node.clone(), None))
+                }
+                (Some(mount), _) => Err(FilesError::Mount {
+                    path: Name::from_bytes(path).to_string(),
+                    mount: mount.describe(&names),
+                }),
+                (None, Ok(parent)) => {
+                    let volume = &volumes[parent.0];
+                    child(volume, parent, &names, path, follow || !parts.is_empty())
+                        .map_err(|e| volume.error(e))
+                }
+                (None, Err(error)) => {
+                    nodes.push(Err(*error));
+                    continue;
+                }
+            };
+            match step {
+                Ok((node, None)) => nodes.push(Ok(node)),
+                Ok(((volume, _), Some(_))) if links == MAX_LINKS => {
+                    let detail = format!("it goes through more than {MAX_LINKS} symbolic links");
+                    let error = GuestError::Unsupported { structure: "the path", detail };
+                    return (names, Err(volumes[volume].error(error)));
+                }
+                Ok((_, Some(target))) => {
+                    links += 1;
+                    names.truncate(if target.as_bytes().starts_with(b"/") {
+                        0
+                    } else {
+                        names.len() - 1
+                    });
+                    nodes.truncate(names.len() + 1);
+                    parts.extend(reversed_parts(target.as_bytes()));
+                }
+                Err(error) => {
+                    nodes.push(Err(errors.len()));
+                    errors.push(error);
+                }
+            }
+        }
+        let node = nodes.swap_remove(names.len()).map_err(|at| errors.swap_remove(at));
+        (names, node)
     }
 }
 
-fn split(path: &[u8]) -> Vec<Vec<u8>> {
-    let parts = path.split(|b| *b == b'/').filter(|part| !part.is_empty() && *part != b".");
-    parts.map(<[u8]>::to_vec).collect()
-}
-
-/// The `fstab` of a volume, if the volume is a guest's root.
-fn fstab(volume: &Volume) -> Option<Vec<u8>> {
-    let fs = volume.is_readable().then(|| volume.file_system().ok()).flatten()?;
-    let place = fs.case_sensitive().then(|| volume.locate(b"/etc/fstab", true).ok()).flatten()?;
-    let stat = place.stat().ok().filter(|stat| stat.size <= MAX_FSTAB)?;
-    place.content(&stat).ok()?.head().ok()
-}
-
-/// (device, components of the mount point) of each line.
-fn entries(table: &[u8]) -> impl Iterator<Item = (String, Vec<Vec<u8>>)> {
-    table.split(|b| *b == b'\n').filter_map(|line| {
-        let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
-        let device = fields.next().filter(|device| !device.starts_with(b"#"))?;
-        let point = fields.next().filter(|point| point.starts_with(b"/"))?;
-        Some((String::from_utf8_lossy(&unescaped(device)).into_owned(), split(&unescaped(point))))
-    })
-}
-
-/// Decodes `\040` and similar escapes, which stand for characters that would end a field.
-fn unescaped(field: &[u8]) -> Vec<u8> {
-    let (mut out, mut rest) = (Vec::with_capacity(field.len()), field);
-    while let Some((first, behind)) = rest.split_first() {
-        let octal = behind
-            .get(..3)
-            .filter(|_| *first == b'\\')
-            .and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        out.push(octal.unwrap_or(*first));
-        rest = if octal.is_some() { &behind[3..] } else { behind };
+impl<'a> GuestPath<'a> {
+    /// The place of a file that the guest sees at this path.
+    pub(crate) fn place(self, (volume, found): &Node) -> Result<Place<'a>, FilesError> {
+        let volumes = self.volumes;
+        let mut place = volumes[*volume].root()?;
+        place.found = found.clone();
+        let mount = self.mounts.covering(&self.names).filter(|(_, mount)| mount.is_inferred);
+        place.notes.extend(mount.map(|(point, mount)| {
+            format!(
+                "{}; this volume is taken for it, since no other one fits",
+                mount.describe(point)
+            )
+        }));
+        place.guest_path = Some(self);
+        Ok(place)
     }
-    out
 }
 
-fn is_device(volume: &Volume, device: &str) -> bool {
-    let facts = || {
-        let fs = volume.is_readable().then(|| volume.file_system().ok()).flatten()?;
-        Some(fs.facts())
+/// Looks up the last of `names` in its parent. Also returns its target if it is a link to follow.
+fn child(
+    volume: &Volume,
+    (at, parent): &Node,
+    names: &[Name],
+    wanted: &[u8],
+    follow: bool,
+) -> Result<(Node, Option<Name>), GuestError> {
+    let fs = volume.readable()?;
+    let (above, name) = (&names[..names.len() - 1], &names[names.len() - 1]);
+    if parent.kind != FileKind::Directory {
+        return Err(GuestError::NotADirectory { path: path_of(above), kind: parent.kind.text() });
+    }
+    let Some(entry) = path::child(fs, parent.id, name)? else {
+        return Err(path::missing(fs, wanted, path_of(above), parent.id)?);
     };
-    if let Some(id) = device.strip_prefix("UUID=") {
-        return facts().is_some_and(|f| f.id.eq_ignore_ascii_case(id.trim_matches('"')));
-    }
-    if let Some(label) = device.strip_prefix("LABEL=") {
-        return facts().is_some_and(|f| f.label == Name::from(label.trim_matches('"')));
-    }
-    if let Some(label) = device.strip_prefix("PARTLABEL=") {
-        return volume.label == label.trim_matches('"');
-    }
-    let Some((group, logical)) = volume.name.split_once('/') else { return false };
-    // Dashes within a name are doubled; the one between the two names is not.
-    let mapped = format!("/dev/mapper/{}-{}", group.replace('-', "--"), logical.replace('-', "--"));
-    device == mapped || device == format!("/dev/{group}/{logical}")
+    let target = match entry.kind {
+        FileKind::Symlink if follow => Some(fs.stat(entry.id)?.target.ok_or_else(|| {
+            GuestError::damaged("a symbolic link on the path", "its target is not readable")
+        })?),
+        _ => None,
+    };
+    let names = parent.names.iter().cloned().chain([entry.name]).collect();
+    Ok(((*at, Found { names, id: entry.id, kind: entry.kind }), target))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn reversed_parts(path: &[u8]) -> Vec<Name> {
+    let parts = path.rsplit(|b| *b == b'/').filter(|part| !matches!(*part, b"" | b"."));
+    parts.map(Name::from_bytes).collect()
+}
 
-    #[test]
-    fn a_table_is_read_as_mount_reads_it() {
-        let table = b"# <file system>\nUUID=1 / ext4 defaults 0 1\n\n /dev/vg/home  /home\\040of\\040all xfs\nswap none swap\n";
-        let found: Vec<(String, Vec<Vec<u8>>)> = entries(table).collect();
-        let home = vec![b"home of all".to_vec()];
-        assert_eq!(found, [("UUID=1".to_owned(), vec![]), ("/dev/vg/home".to_owned(), home)]);
-        assert_eq!(unescaped(br"a\\b\9"), br"a\\b\9");
+/// Like [`Vec::retain`], unless that would leave nothing.
+fn retain_some<T>(items: &mut Vec<T>, keep: impl Fn(&T) -> bool) {
+    if items.iter().any(&keep) {
+        items.retain(keep);
     }
 }

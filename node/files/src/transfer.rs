@@ -120,6 +120,8 @@ pub struct Report {
     pub streams: u64,
     /// The first changed names: the guest's path and the new name.
     pub renamed: Vec<(String, String)>,
+    /// The first remarks on mount points, as sentences.
+    pub mounts: Vec<String>,
     /// The first files that could not be transferred: the guest's path and the reason.
     pub problems: Vec<(String, String)>,
     /// Number of problems, including those that are not listed.
@@ -142,7 +144,8 @@ impl Report {
             ),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-        renamed.chain(counts.map(|(count, text)| format!("{count} {text}"))).collect()
+        let counts = counts.map(|(count, text)| format!("{count} {text}"));
+        self.mounts.iter().cloned().chain(renamed).chain(counts).collect()
     }
 
     fn problem(&mut self, names: &[Name], why: String) {
@@ -172,7 +175,7 @@ pub fn transfer(
     };
     let mut roots = HashSet::new();
     for place in places {
-        let root = place.found.names.last().map(|name| transfer.target.rules().apply(name).0);
+        let root = place.names().last().map(|name| transfer.target.rules().apply(name).0);
         let alone = places.len() == 1;
         if !alone && (root.is_none() || !roots.insert(root)) {
             return Err(format!(
@@ -209,7 +212,7 @@ struct Link {
 struct Item<'a> {
     volume: &'a Volume,
     fs: &'a dyn FileSystem,
-    /// Names from the volume's root.
+    /// The names of its path in the guest.
     names: &'a [Name],
     path: Vec<u8>,
     id: FileId,
@@ -217,31 +220,29 @@ struct Item<'a> {
 
 impl Transfer<'_> {
     fn place(&mut self, place: &Place<'_>) -> Result<(), String> {
-        let Place { volume, fs, found, .. } = place;
+        let (Place { volume, fs, found, .. }, names) = (place, place.names());
         // The parent directories of the place are not created.
-        let above = found.names.len().saturating_sub(1);
-        let whole =
-            |below: &[Name]| -> Vec<Name> { found.names.iter().chain(below).cloned().collect() };
-        if !found.names.is_empty() {
-            let (names, path) = (&found.names[..], self.path(&found.names, above));
+        let above = names.len().saturating_sub(1);
+        if !names.is_empty() {
+            let path = self.path(names, above);
             self.item(Item { volume, fs: *fs, names, path, id: found.id })?;
         }
         if found.kind != FileKind::Directory {
             return Ok(());
         }
-        walk(*fs, found.id, &mut |below, step| {
-            volume.renew();
-            let names = whole(below);
+        walk(place, &mut |names, step| {
             match step {
-                Step::Entry(entry) => {
-                    let path = self.path(&names, above);
-                    self.item(Item { volume, fs: *fs, names: &names, path, id: entry.id })
+                Step::Entry { volume, fs, entry, .. } => {
+                    let path = self.path(names, above);
+                    self.item(Item { volume, fs, names, path, id: entry.id })?;
                 }
-                Step::Trouble(error) => {
-                    self.report.problem(&names, error.to_string());
-                    Ok(())
+                Step::Trouble(why) => self.report.problem(names, why),
+                Step::Note(note) if self.report.mounts.len() < KEPT => {
+                    self.report.mounts.push(note)
                 }
+                Step::Note(_) => {}
             }
+            Ok(())
         })
     }
 
@@ -278,9 +279,21 @@ impl Transfer<'_> {
                 if self.took(item.names, made)?.is_some() {
                     self.report.directories += 1;
                 }
+                if let Some(why) = &stat.unreadable {
+                    self.report.problem(
+                        item.names,
+                        format!("entries of this folder may be missing: {why}"),
+                    );
+                }
             }
             FileKind::File => self.file(&item, &stat)?,
             FileKind::Symlink => match stat.target.clone() {
+                Some(to) if is_volume(to.as_bytes()) => {
+                    let why = format!(
+                        "the guest mounts another volume here ({to}); restore its files with --disk and --volume"
+                    );
+                    self.report.problem(item.names, why);
+                }
                 Some(to) => self.links.push(Link {
                     names: item.names.to_vec(),
                     path: item.path,
@@ -370,6 +383,14 @@ impl Transfer<'_> {
             }
         }
     }
+}
+
+/// Whether the target of a junction is a whole volume of Windows: `\??\Volume{GUID}\`.
+fn is_volume(to: &[u8]) -> bool {
+    let name = to.strip_prefix(br"\??\").or_else(|| to.strip_prefix(br"\\?\"));
+    name.is_some_and(|name| {
+        name.starts_with(b"Volume{") && (name.ends_with(br"}\") || name.ends_with(b"}"))
+    })
 }
 
 /// Whether a link at `path` leads out of the folder where `path` begins, judging by the text of the

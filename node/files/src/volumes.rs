@@ -13,7 +13,7 @@ use outrider_disk::{RangeSet, guest};
 
 use crate::content::Content;
 use crate::error::FilesError;
-use crate::mounts::Mounts;
+use crate::mounts::{GuestPath, Mounts};
 use crate::point::GuestSource;
 
 /// All volumes of a VM's disks.
@@ -22,8 +22,8 @@ pub struct Volumes {
     pub volumes: Vec<Volume>,
     /// Faults of disks, partition tables and volume groups, as sentences.
     pub doubts: Vec<String>,
-    /// The mount points of a Linux guest.
-    mounts: OnceLock<Mounts>,
+    /// The mounts of each Linux installation.
+    mounts: OnceLock<Vec<Mounts>>,
 }
 
 /// A volume of one of a VM's disks.
@@ -38,6 +38,8 @@ pub struct Volume {
     pub partition: Option<String>,
     /// The partition's name (GPT).
     pub label: String,
+    /// Set for a logical volume; empty for a partition within one.
+    pub(crate) lvm_id: Option<String>,
     disk_of_guest: Arc<GuestDisk>,
     found: guest::Volume,
     /// A description that replaces the one derived from its content.
@@ -65,6 +67,10 @@ pub struct Place<'a> {
     pub found: Found,
     /// The selected alternate stream (`FILE:STREAM`, NTFS).
     pub stream: Option<Name>,
+    /// Set if the file was found through the mounts of a Linux guest.
+    pub(crate) guest_path: Option<GuestPath<'a>>,
+    /// Where the guest's mounts may show other files than this place has.
+    pub(crate) notes: Vec<String>,
 }
 
 impl Volumes {
@@ -108,7 +114,7 @@ impl Volumes {
 
     /// Adds a logical volume. It is treated as a separate disk, usually without a partition table.
     fn add_logical(&mut self, volume: LogicalVolume) {
-        let LogicalVolume { disk: number, name, size, source } = volume;
+        let LogicalVolume { disk: number, name, id, size, source } = volume;
         let opened = source.and_then(|disk| {
             GuestDisk::open(disk, Limits::default()).map_err(|error| error.to_string())
         });
@@ -118,7 +124,9 @@ impl Volumes {
                 for found in &disk.volumes {
                     let part = if found.partition.is_some() { format!(":{}", found.number) } else { String::new() };
                     let name = format!("{name}{part}");
-                    self.volumes.push(Volume::new(number, name, &disk, found, &RangeSet::new()));
+                    let lvm_id = Some(if part.is_empty() { id.clone() } else { String::new() });
+                    let volume = Volume::new(number, name, &disk, found, &RangeSet::new());
+                    self.volumes.push(Volume { lvm_id, ..volume });
                 }
             }
             Ok(_) => self.doubts.push(format!(
@@ -128,9 +136,9 @@ impl Volumes {
         }
     }
 
-    /// Finds the one volume that has a path, and the file there. If a Linux guest's `fstab` gives
-    /// the mount points, the path is resolved as the guest sees it. Otherwise every volume is
-    /// searched. `follow` also resolves a link at the end of the path.
+    /// Finds the one volume that has a path, and the file there. Without a choice, the path is
+    /// resolved as a Linux guest sees it, through its mounts. Otherwise it begins at the root of
+    /// each volume. `follow` also resolves a link at the end of the path.
     ///
     /// # Errors
     /// [`FilesError`].
@@ -140,35 +148,58 @@ impl Volumes {
         path: &[u8],
         follow: bool,
     ) -> Result<Place<'_>, FilesError> {
-        let chosen = self.choose(choice)?;
-        if let [one] = chosen[..] {
-            return one.locate(path, follow).map_err(|source| one.error(source));
-        }
-        if *choice == Choice::default()
-            && let Some(place) = self.mounts.get_or_init(|| Mounts::read(&self.volumes)).locate(
-                &self.volumes,
-                path,
-                follow,
-            )
-        {
-            return Ok(place);
-        }
-        let (mut places, mut without) = (Vec::new(), Vec::new());
-        for volume in chosen {
-            match volume.locate(path, follow) {
-                Ok(place) => places.push(place),
-                Err(error) => without.push(format!("{volume}: {error}")),
+        let mut chosen = self.choose(choice)?;
+        let (mut places, mut errors) = (Vec::<Place<'_>>::new(), Vec::new());
+        if *choice == Choice::default() {
+            for mounts in self.mounts() {
+                chosen
+                    .retain(|volume| !std::ptr::eq(*volume, &raw const self.volumes[mounts.root]));
+                match mounts.locate(&self.volumes, path, follow)? {
+                    // Two installations may mount the same volume.
+                    Ok(place)
+                        if places.iter().any(|p| {
+                            std::ptr::eq(p.volume, place.volume) && p.found == place.found
+                        }) => {}
+                    Ok(place) => places.push(place),
+                    Err(error) => errors.push(error),
+                }
             }
         }
-        let name = Name::from_bytes(path).to_string();
-        match places.len() {
-            0 => Err(FilesError::Nowhere { path: name, volumes: without }),
-            1 => Ok(places.remove(0)),
+        if places.is_empty() {
+            for volume in chosen {
+                match volume.locate(path, follow) {
+                    Ok(place) => places.push(self.with_notes(place)),
+                    Err(source) => errors.push(volume.error(source)),
+                }
+            }
+        }
+        let path = Name::from_bytes(path).to_string();
+        match (places.len(), errors.len()) {
+            (1, _) => Ok(places.remove(0)),
+            (0, 1) => Err(errors.remove(0)),
+            (0, _) => Err(FilesError::Nowhere {
+                path,
+                volumes: errors.iter().map(ToString::to_string).collect(),
+            }),
             _ => {
                 let volumes = places.iter().map(|place| place.volume.to_string()).collect();
-                Err(FilesError::Ambiguous { path: name, volumes })
+                Err(FilesError::Ambiguous { path, volumes })
             }
         }
+    }
+
+    fn mounts(&self) -> &[Mounts] {
+        self.mounts.get_or_init(|| Mounts::read(&self.volumes))
+    }
+
+    /// Notes the mounts that hide a place that was found on its own volume, or parts of it.
+    fn with_notes<'a>(&self, mut place: Place<'a>) -> Place<'a> {
+        let index = self.volumes.iter().position(|volume| std::ptr::eq(volume, place.volume));
+        if let Some(index) = index.filter(|_| place.fs.case_sensitive()) {
+            let notes = self.mounts().iter().flat_map(|m| m.notes_on(index, &place.found.names));
+            place.notes = notes.collect();
+        }
+        place
     }
 
     /// The selected volumes that have a readable file system. Returns at least one.
@@ -214,6 +245,7 @@ impl Volume {
             label: found.name.clone(),
             disk_of_guest: disk_of_guest.clone(),
             found: found.clone(),
+            lvm_id: None,
             instead: None,
             left_out: left_out.clone(),
             file_system: OnceLock::new(),
@@ -224,6 +256,22 @@ impl Volume {
     #[must_use]
     pub fn is_readable(&self) -> bool {
         matches!(self.found.content, Holds::FileSystem(_))
+    }
+
+    /// Whether it may hold a file system, readable or not.
+    pub(crate) fn holds_data(&self) -> bool {
+        self.instead.is_none()
+            && matches!(self.found.content, Holds::FileSystem(_) | Holds::NotReadable { .. })
+    }
+
+    /// `None` if it takes a whole disk.
+    pub(crate) fn partition_number(&self) -> Option<u32> {
+        self.found.partition.map(|_| self.found.number)
+    }
+
+    /// Its `PARTUUID`, or nothing.
+    pub(crate) fn partition_id(&self) -> &str {
+        &self.found.id
     }
 
     /// Describes the content and, if it cannot be read, the reason.
@@ -281,17 +329,23 @@ impl Volume {
         self.locate(b"/", false).map_err(|source| self.error(source))
     }
 
-    pub(crate) fn locate(&self, path: &[u8], follow: bool) -> Result<Place<'_>, GuestError> {
-        let fs = self.file_system().map_err(|error| GuestError::NotReadable {
+    /// Like [`Volume::file_system`], with an error that can be passed on.
+    pub(crate) fn readable(&self) -> Result<&dyn FileSystem, GuestError> {
+        self.file_system().map_err(|error| GuestError::NotReadable {
             volume: self.found.number,
             reason: error.to_string(),
-        })?;
+        })
+    }
+
+    pub(crate) fn locate(&self, path: &[u8], follow: bool) -> Result<Place<'_>, GuestError> {
+        let fs = self.readable()?;
         let (path, stream) = match fs.case_sensitive() {
             true => (path, None),
             false => split_stream(path),
         };
         let stream = stream.map(Name::from_bytes);
-        Ok(Place { volume: self, fs, found: resolve(fs, path, follow)?, stream })
+        let found = resolve(fs, path, follow)?;
+        Ok(Place { volume: self, fs, found, stream, guest_path: None, notes: Vec::new() })
     }
 
     /// Wraps an error with the description of this volume.
@@ -335,7 +389,7 @@ impl<'a> Place<'a> {
     /// # Errors
     /// [`FilesError`].
     pub fn content(&self, stat: &Stat) -> Result<Content<'a>, FilesError> {
-        let Place { volume, fs, found, stream } = self;
+        let Place { volume, fs, found, stream, .. } = self;
         let Some(wanted) = stream else {
             return Content::of(volume, *fs, found.id, &found.names, stat);
         };
@@ -345,6 +399,19 @@ impl<'a> Place<'a> {
             return Err(volume.error(GuestError::Unsupported { structure: "the stream", detail }));
         };
         Ok(Content::of_stream(volume, *fs, found.id, known.name.clone(), known.size))
+    }
+
+    /// The names of its path: as a Linux guest sees it if the file was found through the guest's
+    /// mounts, otherwise from the volume's root.
+    #[must_use]
+    pub fn names(&self) -> &[Name] {
+        self.guest_path.as_ref().map_or(&self.found.names, |path| &path.names)
+    }
+
+    /// The reasons why the guest may see something else here, as sentences. Blocks.
+    #[must_use]
+    pub fn doubts(&self) -> Vec<String> {
+        self.volume.doubt().into_iter().chain(self.notes.iter().cloned()).collect()
     }
 
     /// The path from the volume's root, for display.

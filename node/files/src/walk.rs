@@ -1,64 +1,141 @@
 //! Walks through everything below a directory: depth first, sorted by name, each directory before
-//! its content.
+//! its content. In the tree of a Linux guest, the walk crosses mount points.
 
 use std::collections::HashSet;
 
 use outrider_disk::guest::{Entry, FileId, FileKind, FileSystem, GuestError, Name, path};
 
+use crate::mounts::{GuestPath, Mount, MountSource};
+use crate::volumes::{Place, Volume};
+
 /// A step of a walk.
-#[derive(Debug)]
 pub enum Step<'a> {
     /// A directory entry. If it is a directory, its content follows.
-    Entry(&'a Entry),
-    /// The directory cannot be listed, or only in part.
-    Trouble(GuestError),
+    Entry {
+        /// The volume that stores the file.
+        volume: &'a Volume,
+        /// Its file system.
+        fs: &'a dyn FileSystem,
+        /// The names from the root of that volume to the file.
+        on_volume: &'a [Name],
+        /// The file, under the name that the guest sees.
+        entry: &'a Entry,
+    },
+    /// The directory cannot be listed, or only in part, for this reason.
+    Trouble(String),
+    /// A remark on a mount point that is no error.
+    Note(String),
 }
 
-/// Called for each step with the names from the start of the walk, and the step itself.
+/// Called for each step with its whole path, which begins with [`Place::names`], and the step itself.
 pub type Visit<'a, E> = dyn FnMut(&[Name], Step<'_>) -> Result<(), E> + 'a;
 
-/// Walks through a directory and everything below it. `each` receives the names relative to
-/// `start`. A damaged disk may list a directory within itself, so each directory is entered only
-/// once.
+/// Walks through a directory and everything below it. A damaged disk may list a directory within
+/// itself, so each directory of a mount is entered only once.
 ///
 /// # Errors
 /// Errors from `each`, which end the walk.
-pub fn walk<E>(fs: &dyn FileSystem, start: FileId, each: &mut Visit<'_, E>) -> Result<(), E> {
-    let mut seen = HashSet::from([start]);
-    let mut names: Vec<Name> = Vec::new();
-    // The remaining entries of each directory on the current path, in reverse order.
-    let mut left: Vec<Vec<Entry>> = vec![enter(fs, start, &names, each)?];
-    while let Some(directory) = left.last_mut() {
-        let Some(entry) = directory.pop() else {
-            left.pop();
-            names.pop();
-            continue;
-        };
-        names.push(entry.name.clone());
-        each(&names, Step::Entry(&entry))?;
-        if entry.kind == FileKind::Directory {
-            if seen.insert(entry.id) {
-                left.push(enter(fs, entry.id, &names, each)?);
-                continue;
-            }
-            let error = GuestError::damaged("a directory", "it is listed in two places");
-            each(&names, Step::Trouble(error))?;
+pub fn walk<E>(start: &Place<'_>, each: &mut Visit<'_, E>) -> Result<(), E> {
+    let mut reached = HashSet::new();
+    walk_mount(start, &mut reached, each)?;
+    let below = start.guest_path.iter().flat_map(|path| path.mounts.below(&path.names));
+    for (point, mount) in below.filter(|(point, _)| !reached.contains(*point)) {
+        if !matches!(mount.source, MountSource::NotOnDisk(_)) {
+            let why =
+                "the way to that directory is missing or unreadable; name it as a path of its own";
+            each(point, Step::Trouble(format!("{}; {why}", mount.describe(point))))?;
         }
-        names.pop();
     }
     Ok(())
 }
 
+/// `reached` collects the mount points that were met.
+fn walk_mount<E>(
+    start: &Place<'_>,
+    reached: &mut HashSet<Vec<Name>>,
+    each: &mut Visit<'_, E>,
+) -> Result<(), E> {
+    let (volume, fs) = (start.volume, start.fs);
+    let mut seen = HashSet::from([start.found.id]);
+    let (mut names, mut on_volume) = (start.names().to_vec(), start.found.names.clone());
+    // The remaining entries of each directory on the current path, in reverse order.
+    let mut left: Vec<Vec<Entry>> = vec![enter(start, start.found.id, &names, each)?];
+    while let Some(directory) = left.last_mut() {
+        let Some(entry) = directory.pop() else {
+            left.pop();
+            names.pop();
+            on_volume.pop();
+            continue;
+        };
+        volume.renew();
+        names.push(entry.name.clone());
+        on_volume.push(entry.name.clone());
+        let own = Step::Entry { volume, fs, on_volume: &on_volume, entry: &entry };
+        let mount =
+            start.guest_path.as_ref().and_then(|tree| Some((tree, tree.mounts.at(&names)?)));
+        if let Some((tree, mount)) = mount {
+            reached.insert(names.clone());
+            let point =
+                GuestPath { volumes: tree.volumes, mounts: tree.mounts, names: names.clone() };
+            cross(point, mount, (entry.kind == FileKind::Directory).then_some(own), reached, each)?;
+        } else {
+            each(&names, own)?;
+            if entry.kind == FileKind::Directory {
+                if seen.insert(entry.id) {
+                    left.push(enter(start, entry.id, &names, each)?);
+                    continue;
+                }
+                let error = GuestError::damaged("a directory", "it is listed in two places");
+                each(&names, Step::Trouble(error.to_string()))?;
+            }
+        }
+        names.pop();
+        on_volume.pop();
+    }
+    Ok(())
+}
+
+/// Walks through what is mounted on a directory. If that cannot be read, only the directory
+/// `beneath` is passed, without the files that the mount hides.
+fn cross<E>(
+    point: GuestPath<'_>,
+    mount: &Mount,
+    beneath: Option<Step<'_>>,
+    reached: &mut HashSet<Vec<Name>>,
+    each: &mut Visit<'_, E>,
+) -> Result<(), E> {
+    let names = point.names.clone();
+    let mounted = match &mount.source {
+        MountSource::Volume(node) => point.place(node).map_err(|e| Step::Trouble(e.to_string())),
+        MountSource::NotOnDisk(_) => Err(Step::Note(mount.describe(&names))),
+        MountSource::Unknown(_) => Err(Step::Trouble(mount.describe(&names))),
+    };
+    let place = match mounted {
+        Ok(place) => place,
+        Err(reason) => {
+            return beneath.into_iter().chain([reason]).try_for_each(|step| each(&names, step));
+        }
+    };
+    let (volume, found) = (place.volume, &place.found);
+    for doubt in place.doubts() {
+        each(&names, Step::Note(format!("{volume}: {doubt}")))?;
+    }
+    let entry = Entry { name: names[names.len() - 1].clone(), id: found.id, kind: found.kind };
+    each(&names, Step::Entry { volume, fs: place.fs, on_volume: &found.names, entry: &entry })?;
+    if found.kind == FileKind::Directory { walk_mount(&place, reached, each) } else { Ok(()) }
+}
+
 /// The entries of a directory, in reverse order of names.
 fn enter<E>(
-    fs: &dyn FileSystem,
+    within: &Place<'_>,
     directory: FileId,
     names: &[Name],
     each: &mut Visit<'_, E>,
 ) -> Result<Vec<Entry>, E> {
-    let (mut entries, end) = path::readable(fs, directory);
+    within.volume.renew();
+    let (mut entries, end) = path::readable(within.fs, directory);
     if let Err(error) = end {
-        each(names, Step::Trouble(error))?;
+        each(names, Step::Trouble(error.to_string()))?;
     }
     entries.reverse();
     Ok(entries)

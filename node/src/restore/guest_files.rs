@@ -140,8 +140,9 @@ impl Attempt {
                 "{error}; `outrider files find` shows paths with their volumes"
             ))
         })?;
-        let doubts =
-            places.iter().filter_map(|at| Some(format!("{}: {}", at.volume, at.volume.doubt()?)));
+        let doubts = places.iter().flat_map(|at| {
+            at.doubts().into_iter().map(move |doubt| format!("{}: {doubt}", at.volume))
+        });
         let mut doubts: Vec<String> = doubts.collect();
         doubts.dedup();
         let progress = &mut |so_far: &Report| Stats::set(&self.stats.read_bytes, so_far.bytes);

@@ -97,7 +97,7 @@ fn make(
         failure.because(what)
     };
     let (folder, name) = if to.is_dir() {
-        let guest = place.found.names.last();
+        let guest = place.names().last();
         (to, guest.map(|name| Rules::here().apply(name).0).unwrap_or_default())
     } else {
         let name = to.file_name().ok_or_else(|| failed("it names no file".into()))?;

@@ -71,7 +71,10 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         let mut places = Vec::new();
         for path in &paths {
             let place = opened.locate(path.as_encoded_bytes(), false)?;
-            if !places.iter().any(|p: &Place<'_>| std::ptr::eq(p.volume, place.volume)) {
+            let is_told = |p: &Place<'_>| {
+                std::ptr::eq(p.volume, place.volume) && p.doubts() == place.doubts()
+            };
+            if !places.iter().any(is_told) {
                 warn(&place);
             }
             places.push(place);
@@ -164,7 +167,7 @@ fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
             "unchanged": report.same, "directories": report.directories, "links": report.links,
             "links_out": report.links_out, "special": report.special, "streams": report.streams,
             "renamed": pairs(&report.renamed, "name"), "problems": pairs(&report.problems, "why"),
-            "problem_count": report.problem_count, "fetched_bytes": opened.fetched(),
+            "problem_count": report.problem_count, "mounts": report.mounts, "fetched_bytes": opened.fetched(),
         }));
         return Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
@@ -193,6 +196,12 @@ fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
     if report.problem_count > SHOWN as u64 {
         eprintln!("error: and {} more; --json lists them", report.problem_count - SHOWN as u64);
     }
+    let hint = match report.files + report.same {
+        0 => {
+            "No file was restored. `outrider restore` brings the whole VM back, `outrider export` its disks."
+        }
+        _ => "All others are there. After fixing the cause, run the same command again.",
+    };
     Err(Failure::new(format!("{} files or folders could not be restored", report.problem_count))
-        .hint("All others are there. After mending the cause run the same command again."))
+        .hint(hint))
 }

@@ -36,29 +36,30 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 }
 
 fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool) -> Done {
+    let (mut found, mut troubles) = (Vec::new(), 0_u64);
     let places = match under {
         Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],
         None => {
             let volumes = opened.volumes.choose(&opened.choice).map_err(failure)?;
-            volumes.into_iter().filter_map(root).collect()
+            let places: Vec<_> = volumes.iter().copied().filter_map(root).collect();
+            troubles += (volumes.len() - places.len()) as u64;
+            places
         }
     };
-    let (mut found, mut troubles) = (Vec::new(), 0_u64);
     for place in &places {
         warn(place);
-        let Place { volume, fs, found: start, .. } = place;
-        let mut each = |names: &[Name], step: Step<'_>| {
-            volume.renew();
-            let path: Vec<Name> = start.names.iter().chain(names).cloned().collect();
+        let mut each = |path: &[Name], step: Step<'_>| {
             match step {
-                Step::Entry(entry) if pattern.fits(&entry.name) => {
+                Step::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
                     let stat = fs.stat(entry.id);
                     if json {
-                        found.push(found_json(volume, &path, entry, &stat));
+                        let mut value = found_json(volume, on_volume, entry, &stat);
+                        value["full_path"] = json!(path_of(path));
+                        found.push(value);
                     } else {
                         let [kind, size, time, name] = match &stat {
-                            Ok(stat) => row(&path_of(&path), stat),
-                            Err(_) => ["?".into(), "?".into(), "?".into(), path_of(&path)],
+                            Ok(stat) => row(&path_of(path), stat),
+                            Err(_) => ["?".into(), "?".into(), "?".into(), path_of(path)],
                         };
                         println!(
                             "{:<4} {:<6} {kind:<9} {size:>14} {time:<20} {name}",
@@ -66,18 +67,20 @@ fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool)
                         );
                     }
                 }
-                Step::Entry(_) => {}
-                Step::Trouble(error) => {
+                Step::Entry { .. } => {}
+                Step::Note(note) => eprintln!("note: {note}"),
+                Step::Trouble(why) => {
                     troubles += 1;
                     eprintln!(
-                        "error: {volume}: {} was not searched whole: {error}",
-                        path_of(&path)
+                        "error: {}: {} was not searched whole: {why}",
+                        place.volume,
+                        path_of(path)
                     );
                 }
             }
             Ok::<(), Infallible>(())
         };
-        let Ok(()) = walk(*fs, start.id, &mut each);
+        let Ok(()) = walk(place, &mut each);
     }
     if json {
         output::json(&json!({

@@ -19,6 +19,8 @@ pub struct Volume {
     pub partition: Option<PartitionType>,
     /// The partition's name (GPT).
     pub name: String,
+    /// The partition's `PARTUUID`. Empty for a disk without a table.
+    pub id: String,
     /// Its content.
     pub content: Content,
 }
@@ -67,6 +69,7 @@ impl GuestDisk {
                 range: ByteRange::new(0, window.len()),
                 kind: PartitionType::Mbr(0),
                 name: String::new(),
+                id: String::new(),
             };
             table.partitions.push(whole);
         }
@@ -85,6 +88,7 @@ impl GuestDisk {
                 range: p.range,
                 partition,
                 name: p.name,
+                id: p.id,
                 content,
             });
         }

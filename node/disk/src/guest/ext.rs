@@ -162,6 +162,10 @@ impl FileSystem for Ext {
         FileId(2)
     }
 
+    fn last_mounted(&self) -> Option<&[u8]> {
+        Some(&self.superblock.last_mounted[..]).filter(|path| !path.is_empty())
+    }
+
     fn case_sensitive(&self) -> bool {
         true
     }

@@ -132,6 +132,11 @@ pub trait FileSystem: Send + Sync {
     /// The root directory.
     fn root(&self) -> FileId;
 
+    /// The directory on which the guest last mounted it, if the file system records that.
+    fn last_mounted(&self) -> Option<&[u8]> {
+        None
+    }
+
     /// Whether two names may differ only in case.
     fn case_sensitive(&self) -> bool;
 

@@ -6,6 +6,7 @@
 //! | `label` | a physical volume's label, and the text that describes its group |
 //! | `text` | parses that text into a tree of names and values |
 //! | `mapped` | presents a logical volume as a disk, assembled from pieces of others |
+//! | `mirror` | chooses a leg of a mirror that is in sync |
 //!
 //! Linear, striped and mirrored volumes are supported. Thin volumes, snapshots, caches and parity
 //! RAID are reported with the reason why they cannot be read. Source: the on-disk format as
@@ -13,12 +14,14 @@
 
 mod label;
 mod mapped;
+mod mirror;
 mod text;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mapped::{MappedDisk, Piece};
+use mapped::{MappedDisk, Piece, Stripe};
 use text::Section;
 
 use super::disk::GuestDisk;
@@ -30,8 +33,8 @@ use crate::ReadDisk;
 const SECTOR: u64 = 512;
 /// Maximum nesting of volumes; a mirror has one level.
 const MAX_DEPTH: u32 = 4;
-/// Maximum number of pieces of one volume.
-const MAX_PIECES: u64 = 1 << 20;
+/// Maximum number of segments that are looked at for one volume, including those of its legs.
+const MAX_SEGMENTS: u32 = 1 << 16;
 
 /// A partition or disk that belongs to a volume group.
 pub struct PhysicalVolume {
@@ -52,6 +55,8 @@ pub struct LogicalVolume {
     pub disk: usize,
     /// `GROUP/VOLUME`.
     pub name: String,
+    /// The ids of its group and of itself, joined without dashes, as in `dm-uuid-LVM-ID`.
+    pub id: String,
     /// Length in bytes.
     pub size: u64,
     /// Its content, or the reason why it cannot be read.
@@ -104,13 +109,13 @@ pub fn logical_volumes(members: &[PhysicalVolume]) -> (Vec<LogicalVolume>, Vec<S
     }
     let mut volumes = Vec::new();
     for (_, name, section) in groups.into_values() {
-        let group = Group { section: &section, members };
+        let group = Group { section: &section, members, segments_left: Cell::new(0) };
         for (volume, described) in
             section.section("logical_volumes").iter().flat_map(|s| s.sections())
         {
             // Volumes that are only parts of others are not marked visible.
-            if described.list("status").is_some_and(|status| status.contains(&"VISIBLE")) {
-                volumes.push(group.volume(format!("{name}/{volume}"), described));
+            if has_flag(described, "VISIBLE") {
+                volumes.push(group.volume(&name, volume, described));
             }
         }
     }
@@ -120,23 +125,32 @@ pub fn logical_volumes(members: &[PhysicalVolume]) -> (Vec<LogicalVolume>, Vec<S
 struct Group<'a> {
     section: &'a Section,
     members: &'a [PhysicalVolume],
+    segments_left: Cell<u32>,
 }
 
 impl Group<'_> {
-    fn volume(&self, name: String, described: &Section) -> LogicalVolume {
-        let mut pieces = Vec::new();
-        let size = self.size(described);
-        let built = self.pieces(described, 0, &mut pieces).and_then(|()| {
-            let whole = pieces.last().map_or(0, Piece::end) == size;
-            whole.then_some(()).ok_or_else(|| "its description is damaged".to_owned())
-        });
-        let disk = pieces.first().map_or_else(
-            || self.members.first().map_or(1, |member| member.disk),
-            |piece: &Piece| piece.disk,
-        );
-        let source =
-            built.map(|()| Arc::new(MappedDisk::new(&name, size, pieces)) as Arc<dyn ReadDisk>);
-        LogicalVolume { disk, name, size, source }
+    fn volume(&self, group: &str, volume: &str, described: &Section) -> LogicalVolume {
+        self.segments_left.set(MAX_SEGMENTS);
+        let (name, size) = (format!("{group}/{volume}"), self.size(described));
+        let pieces = match self.is_being_reverted(volume) {
+            true => Err("a snapshot is being merged into it".to_owned()),
+            false => self.pieces(described, 0),
+        };
+        let first = pieces.iter().flatten().next().map(|piece| piece.stripes[0].disk);
+        let disk = first.or(self.members.first().map(|member| member.disk)).unwrap_or(1);
+        let source = pieces
+            .map(|pieces| Arc::new(MappedDisk::new(&name, size, pieces)) as Arc<dyn ReadDisk>);
+        let id = [self.section, described].map(|of| of.text("id").unwrap_or_default());
+        LogicalVolume { disk, name, id: id.concat().replace('-', ""), size, source }
+    }
+
+    /// Whether the guest sees the content of a snapshot in place of the volume's own.
+    fn is_being_reverted(&self, volume: &str) -> bool {
+        let volumes =
+            self.section.section("logical_volumes").into_iter().flat_map(Section::sections);
+        volumes.filter_map(|(_, other)| other.section("segment1")).any(|segment| {
+            segment.text("merging_store").is_some() && segment.text("origin") == Some(volume)
+        })
     }
 
     fn extent(&self) -> u64 {
@@ -150,103 +164,64 @@ impl Group<'_> {
         extents.saturating_mul(self.extent())
     }
 
-    /// Collects the pieces of a volume, in volume order.
-    fn pieces(&self, described: &Section, depth: u32, out: &mut Vec<Piece>) -> Result<(), String> {
-        let damaged = || "its description is damaged".to_owned();
+    /// The pieces of a volume, in volume order.
+    fn pieces(&self, described: &Section, depth: u32) -> Result<Vec<Piece>, String> {
         if depth > MAX_DEPTH {
             return Err(damaged());
         }
-        let mut next = 0;
+        let (mut out, mut next) = (Vec::new(), 0);
         for segment in segments(described) {
+            let left = self.segments_left.get().checked_sub(1);
+            self.segments_left.set(left.ok_or("it has too many segments")?);
             let start = segment.number("start_extent").ok_or_else(damaged)?;
             let count = segment.number("extent_count").ok_or_else(damaged)?;
             if start != next {
                 return Err(damaged());
             }
             next = start.checked_add(count).ok_or_else(damaged)?;
-            match segment.text("type") {
-                Some("striped" | "linear") => self.striped(segment, count, out)?,
-                Some("mirror" | "raid1") => self.mirrored(segment, count, depth, out)?,
+            let end = next.checked_mul(self.extent()).ok_or_else(damaged)?;
+            let offset = start * self.extent();
+            let pieces = match segment.text("type") {
+                Some("striped" | "linear") => vec![self.striped(segment, count)?],
+                Some("raid1") => self.raid1(segment, depth)?,
+                Some("mirror") => self.mirror(segment, depth)?,
                 Some(other) => return Err(format!("it is of the type {other}, which is not read")),
                 None => return Err(damaged()),
+            };
+            if pieces.last().map(Piece::end) != Some(end - offset) {
+                return Err(damaged());
             }
+            out.extend(pieces.into_iter().map(|p| Piece { offset: offset + p.offset, ..p }));
         }
-        Ok(())
+        Ok(out)
     }
 
-    fn striped(&self, segment: &Section, count: u64, out: &mut Vec<Piece>) -> Result<(), String> {
-        let damaged = || "its description is damaged".to_owned();
+    fn striped(&self, segment: &Section, count: u64) -> Result<Piece, String> {
         let stripes = segment.list("stripes").ok_or_else(damaged)?;
         let (stripes, []) = stripes.as_chunks::<2>() else { return Err(damaged()) };
-        let (width, extent) = (stripes.len() as u64, self.extent());
-        if width == 0 || extent == 0 || !count.is_multiple_of(width) {
+        let width = stripes.len() as u64;
+        if width == 0 || !count.is_multiple_of(width) {
             return Err(damaged());
         }
-        let places = stripes.iter().map(|[member, first]| {
-            let first: u64 = first.parse().map_err(|_| damaged())?;
-            self.place(member, first, count / width)
-        });
-        let places: Vec<(&PhysicalVolume, u64)> = places.collect::<Result<_, _>>()?;
-        let len = count.checked_mul(extent).ok_or_else(damaged)?;
-        let step = match segment.number("stripe_size") {
+        let len = count.checked_mul(self.extent()).ok_or_else(damaged)?;
+        let stripe_size = match segment.number("stripe_size") {
             Some(size) if width > 1 => size.saturating_mul(SECTOR),
             _ if width == 1 => len,
             _ => return Err(damaged()),
         };
-        if step == 0 || len.div_ceil(step) + out.len() as u64 > MAX_PIECES {
-            return Err("it is in more pieces than can be kept".into());
+        if stripe_size == 0 || !(len / width).is_multiple_of(stripe_size) {
+            return Err(damaged());
         }
-        let begin = out.last().map_or(0, Piece::end);
-        for (number, offset) in
-            (0_u64..).zip((0..len).step_by(usize::try_from(step).unwrap_or(usize::MAX)))
-        {
-            let (member, place) = &places[(number % width) as usize];
-            out.push(Piece {
-                offset: begin + offset,
-                len: step.min(len - offset),
-                disk: member.disk,
-                source: member.source.clone(),
-                place: place + number / width * step,
-            });
-        }
-        Ok(())
-    }
-
-    /// Reads the first available image. All images of a mirror have the same content.
-    fn mirrored(
-        &self,
-        segment: &Section,
-        count: u64,
-        depth: u32,
-        out: &mut Vec<Piece>,
-    ) -> Result<(), String> {
-        let damaged = || "its description is damaged".to_owned();
-        let (names, images) = match segment.list("raids") {
-            // Each image is preceded by a metadata volume.
-            Some(names) => (names, 1),
-            None => (segment.list("mirrors").ok_or_else(damaged)?, 0),
-        };
-        let volumes = self.section.section("logical_volumes").ok_or_else(damaged)?;
-        let mut why = damaged();
-        for name in names.iter().skip(images).step_by(2) {
-            let Some(image) = volumes.section(name) else { continue };
-            let mut pieces = Vec::new();
-            match self.pieces(image, depth + 1, &mut pieces) {
-                Ok(()) if self.size(image) == count.saturating_mul(self.extent()) => {
-                    let begin = out.last().map_or(0, Piece::end);
-                    out.extend(pieces.into_iter().map(|p| Piece { offset: begin + p.offset, ..p }));
-                    return Ok(());
-                }
-                Ok(()) => {}
-                Err(error) => why = error,
-            }
-        }
-        Err(why)
+        let stripes = stripes.iter().map(|[member, first]| {
+            let first: u64 = first.parse().map_err(|_| damaged())?;
+            let (member, start) = self.place(member, first, count / width)?;
+            Ok(Stripe { disk: member.disk, source: member.source.clone(), start })
+        });
+        Ok(Piece { offset: 0, len, stripe_size, stripes: stripes.collect::<Result<_, String>>()? })
     }
 
     /// The disk location of `count` extents of a member, starting at extent `first`.
     fn place(&self, name: &str, first: u64, count: u64) -> Result<(&PhysicalVolume, u64), String> {
-        let damaged = || "its description is damaged".to_owned();
         let described = self.section.section("physical_volumes").and_then(|all| all.section(name));
         let described = described.ok_or_else(damaged)?;
         let id = described.text("id").ok_or_else(damaged)?.replace('-', "");
@@ -271,4 +246,13 @@ impl Group<'_> {
 /// The segments of a volume, in order.
 fn segments(described: &Section) -> impl Iterator<Item = &Section> {
     (1..).map_while(|number| described.section(&format!("segment{number}")))
+}
+
+/// Whether a volume has a flag. LVM stores those that older releases may ignore in a second list.
+fn has_flag(described: &Section, flag: &str) -> bool {
+    ["status", "flags"].iter().any(|key| described.list(key).is_some_and(|all| all.contains(&flag)))
+}
+
+fn damaged() -> String {
+    "its description is damaged".to_owned()
 }

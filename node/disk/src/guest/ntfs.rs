@@ -9,7 +9,7 @@
 //! | `index` | the names of a directory |
 //! | `value` | the bytes of an attribute: resident, plain, sparse, compressed |
 //! | `compress` | LZNT1 |
-//! | `reparse` | link targets |
+//! | `reparse` | links, and files whose content is elsewhere |
 //! | `health` | the volume's flags, and whether `$LogFile` needs a replay |
 //! | `log` | the pages and records of `$LogFile` |
 //! | `recovery` | which of its changes are redone, and which are undone |
@@ -38,6 +38,7 @@ use file::File;
 use log::{Log, LogFile, State};
 use record::kind;
 use recovery::History;
+use reparse::Reparse;
 use replay::Replay;
 use runs::Run;
 
@@ -118,7 +119,7 @@ impl Ntfs {
 
     /// A file's unnamed stream. Fails if the stream does not hold the file's content.
     fn content<'f>(&self, file: &'f File) -> Result<Option<&'f record::Attribute>, GuestError> {
-        if let Some(reason) = reparse::why_unreadable(file) {
+        if let Some(reason) = file.why_unreadable() {
             return Err(GuestError::unsupported("the content of this file", reason));
         }
         Ok(file.stream(&[]))
@@ -187,11 +188,11 @@ impl FileSystem for Ntfs {
         let file = self.opened(id)?;
         let times = file.resident(kind::STANDARD_INFORMATION).unwrap_or_default();
         let time = |at| time(super::bytes::u64_at(times, at));
-        let link = reparse::link(&file);
-        let kind = match (&link, file.directory) {
-            (Some(_), _) => FileKind::Symlink,
-            (None, true) => FileKind::Directory,
-            (None, false) => FileKind::File,
+        let (kind, link) = match (&file.reparse, file.directory) {
+            (Some(Reparse::Link(to)), _) => (FileKind::Symlink, Some(to.clone())),
+            (_, true) => (FileKind::Directory, None),
+            (Some(Reparse::Special), false) => (FileKind::Other, None),
+            (_, false) => (FileKind::File, None),
         };
         let data = file.stream(&[]);
         let attributes = super::bytes::u32_at(times, 32) | if file.directory { 0x10 } else { 0 };
@@ -212,8 +213,10 @@ impl FileSystem for Ntfs {
             links: file.links.into(),
             target: link,
             streams,
-            unreadable: reparse::why_unreadable(&file)
-                .or_else(|| data.and_then(record::Attribute::why_unreadable).map(str::to_owned)),
+            unreadable: file
+                .why_unreadable()
+                .or_else(|| data.and_then(record::Attribute::why_unreadable))
+                .map(str::to_owned),
         })
     }
 

@@ -40,6 +40,8 @@ pub struct Partition {
     pub kind: PartitionType,
     /// Its name (GPT).
     pub name: String,
+    /// Its `PARTUUID`, as Linux writes it.
+    pub id: String,
 }
 
 /// A disk's partitions.

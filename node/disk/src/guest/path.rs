@@ -76,7 +76,10 @@ pub fn readable(fs: &dyn FileSystem, directory: FileId) -> (Vec<Entry>, Result<(
 }
 
 /// The error for a path that exists only up to `directory`.
-pub(super) fn missing(
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn missing(
     fs: &dyn FileSystem,
     path: &[u8],
     found_until: String,

@@ -8,7 +8,7 @@ use super::path::{child, missing};
 use super::{FileId, FileKind, FileSystem, GuestError, Name};
 
 /// Maximum number of links followed for one path, as on Linux.
-const MAX_LINKS: u32 = 40;
+pub const MAX_LINKS: u32 = 40;
 
 /// The result of resolving a path.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -42,7 +42,7 @@ fn source(root: &Path) -> Tree {
 
 fn image(kind: &str, block: &str, features: &str, root: &Path, image: &Path) {
     let _ = std::fs::remove_file(image);
-    blank(image, 32);
+    blank(image, if features.contains("bigalloc") { 64 } else { 32 });
     let args = ["-q", "-F", "-t", kind, "-b", block, "-O", features, "-L", "로그", "-N", "2000"];
     let mut args = args.to_vec();
     args.extend(["-d", text(root), text(image)]);
@@ -67,6 +67,8 @@ fn what_mke2fs_wrote_is_read_with_all_sorts_of_features() {
         ("ext4", "4096", "^64bit,^metadata_csum", FileSystemKind::Ext4),
         ("ext4", "4096", "inline_data,metadata_csum_seed", FileSystemKind::Ext4),
         ("ext4", "1024", "meta_bg,^resize_inode", FileSystemKind::Ext4),
+        ("ext4", "1024", "bigalloc", FileSystemKind::Ext4),
+        ("ext4", "1024", "bigalloc,meta_bg,^resize_inode", FileSystemKind::Ext4),
         ("ext4", "4096", "^extent,^64bit", FileSystemKind::Ext4),
     ];
     for (kind, block, features, is) in cases {
@@ -171,5 +173,27 @@ fn a_journal_that_must_be_replayed_and_errors_are_doubts() {
         run("debugfs", &["-w", "-R", command, text(&path)]);
         let doubt = open(&path).doubt().expect("readable").expect("there is one");
         assert!(doubt.contains(word), "{command}: {doubt}");
+    }
+}
+
+#[test]
+fn meta_groups_are_found_wherever_the_superblock_has_copies() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (root, path) = (dir.path().join("root"), dir.path().join("ext.img"));
+    std::fs::create_dir(&root).expect("a folder");
+    let expected = source(&root);
+    for copies in ["sparse_super", "^sparse_super", "sparse_super2"] {
+        let _ = std::fs::remove_file(&path);
+        blank(&path, 33);
+        // With groups this small, the files' inodes reach into the second and third meta group.
+        let features = format!("meta_bg,^resize_inode,^has_journal,64bit,{copies}");
+        let sizes = ["-q", "-F", "-t", "ext4", "-b", "1024", "-g", "1024", "-N", "792", "-O"];
+        run("mke2fs", &[&sizes[..], &[&features, "-d", text(&root), text(&path)]].concat());
+        let mut found = tree(&*open(&path));
+        found.remove(&b"/lost+found"[..]);
+        assert!(found == expected, "contents differ with {copies}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use outrider_disk::guest::{FileSystemKind, GuestError, path};
+use outrider_disk::guest::{FileKind, FileSystemKind, GuestError, path};
 
 use super::images::{
     self, Node, blank, content, have, noise, open, run, text, through_extents, tree,
@@ -167,4 +167,46 @@ fn a_missing_path_says_what_is_there() {
     assert!(missing.contains("there.txt"), "{missing}");
     let through = path::find(&*fs, b"/there.txt/below").expect_err("a file").to_string();
     assert!(through.contains("not a directory"), "{through}");
+}
+
+#[test]
+fn reparse_data_is_read_in_the_record_and_outside_of_it() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (image, source) = (dir.path().join("ntfs.img"), dir.path().join("reparse"));
+    format(&image, 16, &[]);
+    let with = |name: &str, value: &[u8]| {
+        put(&image, dir.path(), name, &[0; 5000]);
+        std::fs::write(&source, value).expect("a new file");
+        run("ntfscp", &["-q", "-a", "0xc0", text(&image), text(&source), name]);
+        let fs = open(&image);
+        let file = path::find(&*fs, name.as_bytes()).expect("is there");
+        (fs.stat(file).expect("readable"), content(&*fs, file))
+    };
+    let tagged = |tag: u32, data: &[u8]| {
+        [&tag.to_le_bytes()[..], &(data.len() as u32).to_le_bytes(), data].concat()
+    };
+    // A record has 1 KiB.
+    for len in [100, 3000] {
+        for (tag, reason) in [
+            (0x8000_0013, "deduplication"),
+            (0x9000_601a, "cloud"),
+            (0x8000_0017, "Overlay"),
+            (0x8000_0099, "0x80000099"),
+            (0xa000_000c, "no target"),
+        ] {
+            let (stat, read) = with(&format!("{tag}-{len}"), &tagged(tag, &vec![0; len]));
+            assert!(stat.unreadable.is_some_and(|why| why.contains(reason)), "{reason}, {len}");
+            assert!(read.expect_err("refused").to_string().contains(reason), "{reason}, {len}");
+        }
+        let target = "x".repeat(len / 2);
+        let mut data = [0, len as u16, 0, 0, 0, 0].map(u16::to_le_bytes).concat();
+        data.extend(target.encode_utf16().flat_map(u16::to_le_bytes));
+        let (stat, _) = with(&format!("link-{len}"), &tagged(0xa000_000c, &data));
+        assert_eq!((stat.kind, stat.target), (FileKind::Symlink, Some(target.as_str().into())));
+    }
+    let refused = with("cut off", &[1; 4]).1.expect_err("refused");
+    assert!(refused.to_string().contains("reparse point"), "{refused}");
 }

@@ -6,5 +6,6 @@
 mod archives;
 mod hostile;
 mod made;
+mod mounts;
 mod restored;
 mod stored;

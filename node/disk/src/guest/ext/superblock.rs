@@ -30,6 +30,8 @@ pub(super) mod incompat {
         | 0x20000;
 }
 const HAS_JOURNAL: u32 = 0x4;
+const SPARSE_SUPER2: u32 = 0x200;
+const SPARSE_SUPER: u32 = 0x1;
 const METADATA_CSUM: u32 = 0x400;
 
 /// The decoded superblock.
@@ -43,11 +45,16 @@ pub(super) struct Superblock {
     pub(super) inode_size: u16,
     pub(super) label: Vec<u8>,
     pub(super) id: Uuid,
+    /// The directory on which it was last mounted; may be empty.
+    pub(super) last_mounted: Vec<u8>,
     /// Initial value of all metadata checksums; `None` if there are none.
     pub(super) seed: Option<u32>,
     /// Inode of the journal; zero if this volume has none.
     pub(super) journal: u32,
     compat: u32,
+    ro_compat: u32,
+    /// With `SPARSE_SUPER2`, the only groups that have a copy of the superblock.
+    backup_groups: [u64; 2],
     incompat: u32,
     state: u16,
     errors: u32,
@@ -113,18 +120,24 @@ impl Superblock {
         if !sane {
             return Err(bad("its sizes are impossible".into()));
         }
-        let label = slice(&bytes, 0x78, 16).unwrap_or_default();
+        let text = |at, len| {
+            let field = slice(&bytes, at, len).unwrap_or_default();
+            field.split(|b| *b == 0).next().unwrap_or_default().to_vec()
+        };
         Ok(Self {
             block,
             blocks,
             inodes: u32_at(&bytes, 0),
             inodes_per_group: per_group,
             inode_size,
-            label: label.split(|b| *b == 0).next().unwrap_or_default().to_vec(),
+            label: text(0x78, 16),
             id,
+            last_mounted: text(0x88, 64),
             seed,
             journal: u32_at(&bytes, 0xe0),
             compat: u32_at(&bytes, 0x5c),
+            ro_compat: u32_at(&bytes, 0x64),
+            backup_groups: [0x24c, 0x250].map(|at| u32_at(&bytes, at).into()),
             incompat,
             state: u16_at(&bytes, 0x3a),
             errors: u32_at(&bytes, 0x194),
@@ -175,15 +188,17 @@ impl Superblock {
     pub(super) fn descriptor_of(&self, group: u64) -> (u64, usize) {
         let per_block = self.block / self.descriptor;
         let (block, within) = (group / per_block, group % per_block * self.descriptor);
-        let place = if self.incompat & incompat::META_BG == 0 || block < self.first_meta_bg {
-            self.first_data_block + 1 + block
-        } else {
+        let is_meta = self.incompat & incompat::META_BG != 0 && block >= self.first_meta_bg.max(1);
+        let place = if is_meta {
             // A meta group stores its own descriptors, at the start of its first group.
             let first_group = block * per_block;
             let start = self
                 .first_data_block
                 .saturating_add(first_group.saturating_mul(self.blocks_per_group));
-            start + u64::from(self.has_backup(first_group))
+            start.saturating_add(self.has_backup(first_group).into())
+        } else {
+            // They follow the superblock, which with bigalloc need not be in the first data block.
+            1024 / self.block + 1 + block
         };
         (place.saturating_mul(self.block).saturating_add(within), self.descriptor as usize)
     }
@@ -198,6 +213,9 @@ impl Superblock {
             }
             n == 1
         };
-        group == 0 || power_of(3) || power_of(5) || power_of(7)
+        if self.compat & SPARSE_SUPER2 != 0 {
+            return self.backup_groups.contains(&group);
+        }
+        self.ro_compat & SPARSE_SUPER == 0 || power_of(3) || power_of(5) || power_of(7)
     }
 }

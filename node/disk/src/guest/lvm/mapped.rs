@@ -6,22 +6,43 @@ use std::sync::Arc;
 use crate::disk::check_bounds;
 use crate::{DiskError, DiskInfo, RangeSet, ReadDisk};
 
-/// A piece of a volume. The pieces are contiguous.
-#[derive(Clone)]
+/// A piece of a volume, spread over its stripes in turns. The pieces are contiguous.
 pub(super) struct Piece {
     /// Its offset in the volume, in bytes.
     pub(super) offset: u64,
     pub(super) len: u64,
-    /// Number of the disk that stores it.
+    /// Bytes that one stripe takes in its turn; not zero.
+    pub(super) stripe_size: u64,
+    /// At least one.
+    pub(super) stripes: Vec<Stripe>,
+}
+
+/// Where one stripe of a piece is stored.
+pub(super) struct Stripe {
+    /// Number of the disk.
     pub(super) disk: usize,
     pub(super) source: Arc<dyn ReadDisk>,
     /// Its offset on that disk, in bytes.
-    pub(super) place: u64,
+    pub(super) start: u64,
 }
 
 impl Piece {
     pub(super) fn end(&self) -> u64 {
         self.offset + self.len
+    }
+
+    /// Reads from an offset within the piece.
+    fn read_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), DiskError> {
+        let width = self.stripes.len() as u64;
+        while !buf.is_empty() {
+            let (turn, within) = (offset / self.stripe_size, offset % self.stripe_size);
+            let len = (self.stripe_size - within).min(buf.len() as u64);
+            let (part, rest) = buf.split_at_mut(len as usize);
+            let stripe = &self.stripes[(turn % width) as usize];
+            stripe.source.read_at(stripe.start + turn / width * self.stripe_size + within, part)?;
+            (offset, buf) = (offset + len, rest);
+        }
+        Ok(())
     }
 }
 
@@ -33,7 +54,8 @@ pub(super) struct MappedDisk {
 
 impl MappedDisk {
     pub(super) fn new(name: &str, size: u64, pieces: Vec<Piece>) -> Self {
-        let sector = pieces.first().map_or(512, |piece| piece.source.info().logical_sector);
+        let sector =
+            pieces.first().map_or(512, |piece| piece.stripes[0].source.info().logical_sector);
         let info = DiskInfo { logical_sector: sector, ..DiskInfo::raw(size) };
         Self { name: name.into(), info, pieces }
     }
@@ -51,7 +73,7 @@ impl ReadDisk for MappedDisk {
         for piece in self.pieces[first..].iter().take_while(|piece| piece.offset < end) {
             let (from, to) = (piece.offset.max(offset), piece.end().min(end));
             let part = &mut buf[(from - offset) as usize..(to - offset) as usize];
-            piece.source.read_at(piece.place + from - piece.offset, part)?;
+            piece.read_at(from - piece.offset, part)?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::super::GuestError;
 use super::super::bytes::{slice, u16_at, u32_at, u64_at};
 use super::Ntfs;
 use super::record::{Attribute, Body, NonResident, Record, kind};
+use super::reparse::Reparse;
 use super::runs::{self, Run};
 
 /// Maximum size of an attribute list in bytes, a limit of NTFS itself.
@@ -17,6 +18,7 @@ pub(super) struct File {
     pub(super) sequence: u16,
     pub(super) links: u16,
     pub(super) directory: bool,
+    pub(super) reparse: Option<Reparse>,
     attributes: Vec<Attribute>,
 }
 
@@ -27,6 +29,14 @@ impl File {
             Body::Resident(value) => Some(value.as_slice()),
             Body::NonResident(_) => None,
         })
+    }
+
+    /// The reason, if a reparse point stands in for the content.
+    pub(super) fn why_unreadable(&self) -> Option<&str> {
+        match &self.reparse {
+            Some(Reparse::Unreadable(reason)) => Some(reason),
+            _ => None,
+        }
     }
 
     pub(super) fn attribute(&self, kind: u32, name: &[u16]) -> Option<&Attribute> {
@@ -156,12 +166,10 @@ impl Ntfs {
         }
         let attributes = join(attributes)
             .map_err(|name| bad(format!("lacks a piece of attribute {name:#x}")))?;
-        Ok(File {
-            sequence: base.sequence,
-            links: base.links,
-            directory: base.directory,
-            attributes,
-        })
+        let Record { sequence, links, directory, .. } = base;
+        let mut file = File { sequence, links, directory, reparse: None, attributes };
+        file.reparse = self.reparse(&file);
+        Ok(file)
     }
 
     /// The (record, type) pairs of an attribute list.

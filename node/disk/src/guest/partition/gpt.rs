@@ -139,6 +139,7 @@ fn table(disk: &Window, sector: u64, header: &Header) -> Result<Table, GuestErro
             range: ByteRange::new(first * sector, (last - first + 1) * sector),
             kind: PartitionType::Gpt(kind),
             name: Name::from_utf16(&units).to_string(),
+            id: Uuid::from_bytes_le(array(entry, 16)).to_string(),
         });
     }
     let mut sorted: Vec<&Partition> = table.partitions.iter().collect();

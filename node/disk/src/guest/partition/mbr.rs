@@ -82,6 +82,10 @@ pub(super) fn read(disk: &Window, primary: Vec<(u32, Entry)>) -> Result<Table, G
     for (_, extended) in primary.iter().filter(|(_, e)| is_extended(e.id)) {
         logical(&mut table, disk, *extended, &mut number)?;
     }
+    let signature = u32_at(&disk.bytes(440, 4)?, 0);
+    for partition in &mut table.partitions {
+        partition.id = format!("{signature:08x}-{:02x}", partition.number);
+    }
     Ok(table)
 }
 
@@ -151,7 +155,13 @@ fn push(table: &mut Table, disk: &Window, number: u32, entry: Entry) {
     }
     let range = ByteRange::new(start, len.min(disk.len() - start));
     let kind = PartitionType::Mbr(entry.id);
-    table.partitions.push(Partition { number, range, kind, name: String::new() });
+    table.partitions.push(Partition {
+        number,
+        range,
+        kind,
+        name: String::new(),
+        id: String::new(),
+    });
 }
 
 pub(super) fn type_name(id: u8) -> Option<&'static str> {
