@@ -284,6 +284,26 @@ pub(crate) fn warn_of(point: Option<&rpc::Point>) {
     }
 }
 
+/// Says which recovery point a restore takes, and what is wrong with it.
+pub(crate) fn announce(point: Option<&rpc::Point>) {
+    if let Some(point) = point {
+        eprintln!("{}", using(point));
+    }
+    warn_of(point);
+}
+
+/// The line that names a recovery point, its VM and its time.
+pub(crate) fn using(point: &rpc::Point) -> String {
+    let vm = outrider_proto::model::vm_key("Point", point.vm.as_ref());
+    format!(
+        "using recovery point {} of VM {:?} ({}), taken {}",
+        point.point_id,
+        point.vm_name,
+        vm.map(|vm| crate::output::plain(&vm.to_string()).into_owned()).unwrap_or_default(),
+        crate::output::time(point.taken_unix_ms)
+    )
+}
+
 /// Prints the failure and returns the exit code. With `--json`, the single object on standard
 /// output describes it too.
 pub(crate) fn tell(failure: &Failure, json: bool) -> ExitCode {

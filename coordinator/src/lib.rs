@@ -70,6 +70,7 @@ pub mod sizing;
 mod space;
 mod state;
 
+pub use api::operator::point_index::{Ambiguous, PointIndex, latest_point};
 pub use config::Config;
 pub use console::CertificateError;
 pub use folder::{FolderError, Owner};
@@ -77,3 +78,6 @@ pub use keys::KeysError;
 pub use raft::{Damage, StartError, StoreError};
 pub use run::{CoordinatorError, run};
 pub use space::SpaceError;
+
+/// Maximum number of VMs and points that one request to restore may name, as the rows of a map do.
+pub const MAX_RESTORES: usize = 5_000;

@@ -7,6 +7,7 @@ use outrider_proto::ids::{GroupId, PointId, VmKey};
 
 use crate::state::groups::change::{Edit, GroupChange};
 use crate::state::jobs::Work;
+use crate::state::keeping::KeepingChange;
 use crate::state::{Change, State};
 
 /// The groups to which a caller is confined. Empty: there is no limit.
@@ -51,14 +52,22 @@ impl Scope {
             Change::CreateJob(new) => match &new.work {
                 Work::Backup { .. } | Work::Cleanup { .. } => self.holds(state, &new.vm),
                 Work::Restore(restore) => {
-                    let replaced = |vm: &&VmKey| vm.guid.to_string() == restore.replace;
-                    let mut replaced = state.vms.keys().filter(replaced);
+                    // The host's refusal to overwrite another VM would reveal its id.
+                    let mut replaced = state.vms.iter().filter(|(key, vm)| {
+                        let is_there =
+                            vm.gone_since_ms.is_none() && vm.host.as_ref() == Some(&restore.host);
+                        key.guid.to_string() == restore.replace
+                            || restore.overwrite && is_there && vm.name == restore.name
+                    });
                     self.covers_point(state, &restore.point)
-                        && replaced.all(|vm| self.holds(state, vm))
+                        && replaced.all(|(vm, _)| self.holds(state, vm))
                 }
             },
             Change::Cancel { job, .. } => {
                 state.jobs.get(*job).is_some_and(|job| self.holds(state, &job.vm))
+            }
+            Change::Keep(change) => {
+                matches!(&**change, KeepingChange::Read { point, .. } if self.covers_point(state, point))
             }
             Change::Group(change) => match &**change {
                 GroupChange::Edit { id, edit } => {
@@ -82,6 +91,7 @@ mod tests {
     use crate::state::facts::BackupKind;
     use crate::state::groups::change::Pause;
     use crate::state::jobs::NewJob;
+    use crate::state::proofs::tests::backed_up;
     use crate::state::tests::World;
 
     #[test]
@@ -124,5 +134,16 @@ mod tests {
             assert!(Scope::default().covers(&world.state, &bad));
         }
         assert!(!scope.covers_point(&world.state, &PointId::random()), "an unknown point");
+    }
+
+    #[test]
+    fn the_points_of_the_groups_can_be_read() {
+        let mut world = World::new();
+        let (own, own_point) = backed_up(&mut world, 1, "hv1");
+        let (_, other_point) = backed_up(&mut world, 2, "hv1");
+        let scope = Scope(BTreeSet::from([world.group_with("mine", &own)]));
+        let read = |point| Change::Keep(Box::new(KeepingChange::Read { point, until_ms: 1 }));
+        assert!(scope.covers(&world.state, &read(own_point)));
+        assert!(!scope.covers(&world.state, &read(other_point)));
     }
 }

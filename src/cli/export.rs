@@ -11,7 +11,7 @@ use super::Done;
 use super::connect::Connection;
 use super::without_coordinators::Offline;
 use crate::output;
-use crate::roles::{What, export_disks};
+use crate::roles::{What, export_disks, export_from};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
@@ -68,7 +68,9 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         None => What::Point(kind),
     };
     let files = match args.offline.open().await? {
-        Some(fabric) => fabric.export(&args.point, "", what, &args.to).await?,
+        Some(fabric) => {
+            Box::pin(export_from(fabric.read(&args.point, "")?, what, &args.to)).await?
+        }
         None => {
             let operator = args.connection.open()?;
             Box::pin(export_disks(&operator, &args.point, what, &args.to)).await?

@@ -20,8 +20,8 @@ use super::without_coordinators::Offline;
 use super::{Done, job, view};
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
 use crate::output;
-use crate::report::{Failure, warn_of};
-use crate::roles::What as Part;
+use crate::report::{Failure, announce};
+use crate::roles::{What as Part, export_from};
 
 /// Restores VMs: their disks are rebuilt sparse, the VMs are defined and, if asked, started.
 #[derive(Debug, ClapArgs)]
@@ -225,9 +225,11 @@ async fn to_dir(args: Args, json: bool) -> Done {
         return Err(Failure::usage("--offline needs --kit FILE"));
     };
     let (point, vm) = args.which.first();
-    let files = fabric.export(&point, &vm, what, to).await?;
+    let reading = fabric.read(&point, &vm)?;
+    let point = reading.point.clone();
+    let files = Box::pin(export_from(reading, what, to)).await?;
     if json {
-        output::json(&json!({ "ok": true, "files": files }));
+        output::json(&json!({ "ok": true, "point_id": point, "files": files }));
     } else {
         for file in files {
             println!("{}", file.display());
@@ -254,7 +256,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         show(&operator.plan_restore(request).await?, json);
         return Ok(ExitCode::SUCCESS);
     }
-    warn(&operator, &request).await;
+    let request = choose_point(&operator, request).await?;
     let began = job::Began { jobs: vec![operator.restore(request).await?], skipped: Vec::new() };
     if wait { job::wait(&operator, began, None, json).await } else { job::started(&began, json) }
 }
@@ -267,7 +269,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
     }
     let operator = args.connection.open()?;
     let request = args.request();
-    warn(&operator, &request).await;
+    let request = choose_point(&operator, request).await?;
     let ids = [operator.restore(request).await?.job_id];
     let runs = |job: &rpc::Job| job.is_running_from_point() || has_ended(job);
     let jobs =
@@ -289,12 +291,18 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Warns about a damaged point before the restore starts. The restore fails only when it reaches
-/// the lost data.
-async fn warn(operator: &Operator, request: &rpc::RestoreRequest) {
-    // Errors are ignored here: the restore itself reports the same obstacles.
-    let plan = operator.plan_restore(request.clone()).await.unwrap_or_default();
-    warn_of(plan.point.as_ref());
+/// Says which point the restore takes, and binds the request to it. Warns of damage now: the restore
+/// fails only when it reaches the lost data.
+async fn choose_point(
+    operator: &Operator,
+    mut request: rpc::RestoreRequest,
+) -> Result<rpc::RestoreRequest, Failure> {
+    let plan = operator.plan_restore(request.clone()).await?;
+    announce(plan.point.as_ref());
+    if let Some(point) = plan.point {
+        request.point_id = point.point_id;
+    }
+    Ok(request)
 }
 
 fn show(plan: &rpc::RestorePlan, json: bool) {
@@ -303,7 +311,8 @@ fn show(plan: &rpc::RestorePlan, json: bool) {
         return;
     }
     let taken = plan.point.as_ref().map_or(0, |point| point.taken_unix_ms);
-    println!("point     {}", output::time(taken));
+    let id = plan.point.as_ref().map_or("-", |point| &point.point_id);
+    println!("point     {} ({id})", output::time(taken));
     println!("restores  {} on {}", plan.name, plan.host);
     println!("replaces  {}", output::or_dash(&plan.replaces));
     println!("disks     {}", output::bytes(plan.disk_bytes));

@@ -1,7 +1,7 @@
 //! Support for commands that work without coordinators, using the recovery kit and the storage
 //! nodes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use outrider_coordinator::recovery::Found;
@@ -12,8 +12,8 @@ use outrider_proto::rpc;
 use super::recover::{Guest, search};
 use crate::fabric::address;
 use crate::portable::Portable;
-use crate::report::Failure;
-use crate::roles::{Reading, What, export_from};
+use crate::report::{Failure, announce};
+use crate::roles::Reading;
 
 /// Name in the certificate that such a command presents to storage nodes.
 const NAME: &str = "offline";
@@ -66,27 +66,17 @@ impl Fabric {
     pub(super) fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Failure> {
         match self {
             Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
-            Self::Folder { folder, .. } => folder.points(vm),
+            Self::Folder { folder, .. } => Ok(folder.points(vm)),
         }
-    }
-
-    /// Writes the disks of a point into a folder. The point is given by its id, or is the latest
-    /// one of a VM.
-    pub(super) async fn export(
-        &self,
-        point: &str,
-        vm: &str,
-        what: What<'_>,
-        to: &Path,
-    ) -> Result<Vec<PathBuf>, Failure> {
-        Box::pin(export_from(self.read(point, vm)?, what, to)).await
     }
 
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
     pub(super) fn read(&self, point: &str, vm: &str) -> Result<Reading, Failure> {
         match self {
             Self::Nodes { found, guest } => {
-                Reading::new(&found.read_access(point, vm, NAME)?, &guest.identity)
+                let access = found.read_access(point, vm, NAME)?;
+                announce(access.point.as_ref());
+                Reading::new(&access, &guest.identity)
             }
             Self::Folder { folder, kit } => Reading::in_folder(folder, point, vm, kit),
         }

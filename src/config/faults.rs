@@ -13,6 +13,9 @@ use toml::{Spanned, Table, Value};
 use super::Role;
 use super::reference::{self, Key};
 
+/// Maximum number of faults that are reported. Finding the line of each takes a pass over the file.
+const MAX_FAULTS: usize = 100;
+
 /// Something wrong in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
@@ -31,13 +34,23 @@ impl Fault {
     }
 }
 
-/// All faults that keep a process of this role from reading the file.
+/// The faults that keep a process of this role from reading the file.
 pub(crate) fn examine(role: Role, path: &Path, text: &str) -> Vec<Fault> {
+    let mut faults = search(role, path, text);
+    if faults.len() > MAX_FAULTS {
+        faults.truncate(MAX_FAULTS);
+        let what = format!("it has more than {MAX_FAULTS} faults; the others are not shown");
+        faults.push(Fault { line: None, what });
+    }
+    faults
+}
+
+fn search(role: Role, path: &Path, text: &str) -> Vec<Fault> {
     let mut faults = Vec::new();
     let text = replaced(path, text, &mut faults);
     let (document, errors) = DeTable::parse_recoverable(&text);
     if !errors.is_empty() {
-        faults.extend(errors.iter().map(|error| syntax(&text, error)));
+        faults.extend(errors.iter().take(MAX_FAULTS + 1).map(|error| syntax(&text, error)));
         return faults;
     }
     let Ok(table) = toml::from_str::<Table>(&text) else { return faults };
@@ -52,6 +65,9 @@ pub(crate) fn examine(role: Role, path: &Path, text: &str) -> Vec<Fault> {
         }
     }
     for part in parts(&table, document.get_ref(), &reference.good) {
+        if faults.len() > MAX_FAULTS {
+            break;
+        }
         if let Err(error) = role.parse(path, &reference.with(&part)) {
             faults.push(explained(&text, &part, &reference, error));
         }
@@ -243,5 +259,15 @@ mod tests {
         let lines: Vec<_> = found.iter().map(|fault| fault.line.map(|l| l - section)).collect();
         assert_eq!(lines, [Some(1), Some(4), Some(5)], "{found:?}");
         assert!(found[1].what.contains("\"someday\" is not a day of the week"), "{found:?}");
+    }
+
+    #[test]
+    fn only_the_first_faults_of_a_file_are_looked_for() {
+        for line in ["unknown_N = 1\n", "key_N = = \n"] {
+            let text: String = (0..5_000).map(|n| line.replace('N', &n.to_string())).collect();
+            let faults = examine(Role::Storage, Path::new("storage.toml"), &text);
+            assert_eq!(faults.len(), MAX_FAULTS + 1);
+            assert!(faults[MAX_FAULTS].what.contains("more than 100"), "{:?}", faults.last());
+        }
     }
 }

@@ -23,7 +23,7 @@ fn page() -> String {
          Sizes are written as `\"64 MiB\"`, times as `\"30s\"`, `\"5m\"` or `\"2h 30m\"`. A key that does not exist is refused. \
          `${NAME}` in a value is replaced by the environment variable `NAME`. Two variables have a value without the environment: \
          `OUTRIDER_CONFIG_DIR` is the folder of the file, and `OUTRIDER_DATA_DIR` is the folder `data` in it. Other relative paths \
-         start at the working directory of the process. A process reads its file when it starts.\n",
+         start at the working directory of the process. A process reads its file when it starts. A file has at most 4 MiB, and `config check` reports its first 100 faults.\n",
     );
     for role in Role::ALL {
         let _ = write!(page, "\n## {}\n", role.file_name());

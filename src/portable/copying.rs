@@ -8,7 +8,6 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use outrider_format::entry::Provenance;
 use outrider_node::store::{ChunkStore, StoreError};
-use outrider_process::fs;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId};
 use outrider_proto::model;
 use outrider_proto::page::{Link, Links};
@@ -17,7 +16,8 @@ use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
 use outrider_storage::Append;
 
-use super::{Entry, FORMAT, POINTS, Portable};
+use super::Portable;
+use super::entries::{Entry, FORMAT};
 use crate::report::Failure;
 
 /// Records that are fetched at once.
@@ -76,9 +76,7 @@ impl Portable {
             }
         }
         self.store.sync().await?;
-        let entry = self.entry(point, &access.wrapped_keys)?;
-        let path = self.dir.join(POINTS).join(format!("{}.json", entry.point));
-        Ok(fs::write_atomic(&path, &serde_json::to_vec_pretty(&entry)?)?)
+        self.entry(point, &access.wrapped_keys)?.write(&self.dir)
     }
 
     fn entry(&self, point: &rpc::Point, wrapped: &[u8]) -> Result<Entry, Failure> {
@@ -91,6 +89,7 @@ impl Portable {
             manifest: point.manifest_id.clone(),
             taken_unix_ms: point.taken_unix_ms,
             committed_unix_ms: point.committed_unix_ms,
+            commit_number: point.commit_number,
             consistency: point.consistency,
             kind: point.kind,
             disks: point.disks.iter().map(|d| (d.slot.clone(), d.size_bytes)).collect(),

@@ -15,6 +15,7 @@ use outrider_process::kit::RecoveryKit;
 use outrider_proto::error_code;
 use outrider_proto::ids::{ChunkId, FabricId, LeaseEpoch, WriterId};
 use outrider_proto::layout::Layout;
+use outrider_proto::manifest::DiskManifest;
 use outrider_proto::model;
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_proto::{rpc, ticket};
@@ -25,7 +26,7 @@ use uuid::Uuid;
 use crate::operator::Operator;
 use crate::output;
 use crate::portable::{FolderStore, Portable};
-use crate::report::{Failure, warn_of};
+use crate::report::{Failure, announce};
 
 /// Maximum number of decrypted bytes in memory.
 const IN_FLIGHT: usize = 32 << 20;
@@ -56,7 +57,7 @@ pub(crate) async fn export_disks(
     to: &Path,
 ) -> Result<Vec<PathBuf>, Failure> {
     let access = operator.read_access(point).await?;
-    warn_of(access.point.as_ref());
+    announce(access.point.as_ref());
     let exported = export_from(Reading::new(&access, operator.identity())?, what, to).await;
     if exported.as_ref().is_err_and(|e| e.code() == Some(error_code::CHUNK_LOST.code)) {
         // The storage nodes look for all that the point lacks, so that lists and alarms show it. The
@@ -89,9 +90,13 @@ pub(crate) async fn export_from(
     let work = async {
         let manifest = restore::fetch_manifest(&reader, reading.manifest).await?;
         Ok(match what {
-            What::Point(kind) => restore::export_disks(&reader, &manifest, kind, to).await?,
+            What::Point(kind) => {
+                check_sectors(&manifest.disks, kind)?;
+                restore::export_disks(&reader, &manifest, kind, to).await?
+            }
             What::Checkpoint(wanted, kind) => {
                 let then = manifest.at(wanted).map_err(|e| Failure::usage(e.to_string()))?;
+                check_sectors(&then.disks, kind)?;
                 restore::export_disks(&reader, &then, kind, to).await?
             }
             What::Tree => {
@@ -106,6 +111,28 @@ pub(crate) async fn export_from(
     reading.close().await;
     result
         .map_err(|f| f.during(format!("cannot export recovery point {point} to {}", to.display())))
+}
+
+/// Refuses a format that has only sectors of 512 bytes for a disk with others, and warns if the
+/// format leaves their size to the hypervisor. Partition tables count in sectors, so with the wrong
+/// size the disk looks empty.
+fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), Failure> {
+    for disk in disks.iter().filter(|disk| disk.logical_sector != 512) {
+        let (sector, format) = (disk.logical_sector, kind.extension(disk));
+        let has = format!("disk {:?} has sectors of {sector} bytes", disk.file_name);
+        match kind {
+            ImageKind::Vmdk => {
+                return Err(Failure::refused(format!("{has}, and a VMDK file has only sectors of 512 bytes: the guest would find no partitions"))
+                    .hint("Use --format vhdx, which records the size; or raw or qcow2, and set the size in the hypervisor."));
+            }
+            ImageKind::Raw | ImageKind::Qcow2 => eprintln!(
+                "warning: {has}, which a {format} file does not record: attach it with that size (QEMU: logical_block_size={sector},physical_block_size={sector}), or the guest finds no partitions"
+            ),
+            // The writer of VHDs refuses such a disk.
+            ImageKind::Original | ImageKind::Vhdx | ImageKind::Vhd => {}
+        }
+    }
+    Ok(())
 }
 
 /// Works, and shows the progress on a terminal.
@@ -186,6 +213,7 @@ impl Reading {
         kit: &RecoveryKit,
     ) -> Result<Self, Failure> {
         let (point, keys) = folder.find(point, vm, kit)?;
+        announce(Some(&point));
         let manifest = model::parse("Point", "manifest_id", &point.manifest_id)?;
         let sealer = Sealer::new(keys, WriterId::of(kit.fabric, READER));
         Ok(Self { from: Origin::Folder(folder.store()), sealer, manifest, point: point.point_id })
@@ -213,5 +241,34 @@ impl Reading {
             drop(store);
             client.shutdown(GRACE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::DiskId;
+    use outrider_proto::manifest::ImageFormat;
+
+    use super::*;
+
+    #[test]
+    fn vmdk_is_refused_if_any_disk_has_large_sectors() {
+        let disks = [512, 4096].map(|logical_sector| DiskManifest {
+            disk_id: DiskId::random(),
+            slot: "0".into(),
+            file_name: format!("{logical_sector}.vhdx"),
+            size: 1 << 20,
+            logical_sector,
+            physical_sector: 4096,
+            block_size: 1 << 20,
+            fixed: false,
+            layers: Vec::new(),
+            excluded: Vec::new(),
+            format: ImageFormat::default(),
+        });
+        let refused = check_sectors(&disks, ImageKind::Vmdk).expect_err("no such VMDK");
+        assert!(refused.sentence().contains("4096.vhdx"), "{refused}");
+        assert!(check_sectors(&disks[..1], ImageKind::Vmdk).is_ok());
+        assert!(check_sectors(&disks, ImageKind::Qcow2).is_ok());
     }
 }

@@ -114,6 +114,13 @@ async fn a_person_confined_to_groups_finds_no_trace_of_other_vms() {
         assert_eq!(answer.status, status, "{path} {body}: {answer:?}");
     }
 
+    // The files of the own VMs are open, and a plan does not reveal the id of another VM.
+    assert_eq!(get(&ann, "/files?vm=webshop")["vm_name"], "webshop");
+    let over = json!({ "vm": "webshop", "name": "payroll", "overwrite": true });
+    let plan = ann.call("POST", "/api/v1/restores/plan", &over).to_string();
+    assert!(plan.contains("none of your groups") && !plan.contains(key), "{plan}");
+    assert_eq!(ann.ask("POST", "/api/v1/restores", Some(&over.to_string())).status, 403);
+
     // The command line filters in the same way.
     let sheet = cli(&[
         "job", "export", "--group", "sales", "--state", "failed", "--host", "beta", "--days", "1",

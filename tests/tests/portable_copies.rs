@@ -97,3 +97,49 @@ async fn a_removable_disk_and_the_recovery_kit_bring_a_vm_back_when_all_else_is_
         "{refused:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_says_when_it_is_new_and_outlasts_stray_files_and_wrong_clocks() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let kit = fabric.recovery_kit().await;
+    fabric.vm(VM, "alpha", 4 * MIB).await;
+    let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let dir = fabric.dir().join("mount point");
+    std::fs::create_dir(&dir).expect("a folder");
+    let copy = |more: &[&str]| {
+        let all = [&["point", "copy", "--json", "--vm", VM, "--to", text(&dir)], more].concat();
+        fabric.operator.cli(&all)
+    };
+    assert_eq!(copy(&["--existing"]).code, Some(3));
+    assert_eq!(std::fs::read_dir(&dir).expect("there").count(), 0, "nothing was begun");
+    let begun = good(copy(&[]));
+    assert!(begun.json()["new_folder"] == true && begun.stderr.contains("new folder"), "{begun:?}");
+
+    // As an earlier release wrote it while its clock was ahead.
+    let entry = dir.join(format!("points/{}.json", first.point_id));
+    let mut old: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&entry).expect("there")).expect("JSON");
+    old["taken_unix_ms"] = (first.taken_unix_ms * 2).into();
+    assert!(old.as_object_mut().and_then(|old| old.remove("commit_number")).is_some());
+    std::fs::write(&entry, old.to_string()).expect("written");
+    let last = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    assert_eq!(good(copy(&["--existing"])).json()["new_folder"], false);
+    let restore = |to: &str| {
+        let to = fabric.dir().join(to);
+        let from = ["--offline", "--kit", text(&kit), "--from", text(&dir), "--to-dir", text(&to)];
+        let restored = good(run(&[&["restore", "--vm", VM], &from[..]].concat(), &[]));
+        let said = format!("using recovery point {}", last.point_id);
+        assert!(restored.stderr.contains(&said), "{restored:?}");
+        restored.stderr
+    };
+    restore("latest");
+
+    std::fs::write(&entry, "").expect("emptied");
+    std::fs::create_dir(dir.join("points/folder.json")).expect("made");
+    for stray in ["points/._a.json", "data/segments/Thumbs.db", "data/.DS_Store"] {
+        std::fs::write(dir.join(stray), [0xff; 9]).expect("written");
+    }
+    assert!(restore("despite").contains(&format!("{} is left out", first.point_id)));
+    good(copy(&["--check"]));
+    assert!(!restore("repaired").contains("left out"));
+}

@@ -12,6 +12,7 @@ mod layout_guard;
 mod names;
 mod offline;
 mod orphans;
+pub(crate) mod point_index;
 mod refusals;
 mod restore_files;
 mod restore_many;
@@ -278,9 +279,7 @@ impl Operator for OperatorService {
         request: Request<rpc::ListGroupsRequest>,
     ) -> Result<Response<rpc::ListGroupsReply>, Status> {
         self.enter(&request).await?;
-        let groups = self.read_copy(|state| {
-            state.groups.keys().filter_map(|id| view::group(state, *id)).collect()
-        });
+        let groups = self.read_copy(view::groups);
         Ok(Response::new(rpc::ListGroupsReply { groups }))
     }
 

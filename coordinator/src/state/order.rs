@@ -22,10 +22,25 @@ impl State {
         let mut history = self.history(vm);
         // The times grow with the history.
         history.truncate(taken_by(&history).partition_point(|taken_ms| *taken_ms < before_ms));
-        let whole = || history.iter().rev().filter(|point| self.missing(&point.id) == 0);
-        let trusted = whole().find(|point| self.incident_of(point).is_none());
-        trusted.or_else(|| whole().next()).or(history.last()).copied()
+        let is_intact = |point: &&Point| self.missing(&point.id) == 0;
+        preferred(&history, is_intact, |point| self.incident_of(point).is_none()).copied()
     }
+}
+
+/// What "latest" means in a history, oldest first: the last point that is intact and trusted; if
+/// there is none, the last intact one; otherwise the last one.
+pub(crate) fn preferred<P>(
+    history: &[P],
+    is_intact: impl Fn(&P) -> bool,
+    is_trusted: impl Fn(&P) -> bool,
+) -> Option<&P> {
+    let intact = || history.iter().rev().filter(|point| is_intact(point));
+    intact().find(|point| is_trusted(point)).or_else(|| intact().next()).or(history.last())
+}
+
+/// Whether a point was committed after another one, by the rule of [`sorted`].
+pub(crate) fn is_later(point: &Point, other: &Point) -> bool {
+    sorted([point, other].into_iter())[0].id != point.id
 }
 
 /// Sorts points in the order of their commits. Points without a commit number are sorted in by the

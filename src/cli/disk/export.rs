@@ -31,7 +31,15 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let Args { file, out, force } = args;
     let opened = Opened::open(&file)?;
     check_target(&opened, &file, &out, force)?;
-    let notes = opened.print_notes();
+    let mut notes = opened.print_notes();
+    let sector = opened.disk().info().logical_sector;
+    if sector != 512 {
+        let note = format!(
+            "the disk has sectors of {sector} bytes, which a raw file does not record: attach it with that size"
+        );
+        eprintln!("warning: {note}");
+        notes.push(note);
+    }
     let size = opened.disk().info().size;
     let mut partial = OsString::from(out.as_os_str());
     partial.push(".part");

@@ -3,12 +3,12 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use outrider_proto::rpc;
+use outrider_proto::{model, rpc};
 
 use super::source::Source;
 use crate::cli::{Done, job};
 use crate::output;
-use crate::report::{Failure, warn_of};
+use crate::report::{Failure, announce};
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["zip", "tar", "overwrite", "owners", "offline"])]
@@ -47,8 +47,9 @@ impl Remote {
         };
         let operator = source.connection.open()?;
         let job = operator.restore_files(request).await?;
-        let points = operator.points(&job.vm_name).await.unwrap_or_default();
-        warn_of(points.iter().find(|point| point.point_id == job.point_id));
+        let vm = model::vm_key("Job", job.vm.as_ref())?;
+        let points = operator.points(&vm.to_string()).await.unwrap_or_default();
+        announce(points.iter().find(|point| point.point_id == job.point_id));
         if !json {
             println!("job {} restores {}", job.job_id, output::plain(&job.why));
         }

@@ -1,11 +1,13 @@
 //! Finds and opens the recovery point, disk and volume that a command works on.
 
 use clap::Args;
+use outrider_coordinator::latest_point;
 use outrider_files::{Choice, FilesError, Place, Volumes};
+use outrider_process::shell::quote;
 
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
-use crate::report::{Failure, warn_of};
+use crate::report::{Failure, announce};
 use crate::roles::{Reading, with_volumes};
 
 /// Cache size for disk content, in bytes.
@@ -68,21 +70,23 @@ impl Source {
             return fabric.read(point, vm);
         }
         let operator = self.connection.open()?;
-        let newest = match point {
-            // They come in the order of their commits.
-            "" => Some(operator.points(vm).await?.into_iter().next_back()),
-            _ => None,
-        };
-        let point = match &newest {
-            Some(Some(newest)) => &newest.point_id,
-            Some(None) => {
+        let history = if point.is_empty() { operator.points(vm).await? } else { Vec::new() };
+        let point = match latest_point(&history) {
+            Some(latest) => &latest.point_id,
+            None if point.is_empty() => {
                 return Err(Failure::new(format!("VM {vm:?} has no recovery point yet"))
-                    .hint("Make one with `outrider backup run`."));
+                    .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
             }
             None => point,
         };
+        if let Some(last) = history.last().filter(|last| last.point_id != point) {
+            eprintln!(
+                "note: the later recovery point {} is damaged or suspect; --point reads it all the same",
+                last.point_id
+            );
+        }
         let access = operator.read_access(point).await?;
-        warn_of(access.point.as_ref());
+        announce(access.point.as_ref());
         Reading::new(&access, operator.identity())
     }
 }
@@ -105,7 +109,7 @@ impl Opened {
 
 /// Warns where the guest's own driver might show something different.
 pub(super) fn warn(place: &Place<'_>) {
-    if let Some(doubt) = place.volume.doubt() {
+    for doubt in place.doubts() {
         eprintln!("note: {}: {doubt}", place.volume);
     }
 }
@@ -122,6 +126,9 @@ pub(crate) fn failure(error: FilesError) -> Failure {
             .hint("Paths begin at the root of their volume; `outrider files find NAME` looks on all volumes."),
         FilesError::Ambiguous { volumes, .. } => with(Failure::usage(text), volumes)
             .hint("Choose one with --volume, and with --disk if disks have volumes of one name."),
+        FilesError::Mount { .. } => Failure::new(text).hint(
+            "`outrider files ls` lists the volumes. With --disk and --volume, a path begins at the root of that volume and ignores mounts.",
+        ),
         FilesError::NoVolume { .. } => Failure::usage(text),
         error => error.into(),
     }

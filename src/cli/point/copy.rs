@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use clap::Args as ClapArgs;
-use outrider_proto::rpc;
+use outrider_proto::{model, rpc};
 use serde_json::json;
 
 use crate::cli::Done;
@@ -27,18 +27,38 @@ pub(crate) struct Args {
     /// Also read what the folder has already, and copy again what is damaged
     #[arg(long)]
     check: bool,
+    /// Refuse to begin a new folder, as would happen in the empty mount point of a disk that is not mounted
+    #[arg(long)]
+    existing: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let operator = args.connection.open()?;
-    let (wanted, missing) = args.which.resolve(&operator).await?;
+    let (mut wanted, missing) = args.which.resolve(&operator).await?;
     for vm in &missing {
         eprintln!("{} has no recovery point to copy", output::plain(vm));
     }
     let fabric = operator.identity().peer().fabric.parse()?;
-    let folder = Portable::open(&args.to, fabric)?;
+    let folder = match args.existing {
+        true => Portable::open_existing(&args.to, fabric)?,
+        false => Portable::open(&args.to, fabric)?,
+    };
+    if folder.is_new() {
+        eprintln!(
+            "warning: {} held no recovery points, so this copy begins a new folder. If you expected earlier copies there, check that the disk is mounted; --existing refuses a new folder",
+            args.to.display()
+        );
+    }
+    if args.check && !folder.unreadable_points().is_empty() {
+        let listed = operator.points("").await?.into_iter().map(|point| point.point_id);
+        let damaged: Vec<String> =
+            folder.unreadable_points().iter().map(ToString::to_string).collect();
+        let again: Vec<String> =
+            listed.filter(|id| damaged.contains(id) && !wanted.contains(id)).collect();
+        wanted.extend(again);
+    }
     let (mut done, mut failed) = (Vec::new(), missing.len());
     for id in wanted {
         let copied = Copied::default();
@@ -69,7 +89,9 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         }));
     }
     if json {
-        output::json(&json!({ "ok": failed == 0, "dir": args.to, "points": done }));
+        output::json(
+            &json!({ "ok": failed == 0, "dir": args.to, "new_folder": folder.is_new(), "points": done }),
+        );
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -83,6 +105,8 @@ async fn copy(
 ) -> Result<rpc::Point, Failure> {
     let access = operator.read_access(id).await?;
     warn_of(access.point.as_ref());
+    let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;
+    folder.refresh(&operator.points(&vm.to_string()).await?)?;
     let reading = Reading::new(&access, operator.identity())?;
     let result = folder.copy(&access, &*reading.store(), &reading.sealer, check, copied).await;
     reading.close().await;

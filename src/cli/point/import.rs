@@ -10,7 +10,6 @@ use serde_json::json;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::operator::begins;
 use crate::output::{self, bytes};
 use crate::portable::{Importer, Portable};
 use crate::report::Failure;
@@ -41,7 +40,9 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         None => Portable::read_any(&args.from)?,
     };
     let mut importer = Importer::new(&operator, &folder, kit.as_ref());
-    let (mut done, mut ok) = (Vec::new(), true);
+    // A point whose entry cannot be read is missing from an import of all points.
+    let is_narrowed = args.point.is_some() || args.vm.is_some();
+    let (mut done, mut ok) = (Vec::new(), is_narrowed || folder.unreadable_points().is_empty());
     for source in chosen(&folder, &args)? {
         let before = importer.sent_bytes;
         let result = importer.import(&source).await;
@@ -81,14 +82,11 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 
 /// The points to import. The newest come first, because they are usually needed first.
 fn chosen(folder: &Portable, args: &Args) -> Result<Vec<rpc::Point>, Failure> {
-    let mut points = folder.points(args.vm.as_deref().unwrap_or_default())?;
-    points.retain(|point| args.point.as_ref().is_none_or(|id| begins(&point.point_id, id)));
+    let vm = args.vm.as_deref().unwrap_or_default();
+    let mut points = folder.points(vm);
+    if args.point.is_some() || points.is_empty() {
+        return Ok(vec![folder.point(args.point.as_deref().unwrap_or_default(), vm)?.clone()]);
+    }
     points.reverse();
-    let problem = match points.len() {
-        0 => "no such recovery point",
-        2.. if args.point.is_some() => "several recovery points whose ids begin like that",
-        _ => return Ok(points),
-    };
-    Err(Failure::refused(format!("{} has {problem}", args.from.display()))
-        .hint("`outrider point list --offline --kit FILE --from DIR` shows what it has."))
+    Ok(points)
 }

@@ -19,7 +19,7 @@ use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
 use crate::operator::Operator;
 use crate::output;
-use crate::report::{Failure, warn_of};
+use crate::report::{Failure, announce};
 use crate::roles::{Reading, point_disks};
 
 /// Cache size for disk content, bytes.
@@ -50,7 +50,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         None => {
             let operator = args.connection.open()?;
             let access = operator.read_access(&args.point).await?;
-            warn_of(access.point.as_ref());
+            announce(access.point.as_ref());
             (Reading::new(&access, operator.identity())?, Some(operator))
         }
     };

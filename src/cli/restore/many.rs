@@ -10,7 +10,7 @@ use super::{Args, map};
 use crate::cli::{Done, job, view};
 use crate::operator::{Operator, has_succeeded};
 use crate::output;
-use crate::report::{Exit, Failure};
+use crate::report::{Exit, Failure, using};
 
 /// Number of VMs that are named in a remark about several.
 const NAMED: usize = 3;
@@ -42,6 +42,10 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         return Ok(ExitCode::SUCCESS);
     }
     let started = operator.start_restores(request).await?;
+    let taken = started.restores.iter().filter(|restore| restore.state == "started");
+    for point in taken.filter_map(|restore| restore.point.as_ref()) {
+        eprintln!("{}", using(point));
+    }
     if wait { follow(&operator, started, json).await } else { Ok(begun(&started, json)) }
 }
 

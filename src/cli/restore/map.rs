@@ -3,8 +3,10 @@
 //! People write it with spreadsheets, so any of their separators, encodings and line ends will do, and
 //! rows above the header and columns of their own are no obstacle.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use outrider_coordinator::MAX_RESTORES;
 use outrider_process::text;
 use outrider_proto::rpc;
 
@@ -61,7 +63,8 @@ impl Column {
 /// Reads a file.
 pub(super) fn read(path: &Path) -> Result<Map, Failure> {
     let failed = || format!("the map {} cannot be used", path.display());
-    let bytes = std::fs::read(path).map_err(|e| Failure::new(failed()).because(e.to_string()))?;
+    let bytes =
+        text::read_bytes(path).map_err(|e| Failure::new(failed()).because(e.to_string()))?;
     let is_toml = path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml"));
     parse(&bytes, is_toml).map_err(|why| Failure::usage(failed()).because(why))
 }
@@ -69,7 +72,11 @@ pub(super) fn read(path: &Path) -> Result<Map, Failure> {
 fn parse(bytes: &[u8], is_toml: bool) -> Result<Map, Reason> {
     let text = text::decode(bytes.to_vec()).map_err(|_| ENCODING)?;
     let map = if is_toml { from_toml(&text)? } else { from_csv(&text)? };
-    if map.vms.is_empty() { Err("it names no VM".to_owned()) } else { Ok(map) }
+    match map.vms.len() {
+        0 => Err("it names no VM".to_owned()),
+        1..=MAX_RESTORES => Ok(map),
+        rows => Err(format!("it names {rows} VMs, and the limit is {MAX_RESTORES}: split it")),
+    }
 }
 
 /// A record with the number of its first line.
@@ -131,7 +138,8 @@ fn records(text: &str, separator: char) -> Result<Vec<Record>, Reason> {
             }
             ('"', Some(_)) => quoted = None,
             (_, Some(_)) => cell.push(letter),
-            ('"', None) if cell.trim().is_empty() => {
+            // From the end, so that a cell with many quotes is not scanned again for each.
+            ('"', None) if cell.trim_end().is_empty() => {
                 cell.clear();
                 quoted = Some(line);
             }
@@ -158,7 +166,7 @@ fn from_toml(text: &str) -> Result<Map, Reason> {
     let tables = file.get(TABLES).and_then(toml::Value::as_array);
     let tables = tables.ok_or_else(|| format!("it has no tables [[{TABLES}]]"))?;
     // TOML values have no lines: the tables are counted instead.
-    let (mut vms, mut unused) = (Vec::new(), Vec::new());
+    let (mut vms, mut unused) = (Vec::new(), BTreeSet::new());
     for (place, table) in (1..).zip(tables.iter().filter_map(toml::Value::as_table)) {
         let mut cells = Vec::new();
         for (key, value) in table {
@@ -166,15 +174,16 @@ fn from_toml(text: &str) -> Result<Map, Reason> {
                 value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
             match Column::of(key) {
                 Some(column) => cells.push((column, text)),
-                None if unused.contains(key) => {}
-                None => unused.push(key.clone()),
+                None => {
+                    unused.insert(key.clone());
+                }
             }
         }
         let cells: Vec<(Column, &str)> =
             cells.iter().map(|(column, text)| (*column, text.as_str())).collect();
         vms.push(wanted(place, &cells)?);
     }
-    Ok(Map { vms, unused })
+    Ok(Map { vms, unused: unused.into_iter().collect() })
 }
 
 fn wanted(line: usize, cells: &[(Column, &str)]) -> Result<rpc::WantedVm, Reason> {
@@ -312,5 +321,12 @@ mod tests {
         assert!(latin.contains("CSV UTF-8"), "{latin}");
         let map = parse(b"Owner;vm;Host\nann;web;hv1", false).expect("readable");
         assert_eq!((map.unused, map.vms[0].host.as_str()), (vec!["Owner".to_owned()], "hv1"));
+    }
+
+    #[test]
+    fn a_map_has_a_limit() {
+        let rows = |count: usize| parsed(&format!("vm\n{}", "web\n".repeat(count)));
+        assert_eq!(rows(MAX_RESTORES).map(|vms| vms.len()), Ok(MAX_RESTORES));
+        assert!(rows(MAX_RESTORES + 1).expect_err("too many").contains("the limit is 5000"));
     }
 }

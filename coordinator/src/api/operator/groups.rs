@@ -35,6 +35,8 @@ const RUNS: usize = 1_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Maximum length of a group's remarks, characters.
 const REMARKS: usize = 1_000;
+/// Maximum number of patterns of one kind in a group.
+const MAX_PATTERNS: usize = 1_000;
 /// Chunk sizes that the format allows, bytes.
 const CHUNK_SIZES: std::ops::RangeInclusive<u32> = 64 << 10..=4 << 20;
 
@@ -409,6 +411,12 @@ fn wishes(
 fn texts(wish: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status> {
     let Some(wish) = wish else { return Ok(now.to_vec()) };
     let texts: Vec<String> = wish.texts.into_iter().filter(|text| !text.is_empty()).collect();
+    if texts.len() > MAX_PATTERNS && texts != now {
+        return Err(Status::invalid_argument(format!(
+            "a group has at most {MAX_PATTERNS} patterns of each kind, not {}: use wildcards or labels, or add VMs with --vm",
+            texts.len()
+        )));
+    }
     for text in &texts {
         names::check_name("name pattern", text).map_err(named)?;
     }

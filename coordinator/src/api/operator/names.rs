@@ -1,13 +1,14 @@
 //! Resolves names and ids that operators enter. A key or id always works, a name only while it is
 //! unique.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey, VmRole};
 
-use crate::state::State;
 use crate::state::points::Point;
 use crate::state::vms::{Vm, is_primary};
+use crate::state::{State, order};
 
 /// Why a name cannot be resolved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,7 +66,7 @@ pub(super) fn means_replica(text: &str) -> bool {
     text.ends_with(REPLICA) || text.parse::<VmKey>().is_ok_and(|key| key.role == VmRole::Replica)
 }
 
-/// All VMs that a name or key may refer to.
+/// All listed VMs that a name, key or GUID may refer to.
 pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
     if let Ok(key) = text.parse::<VmKey>()
         && state.vms.contains_key(&key)
@@ -85,6 +86,10 @@ pub(super) fn vms(state: &State, text: &str) -> Vec<VmKey> {
                 true => state.vms.keys().filter(same).cloned().collect(),
                 false => by_name,
             }
+        }
+        None if found.is_empty() => {
+            let guid = text.parse().ok();
+            state.vms.keys().filter(|key| Some(key.guid) == guid).cloned().collect()
         }
         _ => found,
     }
@@ -160,21 +165,64 @@ pub(super) fn vm_at_work(state: &State, text: &str) -> Result<VmKey, NameError> 
     }
 }
 
-/// Like [`vm`], but also finds VMs that only have recovery points left.
+/// Like [`vm`], but also finds VMs that only have recovery points left. The name of a VM that may
+/// be lost is ambiguous while another VM of that name has a later point: that one may have been
+/// restored from it.
 pub(super) fn vm_with_points(state: &State, text: &str) -> Result<VmKey, NameError> {
-    match vm(state, text) {
-        Err(NameError::UnknownVm(_)) => {
-            let mut keys: Vec<VmKey> = state
-                .points
-                .values()
-                .filter(|p| p.vm.to_string() == text || is_named(p, text))
-                .map(|p| p.vm.clone())
-                .collect();
-            keys.sort();
-            keys.dedup();
-            one("VM", text, keys)?.ok_or_else(|| NameError::UnknownVm(text.to_owned()))
+    let mut keys = match vm(state, text) {
+        Ok(key) if is_running_somewhere(state, &key) || key.to_string() == text => return Ok(key),
+        Ok(key) => {
+            let latest = state.latest(&key);
+            let mut later = vms_of_points(state, text);
+            later.retain(|other| {
+                // A VM that was renamed since does not compete for the name.
+                let theirs = state.latest(other).filter(|point| is_named(point, text));
+                theirs.zip(latest).is_some_and(|(theirs, own)| order::is_later(theirs, own))
+            });
+            later.insert(0, key);
+            later
         }
-        found => found,
+        Err(NameError::UnknownVm(_)) => vms_of_points(state, text),
+        Err(NameError::Ambiguous { ids, .. }) => ids.iter().flat_map(|id| id.parse()).collect(),
+        Err(error) => return Err(error),
+    };
+    if keys.len() > 1 {
+        let ids = keys.iter().map(|key| with_latest_point(state, key)).collect();
+        return Err(NameError::Ambiguous { what: "VM", name: text.to_owned(), ids });
+    }
+    keys.pop().ok_or_else(|| NameError::UnknownVm(text.to_owned()))
+}
+
+fn is_running_somewhere(state: &State, key: &VmKey) -> bool {
+    let host = state.vms.get(key).and_then(|vm| state.hosts.get(vm.host.as_ref()?));
+    is_there(state, key) && host.is_some_and(|host| host.up)
+}
+
+/// The VMs whose recovery points have this name, key or GUID. Replicas count only if there is no
+/// other VM.
+pub(super) fn vms_of_points(state: &State, text: &str) -> Vec<VmKey> {
+    let of = |fits: &dyn Fn(&Point) -> bool| -> BTreeSet<&VmKey> {
+        state.points.values().filter(|point| fits(point)).map(|point| &point.vm).collect()
+    };
+    let (key, guid) = (text.parse::<VmKey>().ok(), text.parse().ok());
+    let has_guid = |point: &Point| Some(point.vm.guid) == guid;
+    let mut found = of(&|point| {
+        Some(&point.vm) == key.as_ref()
+            || is_named(point, text)
+            || is_primary(&point.vm) && has_guid(point)
+    });
+    if found.is_empty() {
+        found = of(&|point| point.vm_name == text || has_guid(point));
+    }
+    found.into_iter().cloned().collect()
+}
+
+/// A VM's key with the time of its latest point, by which a person tells VMs of one name apart.
+pub(super) fn with_latest_point(state: &State, key: &VmKey) -> String {
+    let seconds = state.latest(key).and_then(|point| i64::try_from(point.taken_ms / 1000).ok());
+    match seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok()) {
+        Some(time) => format!("{key} (latest recovery point: {time})"),
+        None => format!("{key} (no recovery point)"),
     }
 }
 
@@ -204,11 +252,21 @@ fn begun<T: FromStr + ToString>(
     text: &str,
     known: impl Iterator<Item = T>,
 ) -> Result<Option<T>, NameError> {
+    begun_with(what, text, SHORT, known)
+}
+
+/// Like [`begun`], for a text of at least `shortest` characters.
+pub(super) fn begun_with<T: FromStr + ToString>(
+    what: &'static str,
+    text: &str,
+    shortest: usize,
+    known: impl Iterator<Item = T>,
+) -> Result<Option<T>, NameError> {
     if let Ok(id) = text.parse() {
         return Ok(Some(id));
     }
     let text = text.to_lowercase();
-    let fits = |id: &T| text.len() >= SHORT && id.to_string().starts_with(&text);
+    let fits = |id: &T| text.len() >= shortest && id.to_string().starts_with(&text);
     let mut found: Vec<T> = known.filter(fits).take(2).collect();
     if found.len() > 1 {
         let ids = found.iter().map(ToString::to_string).collect();

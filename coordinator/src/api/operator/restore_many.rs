@@ -1,6 +1,7 @@
 //! Restores many VMs at once, or tests whether they can be restored.
 
 mod chosen;
+mod namesakes;
 mod places;
 mod plan;
 
@@ -12,6 +13,7 @@ use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_proto::rpc::restores_server::{Restores, RestoresServer};
 use outrider_proto::status;
+use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorService, restores};
@@ -27,11 +29,16 @@ impl OperatorService {
 
     /// Asks the hosts for their free space, and plans.
     async fn plan_many(&self, request: &rpc::RestoresRequest) -> Result<Plan, Status> {
-        let live = self.leader.live();
-        let questions = self.read(|state| plan::questions(state, &live, request))?;
-        let rooms = self.leader.rooms(questions).await;
+        // A large plan takes seconds, in which it must hold neither the state nor a worker thread.
+        let input = || (self.read(State::clone), self.leader.live(), request.clone());
+        let failed = |error| Status::internal(format!("planning the restores failed: {error}"));
+        let (state, live, wanted) = input();
+        let questions = spawn_blocking(move || plan::questions(&state, &live, &wanted));
+        let rooms = self.leader.rooms(questions.await.map_err(failed)??).await;
         let now_ms = self.leader.member().clock().unix_millis();
-        self.read(|state| plan::plan(state, &live, &rooms, request, now_ms))
+        let (state, live, wanted) = input();
+        let plan = spawn_blocking(move || plan::plan(&state, &live, &rooms, &wanted, now_ms));
+        plan.await.map_err(failed)?
     }
 
     /// Starts what the plan restores. A VM whose job is refused does not keep the others from being

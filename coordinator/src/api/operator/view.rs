@@ -126,12 +126,22 @@ fn proof(proof: &Proof) -> rpc::Proof {
     }
 }
 
+pub(super) fn groups(state: &State) -> Vec<rpc::Group> {
+    let mut members = state.members_by_group();
+    let show = |id: &GroupId| group_with(state, *id, &members.remove(id).unwrap_or_default());
+    state.groups.keys().filter_map(show).collect()
+}
+
 pub(super) fn group(state: &State, id: GroupId) -> Option<rpc::Group> {
+    group_with(state, id, &state.members(id))
+}
+
+fn group_with(state: &State, id: GroupId, members: &[VmKey]) -> Option<rpc::Group> {
     let group = state.groups.get(&id)?;
     Some(rpc::Group {
         group_id: id.to_string(),
         name: group.name.clone(),
-        vms: state.members(id).iter().map(Into::into).collect(),
+        vms: members.iter().map(Into::into).collect(),
         name_patterns: group.patterns.clone(),
         policy: Some(policy(&group.policy)),
         next_run_unix_ms: match group.paused {

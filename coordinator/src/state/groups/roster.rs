@@ -18,6 +18,20 @@ pub(crate) struct Roster<'s> {
     starts: BTreeMap<usize, HashMap<Vec<char>, Vec<usize>>>,
 }
 
+impl State {
+    /// The current VMs of each group that has any, in one pass.
+    pub(crate) fn members_by_group(&self) -> BTreeMap<GroupId, Vec<VmKey>> {
+        let roster = Roster::of(self);
+        let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, vm) in &self.vms {
+            if let Some((group, _)) = roster.group_of(key, vm) {
+                members.entry(group).or_default().push(key.clone());
+            }
+        }
+        members
+    }
+}
+
 impl<'s> Roster<'s> {
     pub(crate) fn of(state: &'s State) -> Self {
         let mut groups: Vec<_> = state.groups.iter().map(|(id, group)| (*id, group)).collect();
@@ -33,12 +47,12 @@ impl<'s> Roster<'s> {
         let mut starts: BTreeMap<_, HashMap<_, Vec<_>>> = BTreeMap::new();
         for (position, (_, _, rule)) in rules.iter().enumerate() {
             for start in rule.name_starts() {
-                starts
-                    .entry(start.len())
-                    .or_default()
-                    .entry(start.to_vec())
-                    .or_default()
-                    .push(position);
+                let of_length = starts.entry(start.len()).or_default();
+                let groups = of_length.entry(start.to_vec()).or_default();
+                // Once for each group: a look-up tries all patterns of a group that it finds here.
+                if groups.last() != Some(&position) {
+                    groups.push(position);
+                }
             }
         }
         Self { named, rules, starts }
@@ -94,5 +108,22 @@ mod tests {
             let found = Roster::of(&w.state).group_of(&key, &w.state.vms[&key]);
             assert_eq!(found.map(|(_, group)| group.name.as_str()), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn a_group_is_tried_once_however_many_of_its_patterns_begin_alike() {
+        let mut w = World::new();
+        let id = GroupId::random();
+        w.apply(Change::CreateGroup(Box::new(NewGroup {
+            id,
+            name: "many".into(),
+            vms: [].into(),
+            patterns: (1..1000).map(|n| format!("*m{n}")).collect(),
+            policy: Policy::default(),
+            created_ms: 1,
+        })));
+        let key = w.vm(1, "hv1");
+        assert_eq!(Roster::of(&w.state).starts[&0][&Vec::new()], [0]);
+        assert_eq!(w.state.members_by_group(), BTreeMap::from([(id, vec![key])]));
     }
 }

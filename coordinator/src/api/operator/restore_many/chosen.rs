@@ -1,9 +1,13 @@
 //! The VMs that a request names, each with its recovery point and what it is to become. Pure.
 
+use std::collections::BTreeSet;
+
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use tonic::Status;
 
+use super::namesakes::drop_predecessors;
+use crate::MAX_RESTORES;
 use crate::api::operator::names;
 use crate::api::operator::refusals::named;
 use crate::state::facts::BackupKind;
@@ -44,6 +48,12 @@ pub(super) fn choose<'s>(
     state: &'s State,
     request: &rpc::RestoresRequest,
 ) -> Result<Vec<Chosen<'s>>, Status> {
+    if request.vms.len() > MAX_RESTORES {
+        return Err(Status::invalid_argument(format!(
+            "a request names at most {MAX_RESTORES} VMs, not {}: split it",
+            request.vms.len()
+        )));
+    }
     let mut wanted = request.vms.clone();
     if !request.group.is_empty() {
         wanted.extend(members(state, &request.group)?);
@@ -74,6 +84,9 @@ pub(super) fn choose<'s>(
     }
     if !request.group.is_empty() {
         drop_successors(state, &mut chosen);
+        if !request.test {
+            drop_predecessors(state, &mut chosen, before_ms);
+        }
     }
     Ok(chosen)
 }
@@ -95,7 +108,7 @@ fn members(state: &State, group: &str) -> Result<Vec<rpc::WantedVm>, Status> {
 /// Removes members without recovery points that have the name of another one: they were restored
 /// from it, and a pattern of the group takes them in.
 fn drop_successors(state: &State, chosen: &mut Vec<Chosen<'_>>) {
-    let restorable: Vec<String> = chosen
+    let restorable: BTreeSet<String> = chosen
         .iter()
         .filter(|chosen| chosen.point.is_ok())
         .map(|chosen| chosen.vm_name.clone())

@@ -10,6 +10,7 @@ use outrider_proto::rpc;
 use tonic::Status;
 
 use super::chosen::{self, Chosen};
+use super::namesakes::name_conflicts;
 use super::places::{Need, Place, Places, Room, Rooms};
 use crate::api::operator::{restore_plan, view};
 use crate::schedule::Live;
@@ -85,24 +86,19 @@ pub(super) fn plan(
     // Large VMs first: small ones fit into what is left.
     all.sort_by_key(|chosen| (turn(&chosen.wanted), std::cmp::Reverse(chosen.bytes)));
     let mut places = Places::new(state, rooms);
-    let mut names = BTreeSet::new();
+    let conflicts = name_conflicts(state, &all);
     let mut folders = BTreeSet::new();
     let mut vms: Vec<Planned> = Vec::new();
-    for chosen in all {
+    for (chosen, conflict) in all.into_iter().zip(conflicts) {
         let bytes = chosen.bytes;
         let (mut planned, place) = one(state, live, rooms, request, &places, chosen, now_ms);
         let shown = &mut planned.shown;
         if !request.test {
-            let is_new = names.insert(shown.name.clone());
             let folder = (shown.host.clone(), shown.folder.clone());
             let restores = planned.step == Step::Restore;
-            if restores && !is_new {
-                shown.obstacles.push(format!(
-                    "another VM of this request is restored as {:?}, too: name one of them in a map",
-                    shown.name
-                ));
-            }
-            if restores && !shown.folder.is_empty() && !folders.insert(folder) {
+            let has_name = conflict.is_none();
+            shown.obstacles.extend(conflict.filter(|_| restores));
+            if restores && has_name && !shown.folder.is_empty() && !folders.insert(folder) {
                 shown.obstacles.push(format!(
                     "another VM of this request goes to the folder {}, too: choose another one",
                     shown.folder

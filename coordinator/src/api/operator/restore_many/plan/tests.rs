@@ -213,3 +213,64 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
     assert_eq!(steps(&planned(&w)), [("vm1", Step::UnderWay(id))]);
     assert_eq!(key(1), w.state.jobs.get(id).expect("there").vm);
 }
+
+/// A VM called erp with a recovery point, a minute after all that came before.
+fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
+    w.apply(Change::RaiseLevel { level: crate::raft::levels::KEEPING });
+    w.now += 60_000;
+    let vm = w.vm(n, "hv1");
+    w.apply(Change::VmSeen(Box::new(crate::state::tests::sighting(&vm, "erp"))));
+    let point = back_up(w, &vm, "hv1", gib);
+    (vm, point)
+}
+
+/// The points that a request restores, and the number of VMs that are blocked.
+fn outcome(w: &World, request: &rpc::RestoresRequest) -> (Vec<String>, usize) {
+    let (live, rooms) = (live(&["hv1"]), rooms(&["hv1"], 100, &[]));
+    let plan = plan(&w.state, &live, &rooms, request, w.now).expect("a plan");
+    let with = |step: Step| plan.vms.iter().filter(move |planned| planned.step == step);
+    (with(Step::Restore).map(|p| p.request.point_id.clone()).collect(), with(Step::Blocked).count())
+}
+
+#[test]
+fn after_repeated_losses_a_group_brings_back_the_last_vm_of_a_name() {
+    let mut w = World::new();
+    group(&mut w);
+    for (n, gib) in [(2, 20), (3, 1), (1, 5)] {
+        let (vm, point) = erp(&mut w, n, gib);
+        w.apply(Change::VmGone { vm });
+        assert_eq!(outcome(&w, &of_group()), (vec![point.to_string()], 0), "loss of VM {n}");
+    }
+    let refused = crate::api::operator::names::point(&w.state, "", "erp").expect_err("three VMs");
+    assert!(refused.to_string().contains("latest recovery point"), "{refused}");
+}
+
+#[test]
+fn of_two_vms_that_shared_a_name_the_one_with_the_later_point_gets_it_and_the_other_is_blocked() {
+    let mut w = World::new();
+    group(&mut w);
+    let ((large, _), (small, later)) = (erp(&mut w, 1, 20), erp(&mut w, 2, 1));
+    w.now += 60_000;
+    w.apply(Change::VmGone { vm: large });
+    w.apply(Change::VmGone { vm: small });
+    assert_eq!(outcome(&w, &of_group()), (vec![later.to_string()], 1));
+}
+
+#[test]
+fn a_member_that_a_vm_outside_the_group_has_replaced_is_blocked() {
+    let mut w = World::new();
+    let (old, _) = erp(&mut w, 1, 1);
+    w.group_with("all", &old);
+    w.apply(Change::VmGone { vm: old });
+    let (new, _) = erp(&mut w, 2, 1);
+    w.apply(Change::VmGone { vm: new });
+    assert_eq!(outcome(&w, &of_group()), (Vec::new(), 1));
+}
+
+#[test]
+fn a_request_has_a_limit() {
+    let vms = vec![rpc::WantedVm::default(); crate::MAX_RESTORES + 1];
+    let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
+    let refused = questions(&World::new().state, &live(&[]), &request).expect_err("too many");
+    assert!(refused.message().contains("at most 5000"), "{refused}");
+}
