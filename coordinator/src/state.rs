@@ -39,6 +39,7 @@ mod missing_disks;
 pub(crate) mod moves;
 pub(crate) mod order;
 mod pairs;
+pub(crate) mod parsing;
 pub(crate) mod people;
 pub(crate) mod points;
 pub(crate) mod proofs;

@@ -13,6 +13,7 @@ use super::admission::Bounds;
 use super::replica::Applied;
 use super::store::{FORMAT, encode};
 use super::{Entry, LogId};
+use crate::state::parsing::parse_state;
 
 /// Folder of the old database in the data folder.
 pub(super) const DIR: &str = "db";
@@ -100,7 +101,9 @@ impl Old {
     /// [`OldError`].
     pub(super) fn contents(&self) -> Result<Contents, OldError> {
         let meta = self.get(&self.snapshot, "meta")?;
-        let content = self.get(&self.snapshot, "content")?;
+        let content = self.snapshot.get("content")?;
+        let content = content.map(|json| parse_state(&mut &json[..])).transpose();
+        let content = content.map_err(|_| UNREADABLE)?;
         if meta.is_some() != content.is_some() {
             return Err(OldError::Damaged("half of the snapshot is missing"));
         }
@@ -155,8 +158,10 @@ impl Old {
     }
 }
 
+const UNREADABLE: OldError = OldError::Damaged("a record does not read back");
+
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, OldError> {
-    serde_json::from_slice(bytes).map_err(|_| OldError::Damaged("a record does not read back"))
+    serde_json::from_slice(bytes).map_err(|_| UNREADABLE)
 }
 
 fn sync_tree(dir: &Path) -> Result<(), FsError> {

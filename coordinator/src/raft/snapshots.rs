@@ -5,7 +5,7 @@
 //! and read.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::admission::Kept;
 use super::replica::Applied;
 use super::{LogId, frame};
+use crate::state::parsing::parse_state;
 
 const NAME: &str = "snapshot";
 const PREFIX: &str = "state-";
@@ -183,8 +184,8 @@ impl Snapshots {
         sent.rewind()?;
         let mut received = None;
         self.store(meta, |content| {
-            let copy = BufReader::with_capacity(BUFFER, Copy { from: sent, to: content });
-            let state = parse(copy).map_err(|error| match error.is_io() {
+            let mut copy = Copy { from: sent, to: content };
+            let state: Applied = parse_state(&mut copy).map_err(|error| match error.is_io() {
                 true => SnapshotError::Io(error.into()),
                 false => SnapshotError::Received(error),
             })?;
@@ -259,21 +260,14 @@ fn read(dir: &Path, current: &Current) -> Result<Applied, SnapshotError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(damaged()),
         opened => opened?,
     };
-    // The buffer must be outermost, because the parser reads single bytes.
-    let mut content = BufReader::with_capacity(BUFFER, Hashing::new(file));
-    let applied = parse(&mut content);
+    let mut content = Hashing::new(file);
+    let applied = parse_state(&mut content);
     // The checksum is verified first. It also covers what follows the JSON.
     io::copy(&mut content, &mut io::sink())?;
-    let content = content.into_inner();
     if content.len != current.len || content.hasher.finalize().to_hex().as_str() != current.hash {
         return Err(damaged());
     }
     applied.map_err(|source| SnapshotError::Newer { path, source })
-}
-
-/// Parses the content of a snapshot.
-fn parse(content: impl Read) -> serde_json::Result<Applied> {
-    serde_json::from_reader(content)
 }
 
 fn path(dir: &Path, number: u64) -> PathBuf {

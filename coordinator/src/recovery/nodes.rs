@@ -257,7 +257,7 @@ impl Nodes {
             }
             text.extend_from_slice(&part?);
         }
-        serde_json::from_slice(&text).map_err(ReadError::Content)
+        crate::state::parsing::parse_state(&mut text.as_slice()).map_err(ReadError::Content)
     }
 
     /// Root records of points that `known` does not contain, and known points that were removed,

@@ -78,7 +78,7 @@ impl State {
             }
             Takeover::Replace { position } | Takeover::Merge { position } => {
                 let text = std::mem::take(&mut self.backups.staged).concat();
-                match serde_json::from_str(&text) {
+                match super::parsing::parse_state(&mut text.as_bytes()) {
                     Ok(backup) if matches!(step, Takeover::Replace { .. }) => self.replace(backup),
                     Ok(backup) => self.merge(backup),
                     Err(_) => return Outcome::Superseded("parts are missing".to_owned()),

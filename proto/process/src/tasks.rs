@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -144,15 +145,16 @@ impl TaskSpawner {
 
     /// See [`TaskGroup::spawn`].
     pub fn spawn(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
-        self.start(name, false, task);
+        self.start(name, false, Box::pin(task));
     }
 
     /// See [`TaskGroup::spawn_critical`].
     pub fn spawn_critical(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
-        self.start(name, true, task);
+        self.start(name, true, Box::pin(task));
     }
 
-    fn start(&self, name: &str, critical: bool, task: impl Future<Output = ()> + Send + 'static) {
+    /// The task is boxed so that this function and tokio's task are compiled once, not for each caller.
+    fn start(&self, name: &str, critical: bool, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let path = format!("{}/{name}", self.group.path);
         let membership = Membership::enter(&self.group, &path);
         let ids = membership.ids();
