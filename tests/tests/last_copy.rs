@@ -1,6 +1,7 @@
 //! Repairs, drains and layout commands never cost the last copy of a record, and one copy is enough
 //! to restore. The oracle reads the segment files.
 
+use std::path::Path;
 use std::time::Duration;
 
 use outrider_lab::Comparison;
@@ -91,6 +92,17 @@ fn copies(fabric: &Fabric, point: &rpc::Point) -> Value {
     done(fabric, &["point", "show", &point.point_id])["point"]["copies"].clone()
 }
 
+async fn exports_offline(fabric: &Fabric, kit: &Path, point: &rpc::Point) {
+    let to = fabric.dir().join("offline");
+    let (kit, to) = (kit.to_str().expect("UTF-8"), to.to_str().expect("UTF-8"));
+    let export = ["export", "--offline", "--kit", kit, "--point", &point.point_id, "--to", to];
+    let exported = done(fabric, &export);
+    let file = Path::new(exported["files"][0].as_str().expect("a file"));
+    let checkpoint = point.checkpoint_id.parse().expect("a GUID");
+    let compared = fabric.lab.compare_disk(file, checkpoint, 0).await.expect("compared");
+    assert_eq!(compared, Comparison::Identical);
+}
+
 /// Waits until the moves away from a node wait for it, with an alarm.
 async fn moves_wait_for(fabric: &Fabric, name: &str) {
     let waits = format!("before {name} is back");
@@ -166,17 +178,27 @@ async fn a_drain_does_not_take_a_disk_that_was_set_back_for_a_copy() {
     heals_with(&mut fabric, off, &point).await;
 }
 
+/// Drains `s1` into `s2`, then resets both disks to their state before the drain.
+async fn drain_s1_and_reset_both(fabric: &mut Fabric, point: &rpc::Point) {
+    for (place, name) in ["s1", "s2"].into_iter().enumerate() {
+        fabric.snapshot_storage(place);
+        restart(fabric, name).await;
+    }
+    done(fabric, &["storage", "drain", "s1", "--wait"]);
+    assert_eq!(fabric.on_disks_of(point, &["s2"]).missing, 0, "the drain has copied everything");
+    layout(fabric, "s1 has left the layout", |now| node(now, "s1")["state"] == "ready").await;
+    for (place, name) in ["s1", "s2"].into_iter().enumerate() {
+        fabric.roll_back_storage(place);
+        restart(fabric, name).await;
+    }
+    layout(fabric, "s2 reports what it lacks", |now| now["lost_groups"] != 0).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_node_is_not_removed_while_it_has_the_only_copy() {
     let mut fabric = start(plan(2, 1, 1)).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    fabric.snapshot_storage(1);
-    restart(&mut fabric, "s2").await;
-    done(&fabric, &["storage", "drain", "s1", "--wait"]);
-    assert_eq!(fabric.on_disks_of(&point, &["s2"]).missing, 0, "the drain has copied everything");
-    layout(&fabric, "s1 has left the layout", |now| node(now, "s1")["state"] == "ready").await;
-    fabric.roll_back_storage(1);
-    restart(&mut fabric, "s2").await;
+    drain_s1_and_reset_both(&mut fabric, &point).await;
     refused(&fabric, &["storage", "remove", "s1"], "outrider storage drain s1 --cancel");
     refused(&fabric, &["storage", "remove", "s1", "--force"], "may hold the last copies");
     done(&fabric, &["storage", "drain", "s1", "--cancel"]);
@@ -252,15 +274,7 @@ async fn one_copy_restores_a_point_that_is_newer_than_the_state_backup() {
     fabric.empty_storage(0);
     fabric.empty_storage(1);
 
-    let to = fabric.dir().join("offline");
-    let (kit_path, to) = (kit.to_str().expect("UTF-8"), to.to_str().expect("UTF-8"));
-    let export = ["export", "--offline", "--kit", kit_path, "--point", &point.point_id, "--to", to];
-    let exported = done(&fabric, &export);
-    let file = std::path::Path::new(exported["files"][0].as_str().expect("a file"));
-    let checkpoint = point.checkpoint_id.parse().expect("a GUID");
-    let compared = fabric.lab.compare_disk(file, checkpoint, 0).await.expect("compared");
-    assert_eq!(compared, Comparison::Identical);
-
+    exports_offline(&fabric, &kit, &point).await;
     let recovered = fabric.recover(&kit, 0);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     fabric.coordinators[0].restart();
@@ -308,4 +322,42 @@ async fn a_disk_that_is_emptied_under_a_running_node_does_not_count() {
     refused(&fabric, &["storage", "remove", off, "--force"], "may hold the last copies");
     restart(&mut fabric, emptied).await;
     heals_with(&mut fabric, off, &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_disk_that_has_caught_up_is_enough_without_coordinators() {
+    let mut fabric = start(plan(2, 2, 2)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    fabric.empty_storage(1);
+    restart(&mut fabric, "s2").await;
+    let kit = fabric.recovery_kit().await;
+    eventually("s2 has the point and a state backup", async || {
+        let files = std::fs::read_dir(fabric.storage_dir(1).join("state-copies"));
+        let records = files.into_iter().flatten().flatten().map(|file| file.path());
+        // A part and the head.
+        let backed_up =
+            records.filter(|path| path.extension().is_some_and(|e| e == "record")).count() >= 2;
+        let found = fabric.on_disk(&point);
+        if found.fewest_copies == 2 && backed_up {
+            Ok(())
+        } else {
+            Err(format!("{found:?}, state backup: {backed_up}"))
+        }
+    })
+    .await;
+    settled(&fabric).await;
+    fabric.lose_coordinator(0);
+    fabric.empty_storage(0);
+    exports_offline(&fabric, &kit, &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_copy_on_a_drained_node_is_enough_without_coordinators() {
+    let mut fabric = start(plan(2, 1, 1)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    drain_s1_and_reset_both(&mut fabric, &point).await;
+    let kit = fabric.recovery_kit().await;
+    fabric.lose_coordinator(0);
+    assert!(fabric.on_disks_of(&point, &["s2"]).missing > 0);
+    exports_offline(&fabric, &kit, &point).await;
 }

@@ -1,4 +1,4 @@
-//! The tests that `docs/promises.md` and `docs/security.md` name must exist.
+//! The tests that the pages about promises, security and deletion safety name must exist.
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +10,11 @@ fn every_test_that_the_promises_name_exists() {
 #[test]
 fn every_test_that_the_security_page_names_exists() {
     all_tests_exist("docs/security.md", 15);
+}
+
+#[test]
+fn every_test_that_the_deletion_safety_page_names_exists() {
+    all_tests_exist("docs/operations/deletion-safety.md", 50);
 }
 
 fn all_tests_exist(name: &str, least: usize) {

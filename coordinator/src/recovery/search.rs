@@ -327,6 +327,9 @@ fn readable(history: &History, all: &[History]) -> Layout {
     let foreign = all.iter().filter(|other| !other.state.has_origin_of(&history.state));
     let lost: BTreeSet<&String> = foreign.flat_map(|other| &other.followers).collect();
     let mut layout = Layout { moves: Vec::new(), ..full.clone() };
+    // A drained node may hold the last copy of a record.
+    let outside = history.state.storage.nodes.values().filter(|n| full.node(&n.name).is_none());
+    layout.nodes.extend(outside.cloned());
     layout.nodes.retain(|node| !lost.contains(&node.name));
     let place = |old: &u16| layout.place(&full.nodes.get(usize::from(*old))?.name);
     let pgs = full.pgs.iter().map(|row| row.iter().filter_map(place).collect()).collect();

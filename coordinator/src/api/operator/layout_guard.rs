@@ -22,13 +22,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl OperatorService {
     /// Refuses a change that would give up copies without proof, or copies of locked points.
     pub(super) async fn check_layout_change(&self, change: &LayoutChange) -> Result<(), Status> {
-        self.leader.locks_read_back().await;
+        let gives_up_copies = self.read(|state| approval(&state.storage, change).is_some());
+        if gives_up_copies {
+            self.leader.locks_read_back().await;
+        }
         let (storage, locked) =
             self.read(|state| (state.storage.clone(), state.keeping.locks.len()));
         let possible = storage.clone().wish(change.clone());
         let refuse = |why: Unsafe| status(&error_code::LAYOUT_REFUSED, why.to_string());
         // First, because the advice of the other refusals does not work while there are locks.
-        if locked > 0 && approval(&storage, change).is_some() {
+        if locked > 0 && gives_up_copies {
             let alive = self.alive(&storage).await;
             let statuses = self.leader.storage_statuses();
             check_locks(&storage, &statuses, change, locked, &alive).map_err(refuse)?;
