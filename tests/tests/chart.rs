@@ -360,21 +360,27 @@ fn the_chart_makes_no_new_keys_beside_an_earlier_fabric() {
 
 /// Every query of the dashboards, with Grafana's variables filled in, and of the alert rules.
 pub(crate) fn queries() -> Vec<String> {
+    let rules = std::fs::read_to_string(root().join(RULES)).expect("the rules");
+    let rules = rules.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
+    panel_queries().into_iter().map(|(_, query)| query).chain(rules.map(str::to_owned)).collect()
+}
+
+/// Every query of the dashboards, with its panel.
+pub(crate) fn panel_queries() -> Vec<(Value, String)> {
     let mut shown = Vec::new();
     let folder = std::fs::read_dir(root().join("charts/outrider/dashboards"));
     for file in folder.expect("dashboards") {
         let text = std::fs::read_to_string(file.expect("a file").path()).expect("a dashboard");
         let dashboard: Value = serde_json::from_str(&text).expect("JSON");
-        let panels = dashboard["panels"].as_array().expect("panels");
-        let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
-        shown.extend(targets.map(|target| {
-            let query = target["expr"].as_str().expect("a query");
-            query.replace("$__rate_interval", "1m").replace("$name", ".*")
-        }));
+        for panel in dashboard["panels"].as_array().expect("panels") {
+            for target in panel["targets"].as_array().into_iter().flatten() {
+                let query = target["expr"].as_str().expect("a query");
+                let query = query.replace("$__rate_interval", "1m").replace("$name", ".*");
+                shown.push((panel.clone(), query));
+            }
+        }
     }
-    let rules = std::fs::read_to_string(root().join(RULES)).expect("the rules");
-    let rules = rules.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
-    shown.into_iter().chain(rules.map(str::to_owned)).collect()
+    shown
 }
 
 /// A metric that no process exposes would leave a panel empty, which looks like a fabric without

@@ -12,7 +12,7 @@ use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually, http};
 use serde_json::{Value, json};
 
-use crate::chart::queries;
+use crate::chart::{panel_queries, queries};
 use crate::console::{console, logged_in, user};
 
 struct Prometheus {
@@ -120,7 +120,8 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
 
     for query in queries() {
         // These may be empty, but must not fail: they select trouble, or need days of history.
-        let optional = ["> 0", "== 0", "< 1", "proof_age"].iter().any(|part| query.contains(part));
+        let optional =
+            ["> 0", ">= 0", "== 0", "< 1", "proof_age"].iter().any(|part| query.contains(part));
         prometheus.finds(&if optional { format!("({query}) or vector(0)") } else { query }).await;
     }
     // The number of series grows with neither VMs nor jobs.
@@ -149,9 +150,28 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     ] {
         prometheus.finds(&format!("ALERTS{{{labels}}}")).await;
     }
+    let panels = panel_queries();
+    let stats: Vec<_> = panels.iter().filter(|(panel, _)| panel["type"] == "stat").collect();
+    for (title, value) in [("Agents without a leader", 1), ("Storage nodes attached", 0)] {
+        let (_, query) = stats.iter().find(|(panel, _)| panel["title"] == title).expect(title);
+        prometheus.finds(&format!("({query}) == {value}")).await;
+    }
     assert_eq!(unreadable(), true, "the first screen does not promise a restore");
     let status = fabric.operator.cli(&["status"]).stdout;
     assert!(status.contains("0 protected, 3 failing, 1 unavailable"), "{status}");
     fabric.coordinators[0].kill();
     prometheus.finds("ALERTS{alertname='OutriderWithoutLeader'}").await;
+
+    // A fabric that is gone leaves no figure that looks healthy.
+    fabric.agent("alpha").kill();
+    for (panel, query) in stats.into_iter().filter(|(_, query)| !query.contains("[24h]")) {
+        let title = panel["title"].as_str().expect("a title");
+        assert_eq!(panel["targets"][0]["instant"], true, "{title} shows an old value");
+        let expected = match title {
+            "Leaders" | "Answering" | "Attached" => format!("({query}) == 0"),
+            "Agents without a leader" => format!("({query}) == 2"),
+            _ => format!("absent({query})"),
+        };
+        prometheus.finds(&expected).await;
+    }
 }
