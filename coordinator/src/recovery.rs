@@ -1,6 +1,7 @@
 //! Rebuilds lost coordinators from the storage nodes and the recovery kit, and reads backups
 //! without any coordinator.
 
+mod bare;
 pub(crate) mod history;
 pub(crate) mod nodes;
 pub(crate) mod points;

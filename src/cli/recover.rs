@@ -72,7 +72,7 @@ pub(crate) async fn recover(args: Recover, json: bool) -> Done {
     let guest = Guest::new(&kit, Role::Coordinator, &config.name)?;
     recovery::check(&config, &kit, &guest.identity).await.map_err(refusal)?;
     let found = Box::pin(search(&kit, &args.storage, &guest.identity)).await?;
-    let (copy_ms, points) = (found.copy_ms, found.points);
+    let (has_backup, copy_ms, points) = (found.has_backup, found.copy_ms, found.points);
     let (nodes, newer, remarks) = (found.nodes.clone(), found.newer.clone(), found.remarks.clone());
     let made = recovery::rebuild(&config, &kit, found).map_err(refusal)?;
     if json {
@@ -86,7 +86,12 @@ pub(crate) async fn recover(args: Recover, json: bool) -> Done {
         return Ok(ExitCode::SUCCESS);
     }
     println!("fabric     {}", kit.fabric);
-    println!("state      copy of {}, read from {}", output::time(copy_ms), nodes.join(", "));
+    let state = if has_backup {
+        format!("copy of {}", output::time(copy_ms))
+    } else {
+        "key records only".to_owned()
+    };
+    println!("state      {state}, read from {}", nodes.join(", "));
     println!("points     {points}, of which {} are newer than the copy", newer.len());
     for (vm, taken) in &newer {
         println!("newer      {vm}, taken {}", output::time(*taken));

@@ -1,9 +1,11 @@
 //! Wrapped keys are records of their own on every storage node.
 
 use outrider_tests::lost::copy_folder;
-use outrider_tests::{Fabric, eventually};
+use outrider_tests::{Fabric, Plan, eventually};
 
-use crate::old_state::{files, own_keys_point, plan, shared_point};
+use crate::old_state::{
+    assert_points_survive_collection, files, own_keys_point, plan, shared_point,
+};
 
 async fn holds_keys(fabric: &Fabric, place: usize, count: usize) {
     eventually("the node holds all key records and a state backup", async || {
@@ -78,4 +80,34 @@ async fn key_records_open_what_no_state_backup_does_and_their_absence_is_an_alar
     fabric.assert_points_return(&[&early, &late]).await;
     let alarms = fabric.operator.status().await.expect("a status").alarm_list;
     assert!(alarms.iter().all(|alarm| alarm.code != "keys-missing"), "{alarms:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_any_state_backup_key_records_and_root_records_bring_all_points_back() {
+    let mut fabric = Fabric::start(Plan { replicas: 2, ..plan(1, 3, 2) }).await;
+    let points = [shared_point(&fabric, "erp").await, own_keys_point(&fabric, "payroll").await];
+    let outdated = fabric.dir().join("outdated kit");
+    std::fs::rename(fabric.recovery_kit().await, &outdated).expect("renamed");
+    fabric.lose_coordinator(0);
+    for place in 0..3 {
+        for name in files(&fabric, place, "state-copies") {
+            let file = fabric.storage_dir(place).join("state-copies").join(name);
+            std::fs::write(file, b"corrupt").expect("written");
+        }
+    }
+    fabric.storage[2].kill();
+    let refused = fabric.recover(&outdated, 0);
+    assert!(refused.code == Some(3) && refused.stdout.contains("start them"), "{refused:?}");
+
+    fabric.start_storage([2]).await;
+    let kit = fabric.recovery_kit().await;
+    fabric.assert_exports_offline(&kit, &points[1]).await;
+    let recovered = fabric.recover(&kit, 0);
+    assert_eq!(recovered.json()["points"], 2, "{recovered:?}");
+    fabric.start_coordinator(0).await;
+    fabric.settled().await;
+    assert_points_survive_collection(&fabric, &[&points[0], &points[1]]).await;
+    for point in &points {
+        fabric.assert_stored(point, 2);
+    }
 }

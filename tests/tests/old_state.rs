@@ -66,7 +66,7 @@ async fn has_group(fabric: &Fabric, name: &str) -> bool {
 }
 
 /// Asserts that garbage collection waits for the operator, lets it run, and exports the points.
-async fn assert_points_survive_collection(fabric: &Fabric, points: &[&rpc::Point]) {
+pub(crate) async fn assert_points_survive_collection(fabric: &Fabric, points: &[&rpc::Point]) {
     fabric.alarm("recovery-unconfirmed").await;
     fabric.assert_points_return(points).await;
     let status = done(fabric, &["storage", "gc", "status"]).to_string();

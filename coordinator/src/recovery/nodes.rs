@@ -176,6 +176,15 @@ impl Nodes {
         layout
     }
 
+    /// The nodes that were known by address only, and that answer.
+    pub(crate) fn found(&self) -> impl Iterator<Item = StorageNode> {
+        let named = |(name, address): (&String, &String)| StorageNode {
+            name: name.clone(),
+            ..nameless(address)
+        };
+        self.found_at.iter().map(named)
+    }
+
     /// Names of the nodes that answer.
     pub(crate) fn names(&self) -> BTreeSet<String> {
         self.sessions.iter().map(|s| s.opened().node.clone()).collect()

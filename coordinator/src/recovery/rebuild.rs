@@ -56,6 +56,16 @@ pub enum RebuildError {
         /// The data folder.
         path: PathBuf,
     },
+    /// The storage nodes that answer hold no state backup, and others may.
+    #[error(
+        "no usable state backup is on the storage nodes {nodes}, and others do not answer: start them and try again. If they are \
+         lost for good, name only the remaining ones with --storage: keys and recovery points are then recovered without groups \
+         and settings"
+    )]
+    NoBackup {
+        /// Names of the nodes that answered.
+        nodes: String,
+    },
     /// Coordinators of the fabric are still running.
     #[error("coordinators of this fabric still run at {addresses}: {remedy}")]
     Alive {
@@ -156,7 +166,17 @@ pub async fn check(
 ///
 /// # Errors
 /// [`RebuildError`].
-pub fn rebuild(config: &Config, kit: &RecoveryKit, found: Found) -> Result<Rebuilt, RebuildError> {
+pub fn rebuild(
+    config: &Config,
+    kit: &RecoveryKit,
+    mut found: Found,
+) -> Result<Rebuilt, RebuildError> {
+    if !found.has_backup {
+        if !found.all_answered {
+            return Err(RebuildError::NoBackup { nodes: found.nodes.join(", ") });
+        }
+        super::bare::lay_out(&mut found.state, &config.storage);
+    }
     let mut made = Rebuilt::default();
     if !config.kek_file.exists() {
         if let Some(dir) = config.kek_file.parent() {

@@ -20,10 +20,11 @@ use outrider_storage_client::{
 };
 use tokio::sync::watch;
 
+use super::bare;
 use super::history::{Verdict, includes, judge, rank};
 use super::nodes::{Holdings, Nodes, Roots, nameless};
 use super::points::{NotAPoint, RootKeys, from_root};
-use super::seal::{CopySealer, Head};
+use super::seal::CopySealer;
 use crate::keys::{KeyRing, KeysError};
 use crate::state::State;
 use crate::state::backups::Position;
@@ -96,7 +97,11 @@ pub struct Found {
     pub(super) ca_pem: String,
     /// Log index of the copy.
     pub(super) copy_index: u64,
-    /// When the copy was made, Unix milliseconds.
+    /// Whether every storage node that was asked has answered.
+    pub(super) all_answered: bool,
+    /// Whether a state backup could be read. If not, there are only keys and recovery points.
+    pub has_backup: bool,
+    /// When the copy was made, Unix milliseconds; 0 without one.
     pub copy_ms: u64,
     /// Names of the nodes that answered.
     pub nodes: Vec<String>,
@@ -124,7 +129,7 @@ pub(crate) struct Access {
 /// without knowing of each other.
 struct History {
     name: CopyName,
-    head: Head,
+    ca_pem: String,
     state: State,
     /// The nodes whose newest state backup belongs to this history.
     followers: BTreeSet<String>,
@@ -186,8 +191,19 @@ impl Search<'_> {
         mut histories: Vec<History>,
         mut remarks: Vec<String>,
     ) -> Result<Found, RecoveryError> {
-        if histories.is_empty() {
-            return Err(RecoveryError::NoCopy { nodes: list(nodes), tried: remarks });
+        let has_backup = !histories.is_empty();
+        if !has_backup {
+            let Some(state) = bare::state(nodes, holdings) else {
+                return Err(RecoveryError::NoCopy { nodes: list(nodes), tried: remarks });
+            };
+            remarks.push(
+                "no state backup can be read: keys and recovery points come from their own records; groups, users, holds and \
+                 settings are missing"
+                    .to_owned(),
+            );
+            let name = CopyName { generation: 0, term: 0, index: 0, at_unix_ms: 0 };
+            let (ca_pem, followers) = (String::new(), BTreeSet::new());
+            histories.push(History { name, ca_pem, state, followers });
         }
         remarks.extend(nodes.silent.iter().map(|error| with_causes(error)));
         let fabric = self.kit.fabric;
@@ -236,7 +252,7 @@ impl Search<'_> {
         for (id, why) in left_out {
             remarks.push(format!("root record {id} is not taken for a recovery point: {why}"));
         }
-        let History { name, head, mut state, .. } = histories.remove(0);
+        let History { name, ca_pem, mut state, .. } = histories.remove(0);
         let access = accesses.remove(0);
         let mut others = Vec::new();
         for (other, access) in histories.into_iter().zip(accesses) {
@@ -257,7 +273,9 @@ impl Search<'_> {
             state,
             access,
             others,
-            ca_pem: head.ca_pem,
+            ca_pem,
+            has_backup,
+            all_answered: nodes.silent.is_empty(),
             copy_index: name.index,
             copy_ms: name.at_unix_ms,
             nodes: nodes.names().into_iter().collect(),
@@ -308,7 +326,7 @@ async fn histories(
             place = found.iter().position(includes);
             if place.is_none() {
                 let followers = BTreeSet::new();
-                found.push(History { name: *name, head: head.clone(), state, followers });
+                found.push(History { name: *name, ca_pem: head.ca_pem.clone(), state, followers });
             }
         }
         let place = place.unwrap_or(found.len() - 1);

@@ -41,7 +41,7 @@ impl State {
     }
 
     /// Gathers the data of a layout of which only the epoch is known.
-    pub(super) fn gather_from_all(&mut self, epoch: LayoutEpoch) {
+    pub(crate) fn gather_from_all(&mut self, epoch: LayoutEpoch) {
         let all: Vec<String> = self.storage.nodes.keys().cloned().collect();
         self.gather(epoch, |_| vec![(all.clone(), all.len())]);
     }
