@@ -65,6 +65,10 @@ impl Metrics {
     /// Creates the metrics and adds them to a registry.
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let m = Self::default();
+        // `increase` misses the first event of a series that did not exist before it.
+        for outcome in ["committed", "superseded", "receipts lacking"] {
+            m.commits.get_or_create(&Word { outcome }).inc_by(0);
+        }
         registry.register("leader", "1 while this member leads", m.leader.clone());
         registry.register("raft_term", "Current Raft term", m.term.clone());
         registry.register("raft_applied_index", "Last applied log entry", m.applied.clone());

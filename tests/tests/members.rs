@@ -12,7 +12,7 @@ use outrider_tests::config::{Ground, REALM};
 use outrider_tests::fabric::{DAY, MIB, free_address};
 use outrider_tests::process::Process;
 use outrider_tests::wait::DEADLINE;
-use outrider_tests::{Fabric, Plan, eventually};
+use outrider_tests::{Fabric, Plan, eventually, http};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 /// Starts an additional coordinator and adds it as an operator does. Its configuration lists all
@@ -125,4 +125,27 @@ async fn a_coordinator_that_cannot_write_says_why_and_ends() {
     assert_eq!(ended.code(), Some(1), "{said}");
     assert!(said.contains("cannot go on writing to"), "{said}");
     assert!(!fabric.dir().join("coordinator-c1/reserve").exists(), "the reserve was given up");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_coordinator_is_not_ready_before_it_has_heard_from_a_quorum_or_a_leader() {
+    let plan = Plan { coordinators: 3, ..Plan::default() };
+    let mut fabric = Fabric::start(plan).await;
+    fabric.coordinators.iter_mut().for_each(Process::kill);
+    // Each has a vote on disk that names the former leader; one of them is that leader.
+    for process in &mut fabric.coordinators {
+        process.restart();
+        let (status, why) = http::ask(process.observability().await, "/readyz");
+        assert_eq!(status, 503, "{}: {why}", process.name());
+        process.kill();
+    }
+    fabric.coordinators[..2].iter_mut().for_each(Process::restart);
+    for process in &mut fabric.coordinators[..2] {
+        let address = process.observability().await;
+        eventually("two of three are ready", async || match http::ask(address, "/readyz") {
+            (200, _) => Ok(()),
+            (_, why) => Err(why),
+        })
+        .await;
+    }
 }

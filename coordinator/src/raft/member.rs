@@ -84,6 +84,8 @@ pub(crate) struct Member {
     resumed: Option<Resumed>,
     /// A random number that tells this process from others.
     process: u64,
+    /// Whether a current leader has reached this process. The stored vote names a leader earlier.
+    leader_seen: watch::Sender<bool>,
 }
 
 /// openraft lets a restarted leader continue to lead in its term. Its log contains what it had
@@ -236,6 +238,7 @@ impl Member {
             silence: times.election_max + Duration::from_millis(50),
             resumed,
             process: Backoff::any_seed().max(1),
+            leader_seen: watch::Sender::new(false),
         })
     }
 
@@ -281,6 +284,10 @@ impl Member {
 
     pub(super) fn id(&self) -> u64 {
         self.id
+    }
+
+    pub(super) fn leader_seen(&self) -> &watch::Sender<bool> {
+        &self.leader_seen
     }
 
     pub(super) fn process(&self) -> u64 {

@@ -8,7 +8,8 @@ use super::joining::Place;
 use super::member::Member;
 
 /// `works`: Raft has not stopped. `takes_part`: the member votes and acknowledges without bounds.
-/// `led`: it knows a leader. Pure.
+/// `led`: it knows a leader, and since its start it has heard from a leader or, as the leader, from a
+/// quorum. Pure.
 fn judge(works: bool, place: Place, takes_part: bool, led: bool) -> Readiness {
     let because = |why: &str| Readiness::NotReady(why.to_owned());
     match (works, place) {
@@ -37,11 +38,13 @@ impl Member {
         stop: CancellationToken,
     ) {
         let (mut raft, mut takes_part) = (self.raft().metrics(), self.takes_part());
-        let mut place = self.place();
+        let (mut place, mut leader_seen) = (self.place(), self.leader_seen().subscribe());
         loop {
             let (led, works) = {
                 let raft = raft.borrow_and_update();
-                (raft.current_leader.is_some(), raft.running_state.is_ok())
+                let in_contact =
+                    *leader_seen.borrow_and_update() || raft.millis_since_quorum_ack.is_some();
+                (raft.current_leader.is_some() && in_contact, raft.running_state.is_ok())
             };
             let takes_part_now = *takes_part.borrow_and_update();
             let now = judge(works, *place.borrow_and_update(), takes_part_now, led);
@@ -55,6 +58,7 @@ impl Member {
                 changed = raft.changed() => if changed.is_err() { return },
                 changed = takes_part.changed() => if changed.is_err() { return },
                 changed = place.changed() => if changed.is_err() { return },
+                changed = leader_seen.changed() => if changed.is_err() { return },
             }
         }
     }

@@ -41,7 +41,11 @@ impl RaftRpc for RaftService {
         admission
             .agrees(&request.vote, request.prev_log_id.into_iter().chain(entries))
             .map_err(refused)?;
-        answer(&self.member.raft().append_entries(request).await)
+        let appended = self.member.raft().append_entries(request).await;
+        if appended.as_ref().is_ok_and(openraft::raft::AppendEntriesResponse::is_success) {
+            self.member.leader_seen().send_if_modified(|seen| !std::mem::replace(seen, true));
+        }
+        answer(&appended)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
