@@ -138,10 +138,9 @@ pub(crate) fn level_of(change: &Change) -> u32 {
             Work::Restore(r) if r.boot_check.as_ref().is_some_and(|c| !c.port.is_empty()) => PORTS,
             _ => 0,
         },
-        Change::Prune(_)
-        | Change::RaiseLevel { .. }
-        | Change::KnowMembers { .. }
-        | Change::Recovery(_) => 1,
+        // The log may hold a level only if all members understand it.
+        Change::RaiseLevel { level } => (*level).max(1),
+        Change::Prune(_) | Change::KnowMembers { .. } | Change::Recovery(_) => 1,
         Change::People(change) => match **change {
             PeopleChange::SeeFailures { .. } => MOVES,
             PeopleChange::SetSecondFactor { .. }
@@ -235,6 +234,13 @@ mod tests {
             ..Facts::default()
         });
         PeerView { id, member: true, reachable: true, facts, ..PeerView::default() }
+    }
+
+    #[test]
+    fn the_level_is_not_raised_above_that_of_an_older_member() {
+        let required = level_of(&Change::RaiseLevel { level: 8 });
+        assert!(check(required, 7, &[view(1, Some(8)), view(2, Some(7))]).is_err());
+        assert_eq!(check(required, 7, &[view(1, Some(8)), view(2, Some(8))]), Ok(()));
     }
 
     #[test]
