@@ -73,7 +73,12 @@ fn attach(leader: &Leader, error: AttachError) -> Status {
 }
 
 fn refused(refusal: &Refusal) -> Status {
-    status::status(refusal.code(), refusal.to_string())
+    let mut answer = status::status(refusal.code(), refusal.to_string());
+    if let Refusal::StaleStorageNode { current, .. } = refusal {
+        // A node that has lost its own record continues above this one.
+        answer.metadata_mut().insert("outrider-incarnation", (*current).into());
+    }
+    answer
 }
 
 /// The leader's address. `None` if this member believes that it leads, because then it has just

@@ -14,11 +14,12 @@ use outrider_process::observability::{self, Readiness};
 use outrider_process::ports::{self, BindError, Ready};
 use outrider_process::renewal::keep_fresh;
 use outrider_process::tasks::TaskGroup;
+use outrider_proto::ids::NodeIncarnation;
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_storage_client::quic::{QuicTransport, endpoint};
 use outrider_storage_client::transport::ClientRole;
 use outrider_storage_client::{Limits as ClientLimits, TransportError};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::catch_up::CatchUp;
@@ -172,6 +173,17 @@ impl StorageServer {
         metrics: &mut Metrics,
         tasks: TaskGroup,
     ) -> Result<Self, StorageError> {
+        Self::start_above(NodeIncarnation(0), disk, config, identity, metrics, tasks).await
+    }
+
+    async fn start_above(
+        registered_incarnation: NodeIncarnation,
+        disk: Arc<dyn Disk>,
+        config: &Config,
+        identity: Arc<Identity>,
+        metrics: &mut Metrics,
+        tasks: TaskGroup,
+    ) -> Result<Self, StorageError> {
         let peer = identity.peer();
         if peer.name != config.name || peer.fabric != config.fabric.to_string() {
             return Err(StorageError::OtherIdentity {
@@ -196,6 +208,7 @@ impl StorageServer {
             read_only: config.read_only,
             index_memory: limits.index_memory.as_u64(),
             table_cache: limits.table_cache.as_u64(),
+            registered_incarnation,
             ..StoreConfig::new(config.fabric, config.name.clone())
         };
         let dir = config.data_dir.clone();
@@ -390,7 +403,8 @@ impl StorageServer {
 /// (UDP) and, if configured, `observability`.
 ///
 /// After a write has failed for lack of space, only a recovery can tell what is on the disk. So the
-/// node closes and opens again, on the same addresses, when there is space.
+/// node closes and opens again, on the same addresses, when there is space. It does the same to take
+/// a higher incarnation than the one that the coordinators have for it.
 ///
 /// # Errors
 /// [`StorageError`].
@@ -401,10 +415,15 @@ pub async fn run(
 ) -> Result<(), StorageError> {
     let mut ready = Some(ready);
     let (mut hold_off, mut failures) = (Duration::ZERO, 0);
+    let mut registered = NodeIncarnation(0);
     loop {
         let began = Instant::now();
-        match serve(&mut config, &mut ready, hold_off, &token).await {
+        match serve(&mut config, &mut ready, hold_off, registered, &token).await {
             Ok(Stop::Cancelled) => return Ok(()),
+            Ok(Stop::Outranked(known)) => {
+                tracing::warn!(registered = %known, "the data folder or the clock of this node was set back: reopening the store with a higher incarnation");
+                (registered, failures) = (known, 0);
+            }
             Ok(Stop::SpaceReturned) => {
                 tracing::info!("there is disk space again: reopening the store");
                 let is_repeated = began.elapsed() < hold_off + Duration::from_secs(5);
@@ -428,6 +447,8 @@ pub async fn run(
 enum Stop {
     Cancelled,
     SpaceReturned,
+    /// The coordinators have this higher incarnation from an earlier start.
+    Outranked(NodeIncarnation),
 }
 
 /// Opens the node, serves, and closes it. `config` receives the bound addresses. A store that lacks
@@ -436,6 +457,7 @@ async fn serve(
     config: &mut Config,
     ready: &mut Option<oneshot::Sender<Ready>>,
     hold_off: Duration,
+    registered: NodeIncarnation,
     token: &CancellationToken,
 ) -> Result<Stop, StorageError> {
     // Kubernetes mounts identities read-only, so a renewed certificate is stored in the data
@@ -445,8 +467,9 @@ async fn serve(
     let tasks = TaskGroup::new("storage");
     let mut metrics = Metrics::new("storage", &config.name);
     let serving = tasks.child("node");
-    let started = StorageServer::start(config, Arc::clone(&identity), &mut metrics, serving).await;
-    let server = started?;
+    let (disk, own) = (Arc::new(SystemDisk), Arc::clone(&identity));
+    let server =
+        StorageServer::start_above(registered, disk, config, own, &mut metrics, serving).await?;
     config.listen.set_port(server.address.port());
     let mut reported = Ready::this_process("storage", &config.name).with("chunks", server.address);
     let (readiness, readiness_view) = watch::channel(Readiness::starting());
@@ -459,7 +482,9 @@ async fn serve(
     let leader = Arc::new(LeaderClient::new(config.coordinators.clone(), Arc::clone(&identity)));
     let renewal = keep_fresh(identity, Arc::clone(&leader), tasks.token());
     tasks.spawn("renewal", renewal);
+    let (outranked, mut outranked_by) = mpsc::channel(1);
     let registry = Registry {
+        outranked,
         leader,
         fabric: config.fabric,
         node: server.described.clone(),
@@ -513,6 +538,7 @@ async fn serve(
     let stop = tokio::select! {
         () = token.cancelled() => Ok(Stop::Cancelled),
         () = space_returned => Ok(Stop::SpaceReturned),
+        Some(known) = outranked_by.recv() => Ok(Stop::Outranked(known)),
         () = broken.cancelled() => Err(StorageError::Ended { name: config.name.clone() }),
     };
     let report = tasks.shutdown(GRACE).await;

@@ -14,7 +14,7 @@ use outrider_process::backoff::Backoff;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::fs::{self, FsError};
 use outrider_process::leader::LeaderClient;
-use outrider_proto::ids::{ChunkId, FabricId, JobId, LayoutEpoch};
+use outrider_proto::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
@@ -117,6 +117,8 @@ pub struct Registry {
     pub usage: Usage,
     /// Interval between reports.
     pub every: Duration,
+    /// Asks for the node to be reopened above the incarnation that the coordinators have for it.
+    pub outranked: mpsc::Sender<NodeIncarnation>,
 }
 
 /// Channels for the leader's instructions about recovery points and garbage collection.
@@ -146,14 +148,21 @@ impl Registry {
     pub async fn run(self, token: CancellationToken) {
         let mut pauses =
             Backoff::new(Duration::from_millis(50), Duration::from_secs(2), Backoff::any_seed());
-        let mut refusal = String::new();
+        let (mut refusal, mut was_accepted) = (String::new(), false);
         loop {
             let attached = tokio::select! {
-                attached = self.attach(&mut pauses) => attached,
+                attached = self.attach(&mut pauses, &mut was_accepted) => attached,
                 () = token.cancelled() => return,
             };
             if let Err(status) = attached {
                 tracing::debug!(%status, "the stream to the leader ended");
+                // A process that was accepted has been replaced since, and must not displace its
+                // successor.
+                if let Some(known) = registered_incarnation(&status).filter(|_| !was_accepted) {
+                    // A full channel means that the node is already closing.
+                    let _ = self.outranked.try_send(known);
+                    return token.cancelled().await;
+                }
                 // Only a refusal that another coordinator would repeat is logged, and only once.
                 if !self.leader.learn_from_stream(&status) && refusal != status.message() {
                     tracing::error!(
@@ -170,7 +179,7 @@ impl Registry {
         }
     }
 
-    async fn attach(&self, pauses: &mut Backoff) -> Result<(), Status> {
+    async fn attach(&self, pauses: &mut Backoff, was_accepted: &mut bool) -> Result<(), Status> {
         let channel = self.leader.channel().await?;
         let (up, outgoing) = mpsc::channel(4);
         let hello = rpc::StorageHello {
@@ -188,6 +197,7 @@ impl Registry {
         });
         let mut client = StorageRegistryClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
         let mut down = client.attach(outgoing).await?.into_inner();
+        *was_accepted = true;
         tracing::info!(leader = self.leader.target(), "attached to the leader");
         let mut reports = tokio::time::interval(self.every);
         let mut progress = self.collecting.progress.clone();
@@ -402,6 +412,12 @@ impl Registry {
             full_in_days: trend.and_then(|trend| trend.full_in_days),
         }
     }
+}
+
+/// The incarnation that the coordinators have for this node, if that is why they refuse it.
+fn registered_incarnation(refusal: &Status) -> Option<NodeIncarnation> {
+    let value = refusal.metadata().get("outrider-incarnation")?;
+    value.to_str().ok()?.parse().ok().map(NodeIncarnation)
 }
 
 fn read_order(order: &rpc::CollectionOrder) -> Result<Order, Status> {

@@ -8,6 +8,7 @@ pub(crate) mod collecting;
 mod committer;
 mod examining;
 mod frozen;
+mod incarnation;
 mod opening;
 mod reading;
 pub(crate) mod reserve;
@@ -76,6 +77,9 @@ pub struct StoreConfig {
     pub index_memory: u64,
     /// The store neither adds nor removes records.
     pub read_only: bool,
+    /// The incarnation that the coordinators have for this node, if known. The store takes a higher
+    /// one.
+    pub registered_incarnation: NodeIncarnation,
 }
 
 impl StoreConfig {
@@ -95,6 +99,7 @@ impl StoreConfig {
             table_cache: 32 << 20,
             index_memory: 256 << 20,
             read_only: false,
+            registered_incarnation: NodeIncarnation(0),
         }
     }
 }

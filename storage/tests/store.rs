@@ -209,10 +209,13 @@ fn a_folder_that_was_emptied_or_set_back_is_another_incarnation() {
     std::fs::write(&file, snapshot).expect("set back");
     let set_back = open();
     assert!(set_back > second, "{set_back:?}");
-    // Covers starts within the same millisecond, and a clock that was set back.
+    // The clock is behind the last incarnation, so it cannot tell a folder that was set back.
     let ahead = u64::MAX / 2;
-    std::fs::write(&file, ahead.to_string()).expect("written");
-    assert_eq!(open().0, ahead + 1);
+    let [one, other] = [(); 2].map(|()| {
+        std::fs::write(&file, ahead.to_string()).expect("written");
+        open().0
+    });
+    assert!(one > ahead && other > ahead && one != other, "{one} {other}");
 }
 
 #[tokio::test]

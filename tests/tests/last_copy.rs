@@ -7,6 +7,7 @@ use std::time::Duration;
 use outrider_lab::Comparison;
 use outrider_process::identity::Role;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::binary::{Program, libfaketime};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;
 use outrider_tests::process::Process;
@@ -360,4 +361,33 @@ async fn the_copy_on_a_drained_node_is_enough_without_coordinators() {
     fabric.lose_coordinator(0);
     assert!(fabric.on_disks_of(&point, &["s2"]).missing > 0);
     exports_offline(&fabric, &kit, &point).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_emptied_after_its_clock_was_ahead_rejoins_and_catches_up() {
+    if libfaketime().is_none() {
+        return;
+    }
+    let mut fabric = start(plan(2, 2, 2)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let serves_above = async |fabric: &Fabric, floor: u64| {
+        eventually("s1 serves in a higher incarnation", async || {
+            let nodes = fabric.operator.status().await.map_err(|e| e.to_string())?.storage;
+            let serving = nodes.iter().filter(|status| status.state == "serving");
+            let mut described = serving.filter_map(|status| status.node.as_ref());
+            let found = described.find(|node| node.name == "s1" && node.incarnation > floor);
+            found.map(|node| node.incarnation).ok_or_else(|| format!("{nodes:?}"))
+        })
+        .await
+    };
+    let first = serves_above(&fabric, 0).await;
+    fabric.storage[0].start_as(Program::native().with_clock_ahead(Duration::from_secs(36_000)));
+    let ahead = serves_above(&fabric, first).await;
+    fabric.empty_storage(0);
+    fabric.storage[0].start_as(Program::native());
+    serves_above(&fabric, ahead).await;
+    settled(&fabric).await;
+    fabric.assert_stored(&point, 2);
+    let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    fabric.assert_exports_exactly(&next).await;
 }

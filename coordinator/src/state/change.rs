@@ -241,7 +241,9 @@ pub(crate) enum Refusal {
     NotBindable(String),
     #[error("job {0} is not pending, or its VM has moved")]
     NotLeasable(JobId),
-    #[error("storage node {node} restarted as {current}; {found} is older")]
+    #[error(
+        "storage node {node} restarted as incarnation {current}; {found} is older. If two processes run as {node}, stop this one; otherwise restart it"
+    )]
     StaleStorageNode { node: String, current: u64, found: u64 },
     #[error(
         "join token {0} is not known to this fabric; make one with `outrider fabric token create`"

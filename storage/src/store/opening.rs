@@ -3,13 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::disk::Disk;
-use outrider_process::fs::{self, FsError};
-use outrider_proto::ids::NodeIncarnation;
+use outrider_process::fs;
 
 use super::frozen::FrozenDisk;
-use super::{StoreConfig, tables};
+use super::{StoreConfig, incarnation, tables};
 use crate::error::OpenError;
 use crate::index::ChunkIndex;
 use crate::named::NamedTable;
@@ -36,7 +34,7 @@ impl Opened {
     ) -> Result<Self, OpenError> {
         let segments = dir.join("segments");
         fs::create_dir_durable(&segments)?;
-        let incarnation = next_incarnation(&dir.join("incarnation"), frozen)?;
+        let incarnation = incarnation::next(dir, config.registered_incarnation, frozen)?;
         let (index, named, db) = if frozen {
             tables::open_frozen(dir, config).map(|(index, named)| (index, named, None))?
         } else {
@@ -56,27 +54,4 @@ impl Opened {
             .map_err(|source| OpenError::Segment { path: segments, source })?;
         Ok(Self { index, named, db, set, report })
     }
-}
-
-/// Returns the incarnation of this start, which is durable before it is used. It is greater than
-/// the last one, and at least the wall clock in milliseconds. The clock ensures that a folder that
-/// was emptied or reset to an older snapshot gets another incarnation than the one whose receipts
-/// cover the lost data. If the clock is set back as well, the number is lower than a known one, and
-/// the coordinator rejects it.
-fn next_incarnation(path: &Path, frozen: bool) -> Result<NodeIncarnation, OpenError> {
-    let last = match std::fs::read_to_string(path) {
-        Ok(text) => text.trim().parse::<u64>().map_err(|_| OpenError::State {
-            path: path.to_owned(),
-            found: text.clone(),
-            expected: "a number",
-        })?,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
-        Err(error) => return Err(FsError::io("read", path)(error).into()),
-    };
-    let next = last.saturating_add(1).max(SystemClock::new().unix_millis());
-    // A frozen store accepts no records, so there are none that a repeated number could cover.
-    if !frozen {
-        fs::write_atomic(path, format!("{next}\n").as_bytes())?;
-    }
-    Ok(NodeIncarnation(next))
 }

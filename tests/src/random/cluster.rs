@@ -65,9 +65,6 @@ struct World {
     deleted: BTreeSet<String>,
     /// The most that a coordinator's clock was ahead, milliseconds.
     clock_error_ms: u64,
-    /// Storage nodes that took their incarnation from a clock that was ahead. Emptied, they would
-    /// take a lower one, which the coordinators refuse.
-    were_ahead: BTreeSet<usize>,
     /// Whether a storage node has lost its data before.
     was_emptied: bool,
 }
@@ -113,7 +110,6 @@ impl World {
             listed: BTreeSet::new(),
             deleted: BTreeSet::new(),
             clock_error_ms: 0,
-            were_ahead: BTreeSet::new(),
             was_emptied: false,
         }
     }
@@ -280,9 +276,7 @@ impl World {
                 if !self.away.take(members, member, How::Killed, *ms) || self.is_full(*storage) {
                     return Ok("another one is away, or its disk is full".to_owned());
                 }
-                if self.were_ahead.contains(storage)
-                    || !disks::empty(&self.fabric, *storage, self.was_emptied)
-                {
+                if !disks::empty(&self.fabric, *storage, self.was_emptied) {
                     return Ok("only killed".to_owned());
                 }
                 self.was_emptied = true;
@@ -311,9 +305,7 @@ impl World {
                 self.fabric.coordinators.iter_mut().for_each(Process::restart);
             }
             Step::WrongClock { member, minutes, ms } => {
-                if let Member::Storage(storage) = member {
-                    self.were_ahead.insert(*storage);
-                } else {
+                if matches!(member, Member::Coordinator(_)) {
                     self.clock_error_ms = self.clock_error_ms.max(minutes * 60_000);
                 }
                 let how = How::ClockAhead(Duration::from_secs(minutes * 60));
