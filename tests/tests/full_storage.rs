@@ -2,6 +2,7 @@
 
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -159,4 +160,60 @@ async fn backups_continue_beside_a_node_without_a_free_byte_which_catches_up_lat
     collected(&fabric).await;
     node_is(&fabric, "s1", "serving").await;
     fabric.assert_stored(&third, 3);
+}
+
+/// Fails the next sync of a segment after the file `$NO_SPACE` appears, as file systems do that
+/// allocate late.
+const LATE_ALLOCATION: &str = r#"
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int fdatasync(int fd) {
+    char link[64], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/segments/")
+        && unlink(getenv("NO_SPACE")) == 0) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return syscall(SYS_fdatasync, fd);
+}
+"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_node_whose_sync_runs_out_of_space_reopens_and_the_backup_completes() {
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let [source, library, trigger] =
+        ["late.c", "late.so", "no-space"].map(|f| fabric.dir().join(f));
+    std::fs::write(&source, LATE_ALLOCATION).expect("written");
+    let mut compiler = std::process::Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
+    assert!(compiler.status().expect("cc runs").success());
+    fabric.storage[0].start_as(Program::native().behind(vec![
+        "env".into(),
+        format!("LD_PRELOAD={}", library.display()).into(),
+        format!("NO_SPACE={}", trigger.display()).into(),
+    ]));
+    fabric.storage[0].ready().await;
+    fabric.settled().await;
+    fabric.vm(VM, "alpha", 8 * MIB).await;
+    let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let incarnation =
+        async || node_is(&fabric, "s1", "serving").await.node.expect("a node").incarnation;
+    for seed in 2..4 {
+        let before = incarnation().await;
+        rewrite(&fabric, 2 * MIB, seed).await;
+        std::fs::write(&trigger, "").expect("written");
+        let point = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+        assert!(!trigger.exists(), "a sync has failed");
+        assert!(incarnation().await > before, "the earlier receipts are void");
+        fabric.assert_stored(&point, 1);
+        fabric.assert_exports_exactly(&point).await;
+    }
+    fabric.assert_exports_exactly(&first).await;
+    assert_eq!(fabric.storage[0].exited(), None);
 }
