@@ -54,6 +54,7 @@ pub struct DamagedTree {
 pub(super) struct History {
     /// The segments. They must not be compacted while a point is damaged.
     pub(super) files: Vec<SegmentFile>,
+    /// In the order of the segments.
     roots: Vec<Root>,
 }
 
@@ -77,6 +78,29 @@ impl History {
             Ok(history)
         };
         tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+    }
+
+    /// The jobs that ran after the last damaged point of their VM. A host's clock may have been wrong,
+    /// so the order in which the root records were stored must not contradict their times.
+    fn later_jobs(
+        &self,
+        damaged: &BTreeSet<ChunkId>,
+        last_damaged: &BTreeMap<[u8; 32], u64>,
+    ) -> BTreeSet<JobId> {
+        let (mut later, mut earlier, mut passed) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for root in self.roots.iter().rev() {
+            if damaged.contains(&root.manifest) {
+                passed.insert(root.vm_hash);
+            }
+            if passed.contains(&root.vm_hash) {
+                earlier.insert(root.job);
+            } else if last_damaged.get(&root.vm_hash).is_some_and(|last| root.taken_unix_ms > *last)
+            {
+                later.insert(root.job);
+            }
+        }
+        &later - &earlier
     }
 }
 
@@ -121,10 +145,9 @@ pub(super) async fn removable(
     removable.retain(|id| !suspects.contains(id));
     // The backups of one VM run one after the other, so a point refers to nothing that a later one
     // had to send.
-    let is_later = |root: &&Root| {
-        last_damaged.get(&root.vm_hash).is_some_and(|last| root.taken_unix_ms > *last)
-    };
-    let later: BTreeSet<JobId> = history.roots.iter().filter(is_later).map(|r| r.job).collect();
+    let all: BTreeSet<ChunkId> =
+        damaged.iter().copied().chain(reported.iter().map(|tree| tree.manifest)).collect();
+    let later = history.later_jobs(&all, &last_damaged);
     let suspects: Vec<ChunkId> = suspects.into_iter().collect();
     for part in suspects.chunks(BATCH) {
         let mut records = Vec::new();

@@ -131,3 +131,17 @@ async fn a_page_that_is_lost_during_a_collection_keeps_its_chunks() {
     world.bring_back(lost).await;
     world.check().await;
 }
+
+#[tokio::test]
+async fn a_point_whose_clock_was_ahead_does_not_count_as_later_than_the_damaged_one() {
+    let mut world = world();
+    world.now = 100;
+    let ahead = world.point_of(1, 0..10).await;
+    world.now = 0;
+    let damaged = world.point_of(1, 5..15).await;
+    let lost = world.lose(damaged.pages[0]).await;
+    world.remove_point(&ahead).await;
+    world.collect_all().await;
+    world.bring_back(lost).await;
+    world.check().await;
+}
