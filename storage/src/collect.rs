@@ -55,8 +55,8 @@ use self::unfinished::Unfinished;
 use self::walk::{Tree, Walk, WalkError, Walked};
 
 /// Version of the collection protocol between coordinators and storage nodes. Older nodes report 0,
-/// and then nothing is collected.
-pub const VERSION: u32 = 1;
+/// and then nothing is collected. Nodes of version 1 erase surplus copies without asking the replicas.
+pub const VERSION: u32 = 2;
 /// Number of entries examined or removed at once. It is limited because backups use the same
 /// writing thread.
 const BATCH: usize = 1024;

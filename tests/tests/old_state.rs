@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
+use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::lost::copy_folder;
 use outrider_tests::operator::run;
-use outrider_tests::{Fabric, Plan, eventually};
+use outrider_tests::{Fabric, Plan, eventually, sabotage};
 use serde_json::Value;
 
 pub(crate) fn plan(coordinators: usize, storage: usize, min_durable: usize) -> Plan {
@@ -240,4 +241,31 @@ async fn an_empty_coordinator_that_meets_a_new_node_first_gives_way_to_the_old_o
         assert_refuses(&mut fabric, 0..nodes).await;
         recover(&mut fabric, &[&old]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_point_that_lacks_its_pages_keeps_its_data() {
+    let mut fabric = Fabric::start(plan(1, 1, 1)).await;
+    fabric.vm("erp", "alpha", 8 * MIB).await;
+    copy_coordinator(&mut fabric).await;
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+    fabric.storage[0].kill();
+    put_coordinator_back(&mut fabric);
+    let folder = fabric.storage_dir(0);
+    assert!(sabotage::ruin(&folder, SegmentKind::Pages, 0) > 0);
+    // A state backup might list the point.
+    std::fs::remove_dir_all(folder.join("state-copies")).expect("removed");
+    let below = sabotage::good_records(&folder);
+    assert!(!below.is_empty());
+    fabric.start_coordinator(0).await;
+    fabric.start_storage(0..1).await;
+    eventually("the point is left out", async || {
+        let log = fabric.coordinators[0].logged();
+        if log.contains("a root record is not a recovery point") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    assert!(fabric.operator.points("erp").await.is_empty());
+    let end = done(&fabric, &["storage", "gc", "run", "--wait"]);
+    assert!(sabotage::good_records(&folder).is_superset(&below), "{end}");
+    assert!(end.to_string().contains("bring back the disk"), "{end}");
 }

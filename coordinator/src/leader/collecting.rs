@@ -14,15 +14,17 @@
 
 mod deadlocks;
 mod payload;
+mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_process::config::ByteSize;
-use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch};
+use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
+use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CollectionStep};
 
-use self::payload::{Payload, payload};
+use self::payload::Payload;
 use super::Leader;
 use super::sessions::Storage;
 use crate::alarms::{Alarm, Code};
@@ -87,6 +89,8 @@ pub(super) struct Collecting {
     stuck: Option<(Duration, String)>,
     /// No collection starts before this time, so that recovery points can be removed.
     not_before: Duration,
+    /// Root records that may belong to recovery points that the catalogue lacks.
+    unlisted: BTreeMap<PointId, Root>,
 }
 
 /// An attempt at a backup. The next attempt asks the storage nodes again for all that it relies on.
@@ -293,6 +297,7 @@ fn under_way(state: &State) -> impl Iterator<Item = Attempt> {
 impl Leader {
     /// Advances the collection and carries out the next action.
     pub(super) async fn advance_collection(&self, term: u64) -> Result<(), ProposeError> {
+        self.prune_unlisted();
         let now = self.member.clock().monotonic();
         let nodes = self.collecting_nodes();
         let (obstacle, layout) = self
@@ -325,10 +330,7 @@ impl Leader {
             Next::Nothing if obstacle.is_none() => self.interrupt_waiting_backups(&nodes).await?,
             Next::Nothing => {}
             Next::Begin => {
-                let payload = payload(
-                    &self.member.replica().read(State::clone),
-                    self.member.clock().unix_millis(),
-                );
+                let payload = self.collection_payload();
                 let number = self.member.clock().unix_millis();
                 self.with_term(|leader_term| {
                     let collecting = &mut leader_term.collecting;
@@ -344,6 +346,7 @@ impl Leader {
                         waited: collecting.waited,
                         interval: collecting.interval,
                         space: std::mem::take(&mut collecting.space),
+                        unlisted: std::mem::take(&mut collecting.unlisted),
                         ..Collecting::default()
                     };
                 });
@@ -368,10 +371,7 @@ impl Leader {
             }
             Next::Sweep => {
                 if self.member.prove().await? == term {
-                    let payload = payload(
-                        &self.member.replica().read(State::clone),
-                        self.member.clock().unix_millis(),
-                    );
+                    let payload = self.collection_payload();
                     self.with_term(|leader_term| {
                         leader_term.collecting.payload = payload;
                         leader_term.collecting.stage = Stage::Sweeping;
@@ -398,7 +398,8 @@ impl Leader {
                 if node.ordered == Some((number, step)) {
                     continue;
                 }
-                let order = collecting.payload.order(number, step, collecting.layout);
+                let order =
+                    collecting.payload.order(number, step, collecting.layout, node.collects);
                 let what = Some(rpc::storage_down::What::Collection(order));
                 if node.down.try_send(Ok(rpc::StorageDown { what })).is_ok() {
                     node.ordered = Some((number, step));
@@ -470,7 +471,8 @@ impl Leader {
                     "a damaged recovery point has lost pages, and {} of unreferenced data is kept because it may belong to that point",
                     ByteSize(retained)
                 );
-                reply.next = RETAINED.to_owned();
+                let next = if collecting.unlisted.is_empty() { RETAINED } else { UNLISTED };
+                reply.next = next.to_owned();
             }
             if let Some((_, why)) = &collecting.stuck {
                 reply.reason.clone_from(why);
@@ -538,6 +540,7 @@ impl Leader {
 }
 
 const RETAINED: &str = "`outrider point list` shows the damaged points: bring back the disk that had their pages, or delete them with `outrider point delete`";
+const UNLISTED: &str = "a recovery point that the coordinators have lost is incomplete on the storage nodes: bring back the disk that had its pages, and it is listed again";
 const CONFIRM: &str = "look at `outrider point list --deleted` for deletions that were not meant, then run `outrider storage gc confirm`";
 
 fn unusual(worst: u32) -> String {

@@ -160,12 +160,11 @@ impl Returning {
         for (id, record) in roots {
             // A running job will report its commit itself. A job that ended without a commit made
             // no point.
-            let may_be = Root::decode(record.clear()).is_ok_and(|root| {
+            let may_be = |root: &Root| {
                 replica.read(|state| state.may_be_of(root.job, id, root.taken_unix_ms))
-            });
-            if !may_be {
-                continue;
-            }
+            };
+            let Some(root) = Root::decode(record.clear()).ok().filter(may_be) else { continue };
+            self.leader.protect_unlisted(root);
             match Box::pin(from_root(&store, &keys, &record)).await {
                 Ok(point) => {
                     tracing::warn!(point_id = %id, vm = %point.vm, "a recovery point that the catalogue lacked came back from storage");

@@ -14,6 +14,8 @@ use crate::state::points::Point;
 /// Maximum number of damaged points in an order, which has to fit into one message. Storage nodes
 /// that know neither this entry nor the root record of a damaged point remove nothing.
 const MAX_DAMAGED: usize = 50_000;
+/// Lowest protocol version of storage nodes that ask the replicas before they erase a surplus copy.
+const VERIFIES_SURPLUS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Payload {
@@ -63,18 +65,26 @@ pub(super) fn payload(state: &State, now_ms: u64) -> Payload {
 }
 
 impl Payload {
-    /// The order for a step, with only the lists that the step needs.
+    /// Adds a tree that is not in the catalogue. It has no group and no claim.
+    pub(super) fn add_unlisted(&mut self, root: &Root) {
+        self.manifests.extend(root.manifest.0);
+    }
+
+    /// The order for a step, with only the lists that the step needs. `version` is the node's
+    /// protocol version.
     pub(super) fn order(
         &self,
         collection: u64,
         step: CollectionStep,
         layout: LayoutEpoch,
+        version: u32,
     ) -> rpc::CollectionOrder {
         let mut order = rpc::CollectionOrder {
             collection,
             step: step.into(),
             open_since_unix_ms: self.open_since_ms,
-            layout_epoch: layout.0,
+            // Without an epoch, a node keeps all records of placement groups that have moved away.
+            layout_epoch: if version >= VERIFIES_SURPLUS { layout.0 } else { 0 },
             ..Default::default()
         };
         if matches!(step, CollectionStep::Mark | CollectionStep::Sweep) {
@@ -87,5 +97,18 @@ impl Payload {
             order.claims.clone_from(&self.claims);
         }
         order
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_of_an_earlier_release_is_not_told_to_erase_surplus_copies() {
+        let epoch = |version| {
+            Payload::default().order(1, CollectionStep::Mark, LayoutEpoch(7), version).layout_epoch
+        };
+        assert_eq!([epoch(1), epoch(2)], [0, 7]);
     }
 }
