@@ -272,10 +272,11 @@ impl World {
                 }
             }
             Step::EmptyDisk { storage, ms } => {
-                let (member, members) = (Member::Storage(*storage), &mut members(&mut self.fabric));
-                if !self.away.take(members, member, How::Killed, *ms) || self.is_full(*storage) {
-                    return Ok("another one is away, or its disk is full".to_owned());
+                while self.is_full(*storage) {
+                    self.pass(LOOK).await;
                 }
+                self.wait_for_all(Member::Storage).await;
+                self.send_away(Member::Storage(*storage), How::Killed, *ms);
                 if !disks::empty(&self.fabric, *storage, self.was_emptied) {
                     return Ok("only killed".to_owned());
                 }
@@ -293,9 +294,7 @@ impl World {
                 disks::restore_state(&self.fabric, *coordinator);
             }
             Step::AllStatesStale => {
-                if !(0..MEMBERS).all(|n| self.away.is_here(Member::Coordinator(n))) {
-                    return Ok("one is away".to_owned());
-                }
+                self.wait_for_all(Member::Coordinator).await;
                 for vm in (0..VMS).map(name) {
                     let points = self.fabric.operator.points(&vm).await;
                     self.listed.extend(points.into_iter().map(|point| point.point_id));
@@ -307,6 +306,9 @@ impl World {
             Step::WrongClock { member, minutes, ms } => {
                 if matches!(member, Member::Coordinator(_)) {
                     self.clock_error_ms = self.clock_error_ms.max(minutes * 60_000);
+                    self.wait_for_all(Member::Coordinator).await;
+                } else {
+                    self.wait_for_all(Member::Storage).await;
                 }
                 let how = How::ClockAhead(Duration::from_secs(minutes * 60));
                 return Ok(self.send_away(*member, how, *ms));
@@ -337,6 +339,13 @@ impl World {
             Step::Wait { ms } => self.pass(Duration::from_millis(*ms)).await,
         }
         Ok("done".to_owned())
+    }
+
+    /// Waits until no member of a role is away. Rare steps do that, where others are left out.
+    async fn wait_for_all(&mut self, role: fn(usize) -> Member) {
+        while !(0..MEMBERS).all(|place| self.away.is_here(role(place))) {
+            self.pass(LOOK).await;
+        }
     }
 
     fn is_full(&self, storage: usize) -> bool {
