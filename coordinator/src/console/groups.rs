@@ -212,7 +212,8 @@ pub(super) async fn preview(call: Call) -> Answer {
     let reply = change(&call, &group, wanted, true).await?;
     let after = reply.group.unwrap_or_default();
     let state = call.console.read(State::clone);
-    let rule = keep.unwrap_or_default().applied(rule_of(&state, &after));
+    let current = rule_of(&state, &after);
+    let rule = keep.map_or(current, |keep| keep.applied(current));
     let vms = keys(&after);
     let moved: Vec<Value> = reply
         .moves

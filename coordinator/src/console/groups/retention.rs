@@ -9,8 +9,9 @@ use crate::retention::{Rule, Verdict};
 use crate::state::State;
 use crate::state::retention::RetentionPolicy;
 
-/// Changes of a retention policy. Omitted numbers keep their values; all 0 keeps everything.
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
+/// Changes of a retention policy. Omitted numbers keep their values; no number at all, or all 0,
+/// keeps everything.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Keep {
     last: Option<u32>,
@@ -25,6 +26,9 @@ pub(super) struct Keep {
 
 impl Keep {
     pub(super) fn applied(self, now: Rule) -> Rule {
+        if self == Self::default() {
+            return Rule::default();
+        }
         Rule {
             last: self.last.unwrap_or(now.last),
             hourly: self.hourly.unwrap_or(now.hourly),
@@ -72,4 +76,17 @@ pub(super) fn effect(
         }
     }
     json!({ "points": points, "expire": expire })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_policy_keeps_everything_and_a_partial_one_changes_only_what_it_names() {
+        let now = Rule { last: 3, daily: 7, ..Rule::default() };
+        let applied = |json| serde_json::from_value::<Keep>(json).expect("valid").applied(now);
+        assert!(applied(json!({})).keeps_all());
+        assert_eq!(applied(json!({ "daily": 14 })), Rule { daily: 14, ..now });
+    }
 }
