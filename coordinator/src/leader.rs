@@ -22,6 +22,7 @@ mod proofs;
 mod protection;
 mod pruning;
 mod push;
+mod repair;
 mod rivals;
 mod rooms;
 mod sessions;
@@ -513,11 +514,18 @@ impl Leader {
 
     /// The layout, with the online state of each storage node.
     pub(crate) fn layout(&self) -> Layout {
-        let mut layout = self.member.replica().read(|state| state.storage.layout());
+        let (mut layout, drained) =
+            self.member.replica().read(|state| (state.storage.layout(), state.storage.drained()));
+        if !layout.moves.is_empty() {
+            layout.abandoned = self.abandoned_points();
+        }
         self.with_term(|term| {
             for node in &mut layout.nodes {
                 node.online = term.storage.contains_key(&node.name);
             }
+            layout.drained = drained;
+            layout.drained.retain(|node| term.storage.contains_key(&node.name));
+            layout.drained.iter_mut().for_each(|node| node.online = true);
         });
         layout
     }

@@ -4,9 +4,11 @@
 //! weighted rendezvous hashing, zone by zone: adding or removing a node moves only the PGs that it
 //! gains or loses.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ChunkId, LayoutEpoch, NodeIncarnation, PgId};
+use crate::ids::{ChunkId, LayoutEpoch, NodeIncarnation, PgId, PointId};
 
 /// A storage node, as the layout describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,14 @@ pub struct Layout {
     /// current epoch.
     #[serde(skip)]
     pub since: Vec<LayoutEpoch>,
+    /// Running nodes that were drained and have left `nodes`. Reads ask them last. Nothing is written
+    /// to them, and they count for no quorum.
+    #[serde(skip)]
+    pub drained: Vec<StorageNode>,
+    /// Damaged recovery points that are deleted and due for removal. Audits skip them, so that they
+    /// keep no move open. Empty while nothing moves.
+    #[serde(skip)]
+    pub abandoned: BTreeSet<PointId>,
 }
 
 /// A PG that moves to other replicas. The new replicas first copy it while `pgs` still lists the
@@ -104,6 +114,11 @@ impl Layout {
             .into_iter()
             .flatten()
             .filter_map(|&n| self.nodes.get(usize::from(n)))
+    }
+
+    /// All nodes that may hold a copy of a record: those of the layout, then the drained ones.
+    pub fn readable_nodes(&self) -> impl Iterator<Item = &StorageNode> {
+        self.nodes.iter().chain(&self.drained)
     }
 
     /// A node by name.

@@ -147,6 +147,8 @@ impl From<&Layout> for rpc::Layout {
                 .map(|p| rpc::PgReplicas { node: p.iter().map(|&n| n.into()).collect() })
                 .collect(),
             moves: l.moves.iter().map(Into::into).collect(),
+            drained: l.drained.iter().map(Into::into).collect(),
+            abandoned_point_ids: l.abandoned.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -190,6 +192,15 @@ impl TryFrom<&rpc::Layout> for Layout {
             pgs,
             moves,
             since: Vec::new(),
+            drained: l.drained.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            abandoned: l
+                .abandoned_point_ids
+                .iter()
+                .map(|id| {
+                    id.parse::<PointId>()
+                        .map_err(|_| bad("abandoned_point_ids", format!("{id:?} is not an id")))
+                })
+                .collect::<Result<_, _>>()?,
         })
     }
 }

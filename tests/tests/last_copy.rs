@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use outrider_lab::Comparison;
+use outrider_lab::{Comparison, GuestWrite};
 use outrider_process::identity::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::{Program, libfaketime};
@@ -390,4 +390,64 @@ async fn a_node_that_is_emptied_after_its_clock_was_ahead_rejoins_and_catches_up
     fabric.assert_stored(&point, 2);
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     fabric.assert_exports_exactly(&next).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restores_and_exports_fall_back_to_a_drained_node() {
+    let mut fabric = start(plan(2, 1, 1)).await;
+    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    drain_s1_and_reset_both(&mut fabric, &point).await;
+    layout(&fabric, "s1 is connected", |now| node(now, "s1")["state"] == "ready").await;
+    assert_eq!(copies(&fabric, &point)["reachable"], 1);
+    fabric.assert_exports_exactly(&point).await;
+    fabric.assert_restores_exactly(&point, "alpha").await;
+    assert!(fabric.on_disks_of(&point, &["s2"]).missing > 0, "only s1 has these records");
+    refused(&fabric, &["storage", "remove", "s1"], "may hold the last copies");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_a_damaged_point_ends_the_repair_that_blocks_garbage_collection() {
+    let coordinator_settings = crate::keeping::quick("6s").coordinator_settings;
+    let mut fabric = start(Plan { coordinator_settings, ..plan(3, 2, 2) }).await;
+    fabric.vm("damaged", "alpha", 8 * MIB).await;
+    fabric.lab.guest_write(GuestWrite::at("damaged", 0, 0, 8 * MIB, 77)).await.expect("written");
+    let damaged = fabric.operator.backed_up("damaged", BackupKind::Full).await;
+    for place in 0..3 {
+        sabotage::ruin_disks(&fabric.storage_dir(place));
+    }
+    assert_ne!(cli(&fabric, &["storage", "verify"]).code, Some(0));
+    eventually("the damage is known", async || {
+        let now = fabric.operator.point("damaged", &damaged.point_id).await;
+        if now.damage.is_empty() { Err(format!("{now:?}")) } else { Ok(()) }
+    })
+    .await;
+    let intact = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    kill(&mut fabric, "s3").await;
+    done(&fabric, &["storage", "drain", "s3"]);
+
+    let advises = async |words: &str| {
+        eventually("the status and the alarm say what ends the wait", async || {
+            let gc = done(&fabric, &["storage", "gc", "status"]);
+            let status = cli(&fabric, &["status", "--json"]).stdout;
+            let said = gc["state"] == "blocked" && gc["next"].to_string().contains(words);
+            let alarmed = status.contains("garbage collection waits") && status.contains(words);
+            if said && alarmed { Ok(()) } else { Err(format!("{gc} {status}")) }
+        })
+        .await;
+    };
+    let delete = format!("outrider point delete {}", damaged.point_id);
+    advises(&delete).await;
+    done(&fabric, &["point", "delete", &damaged.point_id, "--last"]);
+    advises("until `delete_delay` ends").await;
+
+    crate::keeping::collected(&fabric).await;
+    assert_eq!(fabric.on_disks_of(&intact, &["s1", "s2"]).fewest_copies, 2);
+    fabric.assert_exports_exactly(&intact).await;
+
+    done(&fabric, &["point", "delete", &intact.point_id, "--last"]);
+    crate::keeping::collected(&fabric).await;
+    for place in 0..2 {
+        let left = sabotage::good_records(&fabric.storage_dir(place));
+        assert!(left.len() < 8, "{} records of removed points are left", left.len());
+    }
 }

@@ -36,7 +36,7 @@ use crate::state::jobs::{Job, Work};
 use crate::state::{Change, State};
 
 /// Why collection waits while data moves: it must not miss a copy in transit and remove the old
-/// one. The wait ends by itself.
+/// one. The wait ends by itself, or [`Leader::stalled_repair`] says why it does not.
 const MOVING: &str = "data is on its way to other storage nodes, see `outrider storage layout show`: space is collected afterwards";
 /// Lowest protocol version of storage nodes that collect safely.
 const VERSION: u32 = 1;
@@ -441,6 +441,7 @@ impl Leader {
             let deleted = keeping.deleted.len() + keeping.removing.len();
             (obstacle(state, &nodes), deleted as u64, locked as u64)
         });
+        let stall = self.stalled_repair().filter(|_| obstacle.as_deref() == Some(MOVING));
         let mut reply = rpc::CollectionReply {
             deleted_points: deleted,
             locked_points: locked,
@@ -480,6 +481,9 @@ impl Leader {
             if let Some(why) = obstacle {
                 reply.state = "blocked".to_owned();
                 reply.reason = why;
+            }
+            if let Some(stall) = stall {
+                (reply.reason, reply.next) = (stall.what, stall.next);
             }
             if let Some(last) = collecting.last {
                 (reply.last_unix_ms, reply.freed_bytes) = (last.at_ms, last.freed_bytes);

@@ -8,8 +8,9 @@ use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
 
 use super::Leader;
+use super::repair::Stall;
 use crate::alarms::{Alarm, Code};
-use crate::layout::steps::{Report, Reports, blocked, next};
+use crate::layout::steps::{Report, Reports, next};
 use crate::metrics::gauge;
 use crate::raft::{ProposeError, levels};
 use crate::state::layout::{Slots, Storage};
@@ -157,18 +158,9 @@ impl Leader {
     }
 
     pub(super) fn layout_alarms(&self) -> Vec<Alarm> {
-        let statuses = self.storage_statuses();
-        let (groups, missing) =
-            self.member.replica().read(|state| blocked(&state.storage, &statuses));
-        if groups == 0 {
-            return Vec::new();
-        }
-        let names = missing.join(", ");
-        let what = format!(
-            "{groups} placement groups cannot be copied: only {names} has all of their data"
-        );
-        let next = "start it again; if it is lost for good, run `outrider storage remove NODE --force --lose-data`, then back up all VMs";
-        vec![Alarm::new(Code::CopiesMissing, "fabric", what, next)]
+        let alarm =
+            |stall: Stall| Alarm::new(Code::CopiesMissing, "fabric", stall.what, stall.next);
+        self.stalled_repair().map(alarm).into_iter().collect()
     }
 }
 

@@ -4,7 +4,7 @@
 //! reports, so that a new leader knows at once which points are whole, and no member takes a
 //! damaged point for the last good one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::{PointId, VmKey};
@@ -44,6 +44,12 @@ impl State {
         let speaks = |node: &&String| self.storage.layout.nodes.contains(node);
         let said = self.damage.nodes.iter().filter(|(node, _)| speaks(node));
         said.filter_map(|(_, points)| points.get(point).copied()).max().unwrap_or(0)
+    }
+
+    /// The points that lack records, whether they are listed, deleted or being removed.
+    pub(crate) fn damaged_points(&self) -> BTreeSet<PointId> {
+        let reports = self.storage.layout.nodes.iter().filter_map(|node| self.damage.of(node));
+        reports.flatten().filter(|(_, missing)| **missing > 0).map(|(id, _)| *id).collect()
     }
 
     /// Whether the point is complete beyond doubt.

@@ -58,6 +58,15 @@ impl Slots {
 pub(crate) struct NewLayout(pub(crate) Slots);
 
 impl Storage {
+    /// The nodes that were drained and have left the layout, but are not removed.
+    pub(crate) fn drained(&self) -> Vec<StorageNode> {
+        let is_drained = |name: &&String| {
+            let wish = self.wishes.of(name);
+            wish.leaving && !wish.removing && self.layout.place(name).is_none()
+        };
+        self.nodes.keys().filter(is_drained).filter_map(|name| self.facts(name)).collect()
+    }
+
     /// The layout, with the current facts about its nodes.
     pub(crate) fn layout(&self) -> Layout {
         let slots = &self.layout;
@@ -71,6 +80,7 @@ impl Storage {
                 pgs: slots.pgs.clone(),
                 moves: slots.moves.clone(),
                 since: slots.since.clone(),
+                ..Layout::default()
             },
             // Unreachable: a layout names registered nodes only, and these are not removed.
             None => Layout::default(),

@@ -106,7 +106,12 @@ impl Auditor {
         loop {
             // The layout also changes when a node returns.
             if self.layout.has_changed().unwrap_or(false) {
-                layout = self.layout.borrow_and_update().clone();
+                let before =
+                    std::mem::replace(&mut layout, self.layout.borrow_and_update().clone());
+                // An audit says nothing about a point that it has skipped.
+                if !before.abandoned.is_subset(&layout.abandoned) {
+                    audit.complete.clear();
+                }
                 let all = (0..=u16::MAX).take(layout.pgs.len()).map(PgId);
                 kept = all.filter(|pg| layout.keeps(&self.name, *pg)).collect();
                 audit.complete.retain(|pg, _| kept.contains(pg));

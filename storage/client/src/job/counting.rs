@@ -32,7 +32,7 @@ impl JobStore {
         let layout = self.inner.layout()?;
         let epoch = layout.epoch;
         let mut questions = Vec::new();
-        for node in layout.nodes.iter().filter(|node| !unreachable.contains(&node.name)) {
+        for node in layout.readable_nodes().filter(|node| !unreachable.contains(&node.name)) {
             let question = async move {
                 let session = self.inner.sessions.with(node, epoch).await?;
                 if session.link().opened().version < ANSWERS_COORDINATORS {

@@ -1,5 +1,6 @@
 //! Reads and verifies records. If a replica's copy is missing or damaged, the next replica is
-//! tried, and at last the other nodes, which may still hold a copy from an earlier layout.
+//! tried, and at last the other nodes, drained ones too, which may still hold a copy from an
+//! earlier layout.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -108,7 +109,7 @@ impl JobStore {
         layout: &Layout,
         tried: &mut Vec<String>,
     ) -> Option<Arc<NodeSession>> {
-        for node in &layout.nodes {
+        for node in layout.readable_nodes() {
             if tried.contains(&node.name) {
                 continue;
             }

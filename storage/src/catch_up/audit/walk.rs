@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use outrider_format::entry::Provenance;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId};
+use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, PointId};
 use outrider_proto::layout::Layout;
 use outrider_proto::page::Links;
 use outrider_proto::record::Record;
@@ -90,15 +90,17 @@ impl Walk<'_> {
     }
 
     /// The manifests of this node's root records, and of the points in the leader's catalogue whose
-    /// root records it lacks.
+    /// root records it lacks. Abandoned points are left out.
     async fn manifests(&mut self) -> Result<Vec<ChunkId>, StoreError> {
         let Auditor { store, followed, read_only, .. } = self.auditor;
         // Too few nodes were reached to know all root records.
         self.findings.partial |= !read_only && followed.borrow().names == LayoutEpoch(0);
+        let layout = self.layout;
+        let is_needed = |point: &PointId| !layout.abandoned.contains(point);
         let (mut manifests, mut after) = (Vec::new(), Vec::new());
         // First, so that a root record that arrives meanwhile is not missed.
         for (point, manifest) in store.losses().rootless().unwrap_or_default() {
-            if store.find_named(Space::Root, &point.to_bytes())?.is_none() {
+            if is_needed(&point) && store.find_named(Space::Root, &point.to_bytes())?.is_none() {
                 manifests.push(manifest);
             }
         }
@@ -109,7 +111,9 @@ impl Walk<'_> {
             for entry in names.iter().filter(|entry| entry.fence != REMOVAL_FENCE) {
                 match store.get_named(Space::Root, entry).await {
                     Some(record) => {
-                        manifests.extend(Root::decode(record.clear()).map(|root| root.manifest));
+                        let root = Root::decode(record.clear()).ok();
+                        let root = root.filter(|root| is_needed(&root.point));
+                        manifests.extend(root.map(|root| root.manifest));
                     }
                     None => self.findings.partial = true,
                 }
