@@ -55,12 +55,15 @@ pub(super) async fn one(call: Call) -> Answer {
     let sight = call.sight().await?;
     let key = sight.vm(&call.parameter("vm"))?;
     let vm = sight.show_vms([&key]).first().map(json::vm);
-    let points = sight.state.history(&key).into_iter().rev().take(MOST);
-    let points: Vec<Value> = points.map(|point| json::point(&sight.show_point(point))).collect();
+    let latest = sight.state.latest(&key).map(|point| point.id);
+    let points = sight.state.history(&key).into_iter().rev().enumerate();
+    let points = points.filter(|(at, point)| *at < MOST || Some(point.id) == latest);
+    let points: Vec<Value> =
+        points.map(|(_, point)| json::point(&sight.show_point(point))).collect();
     let own = sight.state.jobs.iter().filter(|job| job.vm == key);
     let jobs: Vec<Value> =
         jobs::newest_first(&call.console, own).take(JOBS).map(|job| json::job(&job)).collect();
-    Ok(json_of(json!({ "vm": vm, "points": points, "jobs": jobs })))
+    Ok(json_of(json!({ "vm": vm, "points": points, "latest_point_id": latest, "jobs": jobs })))
 }
 
 #[derive(Debug, Default, Deserialize)]

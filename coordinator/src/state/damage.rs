@@ -87,9 +87,8 @@ impl State {
     /// How to repair this point, or all damaged points of the VM.
     pub(crate) fn remedy(&self, vm: &VmKey, point: Option<&Point>) -> String {
         let history = self.history(vm);
-        let whole = history.iter().rev().find(|point| self.missing(&point.id) == 0);
-        let newest_is_whole =
-            history.last().is_some_and(|newest| Some(newest.id) == whole.map(|whole| whole.id));
+        let whole = self.latest(vm).filter(|point| self.missing(&point.id) == 0);
+        let newest_is_whole = history.last().is_some_and(|newest| self.missing(&newest.id) == 0);
         let here = self.vms.get(vm).filter(|vm| vm.gone_since_ms.is_none());
         match (here, whole) {
             (Some(_), Some(whole)) if newest_is_whole => {

@@ -12,7 +12,7 @@ impl State {
         sorted(self.points.of(vm))
     }
 
-    /// The latest point of a VM that is whole. If none is, the latest one.
+    /// The latest point of a VM, by the rule of [`preferred`].
     pub(crate) fn latest(&self, vm: &VmKey) -> Option<&Point> {
         self.latest_before(vm, u64::MAX)
     }
@@ -22,20 +22,24 @@ impl State {
         let mut history = self.history(vm);
         // The times grow with the history.
         history.truncate(taken_by(&history).partition_point(|taken_ms| *taken_ms < before_ms));
-        let is_intact = |point: &&Point| self.missing(&point.id) == 0;
-        preferred(&history, is_intact, |point| self.incident_of(point).is_none()).copied()
+        preferred(&history, |point| (self.missing(&point.id), self.suspicion(point))).copied()
     }
 }
 
-/// What "latest" means in a history, oldest first: the last point that is intact and trusted; if
-/// there is none, the last intact one; otherwise the last one.
-pub(crate) fn preferred<P>(
-    history: &[P],
-    is_intact: impl Fn(&P) -> bool,
-    is_trusted: impl Fn(&P) -> bool,
-) -> Option<&P> {
-    let intact = || history.iter().rev().filter(|point| is_intact(point));
-    intact().find(|point| is_trusted(point)).or_else(|| intact().next()).or(history.last())
+/// What "latest" means in a history, oldest first: the last point that is neither damaged nor
+/// suspect; if there is none, the last undamaged one; otherwise the last one.
+///
+/// `flaws` gives [`State::missing`] and [`State::suspicion`], which lists of points carry, too.
+pub(crate) fn preferred<P, S>(history: &[P], flaws: impl Fn(&P) -> (u64, Option<S>)) -> Option<&P> {
+    let mut suspect = None;
+    for point in history.iter().rev() {
+        match flaws(point) {
+            (0, None) => return Some(point),
+            (0, Some(_)) => suspect = suspect.or(Some(point)),
+            _ => {}
+        }
+    }
+    suspect.or(history.last())
 }
 
 /// Whether a point was committed after another one, by the rule of [`sorted`].
@@ -86,6 +90,18 @@ mod tests {
     use crate::raft::levels;
     use crate::state::tests::World;
     use crate::state::{Change, Outcome};
+
+    #[test]
+    fn a_sound_point_comes_before_a_suspect_one_and_that_before_a_damaged_one() {
+        for (history, expected) in
+            [("", None), ("ggsd", Some(1)), ("sdg", Some(2)), ("ssd", Some(1)), ("dd", Some(1))]
+        {
+            let points: Vec<_> = history.char_indices().collect();
+            let found =
+                preferred(&points, |(_, c)| (u64::from(*c == 'd'), (*c == 's').then_some(())));
+            assert_eq!(found.map(|(at, _)| *at), expected, "{history}");
+        }
+    }
 
     #[test]
     fn a_point_from_a_clock_that_was_ahead_is_not_the_latest_one() {

@@ -67,7 +67,7 @@ impl PointIndex {
 /// The point that "latest" means among those of one VM, as a coordinator lists them.
 #[must_use]
 pub fn latest_point(history: &[rpc::Point]) -> Option<&rpc::Point> {
-    order::preferred(history, |p| p.missing_places == 0, |p| p.suspicion.is_empty())
+    order::preferred(history, |p| (p.missing_places, (!p.suspicion.is_empty()).then_some(())))
 }
 
 /// A point with the fields that select it.
@@ -135,6 +135,34 @@ mod tests {
             assert!(refused.contains(part), "{refused}");
         }
         assert_eq!(index.list("web").len(), 2);
+    }
+
+    #[test]
+    fn restores_and_lists_pass_over_a_point_that_a_comparison_has_marked() {
+        use crate::state::comparisons::{Finding, Mismatch};
+        use crate::state::tests::World;
+        use crate::state::{Change, Outcome};
+
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: crate::raft::levels::LEVEL });
+        let vm = w.vm(1, "hv1");
+        let [sound, marked] = [(); 2].map(|()| {
+            let (job, epoch) = w.leased(&vm, "hv1");
+            let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("it commits") };
+            w.finish(job, epoch, true, None);
+            point
+        });
+        let mismatch = Mismatch { slot: "d".into(), offset: 7, matched_ms: 0 };
+        let finding = Finding { mismatch, point: PointId::random(), taken_ms: 0 };
+        // Once all are marked, the last one is the best there is.
+        for (mark, expected) in [(marked, sound), (sound, marked)] {
+            w.state.comparisons.marked.insert(mark, finding.clone());
+            let (state, name) = (&w.state, vm.to_string());
+            assert_eq!(names::point(state, "", &name).expect("a point").id, expected);
+            assert_eq!(state.latest_before(&vm, u64::MAX - 1).map(|p| p.id), Some(expected));
+            let listed = super::super::list_points(state, &name).expect("a VM");
+            assert_eq!(latest_point(&listed).expect("a point").point_id, expected.to_string());
+        }
     }
 
     #[test]

@@ -82,12 +82,6 @@ export function vmName(vm, name) {
   return h("a", { href: vmPage(vm), class: "name" }, name);
 }
 
-/** The newest recovery point that is neither damaged nor suspect, or else the best there is. */
-export function newestGood(points) {
-  const whole = points.filter((point) => !point.damage);
-  return whole.find((point) => !point.suspicion) ?? whole[0] ?? points[0];
-}
-
 /** A recovery point in a list to choose from. */
 export function pointOption(point, chosen) {
   const parts = [moment(point.taken_unix_ms), relative(point.taken_unix_ms), point.damage && t("damaged"), point.suspicion && t("suspect")];

@@ -3,7 +3,7 @@
 import { ask, query as toQuery } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, moment } from "../format.js";
-import { action, badge, confirm, empty, field, may, newestGood, pointOption, table } from "../parts.js";
+import { action, badge, confirm, empty, field, may, pointOption, table } from "../parts.js";
 import { t } from "../texts.js";
 
 /** Points in the list to choose from; older ones are on the page of the virtual machine. */
@@ -83,10 +83,10 @@ function entryTable(vm, entries, placeOf, showPath, runs) {
 
 export const files = {
   async load({ vm }, query) {
-    const { vm: found, points } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
+    const { vm: found, points, latest_point_id } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
-    const place = { point: newestGood(points).point_id, ...Object.fromEntries(query) };
+    const place = { point: latest_point_id, ...Object.fromEntries(query) };
     const call = place.name ? "/files/search" : "/files";
     let looked = await ask("GET", `${call}${toQuery(place)}`);
     const readable = looked.volumes?.filter((one) => one.file_system) ?? [];

@@ -3,7 +3,7 @@
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
 import { bytes, duration } from "../format.js";
-import { badge, failure, field, may, newestGood, pointOption, prose, say } from "../parts.js";
+import { badge, failure, field, may, pointOption, prose, say } from "../parts.js";
 import { t } from "../texts.js";
 
 /** Points in a list that a person still reads; older ones are on the page of the virtual machine. */
@@ -14,11 +14,11 @@ export const restore = {
     const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`), ask("GET", "/hosts")]);
     return { ...found, ...hosts };
   },
-  render({ vm, points, hosts }, { vm: wanted }, query) {
+  render({ vm, points, latest_point_id, hosts }, { vm: wanted }, query) {
     const name = vm?.name ?? points[0]?.vm_name ?? wanted;
     if (!may("restore-operator")) return [h("h1", null, t("restoreTitle", { vm: name })), h("p", null, t("notAllowed"))];
     if (points.length === 0) return [h("h1", null, t("restoreTitle", { vm: name })), h("p", null, t("noPoints"))];
-    const first = query.get("point") ?? newestGood(points).point_id;
+    const first = query.get("point") ?? latest_point_id;
     const listed = points.filter((point, n) => n < LISTED || point.point_id === first);
     const gone = !vm || vm.condition === "gone";
 
