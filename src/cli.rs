@@ -24,6 +24,7 @@ mod restore;
 mod status;
 mod storage;
 mod token;
+mod unfinished;
 mod user;
 mod verify;
 mod vm;

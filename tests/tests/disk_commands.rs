@@ -29,6 +29,23 @@ fn refused(dir: &Path, args: &[&str]) -> (i32, String) {
     (out.status.code().expect("no signal"), String::from_utf8_lossy(&out.stderr).into_owned())
 }
 
+fn has_unfinished(dir: &Path) -> bool {
+    let mut entries = std::fs::read_dir(dir).expect("a folder").flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".outrider-"))
+}
+
+#[test]
+fn an_export_touches_no_file_beside_its_target() {
+    let dir = tempfile::tempdir().expect("a folder");
+    json(dir.path(), &["create", "a.vhd", "--size", "4MiB"]);
+    let mine = dir.path().join("out.raw.part");
+    std::fs::write(&mine, "mine").expect("written");
+    json(dir.path(), &["export", "a.vhd", "out.raw"]);
+    json(dir.path(), &["export", "a.vhd", "out.raw", "--force"]);
+    assert_eq!(std::fs::read_to_string(mine).expect("still there"), "mine");
+    assert!(!has_unfinished(dir.path()));
+}
+
 #[test]
 fn a_chain_of_either_format_is_made_mapped_and_exported() {
     for extension in ["vhdx", "vhd"] {
@@ -73,7 +90,7 @@ fn a_chain_of_either_format_is_made_mapped_and_exported() {
         json(dir.path(), &["export", &base, "out.raw", "--force"]);
         let (code, said) = refused(dir.path(), &["export", &child, &base, "--force"]);
         assert!(code == 3 && said.contains("a file of the disk itself"), "{code}: {said}");
-        assert!(!dir.path().join("out.raw.part").exists());
+        assert!(!has_unfinished(dir.path()));
     }
 }
 
@@ -114,7 +131,7 @@ fn what_is_no_disk_is_refused_with_what_to_do() {
         }
         refused(dir.path(), &["export", file, "out.raw"]);
     }
-    assert!(!dir.path().join("out.raw").exists() && !dir.path().join("out.raw.part").exists());
+    assert!(!dir.path().join("out.raw").exists() && !has_unfinished(dir.path()));
 
     json(dir.path(), &["create", "base.vhd", "--size", "4MiB"]);
     json(dir.path(), &["create", "child.avhd", "--parent", "base.vhd"]);

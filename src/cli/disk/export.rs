@@ -1,7 +1,6 @@
 //! `outrider disk export`: writes the guest's bytes to a raw file. The file gets its final name
 //! only when it is complete.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use serde_json::json;
 
 use super::opened::Opened;
 use crate::cli::Done;
+use crate::cli::unfinished::Unfinished;
 use crate::output::{self, bytes};
 use crate::report::Failure;
 
@@ -41,14 +41,11 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         notes.push(note);
     }
     let size = opened.disk().info().size;
-    let mut partial = OsString::from(out.as_os_str());
-    partial.push(".part");
-    let partial = PathBuf::from(partial);
-    // Left by an earlier export that was killed.
-    std::fs::remove_file(&partial).ok();
+    let partial = Unfinished::beside(&out)
+        .map_err(|e| Failure::from(e).during(format!("cannot make {}", out.display())))?;
 
     let stop = Arc::new(AtomicBool::new(false));
-    let (asked, target) = (Arc::clone(&stop), partial.clone());
+    let (asked, target) = (Arc::clone(&stop), partial.path());
     let mut writing = tokio::task::spawn_blocking(move || {
         let bar = output::bar();
         let written = export::to_raw_with_progress(opened.disk(), &target, &mut |done, total| {
@@ -71,8 +68,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         DiskError::Stopped { .. } => Failure::new("interrupted; nothing is left of the export"),
         e => failed(e.into()),
     })?;
-    std::fs::rename(&partial, &out).map_err(|e| {
-        std::fs::remove_file(&partial).ok();
+    partial.finish(force).map_err(|e| {
         failed(Failure::from(e).during(format!("{} could not be named", out.display())))
     })?;
     if json {
@@ -105,7 +101,10 @@ fn check_target(opened: &Opened, file: &Path, out: &Path, force: bool) -> Result
         return Err(Failure::refused(format!("{} is a folder", out.display()))
             .hint("Name the file to be made in it."));
     }
-    let Ok(target) = out.canonicalize() else { return Ok(()) };
+    if out.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    let target = out.canonicalize().unwrap_or_else(|_| out.to_owned());
     let mut sources = opened.chain().map(outrider_disk::DiskChain::files).unwrap_or_default();
     sources.push(file.to_owned());
     if sources.iter().any(|source| source.canonicalize().is_ok_and(|real| real == target)) {

@@ -16,6 +16,7 @@ use serde_json::json;
 use super::remote::Remote;
 use super::source::{Opened, Source, warn};
 use crate::cli::Done;
+use crate::cli::unfinished::Unfinished;
 use crate::output::{self, bytes};
 use crate::report::Failure;
 
@@ -137,23 +138,15 @@ fn archive(
         return Err(Failure::refused(format!("{} exists", file.display()))
             .hint("Name another file, or add --overwrite to replace it."));
     }
-    let mut part = file.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
     let during = || format!("cannot make {}", file.display());
     let failed = |e: std::io::Error| Failure::from(e).during(during());
-    // Left by an earlier run that was killed.
-    std::fs::remove_file(&part).ok();
-    let out = File::create_new(&part).map_err(failed)?;
-    let made =
-        write(&mut BufWriter::new(&out)).map_err(|f| f.during(during())).and_then(|report| {
-            out.sync_all().and_then(|()| std::fs::rename(&part, file)).map_err(failed)?;
-            Ok(report)
-        });
-    if made.is_err() {
-        std::fs::remove_file(&part).ok();
-    }
-    made
+    let part = Unfinished::beside(file).map_err(failed)?;
+    let mut out = BufWriter::new(File::create_new(part.path()).map_err(failed)?);
+    let report = write(&mut out).map_err(|f| f.during(during()))?;
+    out.flush().and_then(|()| out.get_ref().sync_all()).map_err(failed)?;
+    drop(out);
+    part.finish(overwrite).map_err(failed)?;
+    Ok(report)
 }
 
 fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
@@ -204,4 +197,26 @@ fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
     };
     Err(Failure::new(format!("{} files or folders could not be restored", report.problem_count))
         .hint(hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_touches_no_file_beside_it() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (file, mine) = (dir.path().join("a.zip"), dir.path().join("a.zip.part"));
+        std::fs::write(&mine, "mine").expect("written");
+        let count = || std::fs::read_dir(dir.path()).expect("there").count();
+        assert!(archive(&file, false, |_| Err(Failure::new("storage is offline"))).is_err());
+        assert_eq!(count(), 1);
+        let made = archive(&file, false, |out| {
+            out.write_all(b"archive")?;
+            Ok(Report::default())
+        });
+        assert!(made.is_ok());
+        let read = |path: &Path| std::fs::read_to_string(path).expect("there");
+        assert_eq!((&*read(&file), &*read(&mine), count()), ("archive", "mine", 2));
+    }
 }
