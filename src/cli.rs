@@ -15,6 +15,7 @@ pub(crate) mod files;
 mod group;
 mod history;
 mod host;
+pub(crate) mod hyphens;
 mod instant;
 pub(crate) mod job;
 pub(crate) mod node;

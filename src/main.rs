@@ -35,12 +35,11 @@ mod up;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     keep_freed_memory();
-    let cli = cli::Cli::parse_from(cli::connect::shared_last(std::env::args_os()));
+    let line = cli::connect::shared_last(std::env::args_os());
+    let cli = cli::hyphens::parse(&line).unwrap_or_else(|error| error.exit());
     let json = cli.wants_json();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,

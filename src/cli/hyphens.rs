@@ -1,0 +1,133 @@
+//! Lets the names of VMs and groups begin with a hyphen, so that hints such as `--vm -x` work.
+//!
+//! Clap's `allow_hyphen_values` would also take `--vm --wait` for a name. Here a word is a name only
+//! if it is no option of the command, and only where it has to match something that exists.
+
+use std::ffi::OsString;
+
+use clap::{Arg, Command, CommandFactory, Parser};
+
+use super::Cli;
+
+/// Long names of options, and ids of positional arguments, that refer to a VM or group.
+const NAMING: [&str; 6] = ["vm", "group", "from", "only-for", "like-group", "remove-vm"];
+
+/// Parses a command line. One that is valid as it stands keeps its meaning.
+pub(crate) fn parse(line: &[OsString]) -> Result<Cli, clap::Error> {
+    Cli::try_parse_from(line).or_else(|_| Cli::try_parse_from(explicit(line)))
+}
+
+/// Writes `--vm -x` as `--vm=-x`, and moves positional arguments behind `--` if one is such a name.
+fn explicit(line: &[OsString]) -> Vec<OsString> {
+    let mut root = Cli::command();
+    root.build();
+    let mut command = &root;
+    let mut words = line.iter().cloned().peekable();
+    let mut out: Vec<OsString> = words.next().into_iter().collect();
+    let mut positional = Vec::new();
+    while let Some(mut word) = words.next().filter(|word| word != "--") {
+        let text = word.to_string_lossy().into_owned();
+        if let Some(arg) = option(command, &text) {
+            let is_naming = arg.get_long().is_some_and(|long| NAMING.contains(&long));
+            let wants_value = arg.get_action().takes_values()
+                && !arg.is_require_equals_set()
+                && !text.contains('=');
+            let is_value = |next: &OsString| {
+                let next = next.to_string_lossy();
+                !is_hyphenated(&next)
+                    || is_naming && next != "--" && option(command, &next).is_none()
+            };
+            if let Some(value) = words.next_if(|next| wants_value && is_value(next)) {
+                word.push("=");
+                word.push(value);
+            }
+            out.push(word);
+        } else if let Some(inner) = command.find_subcommand(&text) {
+            command = inner;
+            out.push(word);
+        } else {
+            let arg = command.get_positionals().nth(positional.len());
+            let is_naming = arg.is_some_and(|arg| NAMING.contains(&arg.get_id().as_str()));
+            // Two hyphens are more likely a misspelt option.
+            if is_hyphenated(&text) && (!is_naming || text.starts_with("--")) {
+                out.push(word);
+            } else {
+                positional.push(word);
+            }
+        }
+    }
+    positional.extend(words);
+    if positional.iter().any(|word| is_hyphenated(&word.to_string_lossy())) {
+        out.push("--".into());
+    }
+    out.extend(positional);
+    out
+}
+
+fn is_hyphenated(word: &str) -> bool {
+    word.len() > 1 && word.starts_with('-')
+}
+
+/// The option that a word spells.
+fn option<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
+    let long = word.strip_prefix("--").and_then(|rest| rest.split('=').next());
+    command.get_arguments().find(|arg| match long {
+        Some(long) => arg.get_long() == Some(long),
+        None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::error::ErrorKind;
+
+    use super::*;
+
+    fn parsed(line: &str) -> Result<String, ErrorKind> {
+        let line: Vec<OsString> = format!("outrider {line}").split(' ').map(Into::into).collect();
+        parse(&line).map(|cli| format!("{cli:?}")).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn hints_work_with_names_that_begin_with_a_hyphen() {
+        for hint in [
+            "backup run --vm NAME --kind check",
+            "backup run --group NAME --json",
+            "job list --vm NAME",
+            "restore --vm NAME --name new",
+            "files ls --vm NAME /etc",
+            "verify content --vm NAME",
+            "group resume NAME",
+            "group retention accept NAME",
+            "group edit NAME --only-for NAME --accept-incomplete",
+            "group edit prod --remove-vm NAME",
+            "vm inherit NAME --from NAME",
+            "vm settle NAME",
+            "vm forget NAME --patience 5s",
+        ] {
+            let plain = parsed(&hint.replace("NAME", "plain-name")).expect(hint);
+            for name in ["-x", "-host", "-1", "-a=b"] {
+                let expected = Ok(plain.replace("plain-name", name));
+                assert_eq!(parsed(&hint.replace("NAME", name)), expected, "{hint}: {name}");
+            }
+        }
+        assert_eq!(Ok(parsed("restore --vm=--x").expect("valid")), parsed("restore --vm --x"));
+    }
+
+    #[test]
+    fn options_and_mistakes_are_not_taken_for_names() {
+        for line in [
+            "backup run --vm --json",
+            "restore --vm -x --name -y",
+            "restore --vm -x --wat",
+            "group create -x",
+            "group resume --wat",
+            "disk export a.vhdx -f",
+        ] {
+            assert!(parsed(line).is_err(), "{line}");
+        }
+        for line in ["group resume -h", "group resume -x --help", "help group"] {
+            assert_eq!(parsed(line), Err(ErrorKind::DisplayHelp), "{line}");
+        }
+    }
+}
