@@ -159,3 +159,23 @@ impl From<&Entry> for rpc::Point {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    const GOLDEN: &str = include_str!("../../tests/golden/0.2.0/folder-point.json");
+
+    #[test]
+    fn the_golden_entry_is_read_and_written_unchanged() {
+        let mut golden: Value = serde_json::from_str(GOLDEN).expect("JSON");
+        let entry: Entry = serde_json::from_str(GOLDEN).expect("an entry");
+        assert_eq!(rpc::Point::from(&entry).commit_number, 42);
+        assert_eq!(serde_json::to_value(&entry).expect("JSON"), golden);
+        // Version 0.1.0 wrote no commit number.
+        golden.as_object_mut().expect("an object").remove("commit_number");
+        assert_eq!(serde_json::from_value::<Entry>(golden).expect("an entry").commit_number, 0);
+    }
+}

@@ -496,3 +496,22 @@ pub(super) fn policy(
     }
     Ok(policy)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_than_a_thousand_patterns_are_refused_unless_the_group_has_them_already() {
+        let patterns = |count: usize| (0..count).map(|n| format!("vm{n}-*")).collect::<Vec<_>>();
+        let set = |new: Vec<String>, now: &[String]| texts(Some(rpc::Texts { texts: new }), now);
+        assert_eq!(set(patterns(1_000), &[]).expect("at the limit"), patterns(1_000));
+        let refused = set(patterns(1_001), &[]).expect_err("above the limit");
+        assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+        assert!(refused.message().contains("at most 1000 patterns of each kind, not 1001"));
+        let old = patterns(1_001);
+        assert_eq!(set(old.clone(), &old).expect("unchanged"), old);
+        assert_eq!(texts(None, &old).expect("not named"), old);
+        set(patterns(1_002), &old).expect_err("one more");
+    }
+}

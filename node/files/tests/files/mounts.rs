@@ -124,6 +124,43 @@ fn a_mounted_volume_is_entered_however_its_device_is_named() {
 }
 
 #[test]
+fn a_logical_volume_is_found_by_its_id_and_by_its_mapped_name() {
+    // The members of `vol-grp`, as lvm2 wrote them. `lin-ear` begins at 1 MiB of the first one.
+    const STARTS: [&[u8]; 2] = [
+        include_bytes!("../../../disk/tests/guest/lvm/a.start"),
+        include_bytes!("../../../disk/tests/guest/lvm/b.start"),
+    ];
+    const BY_GROUP: &str = "/dev/disk/by-id/dm-uuid-LVM-DC1GXw7I1EFfT1kVClLo5QsPe0BerBcA";
+    const VOLUME: &str = "OM1czKG9XimggbkjPqIezVoUY3ThMSbb";
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let members = [data(&dir), dir.path().join("b.raw")];
+    for (path, start) in members.iter().zip(STARTS) {
+        let file = std::fs::File::options().write(true).create(true).truncate(false).open(path);
+        let mut file = file.expect("opens");
+        std::io::Write::write_all(&mut file, start).expect("written");
+        file.set_len(64 << 20).expect("grown");
+    }
+    for (device, exists) in [
+        (&*format!("{BY_GROUP}{VOLUME}"), true),
+        ("/dev/mapper/vol--grp-lin--ear", true),
+        ("/dev/disk/by-id/dm-name-vol--grp-lin--ear", true),
+        ("/dev/vol-grp/lin-ear", true),
+        (&format!("{BY_GROUP}{}", VOLUME.to_lowercase()), false),
+        (BY_GROUP, false),
+        ("/dev/mapper/vol-grp-lin-ear", false),
+    ] {
+        let root = root(&dir, &format!("{device} /var/db ext4 defaults"), &[]);
+        match get(&open(&[&root, &members[0], &members[1]]), "/var/db/table") {
+            Ok(content) => assert!(exists && content == "current", "{device}: {content}"),
+            Err(refused) => assert!(!exists && refused.contains(device), "{device}: {refused}"),
+        }
+    }
+}
+
+#[test]
 fn nothing_is_read_from_beneath_a_mount_whose_device_is_unknown() {
     if !have(&TOOLS) {
         return;
