@@ -64,9 +64,15 @@ impl Fabric {
     /// Asserts that there is no checkpoint of Outrider, that the only reference point is the bound
     /// one, and that the disk chains are as short as at the start.
     pub async fn assert_clean(&self, vm: &str) {
+        self.assert_clean_except(vm, &[]).await;
+    }
+
+    /// As [`Self::assert_clean`], for a VM that may also have these reference points.
+    pub(crate) async fn assert_clean_except(&self, vm: &str, orphans: &[Uuid]) {
         let id = self.seen(vm).await.id.to_string();
         self.lab.wait(WaitFor::NoMerge { vm: id }, DEADLINE).await.expect("merges end");
-        let seen = self.seen(vm).await;
+        let mut seen = self.seen(vm).await;
+        seen.reference_points.retain(|point| !orphans.contains(&point.id));
         assert_eq!(
             seen.recovery_checkpoints().count(),
             0,
@@ -93,11 +99,17 @@ impl Fabric {
     /// Lets the guest write, runs an incremental backup, and checks that its restore is exact and
     /// the hosts are clean. This must hold after any disturbance.
     pub async fn assert_next_incremental_is_exact(&self, vm: &str, seed: u64) -> rpc::Point {
+        let point = self.assert_next_incremental_restores(vm, seed).await;
+        self.assert_clean(vm).await;
+        point
+    }
+
+    /// As [`Self::assert_next_incremental_is_exact`], without a look at the hosts.
+    pub(crate) async fn assert_next_incremental_restores(&self, vm: &str, seed: u64) -> rpc::Point {
         self.write(vm, 2 << 20, seed).await;
         let point = self.operator.backed_up(vm, rpc::BackupKind::Incremental).await;
         assert_eq!(point.kind(), rpc::BackupKind::Incremental, "no fall-back: {point:?}");
         self.assert_restores_exactly(&point, &self.seen(vm).await.host).await;
-        self.assert_clean(vm).await;
         point
     }
 

@@ -375,6 +375,18 @@ impl World {
         }
     }
 
+    /// The reference points that stale coordinators do not know, and report as orphans. Nothing proves
+    /// that they are Outrider's, so their removal is left to an operator.
+    async fn forgotten_reference_points(&self, vm: &str) -> Vec<uuid::Uuid> {
+        if self.listed.is_empty() {
+            return Vec::new();
+        }
+        let ask = || self.fabric.operator.cli(&["host", "orphans", "--json"]);
+        let reported = tokio::task::block_in_place(ask).stdout.to_lowercase();
+        let ids = self.fabric.seen(vm).await.reference_points.into_iter().map(|point| point.id);
+        ids.filter(|id| reported.contains(&id.to_string())).collect()
+    }
+
     /// Restores a point, and compares the disks of the restored VM before it is started.
     async fn restore(
         &mut self,
@@ -426,7 +438,9 @@ impl World {
                 if job.data_safe && job.host_clean { Ok(()) } else { Err(format!("{job:?}")) }
             })
             .await;
-            self.fabric.assert_next_incremental_is_exact(&vm, 1).await;
+            let forgotten = self.forgotten_reference_points(&vm).await;
+            self.fabric.assert_next_incremental_restores(&vm, 1).await;
+            self.fabric.assert_clean_except(&vm, &forgotten).await;
             let jobs = self.fabric.operator.jobs(&vm).await;
             let points = self.fabric.operator.points(&vm).await;
             let safe = jobs.iter().filter(|job| job.kind == "backup" && job.data_safe);
