@@ -36,6 +36,7 @@ pub(crate) struct Instance {
 
 /// What an agent reports.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most events are of the largest kind")]
 pub(crate) enum Event {
     /// All VMs on the host, and the cluster's list of nodes that are up and down.
     Inventory {

@@ -79,7 +79,9 @@ fn tell(role: Role, findings: &[Finding], json: bool) -> ExitCode {
         let differs = findings.iter().filter(|finding| finding.verdict == Verdict::Differs).count();
         match stops {
             0 if differs > 0 => {
-                eprintln!("nothing here stops {work}; read the rows marked \"differs\" ({differs})")
+                eprintln!(
+                    "nothing here stops {work}; read the rows marked \"differs\" ({differs})"
+                );
             }
             0 => eprintln!("nothing here stops {work}"),
             1 => eprintln!("1 thing stops {work}"),

@@ -161,10 +161,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                     "created, but no VM matches now: VMs that match later are backed up. See `outrider vm list`"
                 );
             } else if !json {
-                eprintln!(
-                    "created; run it now with `outrider backup run --group {}`",
-                    quote(&name)
-                );
+                eprintln!("created; run it now with `outrider backup run --group {}`", quote(name));
             }
         }
         Command::Edit {

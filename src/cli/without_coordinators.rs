@@ -37,6 +37,7 @@ pub(super) struct Offline {
 }
 
 /// Recovery points that can be read without coordinators.
+#[expect(clippy::large_enum_variant, reason = "a command has one")]
 pub(super) enum Fabric {
     /// On the storage nodes, which also hold a copy of the fabric's state.
     Nodes { found: Box<Found>, guest: Guest },

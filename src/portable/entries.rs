@@ -82,7 +82,7 @@ impl Entries {
                     entries.damaged.push(id);
                 }
                 (Err(_), None) => {
-                    eprintln!("warning: {shown} is not a recovery point, and is ignored")
+                    eprintln!("warning: {shown} is not a recovery point, and is ignored");
                 }
             }
         }

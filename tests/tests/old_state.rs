@@ -9,6 +9,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::lost::copy_folder;
 use outrider_tests::operator::run;
+use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
 use serde_json::Value;
 
@@ -86,7 +87,7 @@ async fn a_data_folder_that_was_put_back_takes_over_newer_keys_and_the_newer_lay
     let late = own_keys_point(&fabric, "payroll").await;
 
     // The old state runs without storage nodes until its log is longer than the lost one.
-    fabric.storage.iter_mut().for_each(|node| node.kill());
+    fabric.storage.iter_mut().for_each(Process::kill);
     put_coordinator_back(&mut fabric);
     fabric.start_coordinator(0).await;
     eventually("it leads", async || fabric.operator.vm("erp").await.map_err(|e| e.to_string()))
@@ -200,7 +201,7 @@ async fn a_machine_that_lost_coordinator_and_storage_node_loses_neither_old_nor_
     fabric.add_storage().await;
     done(&fabric, &["storage", "layout", "apply", "--copies", "2", "--min-durable", "2", "--wait"]);
     let old = [shared_point(&fabric, "erp").await, own_keys_point(&fabric, "payroll").await];
-    fabric.storage.iter_mut().for_each(|node| node.kill());
+    fabric.storage.iter_mut().for_each(Process::kill);
     fabric.lose_coordinator(0);
     std::fs::remove_dir_all(fabric.storage_dir(0)).expect("removed");
 
@@ -227,7 +228,7 @@ async fn an_empty_coordinator_that_meets_a_new_node_first_gives_way_to_the_old_o
         let mut fabric = Fabric::start(plan(1, nodes, nodes.min(2))).await;
         let old = own_keys_point(&fabric, "payroll").await;
         fabric.add_storage().await;
-        fabric.storage.iter_mut().for_each(|node| node.kill());
+        fabric.storage.iter_mut().for_each(Process::kill);
         fabric.lose_coordinator(0);
         std::fs::remove_dir_all(fabric.storage_dir(nodes)).expect("removed");
         fabric.start_coordinator(0).await;

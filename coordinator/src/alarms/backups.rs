@@ -16,7 +16,9 @@ const NAMED: usize = 5;
 
 pub(crate) fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
     let mut counts: BTreeMap<Code, usize> = BTreeMap::new();
-    for (code, ..) in overview.vms.values().flat_map(|vm| vm.alarms()) {
+    for (code, ..) in
+        overview.vms.values().flat_map(crate::schedule::protection::Protection::alarms)
+    {
         *counts.entry(code).or_default() += 1;
     }
     let mut alarms = Vec::new();

@@ -40,7 +40,7 @@ impl LeftBehind<'_> {
     pub(crate) fn next(&self) -> String {
         format!(
             "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then say so: `outrider vm settle {}`. If it was exported, its duty is open again when it is imported",
-            quote(&self.vm)
+            quote(self.vm)
         )
     }
 

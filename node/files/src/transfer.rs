@@ -238,7 +238,7 @@ impl Transfer<'_> {
                 }
                 Step::Trouble(why) => self.report.problem(names, why),
                 Step::Note(note) if self.report.mounts.len() < KEPT => {
-                    self.report.mounts.push(note)
+                    self.report.mounts.push(note);
                 }
                 Step::Note(_) => {}
             }

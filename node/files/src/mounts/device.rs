@@ -104,7 +104,7 @@ impl Device {
 
     /// Whether the volume records this name.
     pub(super) fn names(&self, volume: &Volume) -> bool {
-        let facts = || volume.file_system().ok().map(|fs| fs.facts());
+        let facts = || volume.file_system().ok().map(outrider_disk::guest::FileSystem::facts);
         match self {
             Self::Uuid(id) => facts().is_some_and(|facts| facts.id.eq_ignore_ascii_case(id)),
             Self::Label(label) => facts().is_some_and(|f| f.label.as_bytes() == label.as_bytes()),
