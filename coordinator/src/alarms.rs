@@ -128,6 +128,7 @@ impl Code {
             self,
             Self::NoMajority
                 | Self::FabricLost
+                | Self::KeysMissing
                 | Self::NoLayout
                 | Self::StorageUnreadable
                 | Self::StorageFull
@@ -137,6 +138,7 @@ impl Code {
                 | Self::BackupFailing
                 | Self::BackupLate
                 | Self::BackupMissing
+                | Self::TrackingMismatch
         )
     }
 }

@@ -166,7 +166,7 @@ fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
             edit(w, id, Edit { pause: Some(Pause::Begin { by: "ann".into() }), ..Edit::default() });
         }),
         (Condition::Gone, |w, vm, _| {
-            assert_eq!(w.apply(Change::VmGone { vm: vm.clone() }), Outcome::Done)
+            assert_eq!(w.apply(Change::VmGone { vm: vm.clone() }), Outcome::Done);
         }),
         (Condition::Off, |w, vm, _| {
             w.state.hosts.get_mut("hv1").expect("a host").hypervisor = "qemu".into();
