@@ -158,7 +158,6 @@ async fn an_old_state_that_worked_with_old_nodes_merges_what_a_returning_node_ho
     fabric.storage[1].kill();
     put_coordinator_back(&mut fabric);
     fabric.roll_back_storage(0);
-    fabric.agents[0].restart();
     fabric.start_coordinator(0).await;
     fabric.start_storage([0]).await;
     let on_first = own_keys_point(&fabric, "crm").await;
@@ -206,7 +205,6 @@ async fn a_machine_that_lost_coordinator_and_storage_node_loses_neither_old_nor_
     std::fs::remove_dir_all(fabric.storage_dir(0)).expect("removed");
 
     // The fabric looks new, and its operator backs a VM up.
-    fabric.agents[0].restart();
     fabric.start_coordinator(0).await;
     fabric.start_storage([0]).await;
     let new = shared_point(&fabric, "crm").await;

@@ -11,6 +11,7 @@ use outrider_process::observability::Readiness;
 use outrider_process::tasks::TaskGroup;
 use outrider_process::telemetry::host_events;
 use outrider_process::telemetry::propagate::InjectTrace;
+use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{self, AgentUp, agent_down, agent_up::What};
@@ -118,6 +119,7 @@ async fn attach(
         let mut next_beat = Instant::now();
         let mut progress = tokio::time::interval(PROGRESS);
         let mut welcomed = false;
+        let mut newest_layout = LayoutEpoch(0);
         loop {
             let message = tokio::select! {
                 message = down.next() => match message {
@@ -169,7 +171,7 @@ async fn attach(
                     }
                     renew = Duration::from_millis(welcome.renew_ms.max(100));
                     jobs.welcome(Duration::from_millis(welcome.cutoff_ms));
-                    accept_layout(agent, welcome.layout.as_ref());
+                    accept_layout(agent, welcome.layout.as_ref(), &mut newest_layout);
                     agent.metrics.attached.set(1);
                     readiness.send_replace(Readiness::Ready);
                     if !welcomed {
@@ -190,7 +192,7 @@ async fn attach(
                     }
                 }
                 Some(agent_down::What::Lease(lease)) => {
-                    accept_layout(agent, lease.layout.as_ref());
+                    accept_layout(agent, lease.layout.as_ref(), &mut newest_layout);
                     if jobs.leased(lease) {
                         // A new lease permits no changes until a heartbeat is answered, so send one
                         // now.
@@ -205,7 +207,9 @@ async fn attach(
                     let cancelled = ended.cancelled;
                     jobs.ended(&ended.job_id, ended.lease_epoch, &ended.reason, cancelled);
                 }
-                Some(agent_down::What::Layout(layout)) => accept_layout(agent, Some(&layout)),
+                Some(agent_down::What::Layout(layout)) => {
+                    accept_layout(agent, Some(&layout), &mut newest_layout);
+                }
                 Some(agent_down::What::Survey(request)) => surveys.asked(request),
                 Some(agent_down::What::Room(question)) => rooms.asked(question),
                 Some(agent_down::What::Original(original)) => {
@@ -243,18 +247,16 @@ fn gone() -> Status {
     Status::unavailable("the leader does not read from the stream any more")
 }
 
-fn accept_layout(agent: &Agent, layout: Option<&rpc::Layout>) {
+/// `newest` is the highest epoch that this stream has brought. Epochs of earlier streams do not
+/// count: coordinators whose state was put back or lost continue with a lower one.
+fn accept_layout(agent: &Agent, layout: Option<&rpc::Layout>, newest: &mut LayoutEpoch) {
     let Some(layout) = layout else { return };
     match Layout::try_from(layout) {
+        Ok(layout) if layout.epoch < *newest => {}
         // The same layout epoch may bring new incarnations and addresses.
         Ok(layout) => {
-            agent.layout.send_if_modified(|now| {
-                let newer = layout.epoch >= now.epoch && *now != layout;
-                if newer {
-                    *now = layout;
-                }
-                newer
-            });
+            *newest = layout.epoch;
+            agent.layout.send_if_modified(|now| std::mem::replace(now, layout) != *now);
         }
         Err(e) => tracing::warn!(error = %e, "a layout from the coordinator cannot be read"),
     }
