@@ -99,6 +99,9 @@ impl World {
             let host = fabric.plan.hosts[vm % fabric.plan.hosts.len()].clone();
             fabric.vm_with(&name(vm), &host, disks).await;
             fabric.operator.backed_up(&name(vm), BackupKind::Full).await;
+            // A second point lets the first deletion take effect.
+            fabric.write(&name(vm), MIB, 1).await;
+            fabric.operator.backed_up(&name(vm), BackupKind::Incremental).await;
         }
         (0..MEMBERS).for_each(|place| disks::save_state(&fabric, place));
         Self {
