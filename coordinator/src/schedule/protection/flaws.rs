@@ -128,12 +128,16 @@ pub(super) fn failed_test(
     let why = format!("failed its {test} {} ago: {failure}", span(now_ms.saturating_sub(at_ms)));
     let job = state.proofs.get(key).filter(|proof| proof.ended_ms == at_ms);
     let details = job.map(|proof| format!("`outrider job show {}` has the details; ", proof.job));
-    let next = format!(
-        "{}remove the cause, then repeat it with `outrider verify {} --vm {}`",
-        details.unwrap_or_default(),
-        level.name(),
-        quote(key)
-    );
+    let vm = quote(key);
+    let repeat = match level {
+        Level::Presence => format!("`outrider verify presence --vm {vm}`"),
+        Level::Content => format!("`outrider verify content --vm {vm}`"),
+        Level::Source => format!("`outrider verify source --vm {vm}`"),
+        Level::Restore => format!("`outrider verify restore --vm {vm}`"),
+        Level::Boot => format!("`outrider verify boot --vm {vm}`"),
+    };
+    let next =
+        format!("{}remove the cause, then repeat it with {repeat}", details.unwrap_or_default());
     Some(Finding::new(Condition::TestFailed, why, next).alarm(Code::ProofFailed))
 }
 
