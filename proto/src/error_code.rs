@@ -59,7 +59,7 @@ codes! {
     HOST_SILENT = "OUT-C-0012", Retry, "The host's agent has not been heard from.", "Start the agent on the host named, and check the network between it and the coordinators.";
     NO_LAYOUT = "OUT-C-0013", Retry, "Too few storage nodes have joined to keep the copies asked for.", "Start more storage nodes, or lower the number of copies.";
     UNKNOWN_HOST = "OUT-C-0014", Refused, "No host of that name is known.", "List the hosts with `outrider host list`.";
-    BUSY = "OUT-C-0015", Retry, "Another job works on this VM.", "Wait for it, or cancel it with `outrider job cancel`.";
+    BUSY = "OUT-C-0015", Retry, "The request cannot be carried out now, usually because another job works on this VM.", "Try again later. A job that is in the way can be cancelled with `outrider job cancel`.";
     KEK_WRONG = "OUT-C-0016", Refused, "The key-encryption key does not open this fabric's keys.", "Start the coordinator with the key file made by `outrider fabric init`, or with the recovery kit.";
     TOKEN_REFUSED = "OUT-C-0017", Refused, "The join token is unknown, expired, used up, revoked, or for another name.", "Make a new one with `outrider fabric token create`, and copy the whole line.";
     NAME_HELD = "OUT-C-0018", Refused, "A member of this role and name exists already, with another key.", "Join under another name, or make a token for this name with --replace.";

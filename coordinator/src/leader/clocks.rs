@@ -18,6 +18,10 @@ const TOLERANCE_MS: u64 = 2_000;
 /// If the leader's clock differs from most others by more than this, nothing expires by it.
 const TRUST_MS: u64 = 600_000;
 
+/// How long a command waits for a new leader's first comparison, and how often it looks.
+const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The measurements of one clock.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
@@ -140,6 +144,16 @@ impl Leader {
     /// were compared.
     pub(crate) fn clock_is_trusted(&self) -> bool {
         most_agree(&self.offsets(self.member().clock().unix_millis()))
+    }
+
+    /// Waits for the first comparison of clocks, which a new leader makes within seconds.
+    pub(crate) async fn wait_for_clocks(&self) {
+        let until = tokio::time::Instant::now() + FIRST_COMPARISON_TIMEOUT;
+        while self.offsets(self.member().clock().unix_millis()).is_empty()
+            && tokio::time::Instant::now() < until
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Whether most clocks of hosts and storage nodes are far ahead of this leader's.

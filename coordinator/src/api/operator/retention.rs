@@ -360,6 +360,7 @@ impl Retention for OperatorService {
                 moment(until_ms)
             )));
         }
+        self.leader.wait_for_clocks().await;
         if !self.leader.clock_is_trusted() {
             return Err(status(
                 &error_code::BUSY,
