@@ -9,27 +9,11 @@ use outrider_process::identity::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::{Program, libfaketime};
 use outrider_tests::fabric::MIB;
-use outrider_tests::operator::Outcome;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
 use serde_json::Value;
 
-const VM: &str = "ledger";
-
-fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
-    tokio::task::block_in_place(|| fabric.operator.cli(args))
-}
-
-fn done(fabric: &Fabric, args: &[&str]) -> Value {
-    let outcome = cli(fabric, &[args, &["--json"]].concat());
-    assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
-    outcome.json()
-}
-
-fn refused(fabric: &Fabric, args: &[&str], words: &str) {
-    let outcome = cli(fabric, args);
-    assert!(outcome.code != Some(0) && outcome.stderr.contains(words), "{args:?}: {outcome:?}");
-}
+use crate::layout::{VM, cli, done, refused};
 
 fn plan(storage: usize, replicas: usize, min_durable: usize) -> Plan {
     Plan { storage, replicas, min_durable, hosts: vec!["alpha".to_owned()], ..Plan::default() }

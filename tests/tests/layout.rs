@@ -17,19 +17,19 @@ use outrider_tests::{Fabric, Plan, eventually, sabotage};
 use rand::prelude::*;
 use serde_json::Value;
 
-const VM: &str = "ledger";
+pub(crate) const VM: &str = "ledger";
 
-fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
+pub(crate) fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
     tokio::task::block_in_place(|| fabric.operator.cli(args))
 }
 
-fn done(fabric: &Fabric, args: &[&str]) -> Value {
+pub(crate) fn done(fabric: &Fabric, args: &[&str]) -> Value {
     let outcome = cli(fabric, &[args, &["--json"]].concat());
     assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
     outcome.json()
 }
 
-fn refused(fabric: &Fabric, args: &[&str], words: &str) {
+pub(crate) fn refused(fabric: &Fabric, args: &[&str], words: &str) {
     let outcome = cli(fabric, args);
     assert!(outcome.code != Some(0) && outcome.stderr.contains(words), "{args:?}: {outcome:?}");
 }
