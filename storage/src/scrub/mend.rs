@@ -108,6 +108,7 @@ impl Mender {
             return Ok(LOOK);
         }
         let losses = self.store.losses();
+        self.forget_readable().await?;
         let revision = losses.revision();
         let damaged: Vec<ChunkId> = losses.of(Fate::Damaged).into_iter().collect();
         self.harm.send_if_modified(|harm| {
@@ -158,6 +159,22 @@ impl Mender {
             tracing::warn!(%error, "which records are lost is not remembered after a restart");
         }
         Ok(if waits > 0 { AGAIN } else { next })
+    }
+
+    /// Forgets records that can be read here: a backup may store a record between the look-up that
+    /// missed it and the report of that.
+    async fn forget_readable(&self) -> Result<(), StoreError> {
+        let losses = self.store.losses();
+        for id in [Fate::Damaged, Fate::Lost].into_iter().flat_map(|fate| losses.of(fate)) {
+            if self.store.get(id).await?.is_some() {
+                losses.stored([id].iter());
+                // Corruption that was found in the meantime must not be forgotten with it.
+                if self.store.place(&id)?.is_none() {
+                    losses.note(id);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Finds and reports the recovery points that need lost records.
