@@ -162,7 +162,10 @@ async fn without_a_definition_a_point_says_so_and_no_vm_is_replaced() {
     }
     fabric.lab.release(hold).await.expect("released");
     let job = fabric.operator.done(&job.job_id).await;
-    assert!(job.warnings.join("\n").contains("restores as disks alone"), "{job:?}");
+    assert!(
+        job.warnings.join("\n").contains("only the disks of this point can be restored"),
+        "{job:?}"
+    );
 }
 
 /// The definition contains a shared disk and a pass-through disk that the recovery point does not
