@@ -132,7 +132,7 @@ fn https_webhook(expired: bool) -> (rcgen::Certificate, SocketAddr) {
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     }
     let certificate = params.self_signed(&key).expect("signed");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(outrider_process::identity::ring_provider());
     let tls = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
     let tls = tls.expect("versions").with_no_client_auth();

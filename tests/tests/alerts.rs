@@ -198,7 +198,7 @@ async fn a_test_message_says_which_receiver_does_not_take_it() {
     std::fs::write(&ca_file, own.cert.pem()).expect("written");
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
     let tls =
-        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        ServerConfig::builder_with_provider(Arc::new(outrider_process::identity::ring_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|tls| {
                 tls.with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key.into())

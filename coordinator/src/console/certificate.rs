@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
-use rustls::crypto::ring::default_provider;
+use outrider_process::identity::ring_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -118,7 +118,7 @@ fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError
     let private = text(key)
         .and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()))
         .map_err(unreadable(key, "a PEM private key"))?;
-    CertifiedKey::from_der(chain, private, &default_provider()).map_err(|source| {
+    CertifiedKey::from_der(chain, private, &ring_provider()).map_err(|source| {
         CertificateError::NoPair {
             certificate: certificate.to_owned(),
             key: key.to_owned(),

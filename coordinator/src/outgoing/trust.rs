@@ -66,7 +66,7 @@ fn client_config(file: Option<PathBuf>, system: bool) -> Result<ClientConfig, St
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
     roots.add_parsable_certificates(trusted.iter().cloned());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(outrider_process::identity::ring_provider());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let verifier = Verifier { chains: chains.build().map_err(text)?, trusted };
     Ok(ClientConfig::builder_with_provider(provider)

@@ -34,6 +34,7 @@ pub use error::{IdentityError, PeerError};
 pub use life::{Life, unix_now};
 pub use peer::{PeerName, Role, key_of_connection, peer_of, peer_of_connection, peer_of_request};
 pub use sign::SigningKey;
+pub use tls::ring_provider;
 
 /// File names inside an identity directory.
 mod file {

@@ -134,10 +134,14 @@ async fn the_enrolment_authority_cannot_make_coordinators_or_operators() {
     let mut roots = rustls::RootCertStore::empty();
     let ca = CertificateDer::from_pem_slice(fabric.ca.cert_pem().as_bytes()).expect("PEM");
     roots.add(ca).expect("a certificate");
-    let client = rustls::ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)
-        .expect("a pair");
+    let client = rustls::ClientConfig::builder_with_provider(
+        outrider_process::identity::ring_provider().into(),
+    )
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .expect("ring has TLS 1.3")
+    .with_root_certificates(roots)
+    .with_client_auth_cert(chain, key)
+    .expect("a pair");
     let (seen, reported) = handshake(
         coordinator.rustls_server(&[]).expect("server"),
         Arc::new(client),

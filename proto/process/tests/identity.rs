@@ -187,7 +187,12 @@ async fn answer_to(
     let mut roots = rustls::RootCertStore::empty();
     let ca = CertificateDer::from_pem_slice(fabric.ca.cert_pem().as_bytes()).expect("PEM");
     roots.add(ca).expect("a certificate");
-    let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let builder = rustls::ClientConfig::builder_with_provider(
+        outrider_process::identity::ring_provider().into(),
+    )
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .expect("ring has TLS 1.3")
+    .with_root_certificates(roots);
     let mut client = match shown {
         Some(issued) => {
             let cert = CertificateDer::from_pem_slice(issued.cert_pem.as_bytes()).expect("PEM");

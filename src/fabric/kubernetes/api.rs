@@ -175,7 +175,7 @@ fn connector(authority: &str) -> Result<TlsConnector, Failure> {
     for certificate in CertificateDer::pem_slice_iter(authority.as_bytes()) {
         roots.add(certificate?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(outrider_process::identity::ring_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
@@ -223,7 +223,7 @@ mod tests {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("made");
         let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("made");
         let key = rustls::pki_types::PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(outrider_process::identity::ring_provider());
         let server = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

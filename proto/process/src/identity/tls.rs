@@ -132,9 +132,19 @@ impl Identity {
     }
 }
 
+/// The cryptography of all TLS connections, with ring's suites for TLS 1.2 and 1.3.
+#[must_use]
+#[allow(
+    deprecated,
+    reason = "newer releases of rustls advise aws-lc, which needs a larger C build"
+)]
+pub fn ring_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// A provider that has only ring's TLS 1.3 suites, so that TLS 1.2 is impossible.
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = ring_provider();
     provider.cipher_suites.retain(|suite| matches!(suite, SupportedCipherSuite::Tls13(_)));
     Arc::new(provider)
 }
