@@ -207,6 +207,9 @@ async fn an_identity_provider_lets_in_whom_it_proves_with_the_role_of_their_grou
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_copes_with_rotated_keys_several_audiences_and_too_many_groups() {
+    if !outrider_prerequisites::have(&["curl"]) {
+        return;
+    }
     let provider = Provider::start();
     let (fabric, address) = with_provider(&provider).await;
     let stranger = Client::new(address, &fabric.identity(Role::Operator, "op"));

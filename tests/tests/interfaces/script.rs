@@ -57,6 +57,10 @@ impl Script {
         if calls_api && !outrider_prerequisites::have(&["curl"]) {
             return;
         }
+        let serves_disks = self.steps.iter().any(|step| step.words.iter().any(|w| w == "serve"));
+        if serves_disks && !outrider_prerequisites::have(&["qemu-img", "qemu-nbd"]) {
+            return;
+        }
         let mut setup = Setup::start(plan).await;
         let mut found = BTreeSet::new();
         for step in &self.steps {
