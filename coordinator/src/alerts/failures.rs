@@ -2,7 +2,7 @@
 //! protected when it is not.
 //!
 //! Each case harms a healthy fabric. The real state machine, alarm rules and pace of messages
-//! decide, with a simulated clock and without processes. `tests/tests/monitoring.rs` has failures
+//! decide, with a simulated clock and without processes. `tests/e2e/monitoring/prometheus.rs` has failures
 //! of real processes.
 
 mod scene;

@@ -1,0 +1,137 @@
+//! What scripts, dashboards and other releases rely on stays as every release had it: JSON answers,
+//! the HTTP API, the protobuf schema and the metrics. `docs/formats/golden.md` explains the files.
+
+mod pins;
+mod script;
+mod setup;
+mod shape;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use outrider_tests::Plan;
+use outrider_tests::operator::run;
+
+use pins::Pins;
+use script::Script;
+
+const SCRIPTS: [&str; 5] = ["operator", "http", "machines", "tools", "bench"];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_of_operator_commands_and_metrics_keep_their_keys() {
+    Script::load("operator").check(Plan::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_of_the_http_api_keep_their_keys() {
+    Script::load("http").check(Plan::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_of_commands_for_machines_keep_their_keys() {
+    let unmanned = vec!["gamma".to_owned()];
+    let plan = Plan { coordinators: 3, storage: 2, unmanned, ..Plan::default() };
+    Script::load("machines").check(plan).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_of_local_tools_keep_their_keys() {
+    Script::load("tools").check(Plan::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes without optimisation; `.ci/full` runs it"]
+async fn answers_of_benchmarks_keep_their_keys() {
+    Script::load("bench").check(Plan::default()).await;
+}
+
+/// Compares an answer that another test has obtained with `answers-NAME.txt`.
+pub(crate) fn assert_keeps_its_keys(name: &str, answer: &serde_json::Value) {
+    let mut found = BTreeSet::new();
+    shape::record(name, answer, &[], &mut found);
+    Pins::load(&format!("answers-{name}")).assert_same(&found, shape::is_undecided);
+}
+
+#[test]
+fn every_command_and_every_route_is_in_a_script() {
+    let scripts = SCRIPTS.map(Script::load);
+    let routes = crate::console::http::documented().into_iter();
+    let routes = routes.map(|(method, path, _)| format!("{method} {}", &path["/api/v1".len()..]));
+    let all = commands("outrider").into_iter().chain(routes);
+    let absent: Vec<_> = all.filter(|name| !scripts.iter().any(|s| s.covers(name))).collect();
+    assert!(absent.is_empty(), "add a line to tests/e2e/compatibility/interfaces/scripts for {absent:#?}");
+}
+
+/// The commands without subcommands at or below this one.
+fn commands(command: &str) -> Vec<String> {
+    let args: Vec<_> = command.split(' ').skip(1).chain(["--help"]).collect();
+    let help = run(&args, &[]).stdout;
+    let Some((_, list)) = help.split_once("\nCommands:\n") else { return vec![command.to_owned()] };
+    let lines = list.lines().take_while(|line| !line.is_empty());
+    let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let names = names.filter(|name| !name.is_empty() && *name != "help");
+    names.flat_map(|name| commands(&format!("{command} {name}"))).collect()
+}
+
+/// A unit test of the coordinator compares the manual with the router.
+#[test]
+fn routes_keep_their_paths_and_roles() {
+    let routes = crate::console::http::documented().into_iter();
+    let routes = routes.map(|(method, path, role)| format!("{method} {path}: {role}"));
+    Pins::load("routes").assert_equal(&routes.collect());
+}
+
+#[test]
+fn the_protobuf_schema_keeps_its_names_numbers_and_types() {
+    let schema = outrider_proto::rpc::SCHEMA.lines().map(str::to_owned);
+    Pins::load("protobuf").assert_equal(&schema.collect());
+}
+
+/// Covers the keys that no script sees, because they occur only on other systems or in rare states.
+#[test]
+fn no_key_of_a_json_literal_disappears_from_the_source() {
+    let mut keys = BTreeSet::new();
+    let places =
+        "src proto/src/json.rs coordinator/src/api coordinator/src/console coordinator/src/alerts";
+    for place in places.split(' ') {
+        collect_keys(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut keys);
+    }
+    Pins::load("json-keys").assert_equal(&keys);
+}
+
+fn collect_keys(path: &Path, keys: &mut BTreeSet<String>) {
+    // These write the JSON of Kubernetes and of chat tools, or are tests.
+    if ["api.rs", "webhook.rs", "tests.rs", "tests"].iter().any(|name| path.ends_with(name)) {
+        return;
+    }
+    if let Ok(entries) = std::fs::read_dir(path) {
+        return entries.for_each(|entry| collect_keys(&entry.expect("an entry").path(), keys));
+    }
+    if path.extension().is_some_and(|extension| extension == "rs") {
+        let source = std::fs::read_to_string(path).expect("a source file");
+        let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let before_colons = product.match_indices("\": ").map(|(at, _)| &product[..at]);
+        let words = before_colons.filter_map(|text| Some(text.rsplit_once('"')?.1));
+        let is_key = |word: &&str| {
+            !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+        };
+        keys.extend(words.filter(is_key).map(str::to_owned));
+    }
+}
+
+/// A search and replace over the whole repository would otherwise rename a field unnoticed.
+#[test]
+fn the_golden_files_of_earlier_versions_are_unchanged() {
+    let mut digests = BTreeSet::new();
+    for folder in pins::versions().into_iter().filter(|folder| *folder != pins::current()) {
+        for file in std::fs::read_dir(folder).expect("a folder") {
+            let path = file.expect("an entry").path();
+            let digest = blake3::hash(&std::fs::read(&path).expect("a golden file"));
+            let name = path.strip_prefix(pins::root()).expect("a file below it");
+            if !name.ends_with("digests.txt") {
+                digests.insert(format!("{} {digest}", name.display()).replace('\\', "/"));
+            }
+        }
+    }
+    Pins::load("digests").assert_equal(&digests);
+}

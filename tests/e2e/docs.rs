@@ -1,0 +1,6 @@
+//! The documents agree with the code.
+
+pub(crate) mod cited_tests;
+pub(crate) mod consistency;
+pub(crate) mod dependencies;
+pub(crate) mod start_page;

@@ -1,0 +1,4 @@
+//! Power cuts and random faults.
+
+pub(crate) mod power_cut;
+pub(crate) mod soak;

@@ -1,0 +1,31 @@
+//! Random operation: guests, operators and administrators at work while members are killed, frozen or
+//! lose power. Whatever is reported must be so. See `outrider_tests::random`.
+//!
+//! ```sh
+//! OUTRIDER_SOAK_SEED=7 cargo test --test end_to_end faults::soak:: -- --ignored --nocapture
+//! ```
+
+use outrider_tests::binary::libfaketime;
+use outrider_tests::random::cluster;
+use outrider_tests::random::plan::{On, Plan};
+use outrider_tests::small_disk::SmallDisk;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "minutes; see docs/testing.md"]
+async fn random_operation_of_a_cluster_costs_no_byte_and_leaves_nothing() {
+    if !SmallDisk::is_supported() || libfaketime().is_none() {
+        return;
+    }
+    cluster::run(&Plan::from_environment(On::Cluster)).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "minutes; see docs/testing.md"]
+async fn random_operation_of_real_vms_costs_no_byte_and_leaves_nothing() {
+    use outrider_tests::random::machines;
+    use outrider_tests::real::installation;
+
+    let Some(installation) = installation() else { return };
+    machines::run(&Plan::from_environment(On::Machines), &installation).await;
+}

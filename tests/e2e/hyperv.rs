@@ -1,0 +1,13 @@
+//! The agent against the simulated Hyper-V cluster.
+
+pub(crate) mod backup;
+pub(crate) mod backup_window;
+pub(crate) mod change_tracking;
+pub(crate) mod checkpoint_trees;
+pub(crate) mod events;
+pub(crate) mod fixture;
+pub(crate) mod host_crash;
+pub(crate) mod prechecks;
+pub(crate) mod replication;
+pub(crate) mod vhd_disks;
+pub(crate) mod volumes;

@@ -1,0 +1,21 @@
+//! End-to-end tests in one program. `cargo test --test end_to_end backup::migration::` runs one file of it.
+
+#[path = "../../node/disk/tests/judges/tools.rs"]
+mod judges;
+
+mod backup;
+mod cli;
+mod compatibility;
+mod console;
+mod coordinator;
+mod docs;
+mod faults;
+mod hyperv;
+mod install;
+mod monitoring;
+mod offsite;
+mod qemu;
+mod restore;
+mod retention;
+mod security;
+mod storage;

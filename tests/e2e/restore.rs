@@ -1,0 +1,16 @@
+//! Restores of VMs and files, instant recovery and verification.
+
+pub(crate) mod bulk;
+pub(crate) mod checkpoint_trees;
+pub(crate) mod failures;
+pub(crate) mod files;
+pub(crate) mod files_by_hosts;
+pub(crate) mod instant_recovery;
+#[cfg(target_os = "linux")]
+pub(crate) mod served_disks;
+#[cfg(target_os = "linux")]
+pub(crate) mod smb_shares;
+pub(crate) mod takeover;
+pub(crate) mod test_restores;
+pub(crate) mod verify;
+pub(crate) mod vm;

@@ -1,0 +1,7 @@
+//! Retention, holds, locks and garbage collection.
+
+pub(crate) mod lifecycle;
+#[cfg(target_os = "linux")]
+pub(crate) mod locks;
+pub(crate) mod lost_pages;
+pub(crate) mod policy;

@@ -1,0 +1,5 @@
+//! Enrolment, encryption keys and compromised hosts.
+
+pub(crate) mod distrust;
+pub(crate) mod enrolment;
+pub(crate) mod group_keys;

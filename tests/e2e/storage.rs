@@ -1,0 +1,9 @@
+//! Layout, repair and failures of storage nodes.
+
+#[cfg(target_os = "linux")]
+pub(crate) mod full_nodes;
+pub(crate) mod key_records;
+pub(crate) mod last_replica;
+pub(crate) mod layout;
+pub(crate) mod node_loss;
+pub(crate) mod scrub;
