@@ -36,6 +36,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 pub(crate) use outrider_proto::json as view;
+pub(crate) use outrider_terminal::duration;
 
 pub(crate) use self::storage::StorageCommand;
 #[cfg(feature = "demo")]
@@ -189,11 +190,6 @@ impl Cli {
             Command::Bench(command) => bench::run(command, json).await,
         }
     }
-}
-
-/// Parses `15m`, `1h 30m`.
-pub(crate) fn duration(text: &str) -> Result<std::time::Duration, String> {
-    humantime::parse_duration(text).map_err(|e| format!("{e}; write for example 15m or 4h"))
 }
 
 #[cfg(test)]

@@ -478,8 +478,7 @@ mod tests {
     #[test]
     fn a_half_made_folder_is_named_as_such_and_left_as_it_is() {
         let dir = tempfile::tempdir().expect("a folder");
-        let said =
-            |result: Result<Fabric, Failure>| result.expect_err("refused").to_json().to_string();
+        let said = |result: Result<Fabric, Failure>| result.expect_err("refused").to_string();
         Fabric::create(dir.path()).expect("keys, and no recovery kit");
         assert!(said(Fabric::create(dir.path())).contains("Rename the folder"));
         std::fs::write(dir.path().join(UNFINISHED), "").expect("written");

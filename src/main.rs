@@ -3,7 +3,6 @@
 //! | module | idea |
 //! | --- | --- |
 //! | [`cli`] | the command line, noun then verb |
-//! | [`operator`] | calls to the coordinators' leader, shared by commands and demo |
 //! | [`config`] | the description of every key of the configuration files |
 //! | [`roles`] | starts a process from a configuration file |
 //! | [`fabric`] | a new fabric on disk: authority, key-encryption key, identities |
@@ -13,11 +12,10 @@
 //! | [`install`] | the node agent as a service of its machine |
 //! | [`demo`] | backup, migration and restore, step by step with real processes |
 //! | [`mod@bench`] | measures each stage of the pipeline |
-//! | [`output`], [`report`] | tables, JSON, progress; failures |
+//! | [`report`] | codes and remedies for the errors of libraries |
 
-// Must be the first module: all others use its `println!`.
 #[macro_use]
-mod output;
+extern crate outrider_terminal;
 
 mod bench;
 mod cli;
@@ -26,7 +24,6 @@ mod config;
 mod demo;
 mod fabric;
 mod install;
-mod operator;
 mod portable;
 mod report;
 mod roles;
@@ -35,22 +32,26 @@ mod up;
 
 use std::process::ExitCode;
 
+use outrider_client as operator;
+use outrider_terminal::{CommandError, output};
+
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     keep_freed_memory();
+    outrider_terminal::set_classifier(report::classify);
     let line = cli::connect::shared_last(std::env::args_os());
     let cli = cli::hyphens::parse(&line).unwrap_or_else(|error| error.exit());
     let json = cli.wants_json();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report::tell(&error.into(), json),
+        Err(error) => return CommandError::from(error).print(json),
     };
     let result = runtime.block_on(Box::pin(cli.run()));
     // A library's task that is still waiting must not delay the exit.
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
     match result {
         Ok(code) => code,
-        Err(failure) => report::tell(&failure, json),
+        Err(failure) => failure.print(json),
     }
 }
 

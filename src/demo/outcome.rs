@@ -146,7 +146,7 @@ impl Outcome {
         json!({
             "ok": failure.is_none(), "seconds": seconds, "steps": steps,
             "vms": self.vms.iter().map(VmRow::to_json).collect::<Vec<_>>(),
-            "storage": storage, "processes": processes, "error": failure.map(Failure::to_json), "dir": dir,
+            "storage": storage, "processes": processes, "error": failure.map(Failure::report), "dir": dir,
         })
     }
 

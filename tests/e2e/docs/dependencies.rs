@@ -36,6 +36,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-lab", &["outrider-disk", "outrider-wmi", "outrider-process"]),
     ("outrider-qemulab", &["outrider-prerequisites"]),
     ("outrider-prerequisites", &[]),
+    ("outrider-client", &["outrider-proto", "outrider-process"]),
+    ("outrider-terminal", &["outrider-proto"]),
 ];
 
 /// Third-party packages that must not become a dependency of a package, even indirectly, with the

@@ -24,7 +24,8 @@ use outrider_proto::{rpc, status};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-pub(crate) use people::new_password;
+pub use http::ApiError;
+pub use people::new_password;
 
 /// Makes one call to a service, by default that of [`OperatorClient`]. Each attempt gets a copy of
 /// the request.
@@ -55,11 +56,11 @@ const STEP: Duration = Duration::from_millis(50);
 /// Longest time that renewing the certificate may add to a command.
 const RENEWAL: Duration = Duration::from_secs(5);
 /// Code of the alarm that a coordinator without a majority raises.
-pub(crate) const NO_MAJORITY: &str = "no-majority";
+pub const NO_MAJORITY: &str = "no-majority";
 
 /// A connection to the fabric as an operator.
 #[derive(Debug)]
-pub(crate) struct Operator {
+pub struct Operator {
     leader: LeaderClient,
     members: Vec<String>,
     identity: Arc<Identity>,
@@ -71,18 +72,18 @@ pub(crate) struct Operator {
 
 impl Operator {
     /// Connects lazily: nothing is sent before the first call.
-    pub(crate) fn new(members: Vec<String>, identity: Arc<Identity>, patience: Duration) -> Self {
+    pub fn new(members: Vec<String>, identity: Arc<Identity>, patience: Duration) -> Self {
         let leader = LeaderClient::new(members.clone(), Arc::clone(&identity));
         Self { leader, members, identity, patience, renewed: AtomicBool::new(false) }
     }
 
     /// The operator's identity.
-    pub(crate) fn identity(&self) -> &Arc<Identity> {
+    pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 
     /// Addresses of the coordinators, as the caller passed them.
-    pub(crate) fn members(&self) -> &[String] {
+    pub fn members(&self) -> &[String] {
         &self.members
     }
 
@@ -117,7 +118,7 @@ impl Operator {
     /// The state of the fabric as the leader sees it. During an election this waits for a new
     /// leader. It returns another member's view (`stale`) only when that member reports that there
     /// is no majority, or when the wait times out.
-    pub(crate) async fn status(&self) -> Result<rpc::StatusReply, Status> {
+    pub async fn status(&self) -> Result<rpc::StatusReply, Status> {
         let until = tokio::time::Instant::now() + self.patience.min(ELECTION);
         loop {
             let answer = ask!(self, status, rpc::StatusRequest {})?;
@@ -132,16 +133,18 @@ impl Operator {
         }
     }
 
-    pub(crate) async fn hosts(&self) -> Result<Vec<rpc::Host>, Status> {
+    /// All hosts.
+    pub async fn hosts(&self) -> Result<Vec<rpc::Host>, Status> {
         Ok(ask!(self, list_hosts, rpc::ListHostsRequest {})?.hosts)
     }
 
     /// Leftovers of backups on a host (empty: on all hosts) that no recorded duty accounts for.
-    pub(crate) async fn orphans(&self, host: &str) -> Result<rpc::ListOrphansReply, Status> {
+    pub async fn orphans(&self, host: &str) -> Result<rpc::ListOrphansReply, Status> {
         ask!(self, list_orphans, rpc::ListOrphansRequest { host: host.to_owned() })
     }
 
-    pub(crate) async fn retire_host(
+    /// Starts or cancels the retirement of a host.
+    pub async fn retire_host(
         &self,
         host: &str,
         cancel: bool,
@@ -149,7 +152,8 @@ impl Operator {
         ask!(self, retire_host, rpc::RetireHostRequest { host: host.to_owned(), cancel })
     }
 
-    pub(crate) async fn forget_host(
+    /// Removes a host from the fabric.
+    pub async fn forget_host(
         &self,
         host: &str,
         force: bool,
@@ -157,71 +161,65 @@ impl Operator {
         ask!(self, forget_host, rpc::ForgetHostRequest { host: host.to_owned(), force })
     }
 
-    pub(crate) async fn coordinators(&self) -> Result<Vec<rpc::Coordinator>, Status> {
+    /// All members of the Raft group.
+    pub async fn coordinators(&self) -> Result<Vec<rpc::Coordinator>, Status> {
         Ok(ask!(self, list_coordinators, rpc::ListCoordinatorsRequest {})?.coordinators)
     }
 
     /// Returns what the new coordinator still has to wait for. An empty list means that it votes.
-    pub(crate) async fn add_coordinator(
-        &self,
-        id: u64,
-        address: &str,
-    ) -> Result<Vec<String>, Status> {
+    pub async fn add_coordinator(&self, id: u64, address: &str) -> Result<Vec<String>, Status> {
         let request = rpc::AddCoordinatorRequest { id, address: address.to_owned() };
         Ok(ask!(self, add_coordinator, request)?.waits)
     }
 
-    pub(crate) async fn remove_coordinator(&self, id: u64) -> Result<(), Status> {
+    /// Removes a member from the Raft group.
+    pub async fn remove_coordinator(&self, id: u64) -> Result<(), Status> {
         ask!(self, remove_coordinator, rpc::RemoveCoordinatorRequest { id }).map(drop)
     }
 
     /// `to`: id of the new leader, or 0 for any other coordinator. Returns the id of the new
     /// leader.
-    pub(crate) async fn transfer_leader(&self, to: u64) -> Result<u64, Status> {
+    pub async fn transfer_leader(&self, to: u64) -> Result<u64, Status> {
         Ok(ask!(self, transfer_leader, rpc::TransferLeaderRequest { id: to })?.leader)
     }
 
     /// All VMs, or those with this name. An empty name selects all.
-    pub(crate) async fn vms(&self, name: &str) -> Result<Vec<rpc::Vm>, Status> {
+    pub async fn vms(&self, name: &str) -> Result<Vec<rpc::Vm>, Status> {
         let request = rpc::ListVmsRequest { name: name.to_owned() };
         Ok(ask!(self, list_vms, request)?.vms)
     }
 
     /// Marks the leftovers of a deleted VM as settled by the operator.
-    pub(crate) async fn settle_vm(&self, vm: &str) -> Result<rpc::Vm, Status> {
+    pub async fn settle_vm(&self, vm: &str) -> Result<rpc::Vm, Status> {
         let request = rpc::SettleVmRequest { vm: vm.to_owned() };
         ask!(self, settle_vm, request)
     }
 
     /// Starts a VM that is off.
-    pub(crate) async fn start_vm(&self, vm: &str) -> Result<rpc::StartVmReply, Status> {
+    pub async fn start_vm(&self, vm: &str) -> Result<rpc::StartVmReply, Status> {
         ask!(self, start_vm, rpc::StartVmRequest { vm: vm.to_owned() })
     }
 
     /// Gives up a VM's change tracking until its next backup. The host removes it soon.
-    pub(crate) async fn release_vm(&self, vm: &str) -> Result<rpc::Vm, Status> {
+    pub async fn release_vm(&self, vm: &str) -> Result<rpc::Vm, Status> {
         let request = rpc::ReleaseVmRequest { vm: vm.to_owned() };
         ask!(self, release_vm, request)
     }
 
     /// Removes a deleted VM from the list.
-    pub(crate) async fn forget_vm(&self, vm: &str) -> Result<rpc::ForgetVmReply, Status> {
+    pub async fn forget_vm(&self, vm: &str) -> Result<rpc::ForgetVmReply, Status> {
         let request = rpc::ForgetVmRequest { vm: vm.to_owned() };
         ask!(self, GroupsClient, forget_vm, request)
     }
 
     /// Lets a VM continue the history of one that is gone.
-    pub(crate) async fn inherit_vm(
-        &self,
-        vm: &str,
-        from: &str,
-    ) -> Result<rpc::InheritVmReply, Status> {
+    pub async fn inherit_vm(&self, vm: &str, from: &str) -> Result<rpc::InheritVmReply, Status> {
         let request = rpc::InheritVmRequest { vm: vm.to_owned(), from: from.to_owned() };
         ask!(self, GroupsClient, inherit_vm, request)
     }
 
     /// Creates a group that runs only on request.
-    pub(crate) async fn create_group(
+    pub async fn create_group(
         &self,
         name: &str,
         vms: Vec<String>,
@@ -238,18 +236,20 @@ impl Operator {
     }
 
     /// Creates, changes or deletes a group, or returns what that would change.
-    pub(crate) async fn change_group(
+    pub async fn change_group(
         &self,
         request: rpc::ChangeGroupRequest,
     ) -> Result<rpc::ChangeGroupReply, Status> {
         ask!(self, GroupsClient, change_group, request)
     }
 
-    pub(crate) async fn groups(&self) -> Result<Vec<rpc::Group>, Status> {
+    /// All protection groups.
+    pub async fn groups(&self) -> Result<Vec<rpc::Group>, Status> {
         Ok(ask!(self, list_groups, rpc::ListGroupsRequest {})?.groups)
     }
 
-    pub(crate) async fn run_backup(
+    /// Starts backups and returns their jobs.
+    pub async fn run_backup(
         &self,
         request: rpc::RunBackupRequest,
     ) -> Result<Vec<rpc::Job>, Status> {
@@ -257,73 +257,78 @@ impl Operator {
     }
 
     /// Returns the created jobs, and the VMs of the group that cannot be backed up now.
-    pub(crate) async fn back_up(
+    pub async fn back_up(
         &self,
         request: rpc::RunBackupRequest,
     ) -> Result<rpc::RunBackupReply, Status> {
         ask!(self, run_backup, request)
     }
 
-    pub(crate) async fn jobs(
-        &self,
-        request: rpc::ListJobsRequest,
-    ) -> Result<Vec<rpc::Job>, Status> {
+    /// The jobs that match the request.
+    pub async fn jobs(&self, request: rpc::ListJobsRequest) -> Result<Vec<rpc::Job>, Status> {
         Ok(self.list_jobs(request).await?.jobs)
     }
 
     /// Returns jobs, and the number of older jobs that were removed.
-    pub(crate) async fn list_jobs(
+    pub async fn list_jobs(
         &self,
         request: rpc::ListJobsRequest,
     ) -> Result<rpc::ListJobsReply, Status> {
         ask!(self, list_jobs, request)
     }
 
-    pub(crate) async fn cancel_job(&self, job_id: &str) -> Result<rpc::Job, Status> {
+    /// Cancels a job.
+    pub async fn cancel_job(&self, job_id: &str) -> Result<rpc::Job, Status> {
         let request = rpc::CancelJobRequest { job_id: job_id.to_owned(), discard: false };
         ask!(self, cancel_job, request)
     }
 
     /// Removes a VM that runs from its recovery point, with all that it has written.
-    pub(crate) async fn discard_instant(&self, job_id: &str) -> Result<rpc::Job, Status> {
+    pub async fn discard_instant(&self, job_id: &str) -> Result<rpc::Job, Status> {
         let request = rpc::CancelJobRequest { job_id: job_id.to_owned(), discard: true };
         ask!(self, cancel_job, request)
     }
 
-    pub(crate) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Status> {
+    /// Recovery points of one VM, or of all if `vm` is empty.
+    pub async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Status> {
         let request = rpc::ListPointsRequest { vm: vm.to_owned() };
         Ok(ask!(self, list_points, request)?.points)
     }
 
-    pub(crate) async fn delete_points(
+    /// Deletes recovery points; they can be undeleted until they are removed.
+    pub async fn delete_points(
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
         ask!(self, RetentionClient, delete_points, request)
     }
 
-    pub(crate) async fn undelete_points(
+    /// Reverts the deletion of recovery points.
+    pub async fn undelete_points(
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
         ask!(self, RetentionClient, undelete_points, request)
     }
 
-    pub(crate) async fn hold_points(
+    /// Exempts recovery points from retention.
+    pub async fn hold_points(
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
         ask!(self, RetentionClient, hold_points, request)
     }
 
-    pub(crate) async fn release_points(
+    /// Ends holds.
+    pub async fn release_points(
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
         ask!(self, RetentionClient, release_points, request)
     }
 
-    pub(crate) async fn lock_points(
+    /// Makes recovery points immutable for a time.
+    pub async fn lock_points(
         &self,
         request: rpc::PointsRequest,
     ) -> Result<rpc::KeptPoints, Status> {
@@ -331,30 +336,34 @@ impl Operator {
     }
 
     /// Recovery points that are deleted but not yet removed: of one VM, or of all if `vm` is empty.
-    pub(crate) async fn deleted_points(&self, vm: &str) -> Result<Vec<rpc::KeptPoint>, Status> {
+    pub async fn deleted_points(&self, vm: &str) -> Result<Vec<rpc::KeptPoint>, Status> {
         let request = rpc::ListDeletedPointsRequest { vm: vm.to_owned() };
         Ok(ask!(self, RetentionClient, list_deleted_points, request)?.points)
     }
 
-    pub(crate) async fn explain_retention(
+    /// Which points a retention policy keeps, and why.
+    pub async fn explain_retention(
         &self,
         request: rpc::ExplainRetentionRequest,
     ) -> Result<rpc::KeptPoints, Status> {
         ask!(self, RetentionClient, explain_retention, request)
     }
 
-    pub(crate) async fn retention_rules(&self) -> Result<Vec<rpc::GroupRetention>, Status> {
+    /// The retention policy of each group.
+    pub async fn retention_rules(&self) -> Result<Vec<rpc::GroupRetention>, Status> {
         Ok(ask!(self, RetentionClient, list_retention, rpc::ListRetentionRequest {})?.groups)
     }
 
-    pub(crate) async fn set_retention(
+    /// Changes a group's retention policy.
+    pub async fn set_retention(
         &self,
         request: rpc::SetRetentionRequest,
     ) -> Result<rpc::GroupRetention, Status> {
         ask!(self, RetentionClient, set_retention, request)
     }
 
-    pub(crate) async fn accept_retention(
+    /// Accepts a pending expiry of recovery points.
+    pub async fn accept_retention(
         &self,
         request: rpc::AcceptRetentionRequest,
     ) -> Result<rpc::GroupRetention, Status> {
@@ -363,18 +372,20 @@ impl Operator {
 
     /// Starts a check in which storage nodes read everything, or all that one point needs. Repeated
     /// calls return its progress.
-    pub(crate) async fn verify_storage(
+    pub async fn verify_storage(
         &self,
         request: rpc::VerifyStorageRequest,
     ) -> Result<rpc::VerifyStorageReply, Status> {
         ask!(self, RetentionClient, verify_storage, request)
     }
 
-    pub(crate) async fn show_layout(&self) -> Result<rpc::LayoutReply, Status> {
+    /// The storage layout.
+    pub async fn show_layout(&self) -> Result<rpc::LayoutReply, Status> {
         ask!(self, StorageLayoutClient, show_layout, rpc::ShowLayoutRequest {})
     }
 
-    pub(crate) async fn change_layout(
+    /// Changes the storage layout.
+    pub async fn change_layout(
         &self,
         request: rpc::ChangeLayoutRequest,
     ) -> Result<rpc::LayoutReply, Status> {
@@ -382,13 +393,13 @@ impl Operator {
     }
 
     /// How many copies of a recovery point are reachable now.
-    pub(crate) async fn count_copies(&self, point: &str) -> Result<rpc::CountCopiesReply, Status> {
+    pub async fn count_copies(&self, point: &str) -> Result<rpc::CountCopiesReply, Status> {
         let request = rpc::CountCopiesRequest { point_id: point.to_owned() };
         ask!(self, StorageLayoutClient, count_copies, request)
     }
 
     /// The state of garbage collection.
-    pub(crate) async fn collection(
+    pub async fn collection(
         &self,
         request: rpc::CollectionRequest,
     ) -> Result<rpc::CollectionReply, Status> {
@@ -396,7 +407,7 @@ impl Operator {
     }
 
     /// Returns what a restore would do, without starting it.
-    pub(crate) async fn plan_restore(
+    pub async fn plan_restore(
         &self,
         request: rpc::RestoreRequest,
     ) -> Result<rpc::RestorePlan, Status> {
@@ -407,11 +418,13 @@ impl Operator {
         Ok(self.leader.call(self.patience, call).await?.into_inner())
     }
 
-    pub(crate) async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
+    /// Starts the restore of a VM.
+    pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
         ask!(self, restore, request)
     }
 
-    pub(crate) async fn restore_files(
+    /// Starts a restore of files by a host.
+    pub async fn restore_files(
         &self,
         request: rpc::RestoreFilesRequest,
     ) -> Result<rpc::Job, Status> {
@@ -419,7 +432,7 @@ impl Operator {
     }
 
     /// Returns what a restore of many VMs would do, without starting it.
-    pub(crate) async fn plan_restores(
+    pub async fn plan_restores(
         &self,
         request: rpc::RestoresRequest,
     ) -> Result<rpc::RestoresPlan, Status> {
@@ -427,82 +440,90 @@ impl Operator {
     }
 
     /// Starts the restores of many VMs. Repeating the call restores nothing twice.
-    pub(crate) async fn start_restores(
+    pub async fn start_restores(
         &self,
         request: rpc::RestoresRequest,
     ) -> Result<rpc::RestoresPlan, Status> {
         ask!(self, RestoresClient, start_restores, request)
     }
 
-    pub(crate) async fn begin_import(
+    /// Returns the ticket and keys for an import.
+    pub async fn begin_import(
         &self,
         request: rpc::BeginImportRequest,
     ) -> Result<rpc::ImportAccess, Status> {
         ask!(self, ImportsClient, begin_import, request)
     }
 
-    pub(crate) async fn commit_import(
+    /// Commits an imported recovery point.
+    pub async fn commit_import(
         &self,
         request: rpc::CommitImportRequest,
     ) -> Result<rpc::CommitReply, Status> {
         ask!(self, ImportsClient, commit_import, request)
     }
 
-    pub(crate) async fn record_verification(
+    /// Stores the result of a verification with its recovery point.
+    pub async fn record_verification(
         &self,
         request: rpc::RecordVerificationRequest,
     ) -> Result<rpc::RecordVerificationReply, Status> {
         ask!(self, VerificationsClient, record_verification, request)
     }
 
-    pub(crate) async fn verification_report(
+    /// The signed report of verifications.
+    pub async fn verification_report(
         &self,
         request: rpc::VerificationReportRequest,
     ) -> Result<rpc::SignedReport, Status> {
         ask!(self, VerificationsClient, verification_report, request)
     }
 
-    pub(crate) async fn read_access(&self, point_id: &str) -> Result<rpc::ReadAccessReply, Status> {
+    /// The ticket, keys and layout for reading a recovery point.
+    pub async fn read_access(&self, point_id: &str) -> Result<rpc::ReadAccessReply, Status> {
         let request = rpc::ReadAccessRequest { point_id: point_id.to_owned() };
         ask!(self, read_access, request)
     }
 
     /// Confirms a recovery. Returns whether one was waiting for confirmation.
-    pub(crate) async fn confirm_recovery(&self) -> Result<bool, Status> {
+    pub async fn confirm_recovery(&self) -> Result<bool, Status> {
         Ok(ask!(self, confirm_recovery, rpc::ConfirmRecoveryRequest {})?.confirmed)
     }
 
-    pub(crate) async fn create_join_token(
+    /// Creates a join token.
+    pub async fn create_join_token(
         &self,
         request: rpc::CreateJoinTokenRequest,
     ) -> Result<rpc::JoinToken, Status> {
         ask!(self, create_join_token, request)
     }
 
-    pub(crate) async fn join_tokens(&self) -> Result<Vec<rpc::JoinToken>, Status> {
+    /// All join tokens.
+    pub async fn join_tokens(&self) -> Result<Vec<rpc::JoinToken>, Status> {
         Ok(ask!(self, list_join_tokens, rpc::ListJoinTokensRequest {})?.tokens)
     }
 
-    pub(crate) async fn revoke(
-        &self,
-        request: rpc::RevokeRequest,
-    ) -> Result<rpc::RevokeReply, Status> {
+    /// Revokes an operator's certificates.
+    pub async fn revoke(&self, request: rpc::RevokeRequest) -> Result<rpc::RevokeReply, Status> {
         ask!(self, RevocationsClient, revoke, request)
     }
 
-    pub(crate) async fn distrust_host(
+    /// Marks a host as compromised.
+    pub async fn distrust_host(
         &self,
         request: rpc::DistrustHostRequest,
     ) -> Result<rpc::DistrustHostReply, Status> {
         ask!(self, RevocationsClient, distrust_host, request)
     }
 
-    pub(crate) async fn revoked(&self) -> Result<Vec<rpc::RevokedCertificate>, Status> {
+    /// All revoked certificates.
+    pub async fn revoked(&self) -> Result<Vec<rpc::RevokedCertificate>, Status> {
         let request = rpc::ListRevokedRequest {};
         Ok(ask!(self, RevocationsClient, list_revoked, request)?.revoked)
     }
 
-    pub(crate) async fn revoke_join_token(&self, id: &str) -> Result<rpc::JoinToken, Status> {
+    /// Invalidates a join token.
+    pub async fn revoke_join_token(&self, id: &str) -> Result<rpc::JoinToken, Status> {
         let request = rpc::RevokeJoinTokenRequest { token_id: id.to_owned() };
         ask!(self, revoke_join_token, request)
     }
@@ -511,7 +532,7 @@ impl Operator {
     /// runs until `seen` returns [`Follow::Stop`]. It calls `seen` at least once for every job, and
     /// may repeat a state. Returns the last state of each job, in the order of their first
     /// appearance.
-    pub(crate) async fn watch(
+    pub async fn watch(
         &self,
         job_ids: &[String],
         mut seen: impl FnMut(&rpc::Job) -> Follow,
@@ -561,7 +582,7 @@ impl Operator {
 
 /// Whether a watch continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Follow {
+pub enum Follow {
     /// Continue the watch.
     On,
     /// End the watch.
@@ -569,7 +590,7 @@ pub(crate) enum Follow {
 }
 
 /// Whether an id is the one that a person typed, perhaps only its first characters.
-pub(crate) fn begins(id: &str, typed: &str) -> bool {
+pub fn begins(id: &str, typed: &str) -> bool {
     id.starts_with(&typed.to_lowercase())
 }
 
@@ -579,11 +600,11 @@ fn all_ended(wanted: &[String], jobs: &[rpc::Job]) -> bool {
 }
 
 /// Whether the job has reached a final state.
-pub(crate) fn has_ended(job: &rpc::Job) -> bool {
+pub fn has_ended(job: &rpc::Job) -> bool {
     job.ended_unix_ms != 0
 }
 
 /// Whether the data is safe and the job did what was requested.
-pub(crate) fn has_succeeded(job: &rpc::Job) -> bool {
+pub fn has_succeeded(job: &rpc::Job) -> bool {
     has_ended(job) && job.error_code.is_empty() && job.state.starts_with("completed")
 }

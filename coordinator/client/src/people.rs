@@ -8,14 +8,16 @@ use tonic::Status;
 use super::Operator;
 
 impl Operator {
-    pub(crate) async fn users(&self) -> Result<Vec<rpc::User>, Status> {
+    /// All users.
+    pub async fn users(&self) -> Result<Vec<rpc::User>, Status> {
         let call = |channel| async move {
             PeopleClient::new(channel).list_users(rpc::ListUsersRequest {}).await
         };
         Ok(self.leader.call(self.patience, call).await?.into_inner().users)
     }
 
-    pub(crate) async fn add_user(&self, request: rpc::AddUserRequest) -> Result<rpc::User, Status> {
+    /// Creates a user.
+    pub async fn add_user(&self, request: rpc::AddUserRequest) -> Result<rpc::User, Status> {
         let call = |channel| {
             let request = request.clone();
             async move { PeopleClient::new(channel).add_user(request).await }
@@ -24,10 +26,7 @@ impl Operator {
     }
 
     /// Changes a user's role or password; empty fields keep their values.
-    pub(crate) async fn change_user(
-        &self,
-        request: rpc::ChangeUserRequest,
-    ) -> Result<rpc::User, Status> {
+    pub async fn change_user(&self, request: rpc::ChangeUserRequest) -> Result<rpc::User, Status> {
         let call = |channel| {
             let request = request.clone();
             async move { PeopleClient::new(channel).change_user(request).await }
@@ -35,7 +34,8 @@ impl Operator {
         Ok(self.leader.call(self.patience, call).await?.into_inner())
     }
 
-    pub(crate) async fn remove_user(&self, name: &str) -> Result<(), Status> {
+    /// Deletes a user.
+    pub async fn remove_user(&self, name: &str) -> Result<(), Status> {
         let call = |channel| {
             let request = rpc::RemoveUserRequest { name: name.to_owned() };
             async move { PeopleClient::new(channel).remove_user(request).await }
@@ -45,7 +45,7 @@ impl Operator {
 }
 
 /// A password of 80 random bits. It uses only letters and digits that are hard to confuse.
-pub(crate) fn new_password() -> String {
+pub fn new_password() -> String {
     const LETTERS: &[u8; 32] = b"abcdefghjkmnpqrstvwxyz0123456789";
     let bytes = Secret::<16>::random();
     let letters = bytes.expose().iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)]));

@@ -5,7 +5,27 @@ use outrider_proto::rpc::passing_client::PassingClient;
 use serde_json::Value;
 
 use super::{MAX_ANSWER, Operator};
-use crate::report::Failure;
+
+/// Why a call of the HTTP API failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiError {
+    /// No coordinator took the call.
+    #[error(transparent)]
+    Transport(#[from] tonic::Status),
+    /// The coordinator answered with an error.
+    #[error("{message}")]
+    Refused {
+        /// What happened.
+        message: String,
+        /// What to do about it.
+        hint: Option<String>,
+        /// A code of `docs/errors.md`.
+        code: Option<String>,
+    },
+    /// The answer is not the expected JSON.
+    #[error("the coordinator's answer cannot be parsed")]
+    Malformed(#[from] serde_json::Error),
+}
 
 impl Operator {
     /// Makes a call of `docs/console.md` and returns the body of the answer. `path` is the part after
@@ -13,12 +33,12 @@ impl Operator {
     ///
     /// # Errors
     /// The coordinators do not answer, or refuse.
-    pub(crate) async fn http(
+    pub async fn http(
         &self,
         method: &str,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Vec<u8>, ApiError> {
         let json = b"application/json".to_vec();
         let request = rpc::PassRequest {
             method: method.to_owned(),
@@ -45,33 +65,25 @@ impl Operator {
     ///
     /// # Errors
     /// As for [`Self::http`].
-    pub(crate) async fn http_json(
+    pub async fn http_json(
         &self,
         method: &str,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, ApiError> {
         Ok(serde_json::from_slice(&self.http(method, path, body).await?)?)
     }
 }
 
-/// The failure that the HTTP API reports.
-fn refused(answer: &[u8]) -> Failure {
+/// The error that the HTTP API reports.
+fn refused(answer: &[u8]) -> ApiError {
     let answer: Value = serde_json::from_slice(answer).unwrap_or_default();
-    let text = |name: &str| answer["error"][name].as_str().unwrap_or_default().to_owned();
-    let message = match text("message") {
-        message if message.is_empty() => "the coordinator refused without a word".to_owned(),
-        message => message,
+    let text = |name: &str| {
+        answer["error"][name].as_str().filter(|text| !text.is_empty()).map(str::to_owned)
     };
-    let failure = Failure::new(message);
-    let failure = match text("hint") {
-        hint if hint.is_empty() => failure,
-        hint => failure.hint(hint),
-    };
-    match text("code") {
-        code if code.is_empty() => failure,
-        code => failure.with_code(&code),
-    }
+    let message =
+        text("message").unwrap_or_else(|| "the coordinator refused without a message".to_owned());
+    ApiError::Refused { message, hint: text("hint"), code: text("code") }
 }
 
 #[cfg(test)]
@@ -81,9 +93,9 @@ mod tests {
     #[test]
     fn a_refusal_keeps_its_sentence_its_advice_and_its_code() {
         let answer = br#"{"error":{"message":"no","hint":"do this","code":"OUT-C-0061"}}"#;
-        let json = refused(answer).to_json();
-        assert_eq!((&json["message"], &json["hint"]), (&"no".into(), &"do this".into()));
-        assert_eq!(json["code"], "OUT-C-0061");
-        assert!(refused(b"<html>").to_json()["message"].as_str().is_some());
+        let ApiError::Refused { message, hint, code } = refused(answer) else { panic!("refused") };
+        assert_eq!((&*message, hint.as_deref()), ("no", Some("do this")));
+        assert_eq!(code.as_deref(), Some("OUT-C-0061"));
+        assert!(refused(b"<html>").to_string().contains("refused"));
     }
 }

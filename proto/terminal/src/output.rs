@@ -7,17 +7,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
 use serde_json::Value;
 
 /// Like the standard macro, but tolerates a reader that closes early:
 /// `outrider job list | head -1`.
+#[macro_export]
 macro_rules! println {
     () => { $crate::output::line(format_args!("")) };
     ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };
 }
 
 /// Writes text for people to standard output, and ends the line.
-pub(crate) fn line(text: fmt::Arguments<'_>) {
+pub fn line(text: fmt::Arguments<'_>) {
     let text = text.to_string();
     write(&text.split('\n').map(plain).collect::<Vec<_>>().join("\n"));
 }
@@ -35,7 +37,7 @@ fn write(text: &str) {
 }
 
 /// Shows characters that would steer the terminal, so that the name of a VM cannot forge lines.
-pub(crate) fn plain(text: &str) -> Cow<'_, str> {
+pub fn plain(text: &str) -> Cow<'_, str> {
     let steers = |c: char| {
         c.is_control() && c != '\t'
             || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -51,25 +53,50 @@ pub(crate) fn plain(text: &str) -> Cow<'_, str> {
 }
 
 /// Prints one JSON value on one line.
-pub(crate) fn json(value: &Value) {
-    write(&value.to_string());
+pub fn json(value: &impl Serialize) {
+    write(&to_json(value));
+}
+
+/// Prints the result of a command: one object with the key `ok` and the fields of `fields`.
+pub fn result(ok: bool, fields: &impl Serialize) {
+    #[derive(Serialize)]
+    struct CommandOutput<'a, T> {
+        ok: bool,
+        #[serde(flatten)]
+        fields: &'a T,
+    }
+    json(&CommandOutput { ok, fields });
+}
+
+/// Exits if the value has no JSON form, as for a path that is not Unicode.
+fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_else(|error| {
+        eprintln!(
+            "error: the command has finished, but its result cannot be written as JSON: {error}"
+        );
+        std::process::exit(1)
+    })
 }
 
 /// Prints a non-empty JSON object with one more key for a long list. Each item becomes text at once,
 /// which takes far less memory than its tree.
-pub(crate) fn json_with_list(object: &Value, key: &str, items: impl Iterator<Item = Value>) {
-    let mut text = object.to_string();
+pub fn json_with_list(
+    object: &impl Serialize,
+    key: &str,
+    items: impl Iterator<Item = impl Serialize>,
+) {
+    let mut text = to_json(object);
     text.pop();
     text.push_str(&format!(",{}:[", Value::from(key)));
     for (number, item) in items.enumerate() {
         text.push_str(if number == 0 { "" } else { "," });
-        text.push_str(&item.to_string());
+        text.push_str(&to_json(&item));
     }
     write(&(text + "]}"));
 }
 
 /// A table without borders: readable on a terminal, and easy to `cut` in a pipe.
-pub(crate) fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Table {
+pub fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     if std::io::stdout().is_terminal() {
@@ -94,7 +121,7 @@ fn cell_text(cell: &str, short: bool) -> String {
 }
 
 /// Right-aligns the given columns, for numbers.
-pub(crate) fn right(mut table: Table, columns: &[usize]) -> Table {
+pub fn right(mut table: Table, columns: &[usize]) -> Table {
     for &index in columns {
         if let Some(column) = table.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -104,7 +131,7 @@ pub(crate) fn right(mut table: Table, columns: &[usize]) -> Table {
 }
 
 /// Formats a size, such as "1.5 GiB"; exact below 1 KiB.
-pub(crate) fn bytes(n: u64) -> String {
+pub fn bytes(n: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = n as f64;
     let mut unit = 0;
@@ -116,13 +143,12 @@ pub(crate) fn bytes(n: u64) -> String {
 }
 
 /// Formats a ratio, such as "2.4 : 1"; a dash when there is nothing to compare.
-#[cfg(feature = "demo")]
-pub(crate) fn ratio(whole: u64, part: u64) -> String {
+pub fn ratio(whole: u64, part: u64) -> String {
     if part == 0 { "-".to_owned() } else { format!("{:.1} : 1", whole as f64 / part as f64) }
 }
 
 /// A point in time in the local time zone, with its name; `-` for never.
-pub(crate) fn time(unix_ms: u64) -> String {
+pub fn time(unix_ms: u64) -> String {
     if unix_ms == 0 {
         return "-".to_owned();
     }
@@ -140,13 +166,13 @@ pub(crate) fn time(unix_ms: u64) -> String {
 }
 
 /// The time, Unix milliseconds.
-pub(crate) fn now() -> u64 {
+pub fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats an age, such as "12 s ago" or "3 min ago".
-pub(crate) fn ago(unix_ms: u64) -> String {
+pub fn ago(unix_ms: u64) -> String {
     if unix_ms == 0 {
         return "never".to_owned();
     }
@@ -160,17 +186,17 @@ pub(crate) fn ago(unix_ms: u64) -> String {
 }
 
 /// Formats a duration, such as "1.2 s".
-pub(crate) fn millis(ms: u64) -> String {
+pub fn millis(ms: u64) -> String {
     if ms < 1000 { format!("{ms} ms") } else { format!("{:.1} s", ms as f64 / 1000.0) }
 }
 
 /// The text, or `-` if it is empty.
-pub(crate) fn or_dash(text: &str) -> String {
+pub fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
 /// A bar with rate and time left, on a terminal.
-pub(crate) fn bar() -> ProgressBar {
+pub fn bar() -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

@@ -1,0 +1,23 @@
+//! What all commands share: tables and JSON on standard output, error reports on standard error, and
+//! exit codes.
+//!
+//! Import this crate with `#[macro_use]`, so that its [`println!`] replaces the standard one.
+
+mod error;
+pub mod output;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+pub use error::{Classifier, CommandError, ErrorReport, Exit, INTERRUPTED, set_classifier};
+
+/// The result of a command: its exit code, or the error to report.
+pub type CommandResult = Result<ExitCode, CommandError>;
+
+/// Parses an argument such as `15m` or `1h 30m`.
+///
+/// # Errors
+/// The message for clap to show.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text).map_err(|e| format!("{e}; write for example 15m or 4h"))
+}
