@@ -130,7 +130,7 @@ pub(crate) async fn node_with(args: RoleArgs, service: ServiceHandle) -> Done {
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
         log: config.log.clone(),
     };
-    let run = |ready, token| outrider_node::run(config, ready, token);
+    let run = |ready, token| outrider_node::run(config, &outrider_backends::BuiltIn, ready, token);
     let announce = |ready: Ready, bound: outrider_node::error::Bound| match bound.observability {
         Some(address) => ready.with("metrics", address),
         None => ready,

@@ -127,7 +127,8 @@ impl Members {
     fn start(self, started: &mpsc::Sender<Addresses>) -> Vec<(CancellationToken, Running)> {
         let mut members = Vec::new();
         if let Some(config) = self.node {
-            let run = |ready, stop| outrider_node::run(config, ready, stop);
+            let run =
+                |ready, stop| outrider_node::run(config, &outrider_backends::BuiltIn, ready, stop);
             members.push(start(run, started, |_| Addresses::new()));
         }
         for config in self.storage {

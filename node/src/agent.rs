@@ -21,6 +21,8 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::leftovers::VmLeftovers;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::generation::Generation;
 use outrider_process::identity::{Identity, Role};
@@ -33,18 +35,15 @@ use outrider_process::tasks::TaskGroup;
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
 use outrider_storage_client::{ClientRole, Limits as StoreLimits, StoreClient};
-use outrider_wmi::lab::{LabFiles, LabWmi};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::backend::Backends;
 use crate::bandwidth::Bandwidth;
 use crate::commands;
-use crate::config::{Config, HypervisorKind};
+use crate::config::Config;
 use crate::coordinator_client::GrpcCoordinator;
 use crate::error::{Bound, NodeError};
-use crate::hypervisor::Hypervisor;
-use crate::hypervisor::hyperv::HyperV;
-use crate::hypervisor::leftovers::VmLeftovers;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::Pool;
 use crate::status;
@@ -81,6 +80,7 @@ pub(crate) struct Agent {
 /// [`NodeError`]: only errors that waiting does not cure.
 pub async fn run(
     config: Config,
+    backends: &dyn Backends,
     ready: oneshot::Sender<Bound>,
     token: CancellationToken,
 ) -> Result<(), NodeError> {
@@ -110,7 +110,7 @@ pub async fn run(
             Some(observability::serve(address, Arc::new(registry), ready_now, &tasks).await?);
     }
     let hypervisor = tokio::select! {
-        connected = connect(&config, fabric, &tasks) => connected?,
+        connected = backends.connect(&config, fabric, &tasks) => connected?,
         () = token.cancelled() => return Ok(()),
     };
     let (layout, layout_seen) = watch::channel(Layout::default());
@@ -169,11 +169,11 @@ pub async fn run(
 ///
 /// # Errors
 /// [`NodeError`]: the hypervisor does not answer.
-pub async fn look(config: &Config) -> Result<Vec<VmLeftovers>, NodeError> {
+pub async fn look(config: &Config, backends: &dyn Backends) -> Result<Vec<VmLeftovers>, NodeError> {
     let fabric = fabric_of(config)?;
     let tasks = TaskGroup::new("look");
     let looked = async {
-        let hypervisor = connect(config, fabric, &tasks).await?;
+        let hypervisor = backends.connect(config, fabric, &tasks).await?;
         hypervisor.leftovers().await.map_err(|e| NodeError::Leftovers(e.to_string()))
     };
     let found = match tokio::time::timeout(LOOK, looked).await {
@@ -190,79 +190,4 @@ fn fabric_of(config: &Config) -> Result<FabricId, NodeError> {
         value: config.fabric.clone(),
         reason: "expected the fabric's UUID, as `outrider fabric init` printed it".into(),
     })
-}
-
-/// Connects to the hypervisor. The lab may start later than its agents, so connecting to it is
-/// retried.
-async fn connect(
-    config: &Config,
-    fabric: FabricId,
-    tasks: &TaskGroup,
-) -> Result<Arc<dyn Hypervisor>, NodeError> {
-    match config.hypervisor {
-        HypervisorKind::Hyperv => this_host(config),
-        HypervisorKind::Qemu => connect_qemu(config, fabric, tasks).await,
-        HypervisorKind::Lab => {
-            let lab = config.lab.as_ref().ok_or_else(|| NodeError::Config {
-                key: "[lab] address",
-                value: String::new(),
-                reason: "it is needed with hypervisor = \"lab\"".into(),
-            })?;
-            let mut backoff = outrider_process::backoff::Backoff::new(
-                Duration::from_millis(50),
-                Duration::from_secs(2),
-                outrider_process::backoff::Backoff::any_seed(),
-            );
-            let wmi = loop {
-                match LabWmi::connect(&lab.address, &config.name).await {
-                    Ok(wmi) => break wmi,
-                    Err(e) if e.is_transient() => {
-                        tracing::warn!(error = %e, "waiting for the hypervisor");
-                        tokio::time::sleep(backoff.next_wait()).await;
-                    }
-                    Err(e) => return Err(NodeError::Hypervisor(e)),
-                }
-            };
-            let files = Arc::new(LabFiles::new(&lab.address, config.name.clone()));
-            Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone())))
-        }
-    }
-}
-
-#[cfg(unix)]
-async fn connect_qemu(
-    config: &Config,
-    fabric: FabricId,
-    tasks: &TaskGroup,
-) -> Result<Arc<dyn Hypervisor>, NodeError> {
-    let started = crate::hypervisor::qemu::Qemu::start(
-        config.qemu.clone(),
-        &config.scratch_dir,
-        fabric,
-        tasks.child("qemu"),
-    );
-    Ok(Arc::new(started.await.map_err(|e| NodeError::Qemu(e.to_string()))?))
-}
-
-#[cfg(not(unix))]
-async fn connect_qemu(
-    _config: &Config,
-    _fabric: FabricId,
-    _tasks: &TaskGroup,
-) -> Result<Arc<dyn Hypervisor>, NodeError> {
-    Err(NodeError::Qemu("it is spoken to through Unix sockets, which this system lacks".into()))
-}
-
-/// Hyper-V of this machine. Does not check whether the role is installed: the watcher does, so a
-/// role that is added later needs no restart of the agent.
-#[cfg(windows)]
-fn this_host(config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
-    let wmi = outrider_wmi::com::ComWmi::start().map_err(NodeError::Hypervisor)?;
-    let files = Arc::new(outrider_wmi::files::WindowsFiles::new());
-    Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone())))
-}
-
-#[cfg(not(windows))]
-fn this_host(_config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
-    Err(NodeError::NoHyperV)
 }

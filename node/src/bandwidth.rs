@@ -16,17 +16,17 @@ mod calendar;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bucket::Bucket;
+use calendar::{Calendar, Period};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use outrider_hypervisor::lease::Lease;
 use outrider_process::clock::Clock;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{BandwidthConfig, Rate};
-use crate::lease::Lease;
 use crate::metrics::{LinkMetrics, NodeMetrics};
-use bucket::Bucket;
-use calendar::{Calendar, Period};
 
 /// Longest time until a waiting transfer looks at the clock again. The wall clock may have been set,
 /// and another wait may have replaced the reason that the job shows.

@@ -2,19 +2,17 @@
 
 mod bandwidth;
 mod check;
-mod qemu;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::Deserialize;
-
+use outrider_hypervisor::config::{ByteCount, JobTimes, QemuConfig};
 use outrider_process::network::NetworkConfig;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
+use serde::Deserialize;
 
 pub use bandwidth::{BandwidthConfig, BandwidthWindow, Rate};
-pub use qemu::QemuConfig;
 
 /// The whole file. Unknown keys are rejected.
 #[derive(Debug, Clone, Deserialize)]
@@ -137,119 +135,6 @@ impl Limits {
             n => n,
         }
     }
-}
-
-/// `[jobs]`: timeouts and intervals of jobs.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct JobTimes {
-    /// Longest time between two barriers.
-    #[serde(with = "humantime_serde")]
-    pub barrier_interval: Duration,
-    /// Encrypted bytes between two barriers.
-    pub barrier_bytes: ByteCount,
-    /// First pause before a call to a busy hypervisor is retried; doubles up to `busy_ceiling`.
-    #[serde(with = "humantime_serde")]
-    pub busy_first: Duration,
-    /// Longest pause before a call to a busy hypervisor is retried.
-    #[serde(with = "humantime_serde")]
-    pub busy_ceiling: Duration,
-    /// How long a job retries calls to a busy hypervisor.
-    #[serde(with = "humantime_serde")]
-    pub busy_patience: Duration,
-    /// How long a job waits for a volume that is in redirected mode, when that is not its usual
-    /// mode, before it continues.
-    #[serde(with = "humantime_serde")]
-    pub redirected_patience: Duration,
-    /// How often the agent takes a full inventory, in case the hypervisor lost events silently.
-    #[serde(with = "humantime_serde")]
-    pub inventory_interval: Duration,
-    /// How long a job waits for a volume whose I/O is paused, or for a disk that another process
-    /// holds open.
-    #[serde(with = "humantime_serde")]
-    pub volume_patience: Duration,
-    /// Timeout of one WMI job.
-    #[serde(with = "humantime_serde")]
-    pub hypervisor_job: Duration,
-    /// How long a job waits for a merge before it reports that the host is not clean.
-    #[serde(with = "humantime_serde")]
-    pub merge_wait: Duration,
-    /// How long a job waits for a VM that is not on this host. If the VM moved, the lease ends
-    /// soon.
-    #[serde(with = "humantime_serde")]
-    pub vm_wait: Duration,
-    /// How long a job looks for a coordinator before it gives up (its lease usually ends first).
-    #[serde(with = "humantime_serde")]
-    pub coordinator_wait: Duration,
-    /// How long a job retries calls to storage that is full or does not answer.
-    #[serde(with = "humantime_serde")]
-    pub storage_patience: Duration,
-}
-
-impl Default for JobTimes {
-    fn default() -> Self {
-        Self {
-            barrier_interval: Duration::from_secs(5),
-            barrier_bytes: ByteCount(256 << 20),
-            busy_first: Duration::from_millis(250),
-            busy_ceiling: Duration::from_secs(60),
-            busy_patience: Duration::from_secs(600),
-            redirected_patience: Duration::from_secs(300),
-            inventory_interval: Duration::from_secs(300),
-            volume_patience: Duration::from_secs(300),
-            hypervisor_job: Duration::from_secs(1800),
-            merge_wait: Duration::from_secs(600),
-            vm_wait: Duration::from_secs(60),
-            coordinator_wait: Duration::from_secs(120),
-            storage_patience: Duration::from_secs(600),
-        }
-    }
-}
-
-/// A number of bytes: a plain number, or text such as "4 MiB".
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ByteCount(pub u64);
-
-impl ByteCount {
-    /// The number as a length in memory, capped at `usize::MAX`.
-    #[must_use]
-    pub fn as_usize(self) -> usize {
-        usize::try_from(self.0).unwrap_or(usize::MAX)
-    }
-}
-
-impl<'de> Deserialize<'de> for ByteCount {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged)]
-        enum Form {
-            Number(u64),
-            Text(String),
-        }
-        match Form::deserialize(deserializer)? {
-            Form::Number(n) => Ok(Self(n)),
-            Form::Text(text) => parse_bytes(&text).map(Self).ok_or_else(|| {
-                serde::de::Error::custom(format!(
-                    "{text:?} is not a size: write for example \"4 MiB\""
-                ))
-            }),
-        }
-    }
-}
-
-fn parse_bytes(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().ok()?;
-    let factor: u64 = match text[digits..].trim() {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        "TiB" => 1 << 40,
-        _ => return None,
-    };
-    number.checked_mul(factor)
 }
 
 #[cfg(test)]

@@ -8,10 +8,9 @@
 //! The plan also covers hosts up to Server 2012 R2, although they are refused as sources (see
 //! `precheck`): it explains what backups there would be like.
 
+use outrider_hypervisor::facts::{GuestKind, Release, ReplicaSide, Service, VmFacts};
+use outrider_hypervisor::{Power, ReplicaRole, VmState, tracks_changes};
 use outrider_proto::rpc::Consistency;
-
-use crate::hypervisor::facts::{GuestKind, Release, ReplicaSide, Service, VmFacts};
-use crate::hypervisor::{Power, ReplicaRole, VmState, tracks_changes};
 
 /// How often a guest is asked to quiesce before the next way is tried: its writers sometimes fail
 /// for temporary reasons (facts, section 10).

@@ -14,14 +14,15 @@ use tokio::sync::watch;
 pub use error::JobError;
 
 use crate::commands::{CommandReports, Table};
-use crate::config::{JobTimes, Limits};
+use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
-use crate::hypervisor::Hypervisor;
-use crate::lease::Lease;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::{Bounds, Pool, StatsSnapshot};
 use crate::source::Sources;
 use crate::store::ChunkStore;
+use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::config::JobTimes;
+use outrider_hypervisor::lease::Lease;
 
 /// Everything that a job works with.
 #[derive(Clone)]

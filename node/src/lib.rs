@@ -4,13 +4,12 @@
 //! | module | idea |
 //! | --- | --- |
 //! | [`agent`] | the stream to the leader: inventory up, leases down, one task per job |
-//! | [`lease`] | whether this job may still change the hypervisor, by the agent's own monotonic clock |
+//! | [`backend`] | how the agent reaches its hypervisor; this crate depends on no backend |
 //! | [`job`] | what backups, restores and cleanups share |
 //! | [`backup`] | a backup as explicit phases, each of which survives a crash; cleanup; hand-over of the base |
 //! | [`journal`] | which parts of a checkpoint are stored, so that a later attempt reads only the rest |
 //! | [`pipeline`] | turns a disk into a tree of chunks: read, detect zeros, hash, deduplicate, encrypt, send |
 //! | [`restore`] | turns a tree of chunks into a disk, and disks into a VM |
-//! | [`hypervisor`] | the interface to a hypervisor; `hyperv` implements it over WMI |
 //! | [`consistency`], [`precheck`] | pure: how a checkpoint is taken, and what prevents it |
 //! | [`commands`] | programs that run before and after a job, if the host's configuration permits them |
 //! | [`doctor`] | checks whether a host meets the requirements of backups |
@@ -18,6 +17,7 @@
 //! | [`store`], [`coordinator_client`] | the interfaces to storage and to the coordinators |
 
 pub mod agent;
+pub mod backend;
 pub mod backup;
 pub mod bandwidth;
 pub mod commands;
@@ -28,12 +28,9 @@ pub mod doctor;
 pub mod error;
 #[cfg(any(test, feature = "fakes"))]
 pub mod fakes;
-pub mod hypervisor;
 pub mod job;
 pub mod journal;
-pub mod lease;
 pub mod metrics;
-mod paths;
 pub mod pipeline;
 pub mod precheck;
 pub mod restore;

@@ -59,8 +59,8 @@ pub use tree_reader::TreeReader;
 pub(crate) use tree_reader::fetch_page;
 
 use crate::journal::{JournalError, JournalWriter};
-use crate::lease::{Lease, LeaseLost};
 use crate::store::{ChunkStore, StoreError};
+use outrider_hypervisor::lease::{Lease, LeaseLost};
 
 /// An error that stopped a pipeline.
 #[derive(Debug, thiserror::Error)]

@@ -9,11 +9,10 @@ pub(crate) mod replica;
 
 use std::path::Path;
 
+use outrider_hypervisor::facts::{Access, Format, Release, UserSnapshots};
+use outrider_hypervisor::{Checkpoint, DiskSeen, FILLING, VmState};
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
-
-use crate::hypervisor::facts::{Access, Format, Release, UserSnapshots};
-use crate::hypervisor::{Checkpoint, DiskSeen, FILLING, VmState};
 
 /// Minimum free space for a checkpoint in bytes, for disks of any size.
 const LEAST_FREE: u64 = 1 << 30;
@@ -108,13 +107,13 @@ pub fn check(state: &VmState, situation: Situation<'_>) -> (Option<Obstacle>, Ve
 #[must_use]
 pub fn untracked(state: &VmState) -> Option<String> {
     let vm = &state.vm;
-    if vm.replica != crate::hypervisor::ReplicaRole::None {
+    if vm.replica != outrider_hypervisor::ReplicaRole::None {
         return Some(
             "everything is read: no source says that change tracking sees what replication writes to a replica's disks"
                 .into(),
         );
     }
-    if !crate::hypervisor::tracks_changes(&vm.version) {
+    if !outrider_hypervisor::tracks_changes(&vm.version) {
         return Some(format!(
             "everything is read: configuration version {} has no change tracking (6.2 or later has); upgrade the VM with \
              Update-VMVersion while it is off",

@@ -43,6 +43,7 @@ mod written;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_hypervisor::{Inventory, paths};
 use outrider_proto::ids::{ChunkId, VmGuid, VmKey, VmRole};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::parse;
@@ -52,13 +53,12 @@ use outrider_proto::seal::Sealer;
 pub use error::RestoreError;
 pub use export::{TreeFile, export_disk, export_disks, export_tree};
 
-pub use crate::hypervisor::ImageKind;
+pub use outrider_hypervisor::ImageKind;
 
-use crate::hypervisor::Inventory;
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::{Pool, PoolError, Stats};
+use crate::precheck;
 use crate::store::ChunkStore;
-use crate::{paths, precheck};
 
 /// Folders of a restored VM.
 const DISKS: &str = "Virtual Hard Disks";

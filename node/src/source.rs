@@ -15,13 +15,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
+use outrider_hypervisor::{FrozenSource, Hypervisor, read_exact};
 use outrider_proto::journal::FileStamp;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::latency::Latency;
 use self::patience::{Patience, Try};
-use crate::hypervisor::{FrozenSource, Hypervisor, read_exact};
 
 /// Opens disks for one job, and detects when all are closed.
 #[derive(Clone)]

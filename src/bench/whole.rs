@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_disk::{ReadDisk, open_disk};
-use outrider_node::lease::Lease;
+use outrider_hypervisor::lease::Lease;
 use outrider_node::pipeline::{
     Bounds, DiskJob, DiskPlan, Pipeline, Pool, Stats, StatsSnapshot, TreeRoot,
 };

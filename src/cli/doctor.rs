@@ -31,7 +31,13 @@ pub(super) async fn run(role: Role, options: Doctor, json: bool) -> Done {
             outrider_coordinator::doctor::examine(&load_as_service(role, &file)?).await
         }
         Role::Storage => outrider_storage::doctor::examine(&load_as_service(role, &file)?).await,
-        Role::Node => outrider_node::doctor::examine(&load_as_service(role, &file)?).await,
+        Role::Node => {
+            outrider_node::doctor::examine(
+                &load_as_service(role, &file)?,
+                &outrider_backends::BuiltIn,
+            )
+            .await
+        }
     };
     Ok(tell(role, &findings, json))
 }

@@ -143,7 +143,7 @@ pub(super) async fn left_behind(config: &Path) -> Vec<String> {
         Err(e) => return vec![format!("cannot determine what is left: {}", Failure::from(e))],
     };
     let name = config.name.clone();
-    match outrider_node::agent::look(&config).await {
+    match outrider_node::agent::look(&config, &outrider_backends::BuiltIn).await {
         Ok(found) => {
             for vm in found {
                 for checkpoint in vm.checkpoints.iter().filter(|c| c.ours) {

@@ -92,12 +92,14 @@ pub(crate) async fn export_from(
         Ok(match what {
             What::Point(kind) => {
                 check_sectors(&manifest.disks, kind)?;
-                restore::export_disks(&reader, &manifest, kind, to).await?
+                restore::export_disks(&reader, &manifest, kind, outrider_backends::create_image, to)
+                    .await?
             }
             What::Checkpoint(wanted, kind) => {
                 let then = manifest.at(wanted).map_err(|e| Failure::usage(e.to_string()))?;
                 check_sectors(&then.disks, kind)?;
-                restore::export_disks(&reader, &then, kind, to).await?
+                restore::export_disks(&reader, &then, kind, outrider_backends::create_image, to)
+                    .await?
             }
             What::Tree => {
                 let files = restore::export_tree(&reader, &manifest, to).await?;

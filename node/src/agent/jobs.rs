@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use outrider_hypervisor::lease::Lease;
 use outrider_process::tasks::{TaskGroup, panic_text};
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
@@ -22,7 +23,6 @@ use super::attempt;
 use crate::backup;
 use crate::commands::CommandReports;
 use crate::job::{JobContext, Progress};
-use crate::lease::Lease;
 use crate::source::Sources;
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 

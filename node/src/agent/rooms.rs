@@ -71,8 +71,10 @@ async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnsw
 fn look_at(path: String, volumes: &[PathBuf]) -> rpc::Room {
     let folder = Path::new(&path);
     let there = folder.ancestors().find(|folder| folder.is_dir());
-    let volume =
-        volumes.iter().map(PathBuf::as_path).find(|volume| crate::paths::is_within(folder, volume));
+    let volume = volumes
+        .iter()
+        .map(PathBuf::as_path)
+        .find(|volume| outrider_hypervisor::paths::is_within(folder, volume));
     let volume = volume.or(there).map(|volume| volume.display().to_string());
     let (free_bytes, error) = match there.map(free_space) {
         Some(Ok(free)) => (free, String::new()),

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use outrider_hypervisor::lease::Lease;
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc;
 
 use super::Agent;
 use super::wire::Wire;
-use crate::lease::Lease;
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
 const WAITING: usize = 16;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_hypervisor::{Change, HypervisorError};
 use outrider_process::backoff::Backoff;
 use outrider_process::observability::Readiness;
 use outrider_proto::rpc::agent_up::What;
@@ -11,7 +12,6 @@ use tokio::sync::{mpsc, watch};
 
 use super::Agent;
 use super::wire::Wire;
-use crate::hypervisor::{Change, HypervisorError};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);

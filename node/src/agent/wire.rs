@@ -1,10 +1,9 @@
 //! The agent's facts as messages.
 
+use outrider_hypervisor::leftovers::{CheckpointKind, VmLeftovers};
+use outrider_hypervisor::{Change, Inventory, ReplicaRole, VmImages, VmSeen};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc;
-
-use crate::hypervisor::leftovers::{CheckpointKind, VmLeftovers};
-use crate::hypervisor::{Change, Inventory, ReplicaRole, VmImages, VmSeen};
 
 /// Turns facts into messages of one realm.
 #[derive(Debug, Clone)]

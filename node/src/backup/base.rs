@@ -1,12 +1,11 @@
 //! The base rule (design 4.4): which recovery point an incremental may build on. A base is used
 //! only when it is proven to be valid. Pure.
 
+use outrider_hypervisor::ReferencePoint;
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::Binding;
 use outrider_proto::rpc::BackupKind;
-
-use crate::hypervisor::ReferencePoint;
 
 /// Facts about a disk of the checkpoint, from its own file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,5 +1,9 @@
 //! The start of a checkpoint: prechecks, duty, creation and name.
 
+use outrider_hypervisor::{
+    CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, Power, ReferencePoint,
+    Retry, VmState, is_outrider_name,
+};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::model::OmittedDisk;
@@ -7,10 +11,6 @@ use outrider_proto::rpc;
 use tokio::time::Instant;
 
 use crate::consistency::{self, Method, Plan, Wanted, Way};
-use crate::hypervisor::{
-    CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, Power, ReferencePoint,
-    Retry, VmState, is_outrider_name,
-};
 use crate::job::{JobContext, JobError};
 use crate::precheck::{self, Situation, Space};
 

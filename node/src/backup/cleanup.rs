@@ -15,13 +15,13 @@
 //! A reference point from a conversion that was never reported is identified in a similar way: see
 //! `left_by_conversion`.
 
+use outrider_hypervisor::{Checkpoint, HypervisorError, Power, ReferencePoint};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, DutyState};
 use tokio::time::Instant;
 
 use super::checkpoint::{is_ours, may_have_saved, update_duty};
-use crate::hypervisor::{Checkpoint, HypervisorError, Power, ReferencePoint};
 use crate::job::{JobContext, JobError, Outcome};
 
 /// A cleanup job: removes only what open duties name.

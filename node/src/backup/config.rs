@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
+use outrider_hypervisor::Checkpoint;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::manifest::ConfigFile;
 use outrider_proto::page::FANOUT;
 
-use crate::hypervisor::Checkpoint;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{DiskJob, DiskPlan, Pipeline, Stats, TreeReader};
 use crate::source::Sources;

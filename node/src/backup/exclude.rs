@@ -14,10 +14,10 @@ use std::time::Duration;
 use outrider_disk::guest::Limits;
 use outrider_disk::guest::page_files::{self, Search};
 use outrider_disk::{ByteRange, DiskError, DiskInfo, MaskedDisk, RangeSet, ReadDisk};
+use outrider_hypervisor::lease::Lease;
 use outrider_proto::rpc::Consistency;
 
 use crate::job::{JobContext, JobError};
-use crate::lease::Lease;
 
 /// Limits for the search in one guest disk: it reads a root directory, the runs of a file,
 /// `/etc/fstab`. When a disk exceeds them, the search stops and excludes nothing of it.

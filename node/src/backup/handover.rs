@@ -7,6 +7,7 @@
 
 use std::collections::HashSet;
 
+use outrider_hypervisor::{Checkpoint, HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, ChunkId, PointId, VmKey};
 use outrider_proto::journal::JournalEntry;
 use outrider_proto::manifest::Manifest;
@@ -18,7 +19,6 @@ use super::checkpoint::{announce_conversion, update_duty};
 use super::cleanup::Recorded;
 use super::commit::Committed;
 use super::{capture, cleanup};
-use crate::hypervisor::{Checkpoint, HypervisorError, ReferencePoint};
 use crate::job::{JobContext, JobError};
 use crate::journal::{Adopted, BeforeConversion, Journal, JournalWriter};
 

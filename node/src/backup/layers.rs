@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use outrider_disk::{RangeSet, ReadDisk};
+use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::{ChunkId, PgId, VmKey};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{Manifest, SavedCheckpoint};
@@ -30,7 +31,6 @@ use self::order::{From, Step};
 use super::Open;
 use super::capture::{self, SourceFacts};
 use super::config::ConfigSets;
-use crate::hypervisor::HypervisorError;
 use crate::job::{JobContext, JobError};
 use crate::journal::Adopted;
 use crate::pipeline::{DiskJob, DiskPlan, Pipeline, PipelineError, SharedJournal, Stats, TreeRoot};

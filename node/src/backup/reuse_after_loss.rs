@@ -12,6 +12,8 @@
 use std::collections::HashMap;
 
 use outrider_disk::RangeSet;
+use outrider_hypervisor::history::{Continuity, DiskHistory};
+use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, ChunkId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::model::Binding;
@@ -19,8 +21,6 @@ use outrider_proto::page::FANOUT;
 
 use super::base::DiskFacts;
 use super::exclude::Exclusion;
-use crate::hypervisor::history::{Continuity, DiskHistory};
-use crate::hypervisor::{HypervisorError, ReferencePoint};
 use crate::job::{JobContext, JobError};
 use crate::journal::{Adopted, Journal};
 use crate::pipeline::plan::to_look_at;

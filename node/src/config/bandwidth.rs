@@ -1,11 +1,10 @@
 //! `[bandwidth]` of the agent's configuration.
 
 use jiff::tz::TimeZone;
+use outrider_hypervisor::config::parse_bytes;
 use outrider_process::hours::Hours;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
-
-use super::parse_bytes;
 
 /// Limits between this host and the storage nodes, for all jobs of the host together.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]

@@ -1,14 +1,14 @@
 //! One test row for each line of the requirements C and P9 and of the facts, section 10, with its
 //! id.
 
-use super::*;
-use crate::hypervisor::facts::{
+use Consistency::{Application, Crash, FileSystem, Off, SavedState};
+use outrider_hypervisor::facts::{
     Guest, Host, Replication, ReplicationHealth, ReplicationState, UserSnapshots,
 };
-use crate::hypervisor::{ReplicaRole, VmSeen};
+use outrider_hypervisor::{ReplicaRole, VmSeen};
 use outrider_proto::ids::VmGuid;
 
-use Consistency::{Application, Crash, FileSystem, Off, SavedState};
+use super::*;
 
 /// A Windows guest on Server 2022.
 pub(crate) fn state(power: Power, guest_answers: bool) -> VmState {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use outrider_process::doctor::{Finding, Verdict};
 use outrider_process::identity::Identity;
 use outrider_process::leader::LeaderClient;
 use outrider_process::network::Network;
@@ -14,7 +15,6 @@ use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_storage_client::ClientRole;
 use outrider_storage_client::quic::probe::{Prober, describe};
 
-use super::{Finding, Verdict, finding};
 use crate::config::Config;
 
 const AREA: &str = "storage";
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Tries all addresses of all storage nodes concurrently.
 pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Finding> {
-    let unknown = |verdict, why: String| vec![finding(AREA, "paths", verdict, why)];
+    let unknown = |verdict, why: String| vec![Finding::new(AREA, "paths", verdict, why)];
     let network = Network::new(config.network.clone());
     let leader =
         LeaderClient::new(config.coordinators.clone(), identity.clone()).over(network.clone());
@@ -72,7 +72,7 @@ pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Fin
                 Err(_) if reached => Verdict::Differs,
                 Err(_) => Verdict::Stops,
             };
-            findings.push(finding(
+            findings.push(Finding::new(
                 AREA,
                 format!("{} {address}", node.name),
                 verdict,
@@ -80,7 +80,7 @@ pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Fin
             ));
         }
         if node.addresses.is_empty() {
-            findings.push(finding(
+            findings.push(Finding::new(
                 AREA,
                 node.name.clone(),
                 Verdict::Stops,

@@ -1,6 +1,8 @@
 //! Errors that end an attempt.
 
 use outrider_disk::DiskError;
+use outrider_hypervisor::lease::LeaseLost;
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_proto::error_code::{self, Class, ErrorCode};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
@@ -9,9 +11,7 @@ use outrider_proto::seal::SealError;
 
 use crate::consistency::NoWay;
 use crate::coordinator_client::CoordinatorError;
-use crate::hypervisor::{HypervisorError, Retry};
 use crate::journal::JournalError;
-use crate::lease::LeaseLost;
 use crate::pipeline::{PipelineError, PoolError};
 use crate::precheck::Obstacle;
 use crate::restore::RestoreError;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_disk::{RangeSet, ReadDisk};
+use outrider_hypervisor::lease::Lease;
 use outrider_proto::page::FANOUT;
 use outrider_proto::seal::Sealer;
 use tokio::time::Instant;
@@ -12,7 +13,6 @@ use tokio::time::Instant;
 use super::leaf::{id_of, pace, read_and_hash};
 use super::tree::readable;
 use super::{DiskPlan, PipelineError, Pool, Stats, TreeReader};
-use crate::lease::Lease;
 
 /// Bytes of one read, unless a chunk is larger.
 const READ_SIZE: usize = 2 << 20;

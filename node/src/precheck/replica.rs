@@ -2,12 +2,12 @@
 //! while it works on the replica. Each of these states has its own message. All of them are
 //! temporary, although some need an administrator's action.
 
+use outrider_hypervisor::facts::{ReplicaSide, Replication, ReplicationHealth, ReplicationState};
+use outrider_hypervisor::{ReplicaRole, VmState};
 use outrider_proto::error_code;
 use outrider_proto::ids::VmRole;
 
 use super::Obstacle;
-use crate::hypervisor::facts::{ReplicaSide, Replication, ReplicationHealth, ReplicationState};
-use crate::hypervisor::{ReplicaRole, VmState};
 
 pub(super) fn obstacle(state: &VmState) -> Option<Obstacle> {
     let of = |r: &Replication| {

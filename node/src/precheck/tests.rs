@@ -1,10 +1,11 @@
-use super::*;
-use crate::consistency::tests::state;
-use crate::hypervisor::facts::{
+use outrider_hypervisor::facts::{
     Group, Node, ReplicaSide, Replication, ReplicationHealth, ReplicationState, Volume,
 };
-use crate::hypervisor::{DiskSeen, Power};
+use outrider_hypervisor::{DiskSeen, Power};
 use outrider_proto::ids::CheckpointId;
+
+use super::*;
+use crate::consistency::tests::state;
 
 const GIB: u64 = 1 << 30;
 
@@ -286,7 +287,7 @@ fn change_tracking_needs_its_version_and_level() {
 /// Both sides of a replication have the same GUID, but a run never continues with the other side.
 #[test]
 fn a_run_for_one_side_of_a_replication_does_not_take_the_other() {
-    use crate::hypervisor::ReplicaRole;
+    use outrider_hypervisor::ReplicaRole;
     use outrider_proto::ids::VmRole;
     let mut state = vm();
     assert_eq!(replica::other_role(&state, VmRole::Primary), None);

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use outrider_hypervisor::{BootCheck, Hypervisor};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::RestoreWork;
 
 use super::private_folder::in_scratch;
 use super::progress_file::REPLACED;
 use super::steps::Restore;
-use crate::hypervisor::{BootCheck, Hypervisor};
 use crate::job::JobError;
 
 /// The default and the maximum timeout of the check.

@@ -7,12 +7,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_hypervisor::{Power, VmSeen};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
 use super::progress_file::{ProgressFile, TRAIL};
 use super::{blocking, target};
-use crate::hypervisor::{Power, VmSeen};
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::Stats;
 

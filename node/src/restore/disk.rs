@@ -12,17 +12,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
 use outrider_disk::DiskError;
+use outrider_hypervisor::NewDisk;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::seal::SealError;
 use tokio::sync::{mpsc, watch};
+use writer::{Piece, write_all};
 
 use super::at_hand::{AtHand, Wanted};
 use super::{Reader, RestoreError, remove_file};
-use crate::hypervisor::NewDisk;
 use crate::pipeline::{DiskPlan, Downloads, PipelineError, PoolError, Stats, TreeReader};
 use crate::store::StoreError;
-use writer::{Piece, write_all};
 
 /// Leaf pages in flight.
 const LEAVES: usize = 3;

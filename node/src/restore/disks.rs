@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt;
+use outrider_hypervisor::{DiskSeen, Hypervisor, NewDisk};
 use outrider_proto::ids::ChunkId;
 use tokio::sync::watch;
 
@@ -14,7 +15,6 @@ use super::files::{self, DiskFile};
 use super::progress_file::Unfinished;
 use super::steps::Restore;
 use super::{blocking, remove_file};
-use crate::hypervisor::{DiskSeen, Hypervisor, NewDisk};
 use crate::job::JobError;
 
 /// Time after which a disk that is being written is made durable, so that a restarted agent

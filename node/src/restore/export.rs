@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use outrider_disk::DiskError;
+use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{DiskManifest, Manifest};
 
 use super::{DISKS, Reader, RestoreError, blocking, disk, files, remove_file, safe_name};
-use crate::hypervisor::{ImageKind, image_extension, new_child, new_image};
 
 /// Writes the disks of a recovery point into a folder, in manifest order. Fails if a file exists. Removes
 /// what it has written when it fails.
@@ -18,10 +18,11 @@ pub async fn export_disks(
     reader: &Reader,
     manifest: &Manifest,
     kind: ImageKind,
+    foreign: CreateImage,
     dir: &Path,
 ) -> Result<Vec<PathBuf>, RestoreError> {
     let disks = manifest.disks.iter().map(|disk| (disk.clone(), None)).collect();
-    let work = write_disks(reader, manifest, kind, dir);
+    let work = write_disks(reader, manifest, kind, foreign, dir);
     disk::counted(reader, disks, manifest.chunk_size, work).await
 }
 
@@ -29,6 +30,7 @@ async fn write_disks(
     reader: &Reader,
     manifest: &Manifest,
     kind: ImageKind,
+    foreign: CreateImage,
     dir: &Path,
 ) -> Result<Vec<PathBuf>, RestoreError> {
     let mut names: Vec<String> = Vec::new();
@@ -36,7 +38,8 @@ async fn write_disks(
         let name = safe_name(&disk.file_name, &format!("disk{index}"));
         let name = files::unlike(&names, named_as(&name, kind.extension(disk)));
         let path = dir.join(&name);
-        if let Err(e) = write(reader, disk, manifest.chunk_size, kind, &path).await {
+        let create = move |path: &Path, disk: &DiskManifest| kind.create(path, disk, foreign);
+        if let Err(e) = write(reader, disk, manifest.chunk_size, create, &path).await {
             remove_files(names.iter().map(|name| dir.join(name)).collect()).await;
             return Err(e);
         }
@@ -106,18 +109,18 @@ pub async fn export_disk(
     chunk_size: u32,
     path: &Path,
 ) -> Result<u64, RestoreError> {
-    write(reader, disk, chunk_size, ImageKind::Original, path).await
+    write(reader, disk, chunk_size, |path, disk| new_image(path, disk, true), path).await
 }
 
 async fn write(
     reader: &Reader,
     disk: &DiskManifest,
     chunk_size: u32,
-    kind: ImageKind,
+    create: impl FnOnce(&Path, &DiskManifest) -> Result<Box<dyn NewDisk>, DiskError> + Send + 'static,
     path: &Path,
 ) -> Result<u64, RestoreError> {
     let (file, like) = (path.to_owned(), disk.clone());
-    let create = move || kind.create(&file, &like);
+    let create = move || create(&file, &like);
     disk::write(reader, disk, None, chunk_size, path, create).await
 }
 

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use into_vm::IntoVm;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{Cause, Choice, RecordSource, Report, Volumes, transfer};
@@ -20,7 +21,6 @@ use super::{Reader, blocking, fetch_manifest};
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::Stats;
 use crate::store::StoreError;
-use into_vm::IntoVm;
 
 /// Memory for chunks that were read lately, in bytes.
 const MEMORY: usize = 64 << 20;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_files::{Cause, RecordSource};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Hypervisor, HypervisorError, LentDisk};
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
@@ -14,9 +16,7 @@ use tokio::runtime::Handle;
 
 use super::steps::Restore;
 use super::{blocking, files, remove_file};
-use crate::hypervisor::{Hypervisor, HypervisorError, LentDisk};
 use crate::job::JobError;
-use crate::lease::Lease;
 use crate::pipeline::Stats;
 use crate::store::{ChunkStore, StoreError};
 

@@ -1,10 +1,10 @@
 //! Finds obstacles to a restore on this host and warnings for its operator, before anything is
 //! written. Pure.
 
+use outrider_hypervisor::HostFacts;
 use outrider_proto::manifest::{Guardian, Machine, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
-use crate::hypervisor::HostFacts;
 use crate::job::JobError;
 
 /// Fails if this host cannot run the VM; returns warnings for the operator.

@@ -8,12 +8,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use outrider_hypervisor::NewVm;
 use outrider_proto::ids::{JobId, PointId, VmGuid};
 use outrider_proto::manifest::ClusterGroup;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::hypervisor::NewVm;
 use crate::job::JobError;
 
 /// Name of the file in the folder of the restored VM.

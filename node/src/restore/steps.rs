@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_hypervisor::{Defined, Loan, Networks, NewVm, RestoredCheckpoint};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
@@ -17,7 +18,6 @@ use super::target::Target;
 use super::{
     CHECKPOINTS, DEFINITION, DISKS, Reader, RestoreError, blocking, disk, safe_name, written,
 };
-use crate::hypervisor::{Defined, Loan, Networks, NewVm, RestoredCheckpoint};
 use crate::job::{JobContext, JobError};
 
 /// Extension of the file that this restore writes a disk to.

@@ -12,12 +12,12 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_hypervisor::{Defined, DiskAside, HypervisorError, NewVm, Power, SetAside};
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::Manifest;
 
 use super::progress_file::{REPLACED, Replaced, Stopped};
 use super::steps::Restore;
-use crate::hypervisor::{Defined, DiskAside, HypervisorError, NewVm, Power, SetAside};
 use crate::job::JobError;
 
 /// Extensions of the files beside a disk that track its changes.
@@ -216,7 +216,7 @@ impl Restore<'_> {
         let (mut gone, mut kept) = (Vec::new(), Vec::new());
         for disk in &replaced.disks {
             let (slot, file) = disk;
-            if used.iter().any(|other| crate::paths::is_same(other, file)) {
+            if used.iter().any(|other| outrider_hypervisor::paths::is_same(other, file)) {
                 tracing::warn!(vm = %made, slot, file = %file.display(), "a file of the replaced VM is another VM's disk, too: it stays");
                 continue;
             }

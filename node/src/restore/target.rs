@@ -3,13 +3,13 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use outrider_hypervisor::{Inventory, ReplicaRole, VmSeen};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
 use super::progress_file::ProgressFile;
 use super::{files, written};
-use crate::hypervisor::{Inventory, ReplicaRole, VmSeen};
 use crate::job::JobError;
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
@@ -198,7 +198,7 @@ fn root_for(
         roots
             .iter()
             .map(|(root, _)| root)
-            .find(|root| crate::paths::is_within(Path::new(&disk.path), root))
+            .find(|root| outrider_hypervisor::paths::is_within(Path::new(&disk.path), root))
     });
     let widest = || roots.iter().max_by_key(|(_, free)| *free).map(|(root, _)| root);
     of_original.or_else(widest).cloned().ok_or_else(|| {
@@ -328,8 +328,8 @@ fn make(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
 pub(super) mod tests {
     use super::*;
     use crate::consistency::tests::state;
-    use crate::hypervisor::facts::Format;
-    use crate::hypervisor::{DiskSeen, Power};
+    use outrider_hypervisor::facts::Format;
+    use outrider_hypervisor::{DiskSeen, Power};
     use outrider_proto::ids::{CheckpointId, JobId, PointId, VmIncarnation, VmKey, VmRole};
     use outrider_proto::manifest::{Machine, Tree};
 

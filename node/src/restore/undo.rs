@@ -7,15 +7,15 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_hypervisor::paths::is_within;
+use outrider_hypervisor::{Inventory, Power, VmSeen};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::RestoreWork;
 
 use super::progress_file::{ProgressFile, Replaced};
 use super::swap::{as_it_was, listed};
 use super::{blocking, target, written};
-use crate::hypervisor::{Inventory, Power, VmSeen};
 use crate::job::{JobContext, JobError, Outcome};
-use crate::paths::is_within;
 
 pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) -> Outcome {
     context.phase("removing what the restore wrote");

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use outrider_hypervisor::lease::Lease;
 use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::{Kind, Record};
@@ -12,7 +13,6 @@ use outrider_proto::rpc;
 
 use super::{BarrierError, ChunkStore, Named, StoreError};
 use crate::bandwidth::Bandwidth;
-use crate::lease::Lease;
 
 /// Bytes of an id in a question to storage.
 const ID: usize = size_of::<ChunkId>();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use outrider_hypervisor::lease::Lease;
 use outrider_process::backoff::Backoff;
 use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{ChunkId, PgId};
@@ -13,7 +14,6 @@ use outrider_proto::rpc;
 use tokio::time::Instant;
 
 use super::{BarrierError, ChunkStore, Named, StoreError};
-use crate::lease::Lease;
 
 /// First and longest pause.
 const FIRST: Duration = Duration::from_millis(100);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use futures::FutureExt;
+use outrider_backends::Gateway;
 use outrider_disk::ReadDisk;
-use outrider_node::hypervisor::Gateway;
 use outrider_process::signals;
 use serde_json::json;
 

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_hyperv::HyperV;
+use outrider_hypervisor::config::JobTimes;
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Capture, Checkpoint, CheckpointRequest};
 use outrider_lab::MigrationKind;
-use outrider_node::config::JobTimes;
-use outrider_node::hypervisor::hyperv::HyperV;
-use outrider_node::hypervisor::{Capture, Checkpoint, CheckpointRequest};
-use outrider_node::lease::Lease;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc::BackupKind;

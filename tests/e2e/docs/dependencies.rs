@@ -22,6 +22,48 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-files", &["outrider-proto", "outrider-storage-client", "outrider-disk"]),
     ("outrider-wmi", &[]),
     (
+        "outrider-hypervisor",
+        &["outrider-disk", "outrider-files", "outrider-process", "outrider-proto", "outrider-wmi"],
+    ),
+    ("outrider-export", &["outrider-disk", "outrider-files", "outrider-process", "outrider-proto"]),
+    (
+        "outrider-hyperv",
+        &[
+            "outrider-disk",
+            "outrider-export",
+            "outrider-hypervisor",
+            "outrider-process",
+            "outrider-proto",
+            "outrider-wmi",
+        ],
+    ),
+    (
+        "outrider-qemu",
+        &[
+            "outrider-disk",
+            "outrider-export",
+            "outrider-files",
+            "outrider-hypervisor",
+            "outrider-process",
+            "outrider-proto",
+            "outrider-wmi",
+        ],
+    ),
+    (
+        "outrider-backends",
+        &[
+            "outrider-disk",
+            "outrider-files",
+            "outrider-hyperv",
+            "outrider-hypervisor",
+            "outrider-node",
+            "outrider-process",
+            "outrider-proto",
+            "outrider-qemu",
+            "outrider-wmi",
+        ],
+    ),
+    (
         "outrider-node",
         &[
             "outrider-proto",
@@ -31,6 +73,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-disk",
             "outrider-files",
             "outrider-wmi",
+            "outrider-hypervisor",
         ],
     ),
     ("outrider-lab", &["outrider-disk", "outrider-wmi", "outrider-process"]),

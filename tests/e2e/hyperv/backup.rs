@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, times};
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_disk};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Capture, Change, CheckpointRequest, HostView, Inventory};
 use outrider_lab::{
     CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, GateSpec, GuestWrite, HoldSpec,
     MigrationKind, WaitFor, When,
@@ -15,9 +17,7 @@ use outrider_node::agent::attempt;
 use outrider_node::commands::CommandReports;
 use outrider_node::config::Limits;
 use outrider_node::fakes::sealer;
-use outrider_node::hypervisor::{Capture, Change, CheckpointRequest, HostView, Inventory};
 use outrider_node::job::{JobContext, Progress};
-use outrider_node::lease::Lease;
 use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
 use outrider_node::source::Sources;
@@ -322,7 +322,7 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
     let made = vms.iter().find(|vm| vm.name == "restored").expect("it is there");
     assert_ne!(made.guid, VmGuid(world.vm.id));
     assert_eq!(made.cluster_owner.as_deref(), Some("beta"));
-    assert_eq!(made.power, outrider_node::hypervisor::Power::Running);
+    assert_eq!(made.power, outrider_hypervisor::Power::Running);
     let checkpoint = commit.checkpoint_id.parse().expect("a GUID");
     for (index, disk) in made.disks.iter().enumerate() {
         let compared = world

@@ -104,9 +104,15 @@ async fn judge(world: &World, job: Job, names: &[(&str, Option<&str>)], current:
         let then = manifest.at(&checkpoint.name).expect("it is held");
         let dir = world.folder.path().join(format!("at-{}-{}", job.id, checkpoint.id));
         std::fs::create_dir_all(&dir).expect("a folder");
-        let files = restore::export_disks(&reader(world), &then, ImageKind::Original, &dir)
-            .await
-            .expect("it is written");
+        let files = restore::export_disks(
+            &reader(world),
+            &then,
+            ImageKind::Original,
+            outrider_backends::create_image,
+            &dir,
+        )
+        .await
+        .expect("it is written");
         for (place, file) in files.iter().enumerate() {
             let compared =
                 world.lab.compare_disk(file, checkpoint.id.0, place).await.expect("comparable");

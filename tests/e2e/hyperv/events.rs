@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use crate::hyperv::fixture::{DEADLINE, World, times};
+use outrider_hypervisor::config::JobTimes;
+use outrider_hypervisor::{Change, HostView, VmSeen};
 use outrider_lab::{Fault, FaultKind, HostShape, MigrationKind};
-use outrider_node::config::JobTimes;
-use outrider_node::hypervisor::{Change, HostView, VmSeen};
 use outrider_proto::ids::VmGuid;
 use tokio::sync::mpsc::Receiver;
 
@@ -174,7 +174,7 @@ async fn events_that_come_late_tell_nothing_twice_and_nothing_old() {
         world.clear(held).await;
         // A later change arrives after all delayed events.
         world.lab.save_vm(&world.name()).await.expect("saved");
-        let saved = |c: &Change| matches!(c, Change::Seen(s) if s.power == outrider_node::hypervisor::Power::Saved);
+        let saved = |c: &Change| matches!(c, Change::Seen(s) if s.power == outrider_hypervisor::Power::Saved);
         heard.extend(target.until(saved).await);
         world.lab.start_vm(&world.name()).await.expect("runs");
         one(&heard, owned_by(vm, to));
@@ -210,7 +210,8 @@ async fn events_called_lost_ask_for_an_inventory() {
     world.lab.set_fault(fault).await.expect("in force");
     world.lab.save_vm(&world.name()).await.expect("saved");
     alpha.until(|c| *c == Change::Lost).await;
-    let saved = |c: &Change| matches!(c, Change::Seen(s) if s.power == outrider_node::hypervisor::Power::Saved);
+    let saved =
+        |c: &Change| matches!(c, Change::Seen(s) if s.power == outrider_hypervisor::Power::Saved);
     alpha.until(saved).await;
 }
 

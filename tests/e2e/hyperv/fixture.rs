@@ -6,17 +6,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_hyperv::HyperV;
+use outrider_hypervisor::config::JobTimes;
+use outrider_hypervisor::lease::Lease;
 use outrider_lab::{
     CheckpointOnMigration, CreateVm, CsvConfig, Delays, DiskSource, GuestWrite, LabConfig,
     LabControl, TruthConfig, VmState, WaitFor,
 };
 use outrider_node::agent::attempt;
 use outrider_node::commands::CommandReports;
-use outrider_node::config::{JobTimes, Limits};
+use outrider_node::config::Limits;
 use outrider_node::fakes::{MemoryCoordinator, MemoryStore, sealer};
-use outrider_node::hypervisor::hyperv::HyperV;
 use outrider_node::job::{JobContext, Progress};
-use outrider_node::lease::Lease;
 use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
 use outrider_node::restore::{self, ImageKind, Reader};
@@ -243,7 +244,7 @@ impl World {
             sources: sources.clone(),
             pool: self.pool.clone(),
             limits: Limits {
-                read_size: outrider_node::config::ByteCount(256 << 10),
+                read_size: outrider_hypervisor::config::ByteCount(256 << 10),
                 ..Limits::default()
             },
             times,
@@ -319,10 +320,15 @@ impl World {
         let manifest = restore::fetch_manifest(&reader, id).await.expect("the manifest opens");
         let dir = self.folder.path().join(format!("restored-{}", job.id));
         std::fs::create_dir_all(&dir).expect("a folder");
-        let files: Vec<PathBuf> =
-            restore::export_disks(&reader, &manifest, ImageKind::Original, &dir)
-                .await
-                .expect("it restores");
+        let files: Vec<PathBuf> = restore::export_disks(
+            &reader,
+            &manifest,
+            ImageKind::Original,
+            outrider_backends::create_image,
+            &dir,
+        )
+        .await
+        .expect("it restores");
         assert_eq!(files.len(), disks);
         for (index, file) in files.iter().enumerate() {
             let checkpoint = commit.checkpoint_id.parse().expect("a GUID");

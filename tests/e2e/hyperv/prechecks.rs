@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, work};
+use outrider_hypervisor::facts::{GuestKind, Release, Service};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HostView, Lifecycle};
 use outrider_lab::{
     CheckpointOnMigration, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
     Relation, VmShape, WaitFor, When,
 };
-use outrider_node::hypervisor::facts::{GuestKind, Release, Service};
-use outrider_node::hypervisor::{HostView, Lifecycle};
-use outrider_node::lease::Lease;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmRole};
 use outrider_proto::rpc::{self, BackupKind, BackupWork, Consistency};
@@ -445,7 +445,7 @@ async fn the_facts_of_a_vm_come_through_in_words() {
     let taken = state.volumes[0].disk_bytes;
     assert!(taken > 0 && taken < sizes, "thin disks count with what they take: {taken} of {sizes}");
     // Both value ranges of EnabledState, and one value whose meaning is uncertain.
-    use outrider_node::hypervisor::Power;
+    use outrider_hypervisor::Power;
     for (number, power) in [(32769, Power::Saved), (32768, Power::Paused), (32784, Power::Other)] {
         world.shape(VmShape { enabled_state: Some(number), ..VmShape::default() }).await;
         assert_eq!(hypervisor.vm(vm).await.expect("an answer").vm.power, power, "{number}");
@@ -467,7 +467,8 @@ async fn the_facts_of_a_vm_come_through_in_words() {
 /// that would stop backups is reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_doctor_tells_a_healthy_host_from_one_that_stops_backups() {
-    use outrider_node::doctor::{Verdict, examine};
+    use outrider_node::doctor::examine;
+    use outrider_process::doctor::Verdict;
     let world = World::small().await;
     let text = format!(
         "name = \"alpha\"\nidentity_dir = \"id\"\nfabric = \"f\"\nrealm = \"cluster\"\ncoordinators = []\n\
@@ -476,7 +477,7 @@ async fn the_doctor_tells_a_healthy_host_from_one_that_stops_backups() {
     );
     let path = std::path::Path::new("node.toml");
     let config = outrider_process::config::parse(path, &text, |_| None).expect("a valid file");
-    let found = examine(&config).await;
+    let found = examine(&config, &outrider_backends::BuiltIn).await;
     // The simulated host has no identity and no coordinators.
     let of_host = |area: &str| !matches!(area, "configuration" | "identity");
     let odd: Vec<_> =
@@ -489,7 +490,7 @@ async fn the_doctor_tells_a_healthy_host_from_one_that_stops_backups() {
     let shape = HostShape { build: Some(9600), ..HostShape::default() };
     world.lab.shape_host("alpha", shape).await.expect("shaped");
     world.shape(VmShape { backup_service: Some((2, [12, 2])), ..VmShape::default() }).await;
-    let found = examine(&config).await;
+    let found = examine(&config, &outrider_backends::BuiltIn).await;
     assert!(
         found.iter().any(|f| f.verdict == Verdict::Stops && f.detail.contains("2012 R2")),
         "{found:?}"
@@ -499,7 +500,7 @@ async fn the_doctor_tells_a_healthy_host_from_one_that_stops_backups() {
 /// A Hyper-V VM counts as booted only if its heartbeat service is in contact.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_without_a_heartbeat_is_never_called_booted() {
-    use outrider_node::hypervisor::{BootCheck, Sign};
+    use outrider_hypervisor::{BootCheck, Sign};
     let world = World::small().await;
     let hypervisor = world.hypervisor("alpha").await;
     let clock = std::sync::Arc::new(SystemClock::new());

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, times, work};
+use outrider_hypervisor::config::JobTimes;
 use outrider_lab::{Fault, FaultKind, GateSpec, WaitFor};
-use outrider_node::config::JobTimes;
 use outrider_proto::rpc::{BackupKind, FinishRequest};
 
 const CSV: &str = "Volume1";

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use outrider_disk::{DiskFormat, DiskKind, ReadDisk};
+use outrider_hypervisor::FrozenDisk;
 use outrider_proto::ids::DiskId;
 use outrider_proto::journal::JournalStart;
 use outrider_proto::manifest::ImageFormat;
 
 use crate::backup::base::DiskFacts;
-use crate::hypervisor::FrozenDisk;
 use crate::job::{JobContext, JobError};
 use crate::source::SourceDisk;
 

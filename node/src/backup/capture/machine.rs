@@ -1,9 +1,9 @@
 //! The properties of the VM besides its disks, as the recovery point stores them.
 
+use outrider_hypervisor::HypervisorError;
 use outrider_proto::manifest::Machine;
 
 use crate::backup::Open;
-use crate::hypervisor::HypervisorError;
 use crate::job::{JobContext, JobError};
 
 /// Reads the properties of the VM besides its disks. A failure does not fail the backup: the point

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use outrider_disk::{RangeSet, ReadDisk};
+use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::history::{Continuity, DiskHistory};
 use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::manifest::Manifest;
@@ -20,8 +22,6 @@ use crate::backup::exclude::{self, Exclusion};
 use crate::backup::reuse_after_loss;
 use crate::backup::{Attempt, Open};
 use crate::consistency;
-use crate::hypervisor::HypervisorError;
-use crate::hypervisor::history::{Continuity, DiskHistory};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::compare::Comparer;
 use crate::pipeline::coverage::Timing;

@@ -8,6 +8,8 @@
 use std::path::PathBuf;
 
 use outrider_disk::RangeSet;
+use outrider_hypervisor::history::{Continuity, DiskHistory};
+use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::backup_options::COMPARE_WITHIN_MS;
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::journal::JournalStart;
@@ -20,8 +22,6 @@ use super::disks::SourceFacts;
 use super::{fetch_manifest, ranges};
 use crate::backup::base::{BaseDecision, DiskFacts, Known, plan_base};
 use crate::backup::{Attempt, Open, exclude};
-use crate::hypervisor::history::{Continuity, DiskHistory};
-use crate::hypervisor::{HypervisorError, ReferencePoint};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::coverage::{Coverage, Timing};
 use crate::pipeline::{DiskPlan, TreeReader, TreeRoot, compare, plan};

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_hypervisor::UserCheckpoints;
 use outrider_proto::journal::FileStamp;
 use outrider_proto::manifest::{CheckpointFacts, DiskManifest, SavedCheckpoint};
 
 use super::source::LayerDisk;
 use crate::backup::capture::{self, SourceFacts};
 use crate::backup::config::ConfigSets;
-use crate::hypervisor::UserCheckpoints;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::Pipeline;
 

@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use outrider_disk::DiskError;
+use outrider_hypervisor::NewDisk;
 use outrider_process::uncached;
 use tokio::sync::mpsc;
 
 use super::Marks;
-use crate::hypervisor::NewDisk;
 
 /// Adjacent chunks are joined into writes of up to this length, bytes.
 const LONGEST: usize = 4 << 20;

@@ -9,9 +9,9 @@ use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::Rules;
 use outrider_files::transfer::{Made, Target, TargetError};
+use outrider_hypervisor::HypervisorError;
 
 use super::{Attempt, staging};
-use crate::hypervisor::HypervisorError;
 use crate::job::JobError;
 use crate::restore::private_folder::in_scratch;
 use crate::restore::remove_file;

@@ -1,0 +1,87 @@
+//! Connects to the configured hypervisor.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_hyperv::HyperV;
+use outrider_hypervisor::Hypervisor;
+use outrider_node::config::HypervisorKind;
+use outrider_node::{Config, NodeError};
+use outrider_process::tasks::TaskGroup;
+use outrider_proto::ids::FabricId;
+use outrider_wmi::lab::{LabFiles, LabWmi};
+
+/// Connects to the hypervisor. The lab may start later than its agents, so connecting to it is
+/// retried.
+pub(crate) async fn connect(
+    config: &Config,
+    fabric: FabricId,
+    tasks: &TaskGroup,
+) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    match config.hypervisor {
+        HypervisorKind::Hyperv => this_host(config),
+        HypervisorKind::Qemu => connect_qemu(config, fabric, tasks).await,
+        HypervisorKind::Lab => {
+            let lab = config.lab.as_ref().ok_or_else(|| NodeError::Config {
+                key: "[lab] address",
+                value: String::new(),
+                reason: "it is needed with hypervisor = \"lab\"".into(),
+            })?;
+            let mut backoff = outrider_process::backoff::Backoff::new(
+                Duration::from_millis(50),
+                Duration::from_secs(2),
+                outrider_process::backoff::Backoff::any_seed(),
+            );
+            let wmi = loop {
+                match LabWmi::connect(&lab.address, &config.name).await {
+                    Ok(wmi) => break wmi,
+                    Err(e) if e.is_transient() => {
+                        tracing::warn!(error = %e, "waiting for the hypervisor");
+                        tokio::time::sleep(backoff.next_wait()).await;
+                    }
+                    Err(e) => return Err(NodeError::Hypervisor(e)),
+                }
+            };
+            let files = Arc::new(LabFiles::new(&lab.address, config.name.clone()));
+            Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone())))
+        }
+    }
+}
+
+#[cfg(unix)]
+async fn connect_qemu(
+    config: &Config,
+    fabric: FabricId,
+    tasks: &TaskGroup,
+) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    let started = outrider_qemu::Qemu::start(
+        config.qemu.clone(),
+        &config.scratch_dir,
+        fabric,
+        tasks.child("qemu"),
+    );
+    Ok(Arc::new(started.await.map_err(|e| NodeError::Qemu(e.to_string()))?))
+}
+
+#[cfg(not(unix))]
+async fn connect_qemu(
+    _config: &Config,
+    _fabric: FabricId,
+    _tasks: &TaskGroup,
+) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    Err(NodeError::Qemu("it is spoken to through Unix sockets, which this system lacks".into()))
+}
+
+/// Hyper-V of this machine. Does not check whether the role is installed: the watcher does, so a
+/// role that is added later needs no restart of the agent.
+#[cfg(windows)]
+fn this_host(config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    let wmi = outrider_wmi::com::ComWmi::start().map_err(NodeError::Hypervisor)?;
+    let files = Arc::new(outrider_wmi::files::WindowsFiles::new());
+    Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone())))
+}
+
+#[cfg(not(windows))]
+fn this_host(_config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    Err(NodeError::NoHyperV)
+}

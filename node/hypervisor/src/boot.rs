@@ -1,0 +1,138 @@
+//! Checks whether a restored VM boots. A VM counts as booted only after a positive sign.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use outrider_proto::model::GuestPort;
+
+/// Maximum number of console lines in a report.
+#[cfg(unix)]
+pub const CONSOLE_LINES: usize = 12;
+
+/// How a boot is checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BootCheck {
+    /// Timeout of the check.
+    pub patience: Duration,
+    /// Text that must appear on a serial console. When given, no other sign counts.
+    pub text: Option<String>,
+    /// Whether a screen that no longer changes counts as a sign. It is a weak one: a boot loader's
+    /// menu does not change either.
+    pub screen: bool,
+    /// A port that must accept a connection. When given, no other sign counts.
+    pub port: Option<GuestPort>,
+}
+
+/// A sign that a VM has booted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Sign {
+    /// The guest agent answered.
+    GuestAgent,
+    /// The heartbeat integration service is in contact.
+    Heartbeat,
+    /// This line appeared on a serial console.
+    Console(String),
+    /// The guest accepted a connection to this TCP port.
+    Port(u16),
+    /// The screen shows a picture of this size that no longer changes.
+    Screen {
+        /// Width of the screen in pixels.
+        width: u32,
+        /// Height of the screen in pixels.
+        height: u32,
+    },
+}
+
+impl std::fmt::Display for Sign {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::GuestAgent => f.write_str("its guest agent answers"),
+            Self::Heartbeat => f.write_str("its heartbeat service is in contact"),
+            Self::Console(line) => write!(f, "its serial console says {line:?}"),
+            Self::Port(port) => write!(f, "it accepts connections on port {port}"),
+            Self::Screen { width, height } => write!(
+                f,
+                "its screen shows a settled picture of {width} x {height}, which a boot loader's menu would, too"
+            ),
+        }
+    }
+}
+
+/// The observations during the boot of a VM.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Booting {
+    /// The sign that the VM has booted; `None` when no sign was seen.
+    pub sign: Option<Sign>,
+    /// How long the VM was watched.
+    pub watched: Duration,
+    /// Why the VM ended or stopped by itself, as far as known.
+    pub ended: Option<String>,
+    /// Signs that did not appear or could not be checked, one clause each.
+    pub in_vain: Vec<String>,
+    /// The last lines of the VM's console.
+    pub console: Vec<String>,
+    /// File with a picture of the VM's screen.
+    pub picture: Option<PathBuf>,
+}
+
+impl Booting {
+    /// One sentence for the report.
+    #[must_use]
+    pub fn sentence(&self, vm: &str) -> String {
+        let seconds = self.watched.as_secs_f64();
+        if let Some(sign) = &self.sign {
+            return format!("VM {vm:?} has booted: after {seconds:.1} s {sign}");
+        }
+        let mut out = match &self.ended {
+            Some(how) => {
+                format!(
+                    "VM {vm:?} was restored and started and did not boot: after {seconds:.1} s {how}"
+                )
+            }
+            None => {
+                format!(
+                    "VM {vm:?} was restored and runs, but was not seen to boot within {seconds:.1} s"
+                )
+            }
+        };
+        if !self.in_vain.is_empty() {
+            out += &format!("; {}", self.in_vain.join("; "));
+        }
+        if !self.console.is_empty() {
+            out += &format!("; its console ends with: {}", self.console.join(" | "));
+        }
+        if let Some(picture) = &self.picture {
+            out += &format!("; its screen is in {}", picture.display());
+        }
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sign_makes_it_booted_and_the_sign_is_named() {
+        let mut booting = Booting {
+            watched: Duration::from_millis(61_500),
+            in_vain: vec!["its guest agent did not answer".into()],
+            console: vec!["a".into(), "No bootable device.".into()],
+            picture: Some("/vms/web.screen.png".into()),
+            ..Booting::default()
+        };
+        let reported = booting.sentence("web");
+        for part in ["not seen to boot within 61.5 s", "agent", "a | No bootable", "web.screen.png"]
+        {
+            assert!(reported.contains(part), "{reported}");
+        }
+        booting.ended = Some("its QEMU ended".into());
+        assert!(booting.sentence("web").contains("did not boot: after 61.5 s its QEMU ended"));
+        booting.sign = Some(Sign::Console("web login:".into()));
+        let reported = booting.sentence("web");
+        assert_eq!(
+            reported,
+            "VM \"web\" has booted: after 61.5 s its serial console says \"web login:\""
+        );
+    }
+}

@@ -1,0 +1,226 @@
+//! Errors of a hypervisor, and whether a retry makes sense.
+
+pub mod codes;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_proto::ids::VmGuid;
+use outrider_wmi::WmiError;
+
+use crate::lease::LeaseLost;
+
+/// Whether the same request may succeed later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retry {
+    /// Busy: wait and retry.
+    Later,
+    /// The outcome is unknown: inspect the current state first.
+    Inspect,
+    /// A retry does not help: the operator has to act, or the job has to try another way.
+    No,
+}
+
+/// The error type of one backend. Its message includes the remedy.
+pub trait BackendError: std::error::Error + Send + Sync + 'static {
+    /// Whether and how to retry.
+    fn retry(&self) -> Retry;
+
+    /// Whether the VM is not on this host, or its process ended during the call.
+    fn is_absent(&self) -> bool;
+
+    /// Whether the guest (not the host) failed to quiesce.
+    fn is_guest_failure(&self) -> bool;
+}
+
+impl<E: BackendError> From<E> for HypervisorError {
+    fn from(error: E) -> Self {
+        Self::Backend(Arc::new(error))
+    }
+}
+
+/// A refusal or failure of the hypervisor.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum HypervisorError {
+    /// The provider did not answer.
+    #[error("could not {doing}: {source}")]
+    Provider {
+        /// The requested action.
+        doing: String,
+        /// The transport's error.
+        source: WmiError,
+    },
+    /// A method refused, or its job failed.
+    #[error("the hypervisor refused to {doing}: {reason} (code {code}); {remedy}")]
+    Refused {
+        /// The requested action.
+        doing: String,
+        /// Return value or error code.
+        code: u32,
+        /// The hypervisor's own message, or the meaning of the code.
+        reason: String,
+        /// What the operator can do.
+        remedy: &'static str,
+    },
+    /// A job disappeared before its end was seen.
+    #[error("the hypervisor lost track of its own job to {doing}; its outcome is unknown")]
+    OutcomeUnknown {
+        /// The requested action.
+        doing: String,
+    },
+    /// A job exceeded its timeout.
+    #[error("the hypervisor did not finish to {doing} within {waited:?}; check the VM on its host")]
+    TooLong {
+        /// The requested action.
+        doing: String,
+        /// The timeout.
+        waited: Duration,
+    },
+    /// The VM is not on this host.
+    #[error("VM {vm} is not on this host (any more)")]
+    NoSuchVm {
+        /// Id of the VM.
+        vm: VmGuid,
+    },
+    /// A file cannot be copied into a guest.
+    #[error("cannot copy the file into VM {vm}: {why}")]
+    GuestCopy {
+        /// Id of the VM.
+        vm: VmGuid,
+        /// The reason, and what to do.
+        why: &'static str,
+    },
+    /// The path of one file cannot be passed to the hypervisor; other files may succeed.
+    #[error(
+        "Hyper-V would take a part of its path for an environment variable; restore it to your own machine"
+    )]
+    GuestPath,
+    /// Another recovery checkpoint was made first; a VM can have only one at a time.
+    #[error("VM {vm} got another recovery checkpoint, {name:?}, before Outrider's could be made")]
+    Occupied {
+        /// Id of the VM.
+        vm: VmGuid,
+        /// Name of the other checkpoint.
+        name: String,
+    },
+    /// The checkpoint was made but could not be named.
+    #[error("checkpoint {checkpoint} was made and could not be named: {source}")]
+    Nameless {
+        /// Its handle.
+        checkpoint: String,
+        /// The underlying error.
+        source: Box<HypervisorError>,
+    },
+    /// The checkpoint does not exist.
+    #[error("the checkpoint {checkpoint} is gone")]
+    CheckpointGone {
+        /// Its name or handle.
+        checkpoint: String,
+    },
+    /// Change tracking of a disk cannot be used.
+    #[error("change tracking of {} cannot be used: {reason}", disk.display())]
+    TrackingLost {
+        /// Path of the disk.
+        disk: PathBuf,
+        /// The reason, for the operator.
+        reason: String,
+    },
+    /// The provider's answer lacks required data.
+    #[error("the hypervisor's answer to {doing} makes no sense: {detail}")]
+    Odd {
+        /// The requested action.
+        doing: String,
+        /// What is missing.
+        detail: String,
+    },
+    /// It is unknown whether a file of a VM exists.
+    #[error("cannot determine whether {} exists: {reason}; see that its volume is online", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The error of the operating system.
+        reason: String,
+    },
+    /// The disks of a VM that runs from its recovery point cannot be served, copied or attached.
+    #[error("cannot lend the disks of the recovery point: {reason}")]
+    Loan {
+        /// The reason, and what to do.
+        reason: String,
+    },
+    /// A VM was removed while its disks were lent. They are complete, with its writes.
+    #[error("VM {vm} was removed while it ran from its recovery point")]
+    Abandoned {
+        /// Id of the VM.
+        vm: VmGuid,
+    },
+    /// An error that is specific to one hypervisor.
+    #[error(transparent)]
+    Backend(Arc<dyn BackendError>),
+    /// The call was not made, because the lease does not allow it.
+    #[error(transparent)]
+    Lease(#[from] LeaseLost),
+}
+
+impl HypervisorError {
+    /// Whether and how to retry (facts, section 1.11).
+    #[must_use]
+    pub fn retry(&self) -> Retry {
+        match self {
+            Self::Provider { source, .. } if source.is_transient() => Retry::Inspect,
+            Self::OutcomeUnknown { .. } => Retry::Inspect,
+            Self::Backend(e) => e.retry(),
+            Self::Occupied { .. } | Self::File { .. } | Self::Loan { .. } => Retry::Later,
+            Self::Nameless { source, .. } => source.retry(),
+            Self::Refused { code, reason, .. } => {
+                codes::of(*code, reason).map_or(Retry::No, |known| known.next.retry())
+            }
+            _ => Retry::No,
+        }
+    }
+
+    /// Whether a requested checkpoint was certainly not made: the request was refused, or another
+    /// checkpoint came first. False when the outcome is unknown, and when the call failed after the
+    /// checkpoint existed.
+    #[must_use]
+    pub fn has_made_nothing(&self) -> bool {
+        match self {
+            Self::Occupied { .. } => true,
+            Self::Refused { .. } => self.retry() != Retry::Inspect,
+            _ => false,
+        }
+    }
+
+    /// Whether the VM is not on this host, or its process ended during the call.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        match self {
+            Self::NoSuchVm { .. } => true,
+            Self::Backend(e) => e.is_absent(),
+            _ => false,
+        }
+    }
+
+    /// Whether the guest (not the host) failed to quiesce: another way of taking the checkpoint may
+    /// work.
+    #[must_use]
+    pub fn is_guest_failure(&self) -> bool {
+        match self {
+            Self::Refused { code, reason, .. } => {
+                codes::of(*code, reason).is_some_and(|known| known.next == codes::Next::OtherWay)
+            }
+            Self::Backend(e) => e.is_guest_failure(),
+            _ => false,
+        }
+    }
+}
+
+/// The meaning of a code of a Hyper-V method or job, and what the operator can do. `text` is the
+/// job's own message.
+#[must_use]
+pub fn meaning(code: u32, text: &str) -> (&'static str, &'static str) {
+    codes::of(code, text)
+        .map_or(("unknown reason", "look at the host's Hyper-V-VMMS event log"), |known| {
+            (known.meaning, known.remedy)
+        })
+}

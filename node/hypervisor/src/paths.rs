@@ -1,0 +1,45 @@
+//! Compares paths as Windows does: without regard to case or to the kind of slash. On other systems
+//! this may take two paths for one.
+
+use std::path::{Component, Path, PathBuf};
+
+fn plain(path: &Path) -> PathBuf {
+    path.to_string_lossy().replace('\\', "/").to_lowercase().into()
+}
+
+/// Whether both paths name the same file.
+pub fn is_same(a: &Path, b: &Path) -> bool {
+    plain(a) == plain(b)
+}
+
+/// Whether `path` is `folder`, or certainly inside it.
+pub fn is_within(path: &Path, folder: &Path) -> bool {
+    let path = plain(path);
+    path.strip_prefix(plain(folder))
+        .is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_below_a_folder_are_within_it() {
+        let table = [
+            ("/csv/Volume1/web", true),
+            (r"\csv\volume1\a\web", true),
+            ("/csv/Volume10/web", false),
+            ("/csv/Volume1/../../local/web", false),
+        ];
+        for (path, expected) in table {
+            assert_eq!(is_within(Path::new(path), Path::new("/csv/Volume1")), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_file_is_the_same_however_it_is_spelt() {
+        let same = |a: &str, b: &str| is_same(Path::new(a), Path::new(b));
+        assert!(same(r"C:\ClusterStorage\Volume1\Os.VHDX", r"c:\clusterstorage/volume1\os.vhdx"));
+        assert!(!same(r"C:\ClusterStorage\Volume1\os.vhdx", r"C:\ClusterStorage\Volume2\os.vhdx"));
+    }
+}

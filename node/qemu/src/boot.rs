@@ -1,0 +1,238 @@
+//! Detects whether a VM boots: by its guest agent, by a serial console that QEMU records, and by
+//! its screen or a TCP port if requested.
+
+pub(crate) mod console;
+pub(crate) mod port;
+pub(crate) mod screen;
+
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{BootCheck, Booting, HypervisorError, Sign};
+use outrider_proto::ids::VmGuid;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::Qemu;
+use crate::boot::console::{Console, Transcript, consoles};
+use crate::boot::port::Probe;
+use crate::boot::screen::Settling;
+use crate::error::QemuError;
+use crate::inventory::machine::Machine;
+use crate::monitor::guest_agent::GuestAgent;
+use crate::restore::process;
+
+/// Interval between two checks.
+const LOOK: Duration = Duration::from_millis(250);
+/// Maximum number of console bytes per check; later checks read the rest.
+const MOST: u64 = 1 << 20;
+
+/// A console and the position up to which it was read.
+struct Reading {
+    console: Console,
+    offset: u64,
+    said: Transcript,
+}
+
+impl Reading {
+    /// Starts at the end of the existing output. If QEMU is about to truncate the file, starts at
+    /// its beginning.
+    fn begin(console: Console, starts: bool) -> Self {
+        let offset = match &console {
+            Console::File { appends: false, .. } if starts => 0,
+            Console::File { path, .. } => std::fs::metadata(path).map_or(0, |m| m.len()),
+            Console::Ring { .. } => 0,
+        };
+        Self { console, offset, said: Transcript::default() }
+    }
+
+    async fn read(&mut self, machine: &Machine, wanted: Option<&str>) {
+        let read = match &self.console {
+            Console::File { path, .. } => part(path, self.offset).unwrap_or_default(),
+            Console::Ring { chardev } => {
+                let arguments = json!({ "device": chardev, "size": 65536, "format": "utf8" });
+                let read = machine.qmp.execute("ringbuf-read", arguments).await;
+                read.ok()
+                    .and_then(|r| r.as_str().map(|s| s.as_bytes().to_vec()))
+                    .unwrap_or_default()
+            }
+        };
+        self.offset += read.len() as u64;
+        self.said.take(&read, wanted);
+    }
+}
+
+fn part(path: &Path, offset: u64) -> std::io::Result<Vec<u8>> {
+    let mut file = std::fs::File::open(path)?;
+    file.seek(SeekFrom::Start(offset))?;
+    let mut bytes = Vec::new();
+    file.take(MOST).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+impl Qemu {
+    /// Starts a VM and watches it.
+    pub(crate) async fn boot(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        check: &BootCheck,
+    ) -> Result<Booting, HypervisorError> {
+        let began = Instant::now();
+        let starts = self.fleet.find(vm).is_none();
+        // Find the consoles before the VM starts: output of an earlier VM of this name is not a
+        // sign.
+        let kept = match (starts, self.definition(vm)) {
+            (true, Some((_, defined))) => consoles(&defined.argv, &defined.cwd),
+            _ => Vec::new(),
+        };
+        let mut readings: Vec<Reading> =
+            kept.into_iter().map(|console| Reading::begin(console, starts)).collect();
+        match self.power_on(vm).await {
+            Ok(()) => {}
+            Err(QemuError::EndedSoon { said, .. }) => {
+                let ended = Some(format!("its QEMU ended: {said}"));
+                return Ok(Booting { ended, watched: began.elapsed(), ..Booting::default() });
+            }
+            Err(e) => return Err(e.into()),
+        }
+        let machine = self.fleet.find(vm).ok_or(QemuError::NotRunning { vm })?;
+        if !starts {
+            let (argv, cwd) = process::started_with(machine.qmp.peer());
+            readings =
+                consoles(&argv, &cwd).into_iter().map(|c| Reading::begin(c, false)).collect();
+        }
+        let mut settling = Settling::default();
+        let mut agent = String::new();
+        let mut booting = Booting::default();
+        let mut probe = None;
+        if let Some(guest) = check.port {
+            probe = Some(Probe::plug_in(&machine, guest).await);
+        }
+        // The loop is left without an early return, so that the probe is unplugged.
+        while lease.check().is_ok() {
+            let left = check.patience.saturating_sub(began.elapsed());
+            booting.sign = match &mut probe {
+                Some(Ok(probe)) => probe.sign(&machine).await,
+                Some(Err(_)) => None,
+                None => {
+                    self.look(&machine, check, &mut readings, &mut settling, &mut agent, left).await
+                }
+            };
+            if booting.sign.is_none() {
+                booting.ended = self.ended(&machine).await;
+            }
+            booting.watched = began.elapsed();
+            let blind =
+                check.text.is_some() && readings.is_empty() || matches!(probe, Some(Err(_)));
+            if booting.sign.is_some()
+                || booting.ended.is_some()
+                || blind
+                || booting.watched >= check.patience
+            {
+                break;
+            }
+            tokio::time::sleep(LOOK.min(check.patience - booting.watched)).await;
+        }
+        if probe.is_some() {
+            port::unplug(&machine).await;
+        }
+        lease.check()?;
+        if booting.sign.is_none() {
+            booting.in_vain = match probe {
+                Some(Ok(probe)) => vec![probe.in_vain()],
+                Some(Err(why)) => vec![format!("its port cannot be checked: {why}")],
+                None => in_vain(&machine, check, &readings, &agent),
+            };
+            booting.console = readings.iter().flat_map(|r| r.said.last()).collect();
+            booting.picture =
+                screen::keep(&machine, &machine.qmp.socket().with_extension("screen")).await;
+        }
+        Ok(booting)
+    }
+
+    /// Checks all signs once.
+    async fn look(
+        &self,
+        machine: &Arc<Machine>,
+        check: &BootCheck,
+        readings: &mut [Reading],
+        settling: &mut Settling,
+        agent: &mut String,
+        left: Duration,
+    ) -> Option<Sign> {
+        let wanted = check.text.as_deref();
+        for reading in readings {
+            reading.read(machine, wanted).await;
+            if let Some(line) = reading.said.sign() {
+                return Some(Sign::Console(line.to_owned()));
+            }
+        }
+        if wanted.is_some() {
+            return None;
+        }
+        if let Some(socket) = machine.agent_socket() {
+            let whole = Duration::from_secs(left.as_secs().max(1));
+            match ping(&socket, self.config.guest_agent.min(whole)).await {
+                Ok(()) => return Some(Sign::GuestAgent),
+                Err(reason) => *agent = reason,
+            }
+        }
+        if check.screen
+            && let Ok(Some(picture)) = screen::look(machine, &self.scratch).await
+            && let Some((width, height)) = settling.take(picture, Instant::now())
+        {
+            return Some(Sign::Screen { width, height });
+        }
+        None
+    }
+
+    /// How the VM ended or stopped permanently, if it did.
+    async fn ended(&self, machine: &Machine) -> Option<String> {
+        if machine.qmp.is_closed() {
+            let log = machine.qmp.socket().with_extension("log");
+            return Some(format!("its QEMU ended: {}", process::last_line(&log)));
+        }
+        match machine.run_state().await.ok()?.as_str() {
+            "shutdown" => Some("the guest turned it off".into()),
+            "guest-panicked" => Some("the guest panicked".into()),
+            "internal-error" => Some("QEMU stopped it for an internal error".into()),
+            "io-error" => Some("QEMU stopped it, since a disk could not be read or written".into()),
+            _ => None,
+        }
+    }
+}
+
+async fn ping(socket: &Path, patience: Duration) -> Result<(), String> {
+    let mut agent = GuestAgent::connect(socket, patience).await?;
+    agent.execute("guest-ping", patience).await.map(drop)
+}
+
+/// The signs that were checked without success, and those that could not be checked.
+fn in_vain(machine: &Machine, check: &BootCheck, readings: &[Reading], agent: &str) -> Vec<String> {
+    let mut reported = Vec::new();
+    let unread = "no serial console that QEMU keeps (give its character device a logfile)";
+    match &check.text {
+        Some(text) if readings.is_empty() => {
+            reported.push(format!("the text {text:?} cannot be looked for: it has {unread}"));
+            return reported;
+        }
+        Some(text) => {
+            reported.push(format!("the text {text:?} is on none of its serial consoles"));
+            return reported;
+        }
+        None if readings.is_empty() => reported.push(format!("it has {unread}")),
+        None => reported.push("no login prompt is on its serial console".into()),
+    }
+    reported.push(match machine.agent_socket() {
+        Some(_) => format!("its guest agent {agent}"),
+        None => "it has no guest agent socket".into(),
+    });
+    if check.screen {
+        reported.push("its screen settled on no picture but firmware's".into());
+    }
+    reported
+}

@@ -1,0 +1,235 @@
+//! Reference points are dirty bitmaps of Outrider. Each records from the moment of its checkpoint
+//! on and is never changed, so that it stays a proven base even after a failed job. Jobs read a
+//! copy.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use outrider_disk::RangeSet;
+use outrider_export::nbd::{self, Nbd};
+use outrider_hypervisor::history::ImageHistory;
+use outrider_hypervisor::{HypervisorError, ReferencePoint};
+use outrider_proto::ids::CheckpointId;
+use serde_json::{Value, json};
+
+use crate::checkpoint::exports;
+use crate::checkpoint::{Checkpoints, Open, OpenDisk};
+use crate::error::QemuError;
+use crate::image::nbd_disk::extents;
+use crate::inventory::chain::modified_ns;
+use crate::inventory::machine::Machine;
+use crate::monitor::blocks::Disk;
+use crate::monitor::qmp::QmpError;
+use crate::names::{self, Node, Ours};
+
+/// Granularity of Outrider's bitmaps and their copies, in bytes.
+const GRANULARITY: u64 = 64 << 10;
+
+impl Checkpoints {
+    /// Adds a bitmap to each disk. A disk that cannot have one is still captured; the next run
+    /// reads it in full.
+    pub(crate) async fn add_bitmap(
+        &self,
+        machine: &Machine,
+        disk: &Disk,
+        id: CheckpointId,
+    ) -> Result<(), QemuError> {
+        let bitmap = json!({
+            "node": disk.base, "name": self.bitmaps.since(id), "granularity": GRANULARITY, "persistent": disk.persistent,
+        });
+        match machine.qmp.execute("block-dirty-bitmap-add", bitmap).await {
+            Ok(_) => Ok(()),
+            Err(e) if e.is_refusal() => {
+                tracing::warn!(vm = machine.name, slot = disk.slot, error = %e, "no change tracking for this disk");
+                Ok(())
+            }
+            Err(e) => Err(e.into()),
+        }
+    }
+
+    /// The reference points of a VM: Outrider's bitmaps whose checkpoint is no longer open.
+    pub(crate) async fn points(&self, machine: &Machine) -> Result<Vec<ReferencePoint>, QmpError> {
+        let open: Vec<CheckpointId> = self.list(machine).await?.into_iter().map(|o| o.id).collect();
+        let mut found: BTreeMap<CheckpointId, Vec<(String, String)>> = BTreeMap::new();
+        for disk in machine.disks().await? {
+            for bitmap in &disk.bitmaps {
+                let Some(Ours::Since(id)) = self.bitmaps.parse(&bitmap.name) else { continue };
+                if open.contains(&id) {
+                    continue;
+                }
+                let tracking = found.entry(id).or_default();
+                // A bitmap that was not stored, or does not record, proves nothing. It is listed
+                // only so that it can be removed.
+                if bitmap.recording && !bitmap.inconsistent {
+                    tracking.push((disk.slot.clone(), id.to_string()));
+                }
+            }
+        }
+        let point = |(id, tracking): (CheckpointId, Vec<_>)| ReferencePoint {
+            id: id.to_string(),
+            path: format!("qemu:{}/{id}", machine.vm),
+            tracking,
+        };
+        Ok(found.into_iter().map(point).collect())
+    }
+
+    /// The history of a disk of an open checkpoint.
+    pub(crate) async fn history(
+        &self,
+        machine: &Machine,
+        disk: &Disk,
+    ) -> Result<ImageHistory, QmpError> {
+        let jobs = machine.block_jobs();
+        let mut images = Vec::new();
+        for link in machine.block_graph().await?.chain(disk) {
+            let mut image = machine.identify(&link).await;
+            if !images.is_empty() {
+                image.modified_ns = modified_ns(image.path.clone()).await;
+            }
+            let ours = link.bitmaps.iter().filter_map(|b| match self.bitmaps.parse(&b.name)? {
+                Ours::Since(id) => Some(id.to_string()),
+                Ours::Changes(_) => None,
+            });
+            image.bitmaps = ours.collect();
+            images.push(image);
+        }
+        Ok(ImageHistory { images, raw: disk.format == "raw", jobs })
+    }
+
+    /// The ranges of a disk of an open checkpoint that changed since another checkpoint. May
+    /// include unchanged ranges.
+    ///
+    /// The bitmap is that of the image below `overlays` others. Their own bitmaps are not used,
+    /// because a block pull between two of them loses bits; all that they hold counts as changed.
+    pub(crate) async fn changes(
+        &self,
+        machine: &Machine,
+        open: &Open,
+        of: &OpenDisk,
+        since: &str,
+        overlays: usize,
+        file: &Path,
+    ) -> Result<RangeSet, HypervisorError> {
+        let lost = |reason: String| HypervisorError::TrackingLost { disk: file.to_owned(), reason };
+        let since: CheckpointId = since
+            .parse()
+            .map_err(|_| lost(format!("{since:?} is not one of Outrider's bitmaps")))?;
+        let (original, copy) = (self.bitmaps.since(since), self.bitmaps.changes(since));
+        let chain = machine.block_graph().await.map_err(QemuError::from)?.chain(&of.disk);
+        let holder = chain.get(overlays).ok_or_else(|| lost("its backing chain changed".into()))?;
+        match holder.bitmaps.iter().find(|b| b.name == original) {
+            None => return Err(lost("the dirty bitmap is gone: QEMU ended without storing it, or the image was replaced".into())),
+            Some(b) if b.inconsistent => {
+                return Err(lost("the dirty bitmap is inconsistent: QEMU was killed before it could store it".into()));
+            }
+            Some(b) if !b.recording => return Err(lost("the dirty bitmap was stopped by another program".into())),
+            Some(_) => {}
+        }
+        let _one = machine.graph.lock().await;
+        let node = of.disk.base.as_str();
+        let copied = json!({ "actions": [
+            { "type": "block-dirty-bitmap-add",
+              "data": { "node": node, "name": copy, "granularity": GRANULARITY, "disabled": true } },
+            { "type": "block-dirty-bitmap-merge",
+              "data": { "node": node, "target": copy, "bitmaps": [{ "node": holder.node, "name": original }] } },
+        ] });
+        machine.qmp.execute("transaction", copied).await.map_err(QemuError::from)?;
+        let export = json!({
+            "node-name": names::node(Node::Access, of.index, open.id), "bitmaps": [{ "node": node, "name": copy }],
+        });
+        let context = format!("qemu:dirty-bitmap:{copy}");
+        let is_dirty = |flags| flags & nbd::DIRTY != 0;
+        let read = self.read_map(machine, open, of, export, context, is_dirty).await;
+        let removed = machine
+            .qmp
+            .execute("block-dirty-bitmap-remove", json!({ "node": node, "name": copy }))
+            .await;
+        if let Err(e) = removed {
+            tracing::warn!(vm = machine.name, error = %e, "a copy of a bitmap stays until the next checkpoint");
+        }
+        let mut changed = read?;
+        if overlays > 0 {
+            let export = json!({ "node-name": node, "allocation-depth": true });
+            let context = "qemu:allocation-depth".to_owned();
+            // Depth 1 is the top image; 0 means that no image holds the range.
+            let in_overlay = move |depth: u32| (1..=overlays).contains(&(depth as usize));
+            let held = self.read_map(machine, open, of, export, context, in_overlay).await?;
+            changed = changed.union(&held);
+        }
+        changed.clamp(of.disk.size);
+        Ok(changed)
+    }
+
+    /// Adds a temporary export with these options, and reads the wanted extents of an NBD metadata
+    /// context.
+    async fn read_map(
+        &self,
+        machine: &Machine,
+        open: &Open,
+        of: &OpenDisk,
+        mut export: Value,
+        context: String,
+        wanted: impl Fn(u32) -> bool + Send + 'static,
+    ) -> Result<RangeSet, QemuError> {
+        let name = format!("{}-changes", names::nbd_export(of.index, open.id));
+        let id = format!("outrider-{name}");
+        export["type"] = json!("nbd");
+        export["id"] = json!(id);
+        export["name"] = json!(name);
+        export["writable"] = json!(false);
+        machine.qmp.execute("block-export-add", export).await?;
+        let socket = exports::socket(machine);
+        let read = tokio::task::spawn_blocking(move || {
+            let mut nbd = Nbd::connect(&socket, &name, Some(&context))?;
+            let changed = extents(&mut nbd, wanted)?;
+            nbd.disconnect()?;
+            Ok::<_, std::io::Error>(changed)
+        })
+        .await;
+        machine.qmp.execute("block-export-del", json!({ "id": id, "mode": "hard" })).await?;
+        self.export_gone(machine, &id).await?;
+        let failed = |reason: String| QemuError::File {
+            doing: "read the dirty bitmap of",
+            path: of.disk.image.clone(),
+            reason,
+        };
+        match read {
+            Ok(read) => read.map_err(|e| failed(e.to_string())),
+            Err(_) => Err(failed("the reading thread failed".into())),
+        }
+    }
+
+    async fn export_gone(&self, machine: &Machine, id: &str) -> Result<(), QmpError> {
+        self.exports_gone(machine, &[id.to_owned()]).await
+    }
+
+    /// Removes the bitmaps that began with a checkpoint, from all disks.
+    pub(crate) async fn remove_bitmap(
+        &self,
+        machine: &Machine,
+        id: CheckpointId,
+    ) -> Result<(), QemuError> {
+        self.remove_bitmaps(machine, &|name| name == self.bitmaps.since(id)).await
+    }
+
+    pub(crate) async fn remove_bitmaps(
+        &self,
+        machine: &Machine,
+        wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<(), QemuError> {
+        for disk in machine.disks().await? {
+            for bitmap in disk.bitmaps.iter().filter(|b| wanted(&b.name)) {
+                Self::check_active(machine, std::slice::from_ref(&disk))?;
+                let named = json!({ "node": disk.base, "name": bitmap.name });
+                machine.qmp.execute("block-dirty-bitmap-remove", named).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes copies that an interrupted read left.
+    pub(crate) async fn remove_copies(&self, machine: &Machine) -> Result<(), QemuError> {
+        let copy = |name: &str| matches!(self.bitmaps.parse(name), Some(Ours::Changes(_)));
+        self.remove_bitmaps(machine, &copy).await
+    }
+}

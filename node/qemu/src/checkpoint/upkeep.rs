@@ -1,0 +1,88 @@
+//! Handles an open checkpoint outside the job that reads it: when a migration begins, when the
+//! agent restarts, and when its scratch files grow too large.
+
+use std::sync::Arc;
+
+use outrider_proto::ids::CheckpointId;
+use tokio::time::Instant;
+
+use crate::checkpoint::Checkpoints;
+use crate::checkpoint::scratch;
+use crate::error::QemuError;
+use crate::inventory::machine::Machine;
+
+impl Checkpoints {
+    /// Removes the open checkpoint at once, because a migration begins. Its bitmap remains and
+    /// moves with the VM.
+    pub(crate) async fn give_way(&self, machine: &Machine) {
+        let _one = machine.graph.lock().await;
+        let began = Instant::now();
+        match self.remove_half_made(machine, &[]).await {
+            Ok(0) => {}
+            Ok(_) => tracing::info!(
+                vm = machine.name,
+                milliseconds = began.elapsed().as_millis(),
+                "the checkpoint gave way to a migration; its bitmap travels"
+            ),
+            Err(e) => {
+                tracing::error!(vm = machine.name, error = %e, "the checkpoint could not give way to a migration");
+            }
+        }
+    }
+
+    /// Cleans up after a monitor was connected: thaws what an earlier agent left frozen, and
+    /// removes incomplete checkpoints. A complete checkpoint is kept for the job with its duty.
+    pub(crate) async fn take_stock(&self, machine: &Arc<Machine>) {
+        self.held.release(machine).await;
+        let _one = machine.graph.lock().await;
+        let stock = async {
+            let open = self.list(machine).await?;
+            let whole: Vec<CheckpointId> = open.iter().map(|o| o.id).collect();
+            let removed = self.remove_half_made(machine, &whole).await?;
+            self.remove_copies(machine).await?;
+            Ok::<_, QemuError>((open, removed))
+        };
+        match stock.await {
+            Ok((open, removed)) => {
+                machine.set_has_checkpoint(!open.is_empty());
+                if removed > 0 {
+                    tracing::warn!(
+                        vm = machine.name,
+                        removed,
+                        "removed what an earlier agent had left half-made"
+                    );
+                }
+                for open in open {
+                    tracing::info!(
+                        vm = machine.name,
+                        checkpoint = open.name,
+                        "a checkpoint of an earlier agent is open"
+                    );
+                }
+            }
+            Err(e) => {
+                tracing::warn!(vm = machine.name, error = %e, "cannot check what an earlier agent left");
+            }
+        }
+    }
+
+    /// Abandons a checkpoint that could not be read, whose scratch files have become too large, or
+    /// whose scratch folder is nearly full.
+    pub(crate) async fn watch_scratch(&self, machine: &Machine) {
+        // The lock is held while a checkpoint is created or removed. The next check follows soon.
+        let Ok(_one) = machine.graph.try_lock() else { return };
+        let (Ok(nodes), Ok(whole)) = (machine.nodes().await, self.list(machine).await) else {
+            return;
+        };
+        let used = scratch::used(&nodes);
+        let unreadable =
+            || "it could not be read: its scratch file was full or too slow".to_owned();
+        let reason = scratch::too_much(&self.scratch, used, self.scratch_limit)
+            .or_else(|| whole.is_empty().then(unreadable));
+        let Some(reason) = reason else { return };
+        tracing::error!(vm = machine.name, used, reason, "the checkpoint is given up");
+        if let Err(e) = self.remove_half_made(machine, &[]).await {
+            tracing::error!(vm = machine.name, error = %e, "the checkpoint could not be given up");
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Reads and writes disk images through NBD.
+
+pub(crate) mod nbd_disk;
+pub(crate) mod reader;
+pub mod writer;

@@ -1,0 +1,65 @@
+//! Reads the disk of a VM that is about to be replaced and may still run. Its image can change while it
+//! is read, so the reader has to check what it gets.
+
+use std::path::{Path, PathBuf};
+
+use outrider_disk::{DiskError, DiskInfo, RangeSet, RawDisk, ReadDisk};
+use outrider_proto::ids::DiskId;
+use uuid::Uuid;
+
+use crate::image::nbd_disk::{Export, FrozenDisk, Pace};
+use crate::image::writer::Server;
+
+/// Connections to the server of an image.
+const READERS: usize = 4;
+
+/// A qcow2 image, behind a server of its own.
+struct Image {
+    disk: FrozenDisk,
+    _server: Server,
+}
+
+/// Opens a disk beside the VM that uses it. Blocks.
+pub(crate) fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskError> {
+    if path.extension().is_none_or(|extension| extension != "qcow2") {
+        return Ok(Box::new(RawDisk::open(path)?));
+    }
+    let failed = |source| DiskError::Io { path: path.to_owned(), op: "open", source };
+    // `qemu-nbd` takes the lock of the image otherwise, which the VM holds.
+    let image =
+        format!("driver=qcow2,force-share=on,file.driver=file,file.filename={}", quoted(path));
+    let shared = format!("--shared={}", READERS + 1);
+    let options = ["--read-only", "--persistent", &shared, "--image-opts"];
+    let (server, first) = Server::start(&options, image.as_ref()).map_err(failed)?;
+    let size = if size == 0 { first.size() } else { size };
+    first.disconnect().map_err(failed)?;
+    let export = Export {
+        socket: server.socket(),
+        name: String::new(),
+        disk: DiskId(Uuid::nil()),
+        size,
+        file: PathBuf::from(path),
+        cluster: 64 << 10,
+    };
+    let disk = FrozenDisk::open(export, Pace { depth: READERS, rate: None }, Box::new(|| {}))?;
+    Ok(Box::new(Image { disk, _server: server }))
+}
+
+/// A path in QEMU's list of options, where a comma ends a value.
+fn quoted(path: &Path) -> String {
+    path.to_string_lossy().replace(',', ",,")
+}
+
+impl ReadDisk for Image {
+    fn info(&self) -> &DiskInfo {
+        self.disk.info()
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        self.disk.read_at(offset, buf)
+    }
+
+    fn allocated(&self) -> Result<RangeSet, DiskError> {
+        self.disk.allocated()
+    }
+}

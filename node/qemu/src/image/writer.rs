@@ -1,0 +1,276 @@
+//! Creates disks of restored VMs, and exported ones. Raw files are written directly. Others need QEMU's own
+//! `qemu-img` and `qemu-nbd`, so that the files are exactly what QEMU would create.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use outrider_disk::DiskError;
+use outrider_disk::block_file::BlockFile;
+use outrider_export::nbd::Nbd;
+use outrider_hypervisor::NewDisk;
+use outrider_proto::manifest::DiskManifest;
+
+/// Formats that QEMU's tools write, by the extensions of their files.
+const SERVED: [&str; 2] = ["qcow2", "vmdk"];
+/// Name of a server's socket in its folder.
+const SOCKET: &str = "s";
+/// Timeout for `qemu-nbd` to listen, and to end.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Bytes written between two flushes. Bounds the data that the server or the system keeps in memory
+/// and has to write at the end.
+const UNFLUSHED: u64 = 1 << 30;
+
+/// Creates an empty disk. The extension of the file name determines the format.
+pub fn create(path: &Path, disk: &DiskManifest) -> Result<Box<dyn NewDisk>, DiskError> {
+    let failed = |source| DiskError::Io { path: path.to_owned(), op: "make", source };
+    let format = path.extension().and_then(OsStr::to_str).filter(|e| SERVED.contains(e));
+    if let Some(format) = format {
+        Ok(Box::new(Image::create(path, format, disk).map_err(failed)?))
+    } else {
+        let file = BlockFile::create_new(path)?;
+        file.set_len(disk.size)?;
+        Ok(Box::new(Raw { file, written: Written::default() }))
+    }
+}
+
+/// Opens a raw file that was being written when the agent died. A qcow2 image may have been in the
+/// middle of a change of its tables.
+pub(crate) fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
+    if path.extension().is_some_and(|e| e == "qcow2") {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(Raw { file: BlockFile::open_writable(path)?, written: Written::default() })))
+}
+
+/// Counts the bytes written since the last flush.
+#[derive(Default)]
+struct Written(u64);
+
+impl Written {
+    /// Adds `more` bytes; returns whether a flush is due.
+    fn is_much(&mut self, more: usize) -> bool {
+        self.0 += more as u64;
+        let much = self.0 >= UNFLUSHED;
+        if much {
+            self.0 = 0;
+        }
+        much
+    }
+}
+
+struct Raw {
+    file: BlockFile,
+    written: Written,
+}
+
+impl NewDisk for Raw {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.file.write_all_at(offset, bytes)?;
+        if self.written.is_much(bytes.len()) { self.file.sync() } else { Ok(()) }
+    }
+
+    fn bypass_cache(&mut self) {
+        self.file.bypass_cache();
+    }
+
+    fn sync(&mut self) -> Result<bool, DiskError> {
+        self.file.sync().map(|()| true)
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), DiskError> {
+        self.file.sync()
+    }
+}
+
+/// An image that `qemu-nbd` writes.
+struct Image {
+    path: PathBuf,
+    /// `None` once the disk is finished.
+    nbd: Option<Nbd>,
+    written: Written,
+    server: Server,
+}
+
+/// A `qemu-nbd` process that ends with this value.
+pub(crate) struct Server {
+    child: Child,
+    /// Folder of its socket, which is removed with this value.
+    folder: tempfile_folder::Folder,
+}
+
+impl Server {
+    /// Serves an image, and connects to it.
+    pub(crate) fn start(options: &[&str], image: &OsStr) -> io::Result<(Self, Nbd)> {
+        let folder = tempfile_folder::Folder::new()?;
+        let socket = folder.path().join(SOCKET);
+        let child = Command::new("qemu-nbd")
+            .args(options)
+            .arg(format!("--socket={}", socket.display()))
+            .arg(image)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::inherit())
+            .spawn()
+            .map_err(|e| missing("qemu-nbd", e))?;
+        let mut server = Self { child, folder };
+        let nbd = connect(&socket, &mut server.child)?;
+        Ok((server, nbd))
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.folder.path().join(SOCKET)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // Fails if the process has already ended normally.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Image {
+    fn create(path: &Path, format: &str, disk: &DiskManifest) -> io::Result<Self> {
+        if path.exists() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        let cluster = disk.block_size;
+        let usual = (512..=2 << 20).contains(&cluster) && cluster.is_power_of_two();
+        let mut make = Command::new("qemu-img");
+        make.args(["create", "-q", "-f", format]);
+        if usual && format == "qcow2" {
+            make.args(["-o", &format!("cluster_size={cluster}")]);
+        }
+        run(make.arg(path).arg(disk.size.to_string()))?;
+        let format = format!("--format={format}");
+        let options = [&format, "--cache=writeback", "--discard=unmap"];
+        let (server, nbd) = Server::start(&options, path.as_os_str())?;
+        if nbd.size() != disk.size {
+            return Err(io::Error::other(format!(
+                "qemu-img made {} bytes of {}",
+                nbd.size(),
+                disk.size
+            )));
+        }
+        let written = Written::default();
+        Ok(Self { path: path.to_owned(), nbd: Some(nbd), written, server })
+    }
+
+    fn close(&mut self) -> io::Result<()> {
+        let Some(mut nbd) = self.nbd.take() else { return Ok(()) };
+        nbd.flush()?;
+        nbd.disconnect()?;
+        // The server closes the image and ends after its only client has disconnected.
+        let until = Instant::now() + PATIENCE;
+        loop {
+            match self.server.child.try_wait()? {
+                Some(status) if status.success() => break,
+                Some(status) => {
+                    return Err(io::Error::other(format!("qemu-nbd failed ({status})")));
+                }
+                None if Instant::now() > until => return Err(io::ErrorKind::TimedOut.into()),
+                None => std::thread::sleep(Duration::from_millis(5)),
+            }
+        }
+        File::open(&self.path)?.sync_all()
+    }
+}
+
+impl NewDisk for Image {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let written = match &mut self.nbd {
+            Some(nbd) if self.written.is_much(bytes.len()) => {
+                nbd.write(offset, bytes).and_then(|()| nbd.flush())
+            }
+            Some(nbd) => nbd.write(offset, bytes),
+            None => Err(io::ErrorKind::NotConnected.into()),
+        };
+        written.map_err(|source| DiskError::Io { path: self.path.clone(), op: "write", source })
+    }
+
+    fn finish(mut self: Box<Self>) -> Result<(), DiskError> {
+        let closed = self.close();
+        closed.map_err(|source| DiskError::Io { path: self.path.clone(), op: "close", source })
+    }
+}
+
+fn connect(socket: &Path, child: &mut Child) -> io::Result<Nbd> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        match Nbd::connect(socket, "", None) {
+            Ok(nbd) => return Ok(nbd),
+            Err(e) if Instant::now() > until => return Err(e),
+            Err(_) => {}
+        }
+        if let Some(status) = child.try_wait()? {
+            return Err(io::Error::other(format!("qemu-nbd ended at once ({status})")));
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn run(command: &mut Command) -> io::Result<()> {
+    let out = command.stdin(Stdio::null()).output().map_err(|e| missing("qemu-img", e))?;
+    if out.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&out.stderr);
+    Err(io::Error::other(format!("qemu-img failed ({}): {}", out.status, said.trim())))
+}
+
+/// An error of starting a program, with the package to install if it is missing.
+pub(crate) fn missing(program: &str, e: io::Error) -> io::Error {
+    match e.kind() {
+        io::ErrorKind::NotFound => io::Error::new(
+            e.kind(),
+            format!("{program} is not installed: install the package qemu-utils"),
+        ),
+        _ => e,
+    }
+}
+
+/// A folder with a short path, for a socket.
+mod tempfile_folder {
+    use std::io;
+    use std::path::{Path, PathBuf};
+
+    pub(crate) struct Folder(PathBuf);
+
+    impl Folder {
+        pub(crate) fn new() -> io::Result<Self> {
+            use std::os::unix::fs::DirBuilderExt;
+            let name = format!("outrider-{}", uuid::Uuid::new_v4().simple());
+            let path = std::env::temp_dir().join(name);
+            std::fs::DirBuilder::new().mode(0o700).create(&path)?;
+            Ok(Self(path))
+        }
+
+        pub(crate) fn path(&self) -> &Path {
+            &self.0
+        }
+    }
+
+    impl Drop for Folder {
+        fn drop(&mut self) {
+            // The folder contains only a socket.
+            let _ = std::fs::remove_dir_all(&self.0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_holds_a_gib_and_no_more() {
+        let mut written = Written::default();
+        let flushes = (0..5 * 1024).filter(|_| written.is_much(1 << 20)).count();
+        assert_eq!(flushes, 5);
+    }
+}

@@ -1,0 +1,396 @@
+//! One running QEMU: its identity, its state and its disks.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use outrider_hypervisor::facts::Format;
+use outrider_hypervisor::history::{BlockJobs, ImageFile};
+use outrider_hypervisor::notes;
+use outrider_hypervisor::{DiskSeen, HeldBack, Power, ReplicaRole, VmImages, VmSeen};
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::ids::VmGuid;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use uuid::Uuid;
+
+use crate::error::QemuError;
+use crate::inventory::mounts;
+use crate::monitor::blocks::{self, Disk};
+use crate::monitor::qmp::{Qmp, QmpError, QmpEvent};
+use crate::names;
+
+const SAME_UUID: &str = "the VM was started with the UUID of another one";
+
+/// A QEMU process with an open monitor.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) qmp: Qmp,
+    pub(crate) vm: VmGuid,
+    /// The UUID that the VM was started with.
+    pub(crate) uuid: VmGuid,
+    pub(crate) name: String,
+    /// Held during changes of the block graph, so that there is only one at a time.
+    pub(crate) graph: tokio::sync::Mutex<()>,
+    /// Held while the VM is stopped for a short time, until it runs again.
+    pub(crate) still: Arc<tokio::sync::Mutex<()>>,
+    /// Whether an outgoing migration is in progress.
+    migrating: AtomicBool,
+    /// Whether a checkpoint of Outrider may be open.
+    has_checkpoint: AtomicBool,
+    /// Set if the VM has the UUID of another one. `vm` is then an id that only Outrider uses.
+    held_back: Option<HeldBack>,
+    /// As [`VmImages::process`].
+    process: String,
+    /// As [`VmImages::arrived`].
+    arrived: AtomicBool,
+    /// As [`VmImages::previous_missing`].
+    pub(crate) previous_missing: bool,
+    last: Mutex<Option<VmSeen>>,
+    /// The identities of its images, by node and file name.
+    pub(crate) identities: tokio::sync::Mutex<HashMap<(String, String), ImageFile>>,
+    jobs: Mutex<BlockJobs>,
+}
+
+impl Machine {
+    /// Connects to a monitor, identifies the VM, and enables migration events.
+    ///
+    /// # Errors
+    /// [`QemuError`].
+    pub(crate) async fn open(
+        socket: &Path,
+        tasks: &TaskSpawner,
+    ) -> Result<(Self, mpsc::Receiver<QmpEvent>), QemuError> {
+        let (machine, events) = Self::look_at(socket, tasks).await?;
+        machine.want_migration_events().await;
+        Ok((machine, events))
+    }
+
+    /// Like [`Self::open`], but changes nothing in QEMU.
+    ///
+    /// # Errors
+    /// [`QemuError`].
+    pub(crate) async fn look_at(
+        socket: &Path,
+        tasks: &TaskSpawner,
+    ) -> Result<(Self, mpsc::Receiver<QmpEvent>), QemuError> {
+        let (qmp, events) = Qmp::connect(socket, tasks).await?;
+        let uuid = qmp.execute("query-uuid", Value::Null).await?;
+        let vm =
+            uuid["UUID"].as_str().and_then(|u| Uuid::try_parse(u).ok()).filter(|u| !u.is_nil());
+        let Some(vm) = vm else {
+            return Err(QemuError::NoUuid { vm: stem(socket) });
+        };
+        let name = qmp.execute("query-name", Value::Null).await?;
+        let name = name["name"].as_str().filter(|n| !n.is_empty());
+        let name = name.map_or_else(|| stem(socket), str::to_owned);
+        let machine = Self {
+            process: qmp.peer().and_then(process_id).unwrap_or_default(),
+            qmp,
+            vm: VmGuid(vm),
+            uuid: VmGuid(vm),
+            name,
+            graph: tokio::sync::Mutex::new(()),
+            still: Arc::default(),
+            migrating: AtomicBool::new(false),
+            has_checkpoint: AtomicBool::new(false),
+            held_back: None,
+            arrived: AtomicBool::new(false),
+            previous_missing: false,
+            last: Mutex::new(None),
+            identities: tokio::sync::Mutex::default(),
+            jobs: Mutex::new(BlockJobs { connection: Uuid::new_v4(), ..BlockJobs::default() }),
+        };
+        Ok((machine, events))
+    }
+
+    /// Enables MIGRATION events, which are off by default. They cannot be enabled during a
+    /// migration; the agent then relies on RESUME and STOP.
+    async fn want_migration_events(&self) {
+        let wanted = json!({ "capabilities": [{ "capability": "events", "state": true }] });
+        if let Err(e) = self.qmp.execute("migrate-set-capabilities", wanted).await {
+            tracing::debug!(vm = self.name, error = %e, "no events of migrations");
+        }
+        self.ask_for_migration().await;
+    }
+
+    /// Queries QEMU for an outgoing migration, because events may have been missed.
+    pub(crate) async fn ask_for_migration(&self) {
+        let arriving = self.run_state().await.is_ok_and(|s| s == "inmigrate");
+        match self.qmp.execute("query-migrate", Value::Null).await {
+            Ok(now) => {
+                let status = now["status"].as_str().unwrap_or_default();
+                self.set_migrating(is_leaving(status) && !arriving);
+                self.arrived.fetch_or(arriving || status == "completed", Ordering::AcqRel);
+            }
+            Err(e) => {
+                tracing::debug!(vm = self.name, error = %e, "the state of migrations is unknown");
+            }
+        }
+    }
+
+    /// Shows the VM under an id of its own, and as one that cannot be backed up.
+    pub(crate) fn hold_back(&mut self, id: VmGuid, why: HeldBack) {
+        self.vm = id;
+        self.held_back = Some(why);
+    }
+
+    /// Whether the VM runs here, and not only its migration.
+    pub(crate) async fn is_here(&self) -> bool {
+        self.seen().await.is_ok_and(|seen| seen.realized)
+    }
+
+    /// The guest agent's socket, if it exists.
+    pub(crate) fn agent_socket(&self) -> Option<PathBuf> {
+        let socket = self.qmp.socket().with_extension("qga");
+        socket.exists().then_some(socket)
+    }
+
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.migrating.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_migrating(&self, migrating: bool) {
+        self.migrating.store(migrating, Ordering::Release);
+    }
+
+    pub(crate) fn has_checkpoint(&self) -> bool {
+        self.has_checkpoint.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_has_checkpoint(&self, has: bool) {
+        self.has_checkpoint.store(has, Ordering::Release);
+    }
+
+    /// The block jobs that have ended since the monitor was opened.
+    pub(crate) fn block_jobs(&self) -> BlockJobs {
+        *locked(&self.jobs)
+    }
+
+    /// Counts a block job of this type that has ended.
+    pub(crate) fn block_job_ended(&self, kind: &str) {
+        let mut jobs = locked(&self.jobs);
+        jobs.commits += u64::from(kind == "commit");
+        jobs.streams += u64::from(kind == "stream");
+    }
+
+    /// The run state, such as "running".
+    pub(crate) async fn run_state(&self) -> Result<String, QmpError> {
+        let status = self.qmp.execute("query-status", Value::Null).await?;
+        Ok(status["status"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// The current disks.
+    pub(crate) async fn disks(&self) -> Result<Vec<Disk>, QmpError> {
+        let devices = self.qmp.execute("query-block", Value::Null).await?;
+        let nodes = self.nodes().await?;
+        // Only filters of Outrider require the block graph, to find the images below them.
+        let ours = |d: &Value| {
+            d["inserted"]["node-name"].as_str().is_some_and(|n| names::parse_node(n).is_some())
+        };
+        let filtered = devices.as_array().is_some_and(|all| all.iter().any(ours));
+        let below = if filtered {
+            blocks::edges(
+                &self.qmp.execute("x-debug-query-block-graph", Value::Null).await?,
+                "file",
+            )
+        } else {
+            Vec::new()
+        };
+        let mut disks = blocks::disks(&devices, &nodes, &below);
+        if self.held_back.is_some() {
+            disks.iter_mut().for_each(|disk| disk.uncapturable = Some(SAME_UUID));
+        }
+        if self.qmp.version() < crate::IOTHREADS && self.has_iothreads().await? {
+            for disk in &mut disks {
+                disk.uncapturable.get_or_insert(crate::IN_IOTHREAD);
+            }
+        }
+        Ok(disks)
+    }
+
+    async fn has_iothreads(&self) -> Result<bool, QmpError> {
+        let all = self.qmp.execute("query-iothreads", Value::Null).await?;
+        Ok(all.as_array().is_some_and(|all| !all.is_empty()))
+    }
+
+    /// Whether a migration transfers dirty bitmaps that no image stores.
+    pub(crate) async fn bitmaps_travel(&self) -> Result<bool, QmpError> {
+        let all = self.qmp.execute("query-migrate-capabilities", Value::Null).await?;
+        let all = all.as_array().into_iter().flatten();
+        Ok(all.filter(|c| c["capability"] == "dirty-bitmaps").any(|c| c["state"] == true))
+    }
+
+    /// All named block nodes.
+    pub(crate) async fn nodes(&self) -> Result<Value, QmpError> {
+        self.qmp.execute("query-named-block-nodes", json!({ "flat": true })).await
+    }
+
+    /// The VM's facts for the coordinators.
+    pub(crate) async fn seen(&self) -> Result<VmSeen, QmpError> {
+        Ok(self.seen_with_loan().await?.0)
+    }
+
+    /// [`Self::seen`], and whether a disk still reads data from a recovery point.
+    pub(crate) async fn seen_with_loan(&self) -> Result<(VmSeen, bool), QmpError> {
+        let state = self.run_state().await?;
+        let disks = self.disks().await?;
+        let is_lent = disks.iter().any(|disk| disk.lent);
+        let images = self.images(&disks, &state).await?;
+        let version = self.qmp.version();
+        let too_old = version < crate::OLDEST;
+        // Until the VM is resumed here, it may still resume at the source.
+        let holds_disks = disks.iter().all(|d| d.active);
+        let volumes = mounts::volumes(disks.iter().map(|disk| disk.image.as_path()));
+        let disks = disks.into_iter().filter(Disk::is_guest_disk).map(|d| DiskSeen {
+            disk_id: Some(d.id(self.vm)),
+            size: d.size,
+            path: d.image.display().to_string(),
+            uncapturable: d.uncapturable.or(too_old.then_some(crate::TOO_OLD)),
+            slot: d.slot,
+            format: Format::Image,
+        });
+        let seen = VmSeen {
+            guid: self.vm,
+            name: self.name.clone(),
+            power: power(&state),
+            replica: ReplicaRole::None,
+            realized: is_realized(&state) && holds_disks,
+            clustered: false,
+            cluster_owner: None,
+            cluster_group: None,
+            generation: 0,
+            version: String::new(),
+            disks: disks.collect(),
+            volumes,
+            notes: self.notes(),
+            held_back: self.held_back.clone(),
+            images: Some(images),
+        };
+        Ok((seen, is_lent))
+    }
+
+    /// The identities of the disks' images. `state` is the run state.
+    async fn images(&self, disks: &[Disk], state: &str) -> Result<VmImages, QmpError> {
+        let mut images = VmImages {
+            process: self.process.clone(),
+            clone_of: (self.uuid != self.vm).then_some(self.uuid),
+            arrived: self.arrived.load(Ordering::Acquire),
+            leaving: self.is_migrating() || matches!(state, "finish-migrate" | "postmigrate"),
+            previous_missing: self.previous_missing,
+            ..VmImages::default()
+        };
+        let graph = self.block_graph().await?;
+        for disk in disks.iter().filter(|disk| disk.is_own()) {
+            for (depth, link) in graph.chain(disk).iter().enumerate() {
+                let list = if depth == 0 { &mut images.top } else { &mut images.backing };
+                list.push(self.identify(link).await);
+            }
+        }
+        Ok(images)
+    }
+
+    /// The text of `NAME.notes` beside the VM's socket. QEMU has no place for notes.
+    fn notes(&self) -> String {
+        let file = self.qmp.socket().with_extension("notes");
+        let bytes = std::fs::read(file).unwrap_or_default();
+        let text = outrider_process::text::decode(bytes.clone());
+        notes(&text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    /// Whether the notes differ from those last reported.
+    pub(crate) fn has_new_notes(&self) -> bool {
+        self.last().is_some_and(|last| last.notes != self.notes())
+    }
+
+    /// [`Self::seen`], if it differs from the last reported state.
+    pub(crate) async fn news(&self) -> Result<Option<VmSeen>, QmpError> {
+        let seen = self.seen().await?;
+        let mut last = locked(&self.last);
+        if last.as_ref() == Some(&seen) {
+            return Ok(None);
+        }
+        *last = Some(seen.clone());
+        Ok(Some(seen))
+    }
+
+    /// The last reported state.
+    pub(crate) fn last(&self) -> Option<VmSeen> {
+        locked(&self.last).clone()
+    }
+}
+
+/// A process id with the start time of the process, because ids are reused.
+fn process_id(pid: i32) -> Option<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The start time is field 22. Field 2, the name, may contain spaces and ends with `)`.
+    let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    Some(format!("{pid}@{started}"))
+}
+
+/// The paths of the images that a VM writes to.
+pub(crate) fn top_images(seen: &VmSeen) -> Vec<PathBuf> {
+    seen.images
+        .iter()
+        .flat_map(|images| &images.top)
+        .map(|image| PathBuf::from(&image.path))
+        .collect()
+}
+
+/// The name of a socket without its extension.
+pub(crate) fn stem(socket: &Path) -> String {
+    socket.file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default()
+}
+
+/// Whether an outgoing migration with this status is in progress.
+pub(crate) fn is_leaving(status: &str) -> bool {
+    matches!(
+        status,
+        "setup" | "active" | "pre-switchover" | "device" | "wait-unplug" | "postcopy-active"
+    )
+}
+
+/// Whether the VM is on this host: neither still arriving nor already gone.
+fn is_realized(run_state: &str) -> bool {
+    !matches!(run_state, "inmigrate" | "postmigrate")
+}
+
+fn power(run_state: &str) -> Power {
+    match run_state {
+        "running" => Power::Running,
+        "shutdown" => Power::Off,
+        "paused" | "prelaunch" | "debug" | "io-error" | "watchdog" | "guest-panicked"
+        | "internal-error" | "suspended" => Power::Paused,
+        _ => Power::Other,
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_vm_on_its_way_is_not_here_and_one_that_has_left_neither() {
+        for here in [
+            "running",
+            "paused",
+            "shutdown",
+            "prelaunch",
+            "finish-migrate",
+            "io-error",
+            "suspended",
+        ] {
+            assert!(is_realized(here), "{here}");
+        }
+        assert!(!is_realized("inmigrate") && !is_realized("postmigrate"));
+        assert_eq!(power("shutdown"), Power::Off);
+        assert!(
+            is_leaving("setup") && is_leaving("active") && !is_leaving("failed") && !is_leaving("")
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! The names of everything that Outrider creates in a QEMU. They distinguish it from other
+//! programs' objects, and let a restarted agent find it again. Pure.
+//!
+//! | object | name |
+//! | --- | --- |
+//! | dirty bitmap of a reference point | `outrider-FABRIC-CHECKPOINT` (FABRIC: first 8 digits of the fabric's id) |
+//! | copy of such a bitmap while it is read | `outrider-FABRIC-CHECKPOINT-changes` |
+//! | block nodes of a checkpoint | `outrider-a0-CHECKPOI...` (12 digits); `a`: exported, `c`: filter, `s`: scratch |
+//! | export of a frozen disk | `outrider-0-CHECKPOINT-NAME`; `_XX` replaces characters that QEMU does not allow |
+
+use std::path::{Path, PathBuf};
+
+use outrider_proto::ids::{CheckpointId, FabricId};
+use uuid::Uuid;
+
+const PREFIX: &str = "outrider-";
+const CHANGES: &str = "-changes";
+/// Keeps node names within QEMU's limit of 31 characters.
+const NODE_DIGITS: usize = 12;
+
+/// The role of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Node {
+    /// The exported node: the disk as it was.
+    Access,
+    /// The filter below the guest's device.
+    Filter,
+    /// The target of the filter's copies.
+    Scratch,
+}
+
+impl Node {
+    fn letter(self) -> char {
+        match self {
+            Self::Access => 'a',
+            Self::Filter => 'c',
+            Self::Scratch => 's',
+        }
+    }
+}
+
+/// The name of a node of a checkpoint.
+pub(crate) fn node(kind: Node, disk: usize, checkpoint: CheckpointId) -> String {
+    format!("{PREFIX}{}{disk}-{}", kind.letter(), digits(checkpoint))
+}
+
+/// The parts of a node's name, if it is one of Outrider's: role, disk, and the first digits of the
+/// checkpoint's id.
+pub(crate) fn parse_node(name: &str) -> Option<(Node, usize, &str)> {
+    let rest = name.strip_prefix(PREFIX)?;
+    let kind = match rest.chars().next()? {
+        'a' => Node::Access,
+        'c' => Node::Filter,
+        's' => Node::Scratch,
+        _ => return None,
+    };
+    let (disk, checkpoint) = rest[1..].split_once('-')?;
+    let hex = checkpoint.len() == NODE_DIGITS && checkpoint.bytes().all(|b| b.is_ascii_hexdigit());
+    hex.then_some((kind, disk.parse().ok()?, checkpoint))
+}
+
+/// The first digits of a checkpoint's id, as in node names.
+pub(crate) fn digits(checkpoint: CheckpointId) -> String {
+    checkpoint.0.simple().to_string()[..NODE_DIGITS].to_owned()
+}
+
+/// The id of the export of a frozen disk.
+pub(crate) fn export(disk: usize, checkpoint: CheckpointId, name: &str) -> String {
+    let mut id = format!("{PREFIX}{disk}-{}-", checkpoint.0.simple());
+    for byte in name.bytes() {
+        if byte.is_ascii_alphanumeric() {
+            id.push(char::from(byte));
+        } else {
+            id.push_str(&format!("_{byte:02x}"));
+        }
+    }
+    id
+}
+
+/// The parts of an export's id: disk, checkpoint, and the checkpoint's name.
+pub(crate) fn parse_export(id: &str) -> Option<(usize, CheckpointId, String)> {
+    let mut parts = id.strip_prefix(PREFIX)?.splitn(3, '-');
+    let disk = parts.next()?.parse().ok()?;
+    let checkpoint = parts.next().filter(|p| p.len() == 32)?;
+    let checkpoint = CheckpointId(Uuid::try_parse(checkpoint).ok()?);
+    let mut name = Vec::new();
+    let mut bytes = parts.next()?.bytes();
+    while let Some(byte) = bytes.next() {
+        if byte != b'_' {
+            name.push(byte);
+            continue;
+        }
+        let pair = [bytes.next()?, bytes.next()?];
+        name.push(u8::from_str_radix(std::str::from_utf8(&pair).ok()?, 16).ok()?);
+    }
+    Some((disk, checkpoint, String::from_utf8(name).ok()?))
+}
+
+/// The NBD name of a frozen disk.
+pub(crate) fn nbd_export(disk: usize, checkpoint: CheckpointId) -> String {
+    format!("{}-{disk}", checkpoint.0.simple())
+}
+
+/// The URI of an NBD export, in the format of other programs.
+pub(crate) fn uri(socket: &Path, export: &str) -> PathBuf {
+    PathBuf::from(format!("nbd+unix:///{export}?socket={}", socket.display()))
+}
+
+/// The names of one fabric's bitmaps.
+#[derive(Debug, Clone)]
+pub(crate) struct Bitmaps {
+    prefix: String,
+}
+
+/// A bitmap of Outrider.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ours {
+    /// Records changes since this checkpoint.
+    Since(CheckpointId),
+    /// A copy for reading.
+    Changes(CheckpointId),
+}
+
+impl Bitmaps {
+    pub(crate) fn of(fabric: FabricId) -> Self {
+        Self { prefix: format!("{PREFIX}{}-", &fabric.0.simple().to_string()[..8]) }
+    }
+
+    /// Name of the bitmap that records changes since a checkpoint.
+    pub(crate) fn since(&self, checkpoint: CheckpointId) -> String {
+        format!("{}{}", self.prefix, checkpoint.0.simple())
+    }
+
+    /// Name of its copy for reading.
+    pub(crate) fn changes(&self, checkpoint: CheckpointId) -> String {
+        format!("{}{CHANGES}", self.since(checkpoint))
+    }
+
+    /// Identifies a bitmap of this fabric; `None` for any other.
+    pub(crate) fn parse(&self, name: &str) -> Option<Ours> {
+        let rest = name.strip_prefix(&self.prefix)?;
+        let id = |digits: &str| {
+            let whole = digits.len() == 32;
+            whole.then(|| Uuid::try_parse(digits).ok().map(CheckpointId)).flatten()
+        };
+        match rest.strip_suffix(CHANGES) {
+            Some(digits) => id(digits).map(Ours::Changes),
+            None => id(rest).map(Ours::Since),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_say_again_what_they_were_made_of_and_fit_into_qemus_bounds() {
+        let id = CheckpointId::random();
+        for kind in [Node::Access, Node::Filter, Node::Scratch] {
+            let name = node(kind, 99, id);
+            assert!(name.len() <= 31, "{name}");
+            assert_eq!(parse_node(&name), Some((kind, 99, digits(id).as_str())));
+        }
+        let name = "Outrider 0195-a 3 7";
+        let export_id = export(12, id, name);
+        assert!(export_id.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)));
+        assert_eq!(parse_export(&export_id), Some((12, id, name.to_owned())));
+        let bitmaps = Bitmaps::of(FabricId::random());
+        assert_eq!(bitmaps.parse(&bitmaps.since(id)), Some(Ours::Since(id)));
+        assert_eq!(bitmaps.parse(&bitmaps.changes(id)), Some(Ours::Changes(id)));
+    }
+
+    #[test]
+    fn what_others_made_is_not_taken_for_ours() {
+        let bitmaps = Bitmaps::of(FabricId::random());
+        let other = Bitmaps::of(FabricId::random());
+        assert_eq!(bitmaps.parse(&other.since(CheckpointId::random())), None);
+        for name in ["libvirt-3-format", "outrider-x", "outrider-", "#block123", "outrider-a-b", ""]
+        {
+            assert_eq!(parse_node(name), None, "{name}");
+            assert_eq!(parse_export(name), None, "{name}");
+            assert_eq!(bitmaps.parse(name), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,387 @@
+//! VMs from recovery points: their definitions in the sockets folder, and their processes.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use outrider_hypervisor::facts::Format;
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{
+    Change, Defined, DiskAside, DiskSeen, HypervisorError, NewVm, Power, ReplicaRole, SetAside,
+    VmSeen,
+};
+use outrider_proto::ids::VmGuid;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use uuid::Uuid;
+
+use crate::Qemu;
+use crate::boot::console::{Console, consoles};
+use crate::checkpoint::Open;
+use crate::definition::isolation;
+use crate::definition::{self, DefinedDisk, Definition, FORMAT, Rewritten, Wanted};
+use crate::error::QemuError;
+use crate::inventory::machine::Machine;
+use crate::monitor::blocks::{self, Disk};
+use crate::restore::process;
+
+/// Timeout for a QEMU to appear after its start, and to end.
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+impl Qemu {
+    /// Writes the definition of a VM for its recovery point.
+    pub(crate) fn write_definition(
+        &self,
+        machine: &Machine,
+        open: &Open,
+    ) -> Result<PathBuf, QemuError> {
+        let definition = self.definition_of(machine, open);
+        self.write_down(machine.vm, &definition)
+    }
+
+    /// The definition of a running VM, with the disks of a checkpoint.
+    pub(crate) fn definition_of(&self, machine: &Machine, open: &Open) -> Definition {
+        self.running(machine, open.disks.iter().map(|of| &of.disk))
+    }
+
+    /// The definition of a running VM.
+    fn running<'a>(&self, machine: &Machine, disks: impl Iterator<Item = &'a Disk>) -> Definition {
+        let (argv, cwd) = process::started_with(machine.qmp.peer());
+        let disks = disks.map(|disk| DefinedDisk {
+            slot: disk.slot.clone(),
+            path: disk.image.to_string_lossy().into_owned(),
+            format: disk.format.clone(),
+            size: disk.size,
+        });
+        let qmp = machine.qmp.socket().to_owned();
+        Definition {
+            format: FORMAT.into(),
+            name: machine.name.clone(),
+            uuid: machine.vm.0,
+            argv,
+            cwd,
+            qga: qmp.with_extension("qga"),
+            qmp,
+            disks: disks.collect(),
+            aside: false,
+        }
+    }
+
+    fn write_down(&self, vm: VmGuid, definition: &Definition) -> Result<PathBuf, QemuError> {
+        let folder = self.scratch.join("definitions").join(vm.to_string());
+        let path = folder.join(definition::FILE);
+        std::fs::create_dir_all(&folder)
+            .and_then(|()| std::fs::write(&path, as_text(definition)))
+            .map_err(failed("write", &path))?;
+        Ok(path)
+    }
+
+    /// The definitions in the sockets folder.
+    fn definitions(&self) -> Vec<(PathBuf, Definition)> {
+        let files = std::fs::read_dir(self.fleet.folder()).into_iter().flatten().flatten();
+        let files = files.map(|f| f.path()).filter(|p| p.extension().is_some_and(|e| e == "json"));
+        files
+            .filter_map(|path| match std::fs::read(&path).map(|text| Definition::parse(&text)) {
+                Ok(Ok(definition)) => Some((path, definition)),
+                Ok(Err(reason)) => {
+                    tracing::warn!(file = %path.display(), reason, "a VM definition cannot be read");
+                    None
+                }
+                Err(_) => None,
+            })
+            .collect()
+    }
+
+    pub(crate) fn definition(&self, vm: VmGuid) -> Option<(PathBuf, Definition)> {
+        self.definitions().into_iter().find(|(_, d)| d.uuid == vm.0)
+    }
+
+    /// VMs that are defined on this host but not running. They do not count as being here, because
+    /// their process may be on another host.
+    pub(crate) fn defined_only(&self, running: &[VmSeen]) -> Vec<VmSeen> {
+        let all = self.definitions().into_iter().map(|(_, d)| d);
+        all.filter(|d| running.iter().all(|vm| vm.guid.0 != d.uuid))
+            .map(|d| VmSeen {
+                guid: VmGuid(d.uuid),
+                name: d.name,
+                power: Power::Off,
+                replica: ReplicaRole::None,
+                realized: false,
+                clustered: false,
+                cluster_owner: None,
+                cluster_group: None,
+                generation: 0,
+                version: String::new(),
+                volumes: Vec::new(),
+                notes: String::new(),
+                disks: d
+                    .disks
+                    .into_iter()
+                    .map(|disk| DiskSeen {
+                        disk_id: None,
+                        size: disk.size,
+                        slot: disk.slot,
+                        path: disk.path,
+                        format: Format::Image,
+                        uncapturable: Some(
+                            "the VM does not run: QEMU reads its disks only while it does",
+                        ),
+                    })
+                    .collect(),
+                held_back: None,
+                images: None,
+            })
+            .collect()
+    }
+
+    /// Plans a VM's definition on this host; creates nothing.
+    ///
+    /// # Errors
+    /// Every error that [`Self::define`] would return.
+    pub(crate) fn plan(&self, new: &NewVm) -> Result<Rewritten, QemuError> {
+        let unusable =
+            |reason: String| QemuError::Definition { path: new.definition.clone(), reason };
+        let text = std::fs::read(&new.definition).map_err(failed("read", &new.definition))?;
+        let original = Definition::parse(&text).map_err(unusable)?;
+        let planned = if original.aside {
+            Rewritten { definition: original, copies: Vec::new(), notes: Vec::new() }
+        } else {
+            let uuid = if new.keep_guid { original.uuid } else { Uuid::new_v4() };
+            let wanted = Wanted {
+                name: &new.name,
+                uuid,
+                sockets: self.fleet.folder(),
+                disks: &new.disks,
+                disconnect: new.networks.disconnect,
+                folder: &new.folder,
+                in_place: new.keep_guid && new.replaces == Some(VmGuid(original.uuid)),
+            };
+            let mut planned = original.rewritten(&wanted).map_err(unusable)?;
+            // A VM of the same name is the only one here that has these sockets and files.
+            let is_copy = !new.keep_guid
+                && new.name != original.name
+                && new.replaces != Some(VmGuid(original.uuid));
+            if is_copy {
+                let argv = &mut planned.definition.argv;
+                let notes = isolation::separate(argv, &original, &new.folder, Path::is_dir);
+                planned.notes.extend(notes.map_err(unusable)?);
+            }
+            planned
+        };
+        let made = &planned.definition;
+        // The VM that is to be replaced does not block its own successor.
+        let replaced = new.replaces.and_then(|old| self.fleet.find(old));
+        let is_replaced = replaced.is_some_and(|old| old.qmp.socket() == made.qmp);
+        if !is_replaced && std::os::unix::net::UnixStream::connect(&made.qmp).is_ok() {
+            return Err(QemuError::NameTaken { path: made.qmp.clone() });
+        }
+        let path = file_of(made);
+        let old = new.replaces.and_then(|old| self.definition(old));
+        if path.exists() && old.is_none_or(|(file, _)| file != path) {
+            return Err(QemuError::NameTaken { path });
+        }
+        for (from, _) in &planned.copies {
+            if let Err(e) = std::fs::File::open(from) {
+                return Err(unusable(format!(
+                    "the firmware's variables {} cannot be copied ({e}): copy that file to this host, or a fresh one of the \
+                     firmware's package",
+                    from.display()
+                )));
+            }
+        }
+        Ok(planned)
+    }
+
+    /// Creates a VM's definition from that of a recovery point.
+    pub(crate) fn define(&self, new: &NewVm) -> Result<Defined, QemuError> {
+        let Rewritten { definition, copies, notes } = self.plan(new)?;
+        for (from, to) in &copies {
+            std::fs::copy(from, to).map_err(failed("copy the firmware's variables to", to))?;
+        }
+        write_new(&definition)?;
+        let vm = VmGuid(definition.uuid);
+        if let Some(seen) = self.defined_only(&[]).into_iter().find(|seen| seen.guid == vm) {
+            self.fleet.tell(Change::Seen(Box::new(seen)));
+        }
+        Ok(Defined { vm, mended: notes })
+    }
+
+    /// Stops a VM that is to be replaced. Writes its definition first, so that it can be started
+    /// again.
+    pub(crate) async fn put_aside(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+    ) -> Result<SetAside, HypervisorError> {
+        let known = self.definition(vm).map(|(_, definition)| definition);
+        let Some(machine) = self.fleet.find(vm) else {
+            let known = known.ok_or(HypervisorError::NoSuchVm { vm })?;
+            let disks = known.disks.iter().map(|d| aside(vm, &d.slot, Path::new(&d.path)));
+            let (disks, name) = (disks.collect(), known.name.clone());
+            let kept = Definition { aside: true, ..known };
+            let config = vec![self.write_down(vm, &kept)?];
+            return Ok(SetAside { config, disks, name, ..SetAside::default() });
+        };
+        let found = machine.disks().await.map_err(QemuError::from)?;
+        let ran = machine.run_state().await.map_err(QemuError::from)? == "running";
+        let name = machine.name.clone();
+        let unusable = |reason| QemuError::NotReplaced { vm: name.clone(), reason };
+        let kept = self.running(&machine, found.iter()).set_aside().map_err(unusable)?;
+        let config = vec![self.write_down(vm, &kept)?];
+        if known.is_none() {
+            write_new(&kept)?;
+        }
+        // Check again, because reading took time.
+        lease.may_mutate()?;
+        if let Err(e) = self.power_off(vm).await {
+            // The VM still runs and had no definition before, so remove the new one.
+            if known.is_none() && self.fleet.find(vm).is_some() {
+                self.forget(vm)?;
+            }
+            return Err(e.into());
+        }
+        let disks = found.iter().map(|d| aside(vm, &d.slot, &d.image)).collect();
+        Ok(SetAside { config, disks, name, ran, ..SetAside::default() })
+    }
+
+    /// Starts a defined VM and waits until it runs.
+    pub(crate) async fn power_on(&self, vm: VmGuid) -> Result<(), QemuError> {
+        if self.fleet.find(vm).is_none() {
+            let Some((_, definition)) = self.definition(vm) else {
+                return Err(QemuError::NotRunning { vm });
+            };
+            let ended = process::start(&definition, self.fleet.tasks()).await?;
+            // The VM may end before the agent has connected to its monitor.
+            let started = || match self.fleet.find(vm) {
+                Some(_) => Some(true),
+                None => ended.load(Ordering::Acquire).then_some(false),
+            };
+            if !self.wait_for("see a started VM", started).await? {
+                let log = definition.qmp.with_extension("log");
+                let said = process::last_line(&log);
+                return Err(QemuError::EndedSoon { vm: definition.name, said, log });
+            }
+        }
+        let machine = self.fleet.find(vm).ok_or(QemuError::NotRunning { vm })?;
+        // The command line may contain -S, which starts the VM paused.
+        let state = machine.run_state().await?;
+        if matches!(state.as_str(), "prelaunch" | "paused") {
+            machine.qmp.execute("cont", Value::Null).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a VM's QEMU at once.
+    pub(crate) async fn power_off(&self, vm: VmGuid) -> Result<(), QemuError> {
+        let Some(machine) = self.fleet.find(vm) else { return Ok(()) };
+        match machine.qmp.execute("quit", Value::Null).await {
+            Ok(_) => {}
+            Err(e) if e.is_gone() => {}
+            Err(e) => return Err(e.into()),
+        }
+        self.wait_for("see a VM end", || self.fleet.find(vm).is_none().then_some(())).await
+    }
+
+    /// Kills the QEMU of a VM whose disks are about to be removed. While one of them waits for data, QEMU
+    /// does not end by itself.
+    pub(crate) async fn kill(&self, vm: VmGuid) -> Result<(), QemuError> {
+        let Some(machine) = self.fleet.find(vm) else { return Ok(()) };
+        let Some(process) = machine.qmp.peer().and_then(Pid::from_raw) else {
+            return self.power_off(vm).await;
+        };
+        match kill_process(process, Signal::KILL) {
+            Err(e) if e != Errno::SRCH => {
+                return Err(failed("kill the VM behind", machine.qmp.socket())(e.into()));
+            }
+            _ => {}
+        }
+        self.wait_for("see a VM end", || self.fleet.find(vm).is_none().then_some(())).await
+    }
+
+    /// Removes the definition of a VM that a restore created.
+    pub(crate) fn forget(&self, vm: VmGuid) -> Result<(), QemuError> {
+        match self.definition(vm) {
+            Some((path, _)) => std::fs::remove_file(&path).map_err(failed("remove", &path)),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes the files of a VM outside its folder, except for its definition: all that have its
+    /// name in the sockets folder, and the consoles that QEMU recorded under its name.
+    pub(crate) fn forget_files(&self, vm: VmGuid) -> Result<(), QemuError> {
+        let Some((path, definition)) = self.definition(vm) else { return Ok(()) };
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let name =
+            |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let beside = std::fs::read_dir(self.fleet.folder()).into_iter().flatten().flatten();
+        let beside = beside.map(|entry| entry.path());
+        let beside = beside.filter(|file| {
+            *file != path
+                && name(file).strip_prefix(&stem).is_some_and(|rest| rest.starts_with('.'))
+        });
+        let recorded = consoles(&definition.argv, &definition.cwd).into_iter();
+        let recorded = recorded.filter_map(|console| match console {
+            Console::File { path, .. } => Some(path).filter(|path| name(path).contains(&stem)),
+            Console::Ring { .. } => None,
+        });
+        for file in beside.chain(recorded) {
+            match std::fs::remove_file(&file) {
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(failed("remove", &file)(e));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for<T>(&self, doing: &str, look: impl Fn() -> Option<T>) -> Result<T, QemuError> {
+        let seen = async {
+            loop {
+                if let Some(seen) = look() {
+                    return seen;
+                }
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+        };
+        let late = |_| QemuError::TooLong { doing: doing.to_owned(), waited: PATIENCE };
+        tokio::time::timeout(PATIENCE, seen).await.map_err(late)
+    }
+}
+
+fn aside(vm: VmGuid, slot: &str, file: &Path) -> DiskAside {
+    DiskAside { slot: slot.to_owned(), file: file.to_owned(), id: Some(blocks::disk_id(vm, slot)) }
+}
+
+/// The file of a definition in the sockets folder.
+fn file_of(definition: &Definition) -> PathBuf {
+    definition.qmp.with_extension("json")
+}
+
+/// Writes a definition durably into the sockets folder, where [`Qemu::power_on`] finds it.
+fn write_new(definition: &Definition) -> Result<(), QemuError> {
+    let path = file_of(definition);
+    let mut options = std::fs::File::options();
+    let mut file = match options.write(true).create_new(true).open(&path) {
+        Ok(file) => file,
+        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
+            return Err(QemuError::NameTaken { path });
+        }
+        Err(e) => return Err(failed("make", &path)(e)),
+    };
+    std::io::Write::write_all(&mut file, &as_text(definition))
+        .and_then(|()| file.sync_all())
+        .map_err(failed("write", &path))
+}
+
+fn as_text(definition: &Definition) -> Vec<u8> {
+    // Serializing plain strings and numbers cannot fail.
+    serde_json::to_vec_pretty(definition).unwrap_or_default()
+}
+
+fn failed(doing: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> QemuError {
+    let path = path.to_owned();
+    move |e| QemuError::File { doing, path, reason: e.to_string() }
+}

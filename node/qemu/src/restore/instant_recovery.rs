@@ -1,0 +1,264 @@
+//! VMs that run from their recovery point. Their qcow2 images have an export of this agent as
+//! backing image ([`outrider_export::nbd::server`]), and QEMU copies the missing data into them while the VM
+//! runs.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use outrider_export::nbd::server::{self, Export, Server};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, Lending, LentDisk, Loan};
+use outrider_proto::ids::{JobId, VmGuid};
+use outrider_proto::manifest::DiskManifest;
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::Qemu;
+use crate::error::QemuError;
+use crate::image::writer::missing;
+use crate::inventory::machine::Machine;
+use crate::locked;
+use crate::monitor::blocks::Disk;
+use crate::monitor::qmp::QmpError;
+
+/// Begins the names of exports, by which disks are recognized that still need theirs.
+pub(crate) const EXPORT: &str = "outrider-lent-";
+/// Begins the ids of the jobs in QEMU that copy the data.
+const JOB: &str = "outrider-fill-";
+/// How long reads of a VM wait for an agent that restarts, in seconds.
+const RECONNECT: u32 = 3600;
+/// Longest path of a Unix socket, in bytes.
+pub(crate) const LONGEST_SOCKET: usize = 107;
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+#[async_trait]
+impl Lending for Qemu {
+    fn lent_extension(&self, _disk: &DiskManifest) -> &'static str {
+        "qcow2"
+    }
+
+    async fn lend(
+        &self,
+        lease: &Lease,
+        _folder: &Path,
+        disks: Vec<LentDisk>,
+    ) -> Result<Loan, HypervisorError> {
+        lease.may_mutate()?;
+        let job = lease.job();
+        // The images name this path, so it is the same in each attempt of the job.
+        let socket = self.fleet.folder().join(format!("{job}.nbd"));
+        let failed = |doing, path: &Path, reason: String| QemuError::File {
+            doing,
+            path: path.to_owned(),
+            reason,
+        };
+        if socket.as_os_str().len() > LONGEST_SOCKET {
+            let reason = format!(
+                "the path is longer than {LONGEST_SOCKET} bytes; choose a shorter [qemu] sockets"
+            );
+            return Err(failed("listen at", &socket, reason).into());
+        }
+        let name = |at: usize| format!("{EXPORT}{at}");
+        for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.create.is_some()) {
+            let size = outrider_disk::ReadDisk::info(&*disk.source).size;
+            let made = create(&disk.image, size, &socket, &name(at)).await;
+            made.map_err(|e| failed("create", &disk.image, e.to_string()))?;
+        }
+        let exports = disks.into_iter().enumerate().map(|(at, disk)| Export {
+            name: name(at),
+            disk: disk.source,
+            last: 0.into(),
+        });
+        // One that went on without coordinators ends before the next one takes its socket.
+        self.loans.end(job);
+        let server = server::serve(&socket, exports.collect());
+        let server = server.map_err(|e| failed("listen at", &socket, e.to_string()))?;
+        locked(&self.loans.0).insert(job, server);
+        Ok(Loan::new(Lent { loans: self.loans.clone(), lease: lease.clone(), job }))
+    }
+
+    async fn fill(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        images: &[PathBuf],
+        left: &(dyn Fn(u64) + Sync),
+    ) -> Result<(), HypervisorError> {
+        loop {
+            lease.may_mutate()?;
+            let Some(machine) = self.fleet.find(vm) else {
+                if self.definition(vm).is_none() {
+                    return Err(HypervisorError::NoSuchVm { vm });
+                }
+                if self.fill_at_rest(images).await? {
+                    return Ok(());
+                }
+                tokio::time::sleep(LOOK_AGAIN).await;
+                continue;
+            };
+            match fill_running(&machine, left).await {
+                Ok(true) => return Ok(()),
+                // The VM was turned off, or restarted.
+                Err(QemuError::Qmp(e)) if e.is_gone() => {}
+                Ok(false) => {}
+                Err(e) => return Err(e.into()),
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+}
+
+impl Qemu {
+    /// Completes the images of a VM that is off. Returns false if it was started meanwhile.
+    async fn fill_at_rest(&self, images: &[PathBuf]) -> Result<bool, QemuError> {
+        for image in images {
+            if !is_lent(image).await.unwrap_or(true) {
+                continue;
+            }
+            let mut rebase = Command::new("qemu-img");
+            // Written through: the image stops referring to the recovery point only after its own
+            // data is durable.
+            rebase.args(["rebase", "-q", "-f", "qcow2", "-t", "writethrough", "-b", ""]).arg(image);
+            match run(&mut rebase).await {
+                Ok(_) => {}
+                // A QEMU that has the image open holds its lock.
+                Err(e) if e.to_string().contains("lock") => return Ok(false),
+                Err(e) => {
+                    let (path, reason) = (image.clone(), e.to_string());
+                    return Err(QemuError::File { doing: "complete", path, reason });
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// The servers of lent disks, by job.
+#[derive(Clone, Default)]
+pub(crate) struct Loans(Arc<Mutex<HashMap<JobId, Server>>>);
+
+impl Loans {
+    pub(crate) fn end(&self, job: JobId) {
+        let ended = locked(&self.0).remove(&job);
+        drop(ended);
+    }
+}
+
+/// Ends the server of a job's disks, unless the job stopped because it lost its coordinators.
+struct Lent {
+    loans: Loans,
+    lease: Lease,
+    job: JobId,
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        if self.lease.check().is_ok() || self.lease.was_ended() {
+            self.loans.end(self.job);
+        } else {
+            tracing::warn!(job = %self.job, "a VM continues reading from its recovery point without coordinators");
+        }
+    }
+}
+
+/// Starts and finishes the jobs of a running VM; returns whether all its disks are complete.
+async fn fill_running(machine: &Machine, left: &(dyn Fn(u64) + Sync)) -> Result<bool, QemuError> {
+    let _one = machine.graph.lock().await;
+    let (disks, qmp) = (machine.disks().await?, &machine.qmp);
+    let lent: Vec<(usize, &Disk)> = disks.iter().enumerate().filter(|(_, d)| d.lent).collect();
+    if lent.is_empty() {
+        return Ok(true);
+    }
+    let jobs = qmp.execute("query-block-jobs", Value::Null).await?;
+    let job_of = |at: usize| {
+        let id = format!("{JOB}{at}");
+        (jobs.as_array().into_iter().flatten().find(|job| job["device"] == id.as_str()), id)
+    };
+    left(lent.iter().map(|(at, disk)| job_of(*at).0.map_or(disk.size, bytes_left)).sum());
+    for (at, disk) in lent {
+        let (job, id) = job_of(at);
+        let Some(job) = job else {
+            // The job waits before it removes the reference to the recovery point. It has to dismiss
+            // itself: QEMU 7.2 crashes when block nodes are listed before that.
+            let stream = json!({
+                "job-id": id, "device": disk.base, "on-error": "stop", "auto-finalize": false, "auto-dismiss": true,
+            });
+            qmp.execute("block-stream", stream).await?;
+            continue;
+        };
+        let reason = match job["io-status"].as_str().unwrap_or("ok") {
+            "ok" if job["status"] == "pending" => {
+                // QEMU keeps tables of the image in memory. If it was killed after the reference was
+                // removed and before they are written, the copied data would be lost.
+                flush(machine, disk).await?;
+                qmp.execute("job-finalize", json!({ "id": id })).await?;
+                continue;
+            }
+            "ok" => continue,
+            "nospace" => "its volume has no space left",
+            _ => "an input or output error",
+        };
+        qmp.execute("block-job-resume", json!({ "device": id })).await?;
+        return Err(QemuError::NotFilled { disk: disk.slot.clone(), reason: reason.to_owned() });
+    }
+    Ok(false)
+}
+
+/// What a job in QEMU still has to look at.
+fn bytes_left(job: &Value) -> u64 {
+    let number = |name: &str| job[name].as_u64().unwrap_or_default();
+    number("len").saturating_sub(number("offset"))
+}
+
+/// Makes everything durable that was written to an image.
+async fn flush(machine: &Machine, disk: &Disk) -> Result<(), QmpError> {
+    let line = format!("qemu-io \"{}\" \"flush\"", disk.base);
+    let said =
+        machine.qmp.execute("human-monitor-command", json!({ "command-line": line })).await?;
+    match said.as_str().map(str::trim) {
+        None | Some("") => Ok(()),
+        Some(said) => Err(QmpError::Refused {
+            command: line,
+            class: "GenericError".into(),
+            desc: said.to_owned(),
+        }),
+    }
+}
+
+/// Creates an image over an export.
+pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
+    let below = json!({
+        "driver": "raw",
+        "file": {
+            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT,
+        },
+    });
+    let mut make = Command::new("qemu-img");
+    // `-u`: the export is served only after the image exists.
+    make.args(["create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", &format!("json:{below}")]);
+    run(make.arg(image).arg(size.to_string())).await?;
+    tokio::fs::File::open(image).await?.sync_all().await
+}
+
+/// Whether an image still refers to a recovery point.
+async fn is_lent(image: &Path) -> io::Result<bool> {
+    let mut info = Command::new("qemu-img");
+    let said = run(info.args(["info", "-U", "-f", "qcow2", "--output=json"]).arg(image)).await?;
+    let info: Value = serde_json::from_slice(&said)?;
+    Ok(info["backing-filename"].as_str().is_some_and(|file| file.contains(EXPORT)))
+}
+
+async fn run(command: &mut Command) -> io::Result<Vec<u8>> {
+    let out = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
+    let out = out.map_err(|e| missing("qemu-img", e))?;
+    if out.status.success() {
+        return Ok(out.stdout);
+    }
+    let said = String::from_utf8_lossy(&out.stderr);
+    Err(io::Error::other(format!("qemu-img failed ({}): {}", out.status, said.trim())))
+}
