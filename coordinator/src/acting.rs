@@ -10,6 +10,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use outrider_process::identity::peer_of;
+use outrider_state::State;
+use outrider_state::access::audit::Act;
+use outrider_state::access::users::{PeopleChange, PeopleRefusal};
+use outrider_state::change::Change;
+use outrider_state::coordinators::recovery::RecoveryChange;
+use outrider_state::groups::change::GroupChange;
+use outrider_state::jobs::{NewJob, Work};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -17,13 +24,6 @@ use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::scope::Scope;
-use crate::state::State;
-use crate::state::audit::Act;
-use crate::state::change::Change;
-use crate::state::groups::change::GroupChange;
-use crate::state::jobs::{NewJob, Work};
-use crate::state::people::{PeopleChange, PeopleRefusal};
-use crate::state::recovery::RecoveryChange;
 
 tokio::task_local! {
     static ACTOR: Actor;
@@ -32,7 +32,7 @@ tokio::task_local! {
 /// The person or program that makes a call, and its address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Actor {
-    /// Name as in [`crate::state::audit::Entry::by`].
+    /// Name as in [`outrider_state::access::audit::Entry::by`].
     pub(crate) name: String,
     /// Address of the client. Empty if unknown.
     pub(crate) from: String,
@@ -236,8 +236,9 @@ fn certified(request: &Request<Body>) -> Option<Actor> {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::key;
+
     use super::*;
-    use crate::state::tests::key;
 
     #[tokio::test]
     async fn only_what_is_asked_for_gets_an_audit_entry() {

@@ -24,19 +24,19 @@ mod webhook;
 use std::sync::Arc;
 use std::time::Duration;
 
+use news::{Coverage, Message, Standing};
 use outrider_process::backoff::Backoff;
+use outrider_state::Change;
+use outrider_state::coordinators::notifications::Sent;
+use outrider_state::jobs::Jobs;
+pub(crate) use pace::Pace;
+pub(crate) use receiver::all as receivers;
+use receiver::{NotSent, Receiver};
 use tokio_util::sync::CancellationToken;
 
 use crate::alarms::{Alarm, Code};
 use crate::config::{AlertsConfig, ProxyConfig};
 use crate::leader::Leader;
-use crate::state::Change;
-use crate::state::alerts::Sent;
-use crate::state::jobs::Jobs;
-use news::{Coverage, Message, Standing};
-pub(crate) use pace::Pace;
-pub(crate) use receiver::all as receivers;
-use receiver::{NotSent, Receiver};
 
 /// Interval between two checks of the alarms.
 const LOOK: Duration = Duration::from_secs(2);

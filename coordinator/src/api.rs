@@ -9,18 +9,16 @@ pub(crate) mod enrolment;
 pub(crate) mod guard;
 mod members;
 pub(crate) mod operator;
-pub(crate) mod peer;
 pub(crate) mod people;
 pub(crate) mod storage;
 pub(crate) mod wire;
 
-use outrider_proto::error_code;
-use outrider_proto::status;
+use outrider_proto::{error_code, status};
+use outrider_raft::ProposeError;
+use outrider_state::Refusal;
 use tonic::Status;
 
 use crate::leader::{AttachError, Leader};
-use crate::raft::ProposeError;
-use crate::state::Refusal;
 
 /// Largest request, bytes. The commit of a long job carries the receipts of all its windows.
 const MAX_MESSAGE: usize = 64 << 20;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{GroupId, VmKey};
-
-use crate::state::State;
-use crate::state::groups::roster::Roster;
-use crate::state::jobs::{Stage, Work};
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::jobs::{Stage, Work};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days to judge by.
@@ -62,11 +61,12 @@ pub(crate) fn added_per_day(state: &State, now_ms: u64) -> BTreeMap<Option<Group
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
+    use outrider_state::facts::Stats;
+    use outrider_state::jobs::Report;
+    use outrider_state::testing::World;
+
     use super::*;
-    use crate::state::Change;
-    use crate::state::facts::Stats;
-    use crate::state::jobs::Report;
-    use crate::state::tests::World;
 
     fn back_up(w: &mut World, vm: &VmKey, sent_bytes: u64) {
         let (job, epoch) = w.leased(vm, "hv1");

@@ -20,6 +20,7 @@ mod proxy;
 
 pub use alerts::{AlertsConfig, Encryption, Form, MailConfig, OAuthConfig, WebhookConfig};
 pub use console::{ConsoleConfig, OpenIdConfig, PORT as CONSOLE_PORT};
+pub use outrider_raft::space::SpaceConfig;
 pub use proxy::ProxyConfig;
 
 /// The contents of `coordinator.toml`.
@@ -173,22 +174,6 @@ impl Default for RaftConfig {
             election_min: Duration::from_millis(600),
             election_max: Duration::from_millis(1200),
         }
-    }
-}
-
-/// `[space]`: the file system of `data_dir`.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SpaceConfig {
-    /// Space held in reserve, so that the coordinator can still write when the disk is full.
-    pub reserve: ByteSize,
-    /// An alarm is raised when less space than this is free.
-    pub alarm_below: ByteSize,
-}
-
-impl Default for SpaceConfig {
-    fn default() -> Self {
-        Self { reserve: ByteSize::mib(16), alarm_below: ByteSize::gib(1) }
     }
 }
 

@@ -47,22 +47,21 @@ mod vms;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub use certificate::CertificateError;
+pub(crate) use certificate::Shown;
+pub(crate) use listener::bind;
 use outrider_process::identity::{Identity, IdentityError};
 use outrider_process::ports::Ready;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_process::tasks::{TaskGroup, TaskSpawner};
+use outrider_state::State;
+pub(crate) use pass::PassingService;
+pub(crate) use site::Site;
 use tokio::net::TcpListener;
 
 use crate::api::operator::OperatorService;
 use crate::config::{AlertsConfig, OpenIdConfig, ProxyConfig};
 use crate::leader::Leader;
-use crate::state::State;
-
-pub use certificate::CertificateError;
-pub(crate) use certificate::Shown;
-pub(crate) use listener::bind;
-pub(crate) use pass::PassingService;
-pub(crate) use site::Site;
 
 /// Serves the console until the group stops, and adds its address to the announced ones.
 ///

@@ -15,16 +15,15 @@ use std::time::Duration;
 
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::state_copy::CopyName;
+use outrider_state::access::keys::Keys;
 use outrider_storage_client::transport::ChunkTransport;
 use tokio::sync::{Notify, watch};
+pub(crate) use writer::Copier;
 
 use crate::alarms::{Alarm, Code};
 use crate::leader::Leader;
 use crate::leader::admission::Objection;
 use crate::recovery::seal::{CopySealer, keys_digest};
-use crate::state::domains::Keys;
-
-pub(crate) use writer::Copier;
 
 /// Regular backups take at most this fraction of the time (one in `SHARE`).
 const SHARE: u32 = 20;

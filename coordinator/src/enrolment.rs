@@ -13,10 +13,9 @@ use outrider_process::identity::enrolment::{
 use outrider_process::identity::{Identity, IdentityError, Life, PeerName, Role, keep_certificate};
 use outrider_process::renewal::RenewalError;
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_state::State;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-
-use crate::state::State;
 
 /// What a coordinator needs to sign certificates.
 #[derive(Debug)]

@@ -103,6 +103,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_owner_of_a_data_folder_is_read_as_it_was_stored() {
+        outrider_state::golden::check::<Owner>("folder-owner");
+    }
+
+    #[test]
     fn a_folder_stays_its_members() {
         let dir = tempfile::tempdir().expect("a folder");
         let owner = |id, name: &str| Owner { fabric: "f".to_owned(), id, name: name.to_owned() };

@@ -11,17 +11,14 @@ mod clones;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use outrider_proto::ids::{VmGuid, VmKey, VmRole};
-
-use crate::raft::levels;
-use crate::state::images::Images;
-use crate::state::vms::{Sighting, Traits, Vm, is_placed, is_primary};
-use crate::state::{Change, State};
-
 use absence::Absence;
 pub(crate) use absence::{MOST_SOUGHT, Searched};
 use clones::Clones;
 pub(crate) use clones::Hints;
+use outrider_proto::ids::{VmGuid, VmKey, VmRole};
+use outrider_state::inventory::images::Images;
+use outrider_state::inventory::vms::{Sighting, Traits, Vm, is_placed, is_primary};
+use outrider_state::{Change, State, levels};
 
 /// A VM instance as one agent reports it.
 #[derive(Debug, Clone, PartialEq)]

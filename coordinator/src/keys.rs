@@ -10,9 +10,8 @@ use outrider_proto::ids::{DomainId, FabricId, KeyEpoch};
 use outrider_proto::receipt::FoldedReceipt;
 use outrider_proto::seal::{DomainKeys, Key32};
 use outrider_proto::ticket::Ticket;
+use outrider_state::access::keys::{Domain, Keys};
 use ring::signature::{Ed25519KeyPair, KeyPair};
-
-use crate::state::domains::{Domain, Keys};
 
 /// Default chunk size, bytes. The knee of the measured curve (design 4.5).
 const CHUNK_SIZE: u32 = 256 << 10;
@@ -225,6 +224,17 @@ fn data_aad(fabric: FabricId, domain: DomainId, epoch: KeyEpoch) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_domain_opens_once_the_state_has_its_keys() {
+        let (fabric, kek) = (FabricId::random(), KeyEncryptionKey::generate());
+        let mut keys = create(fabric, &kek).expect("made");
+        let ring = KeyRing::open(&keys, fabric, &kek).expect("opens");
+        let (id, domain) = ring.new_domain();
+        assert!(ring.domain(Some(&keys), Some(id)).is_err());
+        keys.domains.insert(id, domain);
+        assert!(ring.domain(Some(&keys), Some(id)).is_ok());
+    }
 
     #[test]
     fn keys_open_with_their_own_kek_and_fabric_only() {

@@ -9,10 +9,10 @@ pub(crate) mod guard;
 mod placement;
 pub(crate) mod steps;
 
-use crate::config::StorageConfig;
-use crate::state::layout::{NewLayout, Slots, Storage};
+use outrider_state::storage::{NewLayout, Slots, Storage};
 
 use self::placement::{Site, place};
+use crate::config::StorageConfig;
 
 /// The first layout, if it is due.
 pub(crate) fn plan(storage: &Storage, wanted: &StorageConfig) -> Option<NewLayout> {
@@ -42,9 +42,9 @@ pub(crate) fn plan(storage: &Storage, wanted: &StorageConfig) -> Option<NewLayou
 mod tests {
     use outrider_proto::ids::{LayoutEpoch, NodeIncarnation};
     use outrider_proto::layout::StorageNode;
+    use outrider_state::{Change, Command, Outcome, State};
 
     use super::*;
-    use crate::state::{Change, Command, Outcome, State};
 
     fn node(name: &str, incarnation: u64) -> StorageNode {
         StorageNode {

@@ -34,14 +34,28 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use batches::Batches;
+pub(crate) use clocks::{Offset, taken_ms};
 use outrider_process::identity::Life;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::ids::{DutyId, FabricId, GroupId, JobId, PointId, VmKey};
 use outrider_proto::layout::Layout;
+use outrider_raft::{Member, ProposeError, assert_not_reading};
+use outrider_state::access::enrolment::Authority;
+use outrider_state::facts::BackupKind;
+use outrider_state::groups::calendar::Schedule;
+use outrider_state::jobs::{NewJob, Work};
+use outrider_state::{Change, Outcome, Refusal, State, levels};
 use outrider_storage_client::transport::ChunkTransport;
+pub(crate) use proofs::{Test, test_job};
+pub(crate) use push::wire_layout;
+pub(crate) use rivals::refusal;
+pub(crate) use sessions::{AgentSession, AttachError};
+pub(crate) use tickets::operator_ticket;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::progress::{Outlook, Progress};
 use crate::acting::{describe, out_of_scope, with_audit_entry};
 use crate::alarms::Board;
 use crate::config::{LeaseConfig, RetentionConfig, StorageConfig};
@@ -51,22 +65,7 @@ use crate::keys::KeyRing;
 use crate::lease::Holds;
 use crate::leftovers::{Bounds, Watch};
 use crate::metrics::{Metrics, gauge};
-use crate::raft::{Member, ProposeError, assert_not_reading, levels};
-use crate::schedule::calendar::Schedule;
 use crate::schedule::{Decision, Limits, Live, Planner};
-use crate::state::enrolment::Authority;
-use crate::state::facts::BackupKind;
-use crate::state::jobs::{NewJob, Work};
-use crate::state::{Change, Outcome, Refusal, State};
-
-pub(crate) use self::progress::{Outlook, Progress};
-use batches::Batches;
-pub(crate) use clocks::{Offset, taken_ms};
-pub(crate) use proofs::{Test, test_job};
-pub(crate) use push::wire_layout;
-pub(crate) use rivals::refusal;
-pub(crate) use sessions::{AgentSession, AttachError};
-pub(crate) use tickets::operator_ticket;
 
 /// Events of agents that wait for a decision. When the queue is full, the agents' streams are not
 /// read.

@@ -8,11 +8,9 @@ mod watch;
 
 use std::collections::BTreeSet;
 
-use outrider_proto::ids::VmKey;
-
-use crate::state::State;
-
 pub(crate) use message::from_message;
+use outrider_proto::ids::VmKey;
+use outrider_state::State;
 pub(crate) use watch::{Bounds, Watch};
 
 /// What a host reports about one VM.
@@ -93,11 +91,11 @@ pub(crate) struct KnownDuty {
 impl Known {
     /// Reads what the state records about a VM.
     pub(crate) fn of(state: &State, vm: &VmKey) -> Self {
-        let duty = |duty: &crate::state::duties::Duty| KnownDuty {
+        let duty = |duty: &outrider_state::jobs::cleanup::Duty| KnownDuty {
             checkpoint: duty.checkpoint.clone(),
             checkpoint_name: duty.checkpoint_name.clone(),
             reference_point: duty.reference_point.clone(),
-            unnamed: duty.state == crate::state::duties::DutyState::Recorded,
+            unnamed: duty.state == outrider_state::jobs::cleanup::DutyState::Recorded,
             converting: duty.converting.is_some() && duty.reference_point.is_empty(),
         };
         Self {

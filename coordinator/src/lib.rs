@@ -2,15 +2,11 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `state` | what all members agree on; pure, refuses instead of panicking |
 //! | `follow` | decides where each VM runs, from what agents report; pure |
 //! | `schedule` | decides what to start now; pure |
-//! | `retention` | decides which recovery points are kept, and why; pure |
 //! | `receipts`, `commit` | commit a recovery point only when all of it is durable |
 //! | `lease` | limits how long a holder may act, by the leader's clock |
 //! | `leader` | what only the leader knows and does |
-//! | `raft` | the log on disk, the network, proofs of leadership |
-//! | `space` | a disk reserve in the data folder, and an alarm before its file system is full |
 //! | `keys` | keys are replicated wrapped, and open in memory only |
 //! | `enrolment` | signs certificates of machines that join or renew; its authority can sign nothing else |
 //! | `folder` | ties a data folder to its member |
@@ -46,8 +42,6 @@ pub mod doctor;
 mod enrolment;
 mod folder;
 mod follow;
-#[cfg(test)]
-mod golden;
 pub mod guest_files;
 mod keys;
 mod layout;
@@ -58,26 +52,22 @@ mod listeners;
 mod metrics;
 mod outgoing;
 mod passwords;
-mod raft;
 mod receipts;
 pub mod recovery;
 mod replica_count;
-mod retention;
 mod run;
 mod schedule;
 mod scope;
 pub mod sizing;
-mod space;
-mod state;
 
 pub use api::operator::point_index::{Ambiguous, PointIndex, latest_point};
 pub use config::Config;
 pub use console::CertificateError;
 pub use folder::{FolderError, Owner};
 pub use keys::KeysError;
-pub use raft::{Damage, StartError, StoreError};
+pub use outrider_raft::space::SpaceError;
+pub use outrider_raft::{Damage, StartError, StoreError};
 pub use run::{CoordinatorError, run};
-pub use space::SpaceError;
 
 /// Maximum number of VMs and points that one request to restore may name, as the rows of a map do.
 pub const MAX_RESTORES: usize = 5_000;

@@ -15,6 +15,10 @@ use outrider_process::ports::{self, BindError, Ready};
 use outrider_process::renewal::keep_fresh_by;
 use outrider_process::secret::kek::{KekError, KeyEncryptionKey, load_kek};
 use outrider_process::tasks::{TaskGroup, TaskSpawner};
+use outrider_raft::space::{Space, SpaceError};
+use outrider_raft::{Member, RaftService, RaftTimes, Setup, StartError, Store, StoreError, settle};
+use outrider_state::Change;
+use outrider_state::access::enrolment::Authority;
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{ClientRole, Limits as ClientLimits, TransportError};
@@ -41,13 +45,9 @@ use crate::keys::{self, KeyRing, KeysError};
 use crate::leader::{Leader, Settings};
 use crate::listeners;
 use crate::metrics::Metrics;
-use crate::raft::{Member, RaftService, RaftTimes, Setup, StartError, Store, StoreError, settle};
 use crate::recovery::Returning;
 use crate::recovery::seal::CopySealer;
 use crate::schedule::Limits;
-use crate::space::{Space, SpaceError};
-use crate::state::Change;
-use crate::state::enrolment::Authority;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.

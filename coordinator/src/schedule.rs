@@ -1,7 +1,6 @@
 //! Decides what to start now. It depends on the state, the attached agents and the time, and does
 //! no I/O.
 
-pub(crate) mod calendar;
 pub(crate) mod churn;
 pub(crate) mod crash_check;
 mod futile;
@@ -17,15 +16,14 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
-
-use crate::state::State;
-use crate::state::facts::BackupKind;
-use crate::state::jobs::{Job, Stage, Work};
-use crate::state::vms::Vm;
 use futile::Futile;
 use hours::{Closed, Gates};
 use load::Load;
+use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Stage, Work};
 use queue::{Passed, Queue};
 use runs::Runs;
 

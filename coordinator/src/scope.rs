@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{GroupId, PointId, VmKey};
-
-use crate::state::groups::change::{Edit, GroupChange};
-use crate::state::jobs::Work;
-use crate::state::keeping::KeepingChange;
-use crate::state::{Change, State};
+use outrider_state::groups::change::{Edit, GroupChange};
+use outrider_state::jobs::Work;
+use outrider_state::retention::KeepingChange;
+use outrider_state::{Change, State};
 
 /// The groups to which a caller is confined. Empty: there is no limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,13 +85,39 @@ impl Scope {
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::JobId;
+    use outrider_state::facts::BackupKind;
+    use outrider_state::groups::change::Pause;
+    use outrider_state::jobs::NewJob;
+    use outrider_state::levels;
+    use outrider_state::testing::{World, backed_up};
 
     use super::*;
-    use crate::state::facts::BackupKind;
-    use crate::state::groups::change::Pause;
-    use crate::state::jobs::NewJob;
-    use crate::state::proofs::tests::backed_up;
-    use crate::state::tests::World;
+    use crate::schedule::protection::Overview;
+
+    #[test]
+    fn an_excerpt_judges_its_vms_like_the_whole_and_has_no_trace_of_others() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::LEVEL });
+        let ((own, _), (other, _)) = (backed_up(&mut w, 1, "hv1"), backed_up(&mut w, 2, "hv1"));
+        let mine = w.group_with("mine", &own);
+        w.group_with("theirs", &other);
+        for vm in [&own, &other] {
+            w.place(vm, "hv2");
+            let (failed, epoch) = w.leased(vm, "hv2");
+            w.finish(failed, epoch, true, None);
+            let (running, epoch) = w.leased(vm, "hv2");
+            w.duty(running, epoch, "checkpoint");
+        }
+        let excerpt = w.state.excerpt(&[mine].into());
+        let judged = |state| Overview::of(state, w.now).vms.remove(&own);
+        assert_eq!(judged(&excerpt), judged(&w.state));
+        let jobs = (excerpt.jobs.iter().count(), excerpt.jobs.unfinished().count());
+        assert_eq!((jobs, excerpt.points.len(), excerpt.moves.latest().count()), ((3, 1), 1, 1));
+        let text = serde_json::to_string(&excerpt).expect("JSON");
+        for trace in ["vm2", "theirs", &other.guid.to_string()] {
+            assert!(!text.contains(trace), "{trace}: {text}");
+        }
+    }
 
     #[test]
     fn changes_reach_the_vms_of_the_groups_and_nothing_else() {

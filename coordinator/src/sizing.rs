@@ -6,21 +6,20 @@
 use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
-
 use outrider_proto::ids::{
     ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
+use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
+use outrider_state::groups::{NewGroup, Policy};
+use outrider_state::inventory::vms::{Traits, Vm};
+use outrider_state::points::Point;
+use outrider_state::retention::policy::{Candidate, Rule, Verdict, judge};
+use outrider_state::{Change, Command, State};
 
 use crate::config::RetentionConfig;
 use crate::leader::backup;
 use crate::leader::collecting::interval;
-use crate::retention::{Candidate, Rule, Verdict, judge};
 use crate::schedule::{Decision, Limits, Live, Planner};
-use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
-use crate::state::groups::{NewGroup, Policy};
-use crate::state::points::Point;
-use crate::state::vms::{Traits, Vm};
-use crate::state::{Change, Command, State};
 
 const DAY_MS: u64 = 86_400_000;
 

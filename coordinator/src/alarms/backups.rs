@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::GroupId;
+use outrider_state::State;
 
 use super::{Alarm, Code};
 use crate::schedule::protection::{Condition, Overview};
-use crate::state::State;
 
 /// If more VMs than this have an alarm of one code, there is one alarm per group instead.
 const APART: usize = 50;

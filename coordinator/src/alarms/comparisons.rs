@@ -1,9 +1,9 @@
 //! Alarms about changes that change tracking missed. Pure.
 
 use outrider_process::shell::quote;
+use outrider_state::State;
 
 use super::{Alarm, Code};
-use crate::state::State;
 
 pub(crate) fn seen(state: &State) -> Vec<Alarm> {
     let alarms = state.comparisons.findings.iter().filter_map(|(key, finding)| {
@@ -24,4 +24,26 @@ pub(crate) fn seen(state: &State) -> Vec<Alarm> {
         Some(Alarm::new(Code::TrackingMismatch, format!("vm/{key}"), what, next))
     });
     alarms.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::testing::{World, back_up_compared};
+
+    use super::*;
+
+    #[test]
+    fn the_alarm_lasts_until_everything_was_compared_again_and_the_marks_stay() {
+        let mut w = World::new();
+        let vm = w.vm(1, "hv1");
+        let full = back_up_compared(&mut w, &vm, None, (10, 10), None);
+        let wrong = back_up_compared(&mut w, &vm, Some(full), (20, 10), None);
+        let found = back_up_compared(&mut w, &vm, None, (30, 30), Some(10));
+        let next = back_up_compared(&mut w, &vm, Some(found), (40, 30), None);
+        let alarms = seen(&w.state);
+        assert!(alarms.len() == 1 && alarms[0].what.contains("1 earlier"), "{alarms:?}");
+        back_up_compared(&mut w, &vm, Some(next), (50, 40), None);
+        assert_eq!(seen(&w.state), []);
+        assert_eq!(w.state.comparisons.marked.keys().collect::<Vec<_>>(), [&wrong]);
+    }
 }

@@ -1,7 +1,8 @@
 //! Alarms about damaged recovery points. Pure.
 
+use outrider_state::State;
+
 use super::{Alarm, Code};
-use crate::state::State;
 
 /// If more VMs than this are affected, there is a single alarm.
 const APART: usize = 50;

@@ -1,10 +1,10 @@
 //! Alarms about the other coordinators, from this member's view of them. Pure.
 
 use outrider_process::config::ByteSize;
+use outrider_raft::peers::PeerView;
 
 use super::{Alarm, Code};
 use crate::leader::Offset;
-use crate::raft::peers::PeerView;
 
 /// Number of log entries that a member may lag behind. More than there are between two snapshots of
 /// a small state.
@@ -119,8 +119,9 @@ pub(crate) fn seen(
 mod tests {
     use std::time::Duration;
 
+    use outrider_raft::peers::Facts;
+
     use super::*;
-    use crate::raft::peers::Facts;
 
     fn view(id: u64) -> PeerView {
         let facts = Facts {

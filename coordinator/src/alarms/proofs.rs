@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::GroupId;
+use outrider_state::State;
+use outrider_state::points::test_restores::ProofResult;
 
 use super::{Alarm, Code};
 use crate::schedule::proofs::{self, Wanted};
 use crate::schedule::protection::Overview;
 use crate::schedule::timing::span;
-use crate::state::State;
-use crate::state::proofs::ProofResult;
 
 /// If more VMs than this are affected, there is one alarm per group.
 const APART: usize = 50;
@@ -59,13 +59,13 @@ fn alarm(wanted: &Wanted<'_>, now_ms: u64) -> Option<Alarm> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::jobs::Report;
+    use outrider_state::points::test_restores::ProofRule;
+    use outrider_state::testing::{World, attempt, backed_up, test_restore};
+
     use super::*;
-    use crate::state::Change;
-    use crate::state::groups::{NewGroup, Policy};
-    use crate::state::jobs::Report;
-    use crate::state::proofs::ProofRule;
-    use crate::state::proofs::tests::{attempt, backed_up, test_restore};
-    use crate::state::tests::World;
 
     #[test]
     fn a_failed_proof_and_one_twice_as_old_as_wanted_are_alarms() {

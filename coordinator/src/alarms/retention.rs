@@ -1,35 +1,20 @@
 //! Alarms about recovery points that keep the retention policy of a former group. Pure.
 
-use std::collections::BTreeMap;
-
 use outrider_process::shell::quote;
 use outrider_proto::ids::GroupId;
+use outrider_state::State;
 
 use super::{Alarm, Code};
-use crate::retention::Why;
-use crate::state::State;
 
 /// Number of VMs that an alarm names.
 const MAX_NAMED: usize = 5;
 
 /// One alarm for each group whose policy would expire points that its VMs brought along.
 pub(crate) fn seen(state: &State, now_ms: u64) -> Vec<Alarm> {
-    let mut groups: BTreeMap<GroupId, (usize, Vec<String>)> = BTreeMap::new();
-    for (vm, policy) in state.limited_vms() {
-        let Some(group) = policy.group.filter(|id| state.has_foreign_points(vm, *id)) else {
-            continue;
-        };
-        let verdicts = state.verdicts(vm, &policy, false, now_ms);
-        let spared = verdicts.iter().filter(|(_, v)| v.is_only(&Why::FormerPolicy)).count();
-        if spared > 0 {
-            let (points, names) = groups.entry(group).or_default();
-            *points += spared;
-            names.extend(state.vms.get(vm).map(|vm| format!("{:?}", vm.name)));
-        }
-    }
     let alarm = |(id, (points, mut names)): (GroupId, (usize, Vec<String>))| {
         let group = &state.groups.get(&id)?.name;
         names.sort();
+        let mut names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
         let others = names.len().saturating_sub(MAX_NAMED);
         names.truncate(MAX_NAMED);
         names.extend((others > 0).then(|| format!("{others} more")));
@@ -44,5 +29,5 @@ pub(crate) fn seen(state: &State, now_ms: u64) -> Vec<Alarm> {
         );
         Some(Alarm::new(Code::RetentionUnconfirmed, format!("group/{group}"), what, next))
     };
-    groups.into_iter().filter_map(alarm).collect()
+    state.points_under_former_policy(now_ms).into_iter().filter_map(alarm).collect()
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use outrider_process::config::ByteSize;
 use outrider_process::shell::quote;
 use outrider_proto::rpc::StorageStatus;
+use outrider_state::State;
 
 use super::{Alarm, Code};
 use crate::schedule::Live;
 use crate::schedule::protection::flaws::storage_outage;
-use crate::state::State;
 
 /// A storage node that will be full within this many days is an alarm.
 const SOON: u32 = 7;
@@ -99,7 +99,12 @@ pub(crate) fn seen(
             "look for a stuck merge there",
         ));
     }
-    alarms.extend(state.left_by_deleted().into_iter().map(|left| left.alarm()));
+    alarms.extend(state.left_by_deleted().into_iter().map(|left| {
+        let (name, vm) = (left.name, left.vm);
+        let what =
+            format!("VM {name:?} ({vm}) was deleted in the middle of a backup: {}", left.why());
+        Alarm::new(Code::VmDeleted, format!("vm/{vm}"), what, left.next())
+    }));
     alarms
 }
 
@@ -134,12 +139,12 @@ fn fills(name: &str, status: Option<&StorageStatus>) -> Option<Alarm> {
 mod tests {
     use outrider_proto::ids::NodeIncarnation;
     use outrider_proto::layout::StorageNode;
+    use outrider_state::storage::desired_layout::LayoutChange;
+    use outrider_state::{Change, Command};
 
     use super::*;
     use crate::config::StorageConfig;
     use crate::layout::plan;
-    use crate::state::wishes::LayoutChange;
-    use crate::state::{Change, Command};
 
     #[test]
     fn a_storage_node_that_joins_later_waits_for_an_operator() {

@@ -7,16 +7,16 @@
 
 mod scene;
 
-use crate::alarms::Code::{self, *};
-use crate::state::Change;
-use crate::state::groups::change::Paused;
-use crate::state::jobs::{Report, Work};
-use crate::state::proofs::tests::attempt;
-use crate::state::tests::sighting;
-use crate::state::vms::Sighting;
 use outrider_proto::error_code as error;
 use outrider_proto::ids::VmKey;
+use outrider_state::Change;
+use outrider_state::groups::change::Paused;
+use outrider_state::inventory::vms::Sighting;
+use outrider_state::jobs::{Report, Work};
+use outrider_state::testing::{attempt, sighting};
 use scene::{DAY, HOUR, Scene};
+
+use crate::alarms::Code::{self, *};
 
 type Harm = fn(&mut Scene);
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use outrider_state::State;
+use outrider_state::coordinators::notifications::Known;
 use serde_json::{Value, json};
 
 use crate::alarms::Alarm;
 use crate::schedule::protection::{Condition, Overview, Summary};
-use crate::state::State;
-use crate::state::alerts::Known;
 
 /// Maximum number of alarms that a notification names.
 pub(super) const NAMED: usize = 50;
@@ -265,7 +265,7 @@ mod tests {
         let none = Message::report(&[], &Coverage::default(), "f");
         assert_eq!(none.subject, "Outrider: 0 of 0 VMs protected");
 
-        let mut w = crate::state::tests::World::new();
+        let mut w = outrider_state::testing::World::new();
         w.vm(1, "hv1");
         let ungrouped = Coverage::of(&w.state, &Overview::of(&w.state, w.now));
         let not = Message::report(&[], &ungrouped, "f");

@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
+use outrider_state::groups::calendar::{Calendar, Schedule, ScheduleError};
+
 use crate::config::AlertsConfig;
-use crate::schedule::calendar::{Calendar, Schedule, ScheduleError};
 
 /// The hours and times of `[alerts]`.
 pub(crate) struct Pace {

@@ -1,13 +1,13 @@
 //! Reports restores that have ended, so that operators need not watch a long one.
 
 use outrider_proto::{json, rpc};
+use outrider_state::State;
+use outrider_state::jobs::{Stage, Work};
 use serde_json::json;
 
 use super::news::{Message, NAMED};
 use super::{Alerts, Line, until};
 use crate::api::operator::job_view;
-use crate::state::State;
-use crate::state::jobs::{Stage, Work};
 
 /// The code by which a receiver's `only` selects these messages.
 const CODE: &str = "restore-ended";

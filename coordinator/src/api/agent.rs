@@ -6,31 +6,29 @@ use std::sync::Arc;
 use outrider_process::identity::{Life, PeerName, Role};
 use outrider_process::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
-use outrider_proto::error_code;
 use outrider_proto::ids::{ChunkId, DutyId, JobId, VmKey};
 use outrider_proto::model::{self, FieldError, parse, required};
-use outrider_proto::rpc;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
 use outrider_proto::rpc::agent_up::What;
 use outrider_proto::rpc::vm_change;
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::caller;
+use outrider_state::inventory::hosts::Attached;
+use outrider_state::jobs::cleanup::{DutyStep, NewDuty};
+use outrider_state::jobs::takeover::Offer;
+use outrider_state::jobs::{Job, Report, Work};
+use outrider_state::points::test_restores::is_test_vm;
+use outrider_state::{Change, Outcome, State, levels};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
-use super::{departures, peer, wire};
-use crate::commit;
+use super::{departures, wire};
 use crate::follow::Event;
 use crate::leader::{AgentSession, Leader, Progress, refusal, taken_ms};
-use crate::raft::levels;
-use crate::schedule;
-use crate::state::duties::{DutyStep, NewDuty};
-use crate::state::hosts::Attached;
-use crate::state::jobs::takeover::Offer;
-use crate::state::jobs::{Job, Report, Work};
-use crate::state::proofs::is_test_vm;
-use crate::state::{Change, Outcome, State};
+use crate::{commit, schedule};
 
 pub(crate) struct AgentService {
     leader: Arc<Leader>,
@@ -104,8 +102,8 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<rpc::AgentUp>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
-        let key = peer::key_of(&request).unwrap_or_default();
+        let peer = caller::require(&request, Role::Node)?;
+        let key = caller::key_of(&request).unwrap_or_default();
         let life = certificate_life(&request);
         let address = request
             .remote_addr()
@@ -115,7 +113,7 @@ impl Agent for AgentService {
             Some(What::Hello(hello)) => hello,
             _ => return Err(Status::invalid_argument("the first message must be Hello")),
         };
-        peer::same_name(&peer, &hello.host)?;
+        caller::same_name(&peer, &hello.host)?;
         if hello.realm.is_empty() || hello.realm.contains('/') {
             return Err(Status::invalid_argument(format!(
                 "realm {:?} is empty or holds a slash; set `realm` of the agent to the name of its cluster",
@@ -169,7 +167,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RecordDutyRequest>,
     ) -> Result<Response<rpc::DutyReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "record duty", async |r: rpc::RecordDutyRequest| {
             let (job, epoch) = wire::held("RecordDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -195,7 +193,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::UpdateDutyRequest>,
     ) -> Result<Response<rpc::DutyReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "update duty", async |r: rpc::UpdateDutyRequest| {
             let (job, epoch) = wire::held("UpdateDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -220,7 +218,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::FoldClaimsRequest>,
     ) -> Result<Response<rpc::FoldClaimsReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "fold claims", async |r: rpc::FoldClaimsRequest| {
             let (job, epoch) = wire::held("FoldClaimsRequest", &r.job_id, r.lease_epoch)?;
             // A member that lags would treat receipts of a newer layout as void.
@@ -238,7 +236,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::CommitRequest>,
     ) -> Result<Response<rpc::CommitReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "commit", async |mut r: rpc::CommitRequest| {
             let (job, epoch) = wire::held("CommitRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -257,7 +255,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::BindRequest>,
     ) -> Result<Response<rpc::BindReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "bind", async |r: rpc::BindRequest| {
             let (job, epoch) = wire::held("BindRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -280,7 +278,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::AskRequest>,
     ) -> Result<Response<rpc::AskReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "ask", async |r: rpc::AskRequest| {
             self.prove().await?;
             let job: Option<JobId> = model::parse_optional("AskRequest", "job_id", &r.job_id)?;
@@ -300,7 +298,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RaiseIncarnationRequest>,
     ) -> Result<Response<rpc::RaiseIncarnationReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "raise incarnation", async |r: rpc::RaiseIncarnationRequest| {
             let (job, epoch) = wire::held("RaiseIncarnationRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -318,7 +316,7 @@ impl Agent for AgentService {
         request: Request<rpc::OfferRestoreRequest>,
     ) -> Result<Response<rpc::OfferRestoreReply>, Status> {
         const MESSAGE: &str = "OfferRestoreRequest";
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "offer restore", async |r: rpc::OfferRestoreRequest| {
             let (job, epoch) = wire::held(MESSAGE, &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
@@ -340,7 +338,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::RetireRequest>,
     ) -> Result<Response<rpc::RetireReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         let host = peer.name.clone();
         let by = peer.to_string();
         self.prove().await?;
@@ -371,7 +369,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::StoragePlacesRequest>,
     ) -> Result<Response<rpc::Layout>, Status> {
-        peer::require(&request, Role::Node)?;
+        caller::require(&request, Role::Node)?;
         self.prove().await?;
         Ok(Response::new((&self.leader.layout()).into()))
     }
@@ -380,7 +378,7 @@ impl Agent for AgentService {
         &self,
         request: Request<rpc::FinishRequest>,
     ) -> Result<Response<rpc::FinishReply>, Status> {
-        let peer = peer::require(&request, Role::Node)?;
+        let peer = caller::require(&request, Role::Node)?;
         traced(request, "finish", async |r: rpc::FinishRequest| {
             let (job, epoch) = wire::held("FinishRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;

@@ -14,6 +14,8 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::certificates_server::{Certificates, CertificatesServer};
 use outrider_proto::rpc::enrolment_server::{Enrolment, EnrolmentServer};
 use outrider_proto::status::status;
+use outrider_state::access::enrolment::{Enrol, member_key};
+use outrider_state::{Change, Outcome};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tonic::{Request, Response, Status};
@@ -21,8 +23,6 @@ use tonic::{Request, Response, Status};
 use super::guard::Shown;
 use crate::enrolment::{Enroller, SignError};
 use crate::leader::Leader;
-use crate::state::enrolment::{Enrol, member_key};
-use crate::state::{Change, Outcome};
 
 /// Largest request of a joining machine, bytes.
 const MAX_REQUEST: usize = 64 << 10;

@@ -4,11 +4,10 @@
 
 use outrider_process::identity::enrolment::key_id_of;
 use outrider_process::identity::peer_of;
+use outrider_raft::Replica;
+use outrider_state::State;
 use tonic::service::{Interceptor, InterceptorLayer};
 use tonic::{Request, Status};
-
-use crate::raft::Replica;
-use crate::state::State;
 
 /// The certificate that a caller uses.
 #[derive(Debug, Clone, PartialEq, Eq)]

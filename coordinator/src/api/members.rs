@@ -1,13 +1,12 @@
 //! Lists, adds and removes coordinators for operators. The log records who did it.
 
 use outrider_process::identity::PeerName;
-use outrider_proto::error_code;
-use outrider_proto::rpc;
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::{MembershipError, PeerView};
 use tonic::Status;
 
 use crate::leader::Leader;
-use crate::raft::{MembershipError, PeerView};
 
 pub(super) fn list(leader: &Leader) -> Vec<rpc::Coordinator> {
     leader.member().views().into_iter().map(view).collect()

@@ -32,27 +32,25 @@ mod watch;
 
 use std::sync::Arc;
 
+use names::NameError;
 use outrider_process::identity::{PeerName, Role};
 use outrider_process::tasks::TaskSpawner;
-use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, GroupId};
 use outrider_proto::model::required;
-use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::{Operator, OperatorServer};
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::{ProposeError, caller};
+use outrider_state::coordinators::recovery::RecoveryChange;
+use outrider_state::points::order;
+use outrider_state::{Change, Outcome, State, levels};
+use refusals::named;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{departures, guard, members, peer, wire};
+use super::{departures, guard, members, wire};
 use crate::acting::{noted, scope};
 use crate::leader::Leader;
-use crate::raft::{ProposeError, levels};
-use crate::state::order;
-use crate::state::recovery::RecoveryChange;
-use crate::state::{Change, Outcome, State};
-
-use names::NameError;
-use refusals::named;
 
 /// The group of this name or id.
 pub(crate) fn group_named(state: &State, name: &str) -> Result<GroupId, Status> {
@@ -86,8 +84,8 @@ impl OperatorService {
     /// The caller, if it is an operator and this member provably leads, so that what it reads is
     /// current.
     async fn enter<T>(&self, request: &Request<T>) -> Result<PeerName, Status> {
-        let peer = peer::require(request, Role::Operator)?;
-        if request.extensions().get::<peer::Inside>().is_some_and(|inside| inside.stale) {
+        let peer = caller::require(request, Role::Operator)?;
+        if request.extensions().get::<caller::Inside>().is_some_and(|inside| inside.stale) {
             return Ok(peer);
         }
         super::leading(&self.leader).await?;
@@ -157,7 +155,7 @@ impl Operator for OperatorService {
         &self,
         request: Request<rpc::StatusRequest>,
     ) -> Result<Response<rpc::StatusReply>, Status> {
-        peer::require(&request, Role::Operator)?;
+        caller::require(&request, Role::Operator)?;
         // Any member answers. A member that cannot prove that it leads marks the answer as possibly
         // stale.
         let stale = match self.leader.member().prove().await {

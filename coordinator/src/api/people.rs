@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use outrider_process::identity::Role;
-use outrider_proto::error_code;
 use outrider_proto::ids::GroupId;
-use outrider_proto::rpc;
 use outrider_proto::rpc::people_server::{People, PeopleServer};
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::caller;
+use outrider_state::access::users::{PeopleChange, User, UserRole};
+use outrider_state::{Change, Outcome, State};
 use tonic::{Request, Response, Status};
 
+use super::guard;
 use super::operator::group_named;
-use super::{guard, peer};
 use crate::leader::Leader;
 use crate::passwords;
-use crate::state::people::{PeopleChange, User, UserRole};
-use crate::state::{Change, Outcome, State};
 
 pub(crate) struct PeopleService {
     leader: Arc<Leader>,
@@ -29,7 +29,7 @@ impl PeopleService {
 
     /// The name of the operator, if this member provably leads.
     async fn enter<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let peer = peer::require(request, Role::Operator)?;
+        let peer = caller::require(request, Role::Operator)?;
         super::leading(&self.leader).await?;
         guard::admit(self.leader.member().replica(), request)?;
         Ok(peer.to_string())

@@ -9,11 +9,11 @@ use outrider_proto::model::required;
 use outrider_proto::rpc;
 use outrider_proto::rpc::storage_registry_server::{StorageRegistry, StorageRegistryServer};
 use outrider_proto::rpc::storage_up::What;
+use outrider_raft::caller;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::agent::certificate_life;
-use super::peer;
 use crate::leader::{Leader, refusal};
 
 pub(crate) struct StorageService {
@@ -35,7 +35,7 @@ impl StorageRegistry for StorageService {
         &self,
         request: Request<Streaming<rpc::StorageUp>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let peer = peer::require(&request, Role::Storage)?;
+        let peer = caller::require(&request, Role::Storage)?;
         let life = certificate_life(&request);
         let mut up = request.into_inner();
         let hello = match up.message().await?.and_then(|m| m.what) {
@@ -44,7 +44,7 @@ impl StorageRegistry for StorageService {
         };
         let node = required("StorageHello", "node", hello.node.as_ref())?;
         let mut node = StorageNode::try_from(node)?;
-        peer::same_name(&peer, &node.name)?;
+        caller::same_name(&peer, &node.name)?;
         node.online = false;
         if let Some(holder) = self.leader.rival_of_storage(&node).await {
             return Err(refusal(&peer, &holder));

@@ -3,13 +3,13 @@
 use outrider_proto::ids::{DutyId, JobId, LeaseEpoch};
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
+use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
+use outrider_state::inventory::images::{Image, Images};
+use outrider_state::inventory::vms::{Sighting, Traits};
+use outrider_state::jobs::CommandRun;
+use outrider_state::jobs::cleanup::{Duty, DutyState};
 
 use crate::follow::{Hints, Instance};
-use crate::state::duties::{Duty, DutyState};
-use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
-use crate::state::images::{Image, Images};
-use crate::state::jobs::CommandRun;
-use crate::state::vms::{Sighting, Traits};
 
 /// Parses the job and the lease that nearly every call of an agent names.
 pub(crate) fn held(

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use outrider_state::access::users::UserRole;
 use serde::Deserialize;
-
-use crate::state::people::UserRole;
 
 /// Default port of the console.
 pub const PORT: u16 = 9800;

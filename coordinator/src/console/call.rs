@@ -6,13 +6,13 @@ use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::{HeaderMap, Uri};
 use outrider_process::identity::{PeerName, Role};
+use outrider_raft::caller::Inside;
 use serde::de::DeserializeOwned;
 
 use super::Console;
 use super::answer::Failure;
 use super::gate::Who;
 use crate::api::operator::Sight;
-use crate::api::peer::Inside;
 
 /// A call whose caller is authorized.
 pub(crate) struct Call {

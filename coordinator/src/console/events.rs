@@ -11,6 +11,8 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use futures::{StreamExt, stream};
 use outrider_proto::ids::{GroupId, JobId};
 use outrider_proto::{json, rpc};
+use outrider_state::State;
+use outrider_state::jobs::{End, Stage};
 use serde_json::json;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
@@ -22,8 +24,6 @@ use super::call::Call;
 use crate::alarms::Code;
 use crate::api::operator::job_view;
 use crate::schedule::protection::Condition;
-use crate::state::State;
-use crate::state::jobs::{End, Stage};
 
 /// Number of checks that a slow page may fall behind before it has to reload everything.
 const BEHIND: usize = 16;

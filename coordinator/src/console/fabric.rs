@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::json;
-use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
+use outrider_proto::{json, rpc};
+use outrider_state::State;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Failure, json_of};
@@ -16,7 +16,6 @@ use crate::acting::scope;
 use crate::alarms::Code;
 use crate::api::operator::Sight;
 use crate::schedule::protection::{Condition, Summary};
-use crate::state::State;
 
 /// Maximum numbers of VMs at risk, of protected VMs and of running jobs that the overview lists.
 const NAMED: usize = 50;
@@ -223,8 +222,9 @@ pub(super) async fn overview(call: Call) -> Answer {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::World;
+
     use super::*;
-    use crate::state::tests::World;
 
     #[test]
     fn usable_space_counts_each_byte_once_and_ends_with_the_fullest_node() {

@@ -9,6 +9,7 @@ use outrider_process::identity::Identity;
 use outrider_proto::error_code::BUSY;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
+use outrider_raft::caller::Inside;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, oneshot};
@@ -16,7 +17,6 @@ use tokio::sync::{Semaphore, oneshot};
 use super::answer::{Answer, Failure, json_of};
 use super::call::Call;
 use super::download::{attached, pipe};
-use crate::api::peer::Inside;
 use crate::guest_files::{GuestFiles, GuestFilesError, GuestPlace, PointAccess, Question};
 
 /// Number of lists, searches and downloads at the same time. Each needs memory for the chunks that it

@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
 use outrider_proto::ids::GroupId;
+use outrider_state::access::users::UserRole;
 
 use super::answer::{Answer, Failure};
 use super::call::Call;
@@ -18,7 +19,6 @@ use super::site::{Circumstances, MAX_BODY};
 use super::{Console, shared};
 use crate::acting::{Actor, acting};
 use crate::scope::Scope;
-use crate::state::people::UserRole;
 
 /// Name of the session cookie. The prefix binds it to this host, to HTTPS and to all paths.
 pub(super) const COOKIE: &str = "__Host-outrider";

@@ -8,22 +8,21 @@ mod retention;
 
 use axum::http::StatusCode;
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::Groups;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_proto::rpc::retention_server::Retention;
-use outrider_proto::{json, model};
+use outrider_proto::{json, model, rpc};
+use outrider_state::State;
+use outrider_state::retention::policy::Rule;
+use policy::PolicyChange;
+use retention::Keep;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Failure, json_of};
 use super::call::Call;
 use crate::api::wire;
-use crate::retention::Rule;
 use crate::schedule::timing;
-use crate::state::State;
-use policy::PolicyChange;
-use retention::Keep;
 
 /// Default and maximum number of days for which runs are listed.
 const DAYS: u32 = 30;

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeSet, BinaryHeap};
 
-use outrider_proto::json;
-use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
+use outrider_proto::{json, rpc};
+use outrider_state::State;
+use outrider_state::access::users::PeopleChange;
+use outrider_state::jobs::{End, Job, Stage};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -15,9 +17,6 @@ use super::gate::Who;
 use super::{Console, csv};
 use crate::api::operator::job_view;
 use crate::api::people;
-use crate::state::State;
-use crate::state::jobs::{End, Job, Stage};
-use crate::state::people::PeopleChange;
 
 /// Default number of jobs in a list. A spreadsheet has all.
 const ROWS: usize = 100;

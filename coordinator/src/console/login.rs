@@ -5,8 +5,9 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use outrider_process::secret::Secret;
 use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, NOT_LOGGED_IN, TOO_MANY_TRIES};
-use outrider_proto::json;
-use outrider_proto::rpc;
+use outrider_proto::{json, rpc};
+use outrider_state::State;
+use outrider_state::access::users::PeopleChange;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,8 +20,6 @@ use crate::acting::{Actor, acting};
 use crate::api::people;
 use crate::passwords;
 use crate::scope::Scope;
-use crate::state::State;
-use crate::state::people::PeopleChange;
 
 /// Validity of a session, seconds. It covers a working day.
 const SESSION_SECONDS: u64 = 12 * 3600;

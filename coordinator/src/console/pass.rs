@@ -19,6 +19,7 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::passing_client::PassingClient;
 use outrider_proto::rpc::passing_server::{Passing, PassingServer};
 use outrider_proto::status::not_leader;
+use outrider_raft::caller;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -27,7 +28,6 @@ use tonic::transport::Channel;
 use super::answer::Failure;
 use super::site::Circumstances;
 use super::{Console, Site};
-use crate::api::peer;
 
 /// The leader counts as lost if it does not start to answer within this time. The slowest call
 /// surveys every host.
@@ -128,9 +128,9 @@ fn from_wire(headers: Vec<rpc::Header>) -> HeaderMap {
 
 /// The operator who makes a call by certificate. `None`: another coordinator forwards it.
 fn caller<T>(request: &tonic::Request<T>) -> Result<Option<String>, Status> {
-    match peer::require(request, Role::Operator) {
+    match caller::require(request, Role::Operator) {
         Ok(operator) => Ok(Some(operator.to_string())),
-        Err(_) => peer::require(request, Role::Coordinator).map(|_| None),
+        Err(_) => caller::require(request, Role::Coordinator).map(|_| None),
     }
 }
 

@@ -1,7 +1,9 @@
 //! Users, API tokens, and the audit log.
 
-use outrider_proto::json;
-use outrider_proto::rpc;
+use outrider_proto::{json, rpc};
+use outrider_state::State;
+use outrider_state::access::audit::Entry;
+use outrider_state::access::users::PeopleChange;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -12,9 +14,6 @@ use super::download::{CSV, attached};
 use super::gate::{self, TOKEN};
 use super::login::secret;
 use crate::api::people;
-use crate::state::State;
-use crate::state::audit::Entry;
-use crate::state::people::PeopleChange;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Longest life of an API token, in days.

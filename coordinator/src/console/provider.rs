@@ -21,13 +21,13 @@ use openidconnect::{
     RedirectUrl, Scope, TokenResponse,
 };
 use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
+use outrider_state::access::users::{Subject, UserRole};
 use serde_json::Value;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::answer::Failure;
 use crate::config::{OpenIdConfig, ProxyConfig};
 use crate::outgoing::{self, Trust};
-use crate::state::people::{Subject, UserRole};
 
 /// Time limit for one half of a login. Members that forward a call wait a little longer.
 const PATIENCE: Duration = Duration::from_secs(15);

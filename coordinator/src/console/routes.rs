@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::{MethodFilter, on};
 use futures::future::BoxFuture;
+use outrider_state::access::users::UserRole;
 
 use super::answer::{Answer, Failure};
 use super::call::Call;
@@ -15,7 +16,6 @@ use super::{
     Console, alerts, events, fabric, files, gate, groups, jobs, login, people, report, restores,
     statistics, vms,
 };
-use crate::state::people::UserRole;
 
 /// Who may make a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use outrider_proto::ids::VmKey;
+use outrider_state::State;
+use outrider_state::jobs::statistics::{MONTHS, Tally, month_of};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::answer::{Answer, Failure, json_of};
 use super::call::Call;
 use super::csv;
-use crate::state::State;
-use crate::state::tallies::{MONTHS, Tally, month_of};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days that are listed.
@@ -85,11 +85,11 @@ fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> Statist
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::pruning::outdated;
+    use outrider_state::testing::World;
+    use outrider_state::{Change, levels};
+
     use super::*;
-    use crate::raft::levels;
-    use crate::state::Change;
-    use crate::state::pruning::outdated;
-    use crate::state::tests::World;
 
     #[test]
     fn months_and_totals_outlast_the_jobs_and_a_restart() {

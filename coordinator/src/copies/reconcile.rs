@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::state_copy::CopyName;
+use outrider_state::coordinators::state_backups::Position;
+use outrider_state::coordinators::takeover::{Missed, Takeover};
+use outrider_state::{Change, Outcome, State};
 
 use super::StorageAccess;
 use super::writer::BackupError;
@@ -12,9 +15,6 @@ use crate::leader::Leader;
 use crate::leader::admission::Objection;
 use crate::recovery::history::{Verdict, includes, judge};
 use crate::recovery::nodes::{Holdings, Nodes, ReadError};
-use crate::state::backups::Position;
-use crate::state::takeover::{Missed, Takeover};
-use crate::state::{Change, Outcome, State};
 
 impl Leader {
     /// The backups that the state is not known to include, oldest first.

@@ -13,6 +13,10 @@ use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::seal::SealError;
 use outrider_proto::state_copy::CopyName;
+use outrider_raft::ProposeError;
+use outrider_state::access::keys::Keys;
+use outrider_state::coordinators::state_backups::Position;
+use outrider_state::{Change, State, levels};
 use outrider_storage_client::TransportError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -20,12 +24,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Content, Copy, StorageAccess, TermFacts};
 use crate::leader::Leader;
 use crate::leader::admission::Objection;
-use crate::raft::{ProposeError, levels};
 use crate::recovery::nodes::{Holdings, Nodes, ReadError};
 use crate::recovery::seal::keys_digest;
-use crate::state::backups::Position;
-use crate::state::domains::Keys;
-use crate::state::{Change, State};
 
 /// Storage nodes with an older protocol never remove a backup. They get one at changes, and
 /// otherwise only once in this time.

@@ -10,8 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_proto::ids::{VmGuid, VmKey};
-
-use crate::state::State;
+use outrider_state::State;
 
 /// Maximum number of VMs in one search.
 pub(crate) const MOST_SOUGHT: usize = 64;

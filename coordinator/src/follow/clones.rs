@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_state::State;
+use outrider_state::inventory::images::{Image, Images};
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Work};
 
 use super::{Event, Instance};
-use crate::state::State;
-use crate::state::images::{Image, Images};
-use crate::state::jobs::{Job, Work};
-use crate::state::vms::Vm;
 
 /// What may explain why an instance has other images than its VM had.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

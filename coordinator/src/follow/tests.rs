@@ -1,9 +1,9 @@
 //! One test per rule of `docs/follow.md`. The F numbers are those of that page.
 
 use outrider_proto::ids::VmRole;
+use outrider_state::testing::{World, key, sighting};
 
 use super::*;
-use crate::state::tests::{World, key, sighting};
 
 mod absence;
 mod clones;
@@ -150,12 +150,12 @@ fn f13_patterns_take_in_no_replica() {
     let mut l = Lead::new();
     let vm = replica(&key(1));
     l.seen("hv1", clustered(&vm, "hv1"));
-    let group = |vms: &[&VmKey], patterns: &[&str]| crate::state::groups::NewGroup {
+    let group = |vms: &[&VmKey], patterns: &[&str]| outrider_state::groups::NewGroup {
         id: outrider_proto::ids::GroupId::random(),
         name: format!("{patterns:?}"),
         vms: vms.iter().map(|vm| (*vm).clone()).collect(),
         patterns: patterns.iter().map(|p| (*p).to_owned()).collect(),
-        policy: crate::state::groups::Policy::default(),
+        policy: outrider_state::groups::Policy::default(),
         created_ms: 1,
     };
     let (all, named) = (group(&[], &["*"]), group(&[&vm], &[]));
@@ -175,7 +175,7 @@ fn f14_a_planned_failover_swaps_the_roles_and_neither_side_continues_from_its_ol
     l.seen("hv1", clustered(&vm, "hv1"));
     l.seen("far", alone(&replica(&there)));
     let (job, epoch) = l.w.leased(&vm, "hv1");
-    let crate::state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
+    let outrider_state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
         panic!("not committed")
     };
     l.w.bind(job, epoch, point);
@@ -399,7 +399,7 @@ fn f12_without_a_cluster_database_a_host_silent_beyond_any_lease_has_let_go_of_w
         let (vm, other) = (key(1), key(2));
         l.inventory("hv1", vec![alone(&vm), alone(&other)]);
         let (job, epoch) = l.w.leased(&vm, "hv1");
-        let crate::state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
+        let outrider_state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
             panic!("not committed")
         };
         l.w.bind(job, epoch, point);
@@ -513,10 +513,10 @@ fn f17_a_vm_in_another_realm_is_a_new_one_until_an_operator_joins_the_histories(
     l.seen("far", alone(&moved));
     let inherit = Change::InheritVm { vm: moved.clone(), from: vm.clone() };
     let outcome = l.w.apply(inherit.clone());
-    assert!(matches!(outcome, crate::state::Outcome::Refused(_)), "a duplicate: {outcome:?}");
+    assert!(matches!(outcome, outrider_state::Outcome::Refused(_)), "a duplicate: {outcome:?}");
     l.gone("hv1", &vm);
     assert_eq!((l.at(&moved), l.w.state.history(&moved).len()), (Some(("far", 1)), 0));
-    assert_eq!(l.w.apply(inherit), crate::state::Outcome::Done);
+    assert_eq!(l.w.apply(inherit), outrider_state::Outcome::Done);
     assert_eq!(l.w.state.history(&moved).len(), 1);
     // The old cluster has it again: another VM, without a history.
     l.seen("hv1", clustered(&vm, "hv1"));
@@ -541,7 +541,7 @@ fn f9_a_crash_is_followed_in_both_orders_and_leaves_tracking_unproven() {
         let mut l = Lead::new();
         l.inventory("hv1", vec![clustered(&vm, "hv1")]);
         let (job, epoch) = l.w.leased(&vm, "hv1");
-        let crate::state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
+        let outrider_state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
             panic!("not committed")
         };
         l.w.bind(job, epoch, point);
@@ -566,7 +566,7 @@ fn f9_a_host_that_said_good_bye_before_it_went_down_leaves_tracking_proven() {
     let mut l = Lead::new();
     l.inventory("hv1", vec![clustered(&vm, "hv1")]);
     let (job, epoch) = l.w.leased(&vm, "hv1");
-    let crate::state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
+    let outrider_state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
         panic!("not committed")
     };
     l.w.bind(job, epoch, point);

@@ -8,9 +8,8 @@ use outrider_process::shell::quote;
 use outrider_proto::ids::PgId;
 use outrider_proto::layout::Source;
 use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
-
-use crate::state::layout::Storage;
-use crate::state::wishes::{LayoutChange, Wish};
+use outrider_state::storage::Storage;
+use outrider_state::storage::desired_layout::{LayoutChange, Wish};
 
 /// The last status of each attached storage node, by name. `None` until it has sent one.
 pub(crate) type Statuses = BTreeMap<String, Option<StorageStatus>>;

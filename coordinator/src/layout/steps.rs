@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::layout::{Move, Source};
+use outrider_state::storage::{Slots, Storage};
 
 use super::guard::{Statuses, is_unconfirmed};
 use super::placement::{Site, place};
-use crate::state::layout::{Slots, Storage};
 
 /// The latest reports of the storage nodes, by name.
 pub(crate) type Reports = BTreeMap<String, Report>;

@@ -65,8 +65,9 @@ impl Batches {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::key;
+
     use super::*;
-    use crate::state::tests::key;
 
     #[tokio::test]
     async fn reports_about_different_vms_go_together_and_keep_their_order() {

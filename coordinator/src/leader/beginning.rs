@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use outrider_proto::ids::{JobId, VmKey};
+use outrider_state::State;
+use outrider_state::jobs::Work;
 
 use super::Leader;
 use crate::alarms::{Alarm, Code};
 use crate::schedule::crash_check;
-use crate::state::State;
-use crate::state::jobs::Work;
 
 impl Leader {
     /// Storage nodes that hold data of this fabric although the state has never had a layout. The

@@ -23,6 +23,10 @@ use outrider_process::config::ByteSize;
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CollectionStep};
+use outrider_raft::ProposeError;
+use outrider_state::jobs::{Job, Work};
+use outrider_state::points::imports::ImportChange;
+use outrider_state::{Change, State, levels};
 
 use self::payload::Payload;
 use super::Leader;
@@ -30,10 +34,6 @@ use super::sessions::Storage;
 use crate::alarms::{Alarm, Code};
 use crate::capacity::added_per_day;
 use crate::config::RetentionConfig;
-use crate::raft::{ProposeError, levels};
-use crate::state::imports::ImportChange;
-use crate::state::jobs::{Job, Work};
-use crate::state::{Change, State};
 
 /// Why collection waits while data moves: it must not miss a copy in transit and remove the old
 /// one. The wait ends by itself, or [`Leader::stalled_repair`] says why it does not.

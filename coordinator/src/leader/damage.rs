@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_proto::ids::{JobId, PointId};
-use outrider_proto::rpc::{self, storage_down::What};
+use outrider_proto::rpc::storage_down::What;
+use outrider_proto::rpc::{self};
+use outrider_raft::ProposeError;
+use outrider_state::{Change, State};
 
 use super::{Leader, LeaderTerm};
-use crate::raft::ProposeError;
-use crate::state::{Change, State};
 
 /// A verification is dropped if no operator has asked for its result for this long.
 const FORGOTTEN: Duration = Duration::from_secs(600);

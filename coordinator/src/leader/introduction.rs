@@ -1,9 +1,10 @@
 //! Records what a leader brings to the fabric: the [level](levels) of its release, its address, and its
 //! enrolment authority.
 
+use outrider_raft::ProposeError;
+use outrider_state::{Change, levels};
+
 use super::Leader;
-use crate::raft::{ProposeError, levels};
-use crate::state::Change;
 
 impl Leader {
     /// Records it once a term, before any operator is answered. Otherwise a new fabric would refuse

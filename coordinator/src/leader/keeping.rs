@@ -9,14 +9,14 @@ use outrider_proto::ids::{DutyId, PointId, WriterId};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
+use outrider_raft::ProposeError;
+use outrider_state::retention::{KeepingChange, Mode, RETENTION, Removing};
+use outrider_state::{Change, State, levels};
 use tokio_util::sync::CancellationToken;
 
 use super::Leader;
 use super::sessions::StorageSession;
 use crate::alarms::{Alarm, retention};
-use crate::raft::{ProposeError, levels};
-use crate::state::keeping::{KeepingChange, Mode, RETENTION, Removing};
-use crate::state::{Change, State};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Maximum number of points in one command, and of removal records in one message.

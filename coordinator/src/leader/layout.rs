@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
+use outrider_raft::ProposeError;
+use outrider_state::coordinators::takeover::{Missed, Takeover};
+use outrider_state::storage::desired_layout::LayoutChange;
+use outrider_state::storage::{Slots, Storage};
+use outrider_state::{Change, Outcome, levels};
 
 use super::Leader;
 use super::repair::Stall;
 use crate::alarms::{Alarm, Code};
 use crate::layout::steps::{Report, Reports, next};
 use crate::metrics::gauge;
-use crate::raft::{ProposeError, levels};
-use crate::state::layout::{Slots, Storage};
-use crate::state::takeover::{Missed, Takeover};
-use crate::state::wishes::LayoutChange;
-use crate::state::{Change, Outcome};
 
 /// How long PGs that are ready wait for others. Each layout step makes running jobs repeat their
 /// latest requests, so several PGs share one step.
@@ -34,7 +34,7 @@ pub(super) struct Tending {
 impl Leader {
     pub(super) async fn tend_layout(&self) -> Result<(), ProposeError> {
         let replica = self.member.replica();
-        let may = |state: &crate::state::State| {
+        let may = |state: &outrider_state::State| {
             state.members.level >= levels::LAYOUT && !state.storage.layout.pgs.is_empty()
         };
         if !replica.read(may) || self.is_contested() {

@@ -9,19 +9,18 @@ mod ledger;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub(super) use ledger::Ledger;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
 use outrider_proto::rpc::storage_down::What;
+use outrider_raft::ProposeError;
+use outrider_state::retention::KeepingChange;
+use outrider_state::retention::locks::FoundLock;
+use outrider_state::{Change, levels};
 
 use super::keeping::{BATCH, next_scan};
 use super::sessions::{Storage, StorageSession};
 use super::{Leader, LeaderTerm};
-use crate::raft::{ProposeError, levels};
-use crate::state::Change;
-use crate::state::keeping::KeepingChange;
-use crate::state::locks::FoundLock;
-
-pub(super) use ledger::Ledger;
 
 /// How long a new leader waits for all storage nodes to list their locks before it judges points.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(10);

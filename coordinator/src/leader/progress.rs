@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use outrider_proto::ids::JobId;
+use outrider_state::facts::Stats;
 use tokio::sync::watch;
 
 use super::Leader;
 use crate::schedule::{Limits, Live};
-use crate::state::facts::Stats;
 
 /// What the leader adds to the state when operators look at jobs.
 #[derive(Debug)]

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_raft::ProposeError;
+use outrider_state::jobs::{BootCheck, NewJob, Restore, Work};
+use outrider_state::points::test_restores::{TestRestore, test_vm_name};
+use outrider_state::{Change, levels};
 
 use super::{Leader, new_job};
-use crate::raft::{ProposeError, levels};
 use crate::schedule::Live;
 use crate::schedule::proofs::{self, Due};
-use crate::state::Change;
-use crate::state::jobs::{BootCheck, NewJob, Restore, Work};
-use crate::state::proofs::{TestRestore, test_vm_name};
 
 /// Interval between two looks at the age of all proofs.
 const EVERY: Duration = Duration::from_secs(2);

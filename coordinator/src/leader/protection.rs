@@ -3,12 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use outrider_state::State;
+
 use super::Leader;
 use super::alarms::SETTLING;
 use crate::metrics::{InCondition, InGroup, Metrics, gauge};
 use crate::schedule::proofs;
 use crate::schedule::protection::{Condition, Overview, flaws};
-use crate::state::State;
 
 /// A result is reused for this many times as long as it took to compute, so that computing takes at
 /// most a fiftieth of the time.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use outrider_state::pruning::outdated;
+use outrider_state::{Change, State};
 use tokio_util::sync::CancellationToken;
 
 use super::Leader;
-use crate::state::pruning::outdated;
-use crate::state::{Change, State};
 
 /// Interval between two scans of the whole state.
 const EVERY: Duration = Duration::from_secs(600);

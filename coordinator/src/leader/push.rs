@@ -4,8 +4,12 @@
 use std::time::Duration;
 
 use outrider_proto::layout::Layout;
+use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::job_lease::Work as WireWork;
-use outrider_proto::rpc::{self, agent_down::What, storage_down};
+use outrider_proto::rpc::{self, storage_down};
+use outrider_state::State;
+use outrider_state::groups::Policy;
+use outrider_state::jobs::{Job, Lease, Restore, Work};
 
 use super::sessions::{Agent, Offered, Storage};
 use super::{Leader, LeaderTerm};
@@ -14,9 +18,6 @@ use crate::keys::OpenDomain;
 use crate::lease::Held;
 use crate::schedule::churn;
 use crate::schedule::hours::Gates;
-use crate::state::State;
-use crate::state::groups::Policy;
-use crate::state::jobs::{Job, Lease, Restore, Work};
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;

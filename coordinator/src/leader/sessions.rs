@@ -7,6 +7,9 @@ use outrider_proto::ids::{JobId, LeaseEpoch, NodeIncarnation};
 use outrider_proto::layout::StorageNode;
 use outrider_proto::rpc;
 use outrider_proto::ticket::is_due;
+use outrider_raft::ProposeError;
+use outrider_state::inventory::hosts::Attached;
+use outrider_state::{Change, Outcome, Refusal};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
@@ -17,9 +20,6 @@ use super::rivals::Holder;
 use super::{Leader, LeaderTerm, Progress};
 use crate::follow::Event;
 use crate::lease::Held;
-use crate::raft::ProposeError;
-use crate::state::hosts::Attached;
-use crate::state::{Change, Outcome, Refusal};
 
 /// Length of an agent's message queue. An agent that stops reading is disconnected and attaches
 /// again.

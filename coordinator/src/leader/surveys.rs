@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::{self, agent_down::What};
+use outrider_proto::rpc::agent_down::What;
+use outrider_proto::rpc::{self};
+use outrider_state::Change;
 use tokio::sync::oneshot;
 
 use super::sessions::AgentSession;
@@ -13,7 +15,6 @@ use super::{Leader, LeaderTerm};
 use crate::alarms::Alarm;
 use crate::follow::{Event, MOST_SOUGHT, Searched};
 use crate::leftovers::{VmLeftovers, from_message};
-use crate::state::Change;
 
 /// Time limit for an answer. A host may have hundreds of VMs and a hypervisor under load.
 const PATIENCE: Duration = Duration::from_secs(60);

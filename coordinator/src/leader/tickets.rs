@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, VmGuid};
 use outrider_proto::ticket::{self, Operations, Ticket};
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::jobs::{Job, Lease, Work};
+use outrider_state::points::Point;
 
 use super::Leader;
 use crate::keys::KeyRing;
 use crate::lease::Held;
-use crate::state::State;
-use crate::state::facts::BackupKind;
-use crate::state::jobs::{Job, Lease, Work};
-use crate::state::points::Point;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Validity of a backup's ticket for agents that cannot renew it. The first backup of a large VM

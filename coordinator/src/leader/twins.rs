@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc::{self, agent_down::What};
+use outrider_proto::rpc::agent_down::What;
+use outrider_proto::rpc::{self};
+use outrider_raft::ProposeError;
+use outrider_state::{Change, State, levels};
 
 use super::Leader;
 use crate::alarms::{Alarm, Code};
 use crate::follow::Event;
-use crate::raft::ProposeError;
-use crate::raft::levels;
-use crate::state::{Change, State};
 
 /// A migration may show a VM on both hosts for as long.
 const TRAVELS: Duration = Duration::from_secs(60);
@@ -122,8 +122,9 @@ fn left_alone(state: &State) -> impl Iterator<Item = Alarm> {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::World;
+
     use super::*;
-    use crate::state::tests::World;
 
     #[test]
     fn a_copy_is_noted_once_and_is_an_alarm_while_its_original_is_off() {

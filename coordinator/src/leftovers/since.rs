@@ -2,8 +2,9 @@
 //! leader does not start to count again. Small, because it contains only affected VMs, and only
 //! what hosts do not report themselves. Pure.
 
+use outrider_state::inventory::stuck::Lasting;
+
 use super::{Chain, Kind, VmLeftovers, unexplained_chain};
-use crate::state::lasting::Lasting;
 
 /// Maximum number of checkpoints without a creation time that are recorded per VM.
 const MOST_UNDATED: usize = 16;

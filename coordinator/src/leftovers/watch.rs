@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::VmKey;
+use outrider_state::State;
+use outrider_state::inventory::stuck::Lasting;
 
 use super::since::{children, looked_at};
 use super::{Kind, Known, Owner, VmLeftovers, orphans};
 use crate::alarms::{Alarm, Code};
-use crate::state::State;
-use crate::state::lasting::Lasting;
 
 /// Limits above which a condition raises an alarm, milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,10 +158,11 @@ fn time(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::{Change, Command};
+
     use super::super::tests::found;
     use super::super::{Chain, Checkpoint};
     use super::*;
-    use crate::state::{Change, Command};
 
     const HOUR: u64 = 3_600_000;
     const BOUNDS: Bounds = Bounds { checkpoint_ms: 24 * HOUR, merge_ms: 4 * HOUR };

@@ -4,11 +4,11 @@
 //! chunk.
 
 use outrider_proto::layout::StorageNode;
+use outrider_state::State;
+use outrider_state::storage::Slots;
 
 use super::nodes::{Holdings, Nodes};
 use crate::config::StorageConfig;
-use crate::state::State;
-use crate::state::layout::Slots;
 
 /// A state with the keys and the nodes that answer, and a layout for reading. `None` if there is no
 /// key record.

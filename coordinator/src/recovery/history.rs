@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use outrider_proto::state_copy::CopyName;
+use outrider_state::State;
+use outrider_state::coordinators::state_backups::Position;
 
 use super::seal::{Head, keys_digest};
-use crate::state::State;
-use crate::state::backups::Position;
 
 /// How a state backup relates to a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,11 +79,11 @@ pub(crate) fn rank(state: &State) -> (u64, Reverse<u64>) {
 mod tests {
     use outrider_process::secret::kek::KeyEncryptionKey;
     use outrider_proto::ids::FabricId;
+    use outrider_state::Change;
+    use outrider_state::testing::World;
 
     use super::*;
     use crate::keys;
-    use crate::state::Change;
-    use crate::state::tests::World;
 
     /// A fabric with first keys of its own, and without a numbered backup.
     fn begun(now: u64) -> World {

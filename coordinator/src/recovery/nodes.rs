@@ -12,12 +12,12 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::state_copy::{CopyName, HEADS, KEY_RECORDS, Piece};
+use outrider_state::State;
+use outrider_state::access::keys::{Domain, Keys};
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, Opening};
 
 use super::seal::{CopySealer, Head};
-use crate::state::State;
-use crate::state::domains::{Domain, Keys};
 
 /// Open sessions with storage nodes.
 pub(crate) struct Nodes {
@@ -266,7 +266,7 @@ impl Nodes {
             }
             text.extend_from_slice(&part?);
         }
-        crate::state::parsing::parse_state(&mut text.as_slice()).map_err(ReadError::Content)
+        outrider_state::parsing::parse_state(&mut text.as_slice()).map_err(ReadError::Content)
     }
 
     /// Root records of points that `known` does not contain, and known points that were removed,

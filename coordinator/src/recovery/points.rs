@@ -11,13 +11,13 @@ use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::wire::DecodeError;
+use outrider_state::access::keys::Keys;
+use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
+use outrider_state::points::Point;
 use outrider_storage_client::{JobStore, StoreError};
 
 use crate::keys::{KeyRing, KeysError};
 use crate::replica_count::{CountError, count};
-use crate::state::domains::Keys;
-use crate::state::facts::{BackupKind, Consistency, Disk, Stats};
-use crate::state::points::Point;
 
 /// Why a root record is not accepted as a recovery point.
 #[derive(Debug, thiserror::Error)]

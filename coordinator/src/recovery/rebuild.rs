@@ -12,12 +12,12 @@ use outrider_process::identity::{Identity, IdentityError, Role};
 use outrider_process::kit::RecoveryKit;
 use outrider_process::secret::kek::{KekError, load_kek};
 use outrider_proto::ids::FabricId;
+use outrider_raft::{Applied, LogId, Store, StoreError};
+use outrider_state::State;
 use tonic::transport::Endpoint;
 
 use super::search::Found;
 use crate::config::{Config, ConfigConflict};
-use crate::raft::{Applied, LogId, Store, StoreError};
-use crate::state::State;
 
 /// Validity of an identity that is issued here. The same as for `outrider fabric issue`.
 const VALID: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -14,6 +14,11 @@ use outrider_proto::layout::StorageNode;
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
+use outrider_raft::ProposeError;
+use outrider_state::Change;
+use outrider_state::access::keys::Keys;
+use outrider_state::coordinators::recovery::RecoveryChange;
+use outrider_state::retention::{KeepingChange, moment};
 use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
@@ -24,11 +29,6 @@ use super::points::{RootKeys, from_root};
 use crate::alarms::{Alarm, Code};
 use crate::keys::KeyRing;
 use crate::leader::Leader;
-use crate::raft::ProposeError;
-use crate::state::Change;
-use crate::state::domains::Keys;
-use crate::state::keeping::{KeepingChange, moment};
-use crate::state::recovery::RecoveryChange;
 
 /// Interval between two comparisons under one leader.
 const EVERY: Duration = Duration::from_secs(3600);

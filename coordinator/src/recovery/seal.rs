@@ -10,11 +10,10 @@ use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer};
 use outrider_proto::state_copy::{CopyName, Piece, key_record_name};
+use outrider_state::State;
+use outrider_state::access::keys::{Domain, Keys};
+use outrider_state::coordinators::state_backups::Stamp;
 use serde::{Deserialize, Serialize};
-
-use crate::state::State;
-use crate::state::backups::Stamp;
-use crate::state::domains::{Domain, Keys};
 
 /// Plain bytes of a part: small compared to the largest record, large compared to the cost of an
 /// fsync.
@@ -238,7 +237,7 @@ mod tests {
 
     #[test]
     fn golden_heads_of_state_backups_keep_every_field() {
-        crate::golden::check::<Head>("state-backup-head");
+        outrider_state::golden::check::<Head>("state-backup-head");
     }
 
     #[test]

@@ -13,6 +13,9 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::state_copy::CopyName;
+use outrider_state::State;
+use outrider_state::coordinators::state_backups::Position;
+use outrider_state::points::Point;
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{
@@ -26,9 +29,6 @@ use super::nodes::{Holdings, Nodes, Roots, nameless};
 use super::points::{NotAPoint, RootKeys, from_root};
 use super::seal::CopySealer;
 use crate::keys::{KeyRing, KeysError};
-use crate::state::State;
-use crate::state::backups::Position;
-use crate::state::points::Point;
 
 /// How long connections may take to close.
 const GRACE: std::time::Duration = std::time::Duration::from_secs(2);

@@ -2,10 +2,9 @@
 //! space on the host. Pure.
 
 use outrider_proto::ids::VmKey;
-
-use crate::state::State;
-use crate::state::facts::BackupKind;
-use crate::state::points::Point;
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::points::Point;
 
 /// Number of latest recovery points that count.
 const LATEST: usize = 10;
@@ -38,23 +37,25 @@ pub(crate) fn expected(state: &State, vm: &VmKey) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::facts::Stats;
+    use outrider_state::testing::World;
+    use outrider_state::{Change, Outcome};
+
     use super::*;
-    use crate::state::facts::Stats;
-    use crate::state::tests::World;
-    use crate::state::{Change, Outcome};
 
     #[test]
     fn the_space_follows_from_what_changed_and_how_long_backups_take() {
         const HOUR: u64 = 3_600_000;
         const GIB: u64 = 1 << 30;
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: crate::raft::levels::KEEPING });
+        w.apply(Change::RaiseLevel { level: outrider_state::levels::KEEPING });
         let vm = w.vm(1, "hv1");
         let mut back_up = |at: u64, kind, changed_bytes| {
             w.now = at;
             let (job, epoch) = w.leased(&vm, "hv1");
             let stats = Stats { changed_bytes, ..Stats::default() };
-            let proposal = crate::state::points::Proposal { kind, stats, ..w.proposal(job, epoch) };
+            let proposal =
+                outrider_state::points::Proposal { kind, stats, ..w.proposal(job, epoch) };
             let done = w.apply(Change::Commit(Box::new(proposal)));
             assert!(matches!(done, Outcome::Committed(_)));
             w.finish(job, epoch, true, None);

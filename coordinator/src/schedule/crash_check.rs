@@ -8,11 +8,10 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use outrider_proto::ids::VmKey;
-
-use crate::state::State;
-use crate::state::bindings::Base;
-use crate::state::groups::Policy;
-use crate::state::recovery;
+use outrider_state::State;
+use outrider_state::coordinators::recovery;
+use outrider_state::groups::Policy;
+use outrider_state::points::bindings::Base;
 
 /// Why such a run reads everything.
 const WHY: &str =
@@ -63,9 +62,10 @@ fn spread(vm: &VmKey) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::World;
+    use outrider_state::{Change, Outcome};
+
     use super::*;
-    use crate::state::tests::World;
-    use crate::state::{Change, Outcome};
 
     const DAY: u64 = 24 * 60 * 60 * 1000;
     const HOUR: u64 = DAY / 24;

@@ -4,12 +4,12 @@ use std::cell::OnceCell;
 
 use outrider_proto::error_code::VM_NOT_THERE;
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::jobs::{Job, Work};
 
 use super::TRAVELS_MS;
 use super::hours::Gates;
-use crate::state::State;
-use crate::state::groups::roster::Roster;
-use crate::state::jobs::{Job, Work};
 
 pub(super) struct Futile<'s> {
     state: &'s State,

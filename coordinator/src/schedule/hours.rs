@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use outrider_proto::ids::{GroupId, VmKey};
-
-use super::calendar::{Calendar, Schedule};
-use crate::state::State;
-use crate::state::jobs::Job;
-use crate::state::keeping::moment;
+use outrider_state::State;
+use outrider_state::groups::calendar::{Calendar, Schedule};
+use outrider_state::jobs::Job;
+use outrider_state::retention::moment;
 
 /// The hours of all groups, parsed when they are first needed.
 pub(crate) struct Gates<'s> {
@@ -116,17 +115,17 @@ impl<'s> Gates<'s> {
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::JobId;
+    use outrider_state::facts::BackupKind;
+    use outrider_state::groups::change::{GroupChange, Paused};
+    use outrider_state::groups::{Group, Policy};
+    use outrider_state::jobs::{NewJob, Stage};
+    use outrider_state::testing::World;
+    use outrider_state::{Change, Outcome};
 
     use super::*;
     use crate::leader::backup;
     use crate::schedule::tests::decide;
     use crate::schedule::{Decision, Limits, Live, Waits, waits};
-    use crate::state::facts::BackupKind;
-    use crate::state::groups::change::{GroupChange, Paused};
-    use crate::state::groups::{Group, Policy};
-    use crate::state::jobs::{NewJob, Stage};
-    use crate::state::tests::World;
-    use crate::state::{Change, Outcome};
 
     const HOUR: u64 = 3_600_000;
     /// Monday, 1 June 2026, at midnight.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::GroupId;
+use outrider_state::State;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Work};
 
 use super::{Limits, Live, Waits};
-use crate::state::State;
-use crate::state::jobs::{Job, Work};
-use crate::state::vms::Vm;
 
 /// A volume and the cluster or host that it belongs to. Hosts may use the same name for different
 /// volumes.

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::groups::Group;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Work};
+use outrider_state::points::test_restores::{Proof, ProofResult, ProofRule};
 
 use super::Live;
 use super::protection::{Condition, Overview, Protection};
-use crate::state::State;
-use crate::state::facts::BackupKind;
-use crate::state::groups::Group;
-use crate::state::jobs::{Job, Work};
-use crate::state::proofs::{Proof, ProofResult, ProofRule};
-use crate::state::vms::Vm;
 
 /// Number of test restores that run at a time, on different hosts. They read from storage and write
 /// to hosts that also have backups to make.
@@ -163,12 +163,12 @@ pub(crate) fn oldest_by_group(state: &State, overview: &Overview) -> BTreeMap<Gr
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::jobs::Report;
+    use outrider_state::testing::{World, attempt, backed_up, test_restore};
+
     use super::*;
-    use crate::state::Change;
-    use crate::state::groups::{NewGroup, Policy};
-    use crate::state::jobs::Report;
-    use crate::state::proofs::tests::{attempt, backed_up, test_restore};
-    use crate::state::tests::World;
 
     const DAY: u64 = 24 * HOUR_MS;
 

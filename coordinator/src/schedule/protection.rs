@@ -15,13 +15,12 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use outrider_proto::ids::{GroupId, VmKey};
-
-use crate::alarms::Code;
-use crate::state::State;
-
 pub(crate) use condition::{Condition, Severity};
 use judge::Judge;
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+
+use crate::alarms::Code;
 
 /// Shortest and longest time that a run may take before its VM is late. Within these limits, it is
 /// half of the time to the next run.

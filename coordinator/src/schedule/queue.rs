@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use outrider_proto::ids::GroupId;
+use outrider_state::jobs::queue::Place;
+use outrider_state::jobs::{Job, Jobs};
 
 use super::load::Load;
-use crate::state::jobs::lineup::Place;
-use crate::state::jobs::{Job, Jobs};
 
 /// The last job of each group that has had its turn.
 pub(super) type Passed = BTreeMap<Option<GroupId>, Place>;

@@ -7,14 +7,14 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Stage, Work};
 
 use super::hours::Gates;
 use super::timing::{self, Due};
 use super::{Decision, PER_TICK, crash_check};
-use crate::state::State;
-use crate::state::groups::roster::Roster;
-use crate::state::jobs::{Stage, Work};
-use crate::state::vms::Vm;
 
 /// Finding the group of a VM costs this many times less than starting its job.
 const CHEAPER: usize = 4;
@@ -125,10 +125,11 @@ fn is_busy(state: &State, vm: &VmKey) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::testing::World;
+
     use super::*;
-    use crate::state::Change;
-    use crate::state::groups::{NewGroup, Policy};
-    use crate::state::tests::World;
 
     #[test]
     fn groups_that_do_not_fit_into_a_tick_start_in_the_next_ones_in_the_order_in_which_they_came_due()

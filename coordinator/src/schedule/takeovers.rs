@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
+use outrider_state::State;
+use outrider_state::jobs::{Restore, Work};
 
 use super::{Decision, Live};
-use crate::state::State;
-use crate::state::jobs::{Restore, Work};
 
 /// Each restore goes to the host with the fewest restores among those that can continue it.
 pub(super) fn due(state: &State, live: &Live) -> Vec<Decision> {
@@ -56,11 +56,11 @@ fn candidates<'s>(
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
+    use outrider_state::jobs::takeover::Offer;
+    use outrider_state::testing::World;
+    use outrider_state::{Change, Outcome};
 
     use super::*;
-    use crate::state::jobs::takeover::Offer;
-    use crate::state::tests::World;
-    use crate::state::{Change, Outcome};
 
     /// A VM on the host with a recovery point, and its restore on `hv1` under the VM's name.
     fn restoring(w: &mut World, n: u8, host: &str) -> (VmKey, JobId, LeaseEpoch) {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use outrider_state::groups::{NewGroup, Policy, calendar};
+use outrider_state::jobs::cleanup::DutyState;
+use outrider_state::testing::{World, test_restore};
+use outrider_state::{Change, Command};
+
 use super::*;
-use crate::state::duties::DutyState;
-use crate::state::groups::{NewGroup, Policy};
-use crate::state::proofs::tests::test_restore;
-use crate::state::tests::World;
-use crate::state::{Change, Command};
 
 /// The first tick of a leader.
 pub(super) fn decide(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
@@ -214,7 +214,7 @@ fn a_job_waits_for_its_host_its_layout_and_its_back_off_and_says_so() {
     let slots = std::mem::take(&mut w.state.storage.layout);
     assert_eq!(why(&w, &all(), w.now), Some(Waits::NoLayout));
     w.state.storage.layout = slots;
-    let crate::state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
+    let outrider_state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
     let at = w.now + 500;
     w.finish(job, epoch, true, Some(at));
     assert_eq!(why(&w, &all(), at - 1), Some(Waits::BackOff(at)));
@@ -230,11 +230,11 @@ fn open_duties_bring_cleanups_that_back_off_until_the_host_is_clean() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
-    let crate::state::Outcome::Duty(duty) = w.duty(job, epoch, "cp") else { panic!("no duty") };
+    let outrider_state::Outcome::Duty(duty) = w.duty(job, epoch, "cp") else { panic!("no duty") };
     let limits = Limits { back_off_ms: 1_000, back_off_max_ms: 3_000, ..Limits::default() };
     let cleanup = |w: &World, now: u64| {
         decide(&w.state, &all(), &limits, now).iter().any(
-            |d| matches!(d, Decision::Cleanup { vm, .. } if *vm == crate::state::tests::key(1)),
+            |d| matches!(d, Decision::Cleanup { vm, .. } if *vm == outrider_state::testing::key(1)),
         )
     };
     assert!(!cleanup(&w, w.now), "the job itself still works on it");
@@ -244,13 +244,15 @@ fn open_duties_bring_cleanups_that_back_off_until_the_host_is_clean() {
     for wait in [1_000, 2_000, 3_000, 3_000] {
         let work = Work::Cleanup { why: String::new() };
         let job = w.create(&vm, work).expect("created");
-        let crate::state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("no lease") };
+        let outrider_state::Outcome::Leased(epoch) = w.lease(job, "hv1") else {
+            panic!("no lease")
+        };
         w.finish(job, epoch, false, None);
         assert!(!cleanup(&w, w.now + wait - 1));
         assert!(cleanup(&w, w.now + wait));
     }
     let job = w.create(&vm, Work::Cleanup { why: String::new() }).expect("created");
-    let crate::state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("no lease") };
+    let outrider_state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("no lease") };
     w.step((job, epoch), duty, DutyState::Done);
     w.finish(job, epoch, true, None);
     assert!(!cleanup(&w, u64::MAX));
@@ -270,7 +272,7 @@ fn what_a_host_that_leaves_shows_of_ours_is_cleaned_up_once_for_each_look() {
     assert_eq!(cleanups(&w, seen), 1);
     let job = w.create(&vm, Work::Cleanup { why: String::new() }).expect("created");
     assert_eq!(cleanups(&w, seen), 0, "one is on its way");
-    let crate::state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("no lease") };
+    let outrider_state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("no lease") };
     w.finish(job, epoch, true, None);
     assert_eq!(cleanups(&w, seen), 0, "what was seen before may be gone");
     assert_eq!(cleanups(&w, w.now), 1, "it is there still");
@@ -284,7 +286,7 @@ fn failed_attempts_are_tried_again_so_often_and_no_oftener() {
     let limits = Limits { back_off_ms: 100, ..Limits::default() };
     let mut waited = Vec::new();
     loop {
-        let crate::state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
+        let outrider_state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
         let now = w.now;
         let at = retry_at(&w.state, w.state.jobs.get(id).expect("there"), true, &limits, now);
         w.finish(id, epoch, true, at);
@@ -307,7 +309,7 @@ fn a_restore_is_not_given_up_while_its_vm_runs_from_the_recovery_point() {
     let vm = w.vm(1, "hv1");
     w.vm(2, "hv1");
     let (backup, epoch) = w.leased(&vm, "hv1");
-    let crate::state::Outcome::Committed(point) = w.commit(backup, epoch) else {
+    let outrider_state::Outcome::Committed(point) = w.commit(backup, epoch) else {
         panic!("not committed")
     };
     w.finish(backup, epoch, true, None);
@@ -317,7 +319,7 @@ fn a_restore_is_not_given_up_while_its_vm_runs_from_the_recovery_point() {
         (restore.test, restore.name, restore.instant) = (None, name.to_owned(), instant);
         let id = w.create(&vm, Work::Restore(restore)).expect("created");
         assert!(!lends_disks(&w.state, w.state.jobs.get(id).expect("there")), "not begun");
-        let crate::state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
+        let outrider_state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
         let job = w.state.jobs.get(id).expect("there");
         let lends = lends_disks(&w.state, job);
         assert_eq!(retry_at(&w.state, job, true, &limits, w.now).is_some(), lends);
@@ -333,7 +335,7 @@ fn vms_that_run_from_their_recovery_points_neither_wait_for_a_place_nor_take_one
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (backup, epoch) = w.leased(&vm, "hv1");
-    let crate::state::Outcome::Committed(point) = w.commit(backup, epoch) else {
+    let outrider_state::Outcome::Committed(point) = w.commit(backup, epoch) else {
         panic!("not committed")
     };
     w.finish(backup, epoch, true, None);
@@ -390,7 +392,7 @@ fn a_calendar_runs_at_its_times_within_its_hours_and_not_while_the_group_is_paus
     assert_eq!(timing::last_run(found, sunday + DAY + 21 * HOUR), Some(sunday + 22 * HOUR));
     assert_eq!(run(&w, sunday + 20 * HOUR), Some((BackupKind::Full, sunday + 22 * HOUR)));
     w.state.groups.get_mut(&id).expect("made").paused =
-        Some(crate::state::groups::change::Paused { by: "op".into(), since_ms: 0 });
+        Some(outrider_state::groups::change::Paused { by: "op".into(), since_ms: 0 });
     assert_eq!(run(&w, sunday + 20 * HOUR), None);
 }
 
@@ -426,7 +428,7 @@ fn backups_of_one_volume_and_of_few_storage_nodes_are_limited() {
     for n in 0..6 {
         let vm = w.vm(n, ["hv1", "hv2"][usize::from(n % 2)]);
         let volume = if n < 4 { "Volume1" } else { "Volume2" };
-        let mut facts = crate::state::tests::sighting(&vm, "vm");
+        let mut facts = outrider_state::testing::sighting(&vm, "vm");
         facts.traits.volumes = vec![volume.into()];
         w.apply(Change::VmSeen(Box::new(facts)));
         w.backup(&vm).expect("created");

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::calendar::{Calendar, Run, Schedule};
-use crate::state::facts::BackupKind;
-use crate::state::groups::{Group, NO_MORE_RUNS};
+use outrider_state::facts::BackupKind;
+use outrider_state::groups::calendar::{Calendar, Run, Schedule};
+use outrider_state::groups::{Group, NO_MORE_RUNS};
 
 const MINUTE_MS: u64 = 60_000;
 /// Longest time that a run may have waited for its hours, minutes.
@@ -138,4 +138,39 @@ pub(crate) fn span(ms: u64) -> String {
         _ => HOUR,
     };
     humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::Policy;
+    use outrider_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn a_group_with_a_single_run_waits_for_it_and_never_runs_again() {
+        let (rule, at) = ("full once on 2040-01-06 at 22:00", 2_209_500_000_000);
+        let mut w = World::new();
+        let schedule =
+            Schedule { rules: vec![rule.into()], zone: "UTC".into(), ..Schedule::default() };
+        let every_ms = Calendar::new(&schedule).expect("a valid rule").longest_gap(w.now);
+        let group = Group {
+            schedule: Some(schedule),
+            next_run_ms: Some(at),
+            ..Group::new("once".into(), Policy { every_ms, ..Policy::default() }, w.now)
+        };
+        assert_eq!(due(&group, w.now), None);
+        let run = due(&group, at + 24 * 60 * MINUTE_MS).expect("a missed run is made up for");
+        assert_eq!(run.kind, BackupKind::Full);
+        let id = outrider_proto::ids::GroupId::random();
+        w.state.groups.insert(id, group);
+        w.apply(Change::RunGroup {
+            group: id,
+            jobs: vec![],
+            skipped: 0,
+            next_run_ms: run.next_run_ms,
+        });
+        assert_eq!(w.state.groups[&id].next_run_ms, None);
+    }
 }

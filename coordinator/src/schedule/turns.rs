@@ -1,8 +1,9 @@
 //! The order of restores that were started together. Pure.
 
+use outrider_state::State;
+use outrider_state::jobs::{Job, Stage, Turn, Work};
+
 use super::{Live, Waits};
-use crate::state::State;
-use crate::state::jobs::{Job, Stage, Turn, Work};
 
 /// Why a restore waits for others. `None` once they have ended, whatever their results, or their VMs
 /// run from their recovery points; and for jobs that have begun.
@@ -44,11 +45,10 @@ fn turn_of(job: &Job) -> Option<&Turn> {
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::{ChunkId, JobId, PointId};
+    use outrider_state::jobs::Restore;
+    use outrider_state::testing::{World, backed_up};
 
     use super::*;
-    use crate::state::jobs::Restore;
-    use crate::state::proofs::tests::backed_up;
-    use crate::state::tests::World;
 
     fn restore(point: PointId, turn: Turn) -> Work {
         Work::Restore(Box::new(Restore {
@@ -77,7 +77,7 @@ mod tests {
         }
         assert_eq!(why(&w, second, u64::MAX), Some(Waits::Turn("vm1".into())));
         let cancel =
-            |w: &mut World, job| w.apply(crate::state::Change::Cancel { job, by: "a".into() });
+            |w: &mut World, job| w.apply(outrider_state::Change::Cancel { job, by: "a".into() });
         cancel(&mut w, also_first);
         assert!(why(&w, second, u64::MAX).is_some());
         let runs = Live { lent: [(first, w.now)].into(), ..Live::default() };

@@ -14,9 +14,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "outrider-storage",
         &["outrider-proto", "outrider-process", "outrider-format", "outrider-storage-client"],
     ),
+    ("outrider-state", &["outrider-proto", "outrider-process"]),
+    ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (
         "outrider-coordinator",
-        &["outrider-proto", "outrider-process", "outrider-format", "outrider-storage-client"],
+        &[
+            "outrider-state",
+            "outrider-raft",
+            "outrider-proto",
+            "outrider-process",
+            "outrider-format",
+            "outrider-storage-client",
+        ],
     ),
     ("outrider-disk", &[]),
     ("outrider-files", &["outrider-proto", "outrider-storage-client", "outrider-disk"]),
@@ -88,6 +97,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const BANNED: &[(&str, &str, &str)] = &[
     ("outrider-proto", "quinn", "contracts do no I/O"),
     ("outrider-format", "tokio-util", "the offline tools read segments without a runtime"),
+    ("outrider-state", "tokio", "the state is pure"),
+    ("outrider-state", "openraft", "the state does not know how it is replicated"),
     ("outrider-format", "sled", "the segments are the truth, not an index"),
     ("outrider-storage-client", "sled", "the client keeps nothing on disk"),
     ("outrider-disk", "tokio", "a library of its own, without a runtime"),

@@ -1,6 +1,9 @@
 //! Gives an operator read access to a recovery point.
 
 use outrider_proto::rpc;
+use outrider_raft::ProposeError;
+use outrider_state::retention::KeepingChange;
+use outrider_state::{Change, Outcome};
 use tonic::{Request, Response, Status};
 
 use super::refusals::named;
@@ -8,9 +11,6 @@ use super::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
 use crate::keys::wrapped;
 use crate::leader::{operator_ticket, wire_layout};
-use crate::raft::ProposeError;
-use crate::state::keeping::KeepingChange;
-use crate::state::{Change, Outcome};
 
 impl OperatorService {
     /// Returns ticket, keys and layout, and records the access in the audit log.

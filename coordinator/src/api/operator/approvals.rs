@@ -4,13 +4,13 @@
 
 use outrider_proto::error_code;
 use outrider_proto::status::status;
+use outrider_state::retention::approvals::{Asked, PATIENCE_MS};
+use outrider_state::retention::{KeepingChange, moment};
+use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
 use super::OperatorService;
 use crate::api::refused;
-use crate::state::approvals::{Asked, PATIENCE_MS};
-use crate::state::keeping::{KeepingChange, moment};
-use crate::state::{Change, Command, Outcome, State};
 
 impl OperatorService {
     /// Allows `by` to do `what`, if another operator has asked for the same.

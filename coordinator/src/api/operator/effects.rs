@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::RetentionEffect;
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::retention::policy::{Verdict, Why};
 
 use super::OperatorService;
-use crate::retention::{Verdict, Why};
-use crate::state::State;
-use crate::state::groups::roster::Roster;
 
 /// How long a command waits for the state backup that contains its change.
 const STATE_BACKUP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,6 +11,13 @@ use outrider_proto::backup_options::BackupOptions;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::{Groups, GroupsServer};
+use outrider_state::access::keys::KeysOfGroup;
+use outrider_state::facts::Consistency;
+use outrider_state::groups::change::{Edit, GroupChange, Only, Pause};
+use outrider_state::groups::roster::Roster;
+use outrider_state::groups::{Group, NewGroup, Policy};
+use outrider_state::points::test_restores::ProofRule;
+use outrider_state::{Change, Command, Outcome, State, levels};
 use tonic::{Request, Response, Status};
 
 use super::names::{self, NameError};
@@ -20,15 +27,7 @@ use super::schedules::{self, Wishes};
 use super::{OperatorService, effects, no_keys, view};
 use crate::api::{refused, wire};
 use crate::leader::Leader;
-use crate::raft::levels;
 use crate::schedule::timing;
-use crate::state::domains::KeysOfGroup;
-use crate::state::facts::Consistency;
-use crate::state::groups::change::{Edit, GroupChange, Only, Pause};
-use crate::state::groups::roster::Roster;
-use crate::state::groups::{Group, NewGroup, Policy};
-use crate::state::proofs::ProofRule;
-use crate::state::{Change, Command, Outcome, State};
 
 /// Maximum number of runs in a preview.
 const RUNS: usize = 1_000;

@@ -1,13 +1,13 @@
 //! Requests that involve the agent on a host.
 
 use outrider_proto::rpc;
+use outrider_state::Change;
 use tonic::{Request, Response, Status};
 
 use super::names::{self, NameError};
 use super::refusals::named;
 use super::{OperatorService, view};
 use crate::api::departures;
-use crate::state::Change;
 
 impl OperatorService {
     /// Has the VM's host start it.

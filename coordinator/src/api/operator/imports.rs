@@ -11,6 +11,9 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::rpc::imports_server::{Imports, ImportsServer};
 use outrider_proto::ticket::{Operations, Ticket};
+use outrider_state::points::Point;
+use outrider_state::points::imports::{ImportChange, OPEN_MS, job_of};
+use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::{Request, Response, Status};
 
 use super::{OperatorService, no_keys, view};
@@ -19,9 +22,6 @@ use crate::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::leader::{Leader, wire_layout};
 use crate::receipts::{Evidence, Lacking, verify};
 use crate::recovery::points::{RootKeys, from_records};
-use crate::state::imports::{ImportChange, OPEN_MS, job_of};
-use crate::state::points::Point;
-use crate::state::{Change, Outcome, Refusal, State};
 
 impl OperatorService {
     pub(crate) fn imports(leader: Arc<Leader>, tasks: TaskSpawner) -> ImportsServer<Self> {

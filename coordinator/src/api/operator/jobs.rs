@@ -6,6 +6,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
+use outrider_state::facts::BackupKind;
+use outrider_state::jobs::{Job, NewJob, Work};
+use outrider_state::{Change, Outcome, Refusal};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -18,9 +21,6 @@ use crate::api::{STREAM_QUEUE, proposal, refused, wire};
 use crate::leader::backup;
 use crate::schedule::crash_check;
 use crate::schedule::hours::Gates;
-use crate::state::facts::BackupKind;
-use crate::state::jobs::{Job, NewJob, Work};
-use crate::state::{Change, Outcome, Refusal};
 
 /// How long a new job waits for a cleanup, and the pause between two looks at it.
 const CLEANUP: Duration = Duration::from_secs(15);

@@ -10,6 +10,9 @@ use outrider_proto::layout::Move;
 use outrider_proto::rpc;
 use outrider_proto::rpc::LayoutAction;
 use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutServer};
+use outrider_state::storage::Storage;
+use outrider_state::storage::desired_layout::LayoutChange;
+use outrider_state::{Change, Refusal, levels};
 use tonic::{Request, Response, Status};
 
 use super::refusals::named;
@@ -17,11 +20,7 @@ use super::{OperatorService, names};
 use crate::layout::guard::{Shortfall, approval, check_copies, shortfall};
 use crate::layout::steps::{blocked, plan};
 use crate::leader::Leader;
-use crate::raft::levels;
 use crate::replica_count;
-use crate::state::layout::Storage;
-use crate::state::wishes::LayoutChange;
-use crate::state::{Change, Refusal};
 
 /// How long an answer waits for the new plan, which the leader makes right after the request.
 const PLANNED: Duration = Duration::from_secs(5);

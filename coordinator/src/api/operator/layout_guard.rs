@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use outrider_proto::error_code;
 use outrider_proto::status::status;
+use outrider_state::Refusal;
+use outrider_state::storage::Storage;
+use outrider_state::storage::desired_layout::LayoutChange;
 use tonic::Status;
 
 use super::OperatorService;
 use crate::api::refused;
 use crate::layout::guard::{Unsafe, approval, check_copies, check_locks, shortfall};
 use crate::recovery::nodes::Nodes;
-use crate::state::Refusal;
-use crate::state::layout::Storage;
-use crate::state::wishes::LayoutChange;
 
 /// How long a removal waits for audits that are under way.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use outrider_proto::ids::{GroupId, JobId, PointId, VmKey, VmRole};
-
-use crate::state::points::Point;
-use crate::state::vms::{Vm, is_primary};
-use crate::state::{State, order};
+use outrider_state::State;
+use outrider_state::inventory::vms::{Vm, is_primary};
+use outrider_state::points::{Point, order};
 
 /// Why a name cannot be resolved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,10 +2,10 @@
 
 use futures::future::join_all;
 use outrider_proto::rpc;
+use outrider_state::inventory::absence::LeftBehind;
 
 use crate::leader::Leader;
 use crate::leftovers::{Known, Orphan, Owner, VmLeftovers, orphans};
-use crate::state::absence::LeftBehind;
 
 /// Surveys the hosts, all at once.
 pub(super) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphansReply {

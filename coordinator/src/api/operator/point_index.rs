@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::{ChunkId, JobId, PointId, VmIncarnation, VmKey};
 use outrider_proto::{model, rpc};
+use outrider_state::State;
+use outrider_state::facts::{BackupKind, Consistency, Stats};
+use outrider_state::points::{Point, order};
 
 use super::names::{self, NameError};
-use crate::state::facts::{BackupKind, Consistency, Stats};
-use crate::state::points::Point;
-use crate::state::{State, order};
 
 /// Recovery points by VM and by id.
 #[derive(Debug)]
@@ -101,8 +101,9 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::key;
+
     use super::*;
-    use crate::state::tests::key;
 
     fn point(vm: u8, name: &str, commit_number: u64, taken_unix_ms: u64) -> rpc::Point {
         rpc::Point {
@@ -139,12 +140,12 @@ mod tests {
 
     #[test]
     fn restores_and_lists_pass_over_a_point_that_a_comparison_has_marked() {
-        use crate::state::comparisons::{Finding, Mismatch};
-        use crate::state::tests::World;
-        use crate::state::{Change, Outcome};
+        use outrider_state::points::comparisons::{Finding, Mismatch};
+        use outrider_state::testing::World;
+        use outrider_state::{Change, Outcome};
 
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: crate::raft::levels::LEVEL });
+        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
         let vm = w.vm(1, "hv1");
         let [sound, marked] = [(); 2].map(|()| {
             let (job, epoch) = w.leased(&vm, "hv1");

@@ -5,12 +5,12 @@ use std::fmt::Display;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::ids::{VmKey, VmRole};
 use outrider_proto::status::status;
+use outrider_state::State;
+use outrider_state::inventory::vms::is_placed;
+use outrider_state::points::Point;
 use tonic::Status;
 
 use super::names::{self, NameError};
-use crate::state::State;
-use crate::state::points::Point;
-use crate::state::vms::is_placed;
 
 /// Refuses work on a replica unless the operator explicitly selected it. A replica is a copy,
 /// crash-consistent at best, and its points have a separate history.

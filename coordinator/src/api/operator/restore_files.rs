@@ -2,14 +2,14 @@
 
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::jobs::{Files, NewJob, Restore, Work};
+use outrider_state::points::Point;
 use tonic::Status;
 
 use super::names::{self, NameError};
 use super::refusals::named;
 use crate::leader::new_job;
-use crate::state::State;
-use crate::state::jobs::{Files, NewJob, Restore, Work};
-use crate::state::points::Point;
 
 /// Limit for all paths of a request together, bytes. They are stored with the job and in the audit log.
 const PATHS: usize = 16 << 10;

@@ -10,17 +10,16 @@ use std::sync::Arc;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
-use outrider_proto::rpc;
 use outrider_proto::rpc::restores_server::{Restores, RestoresServer};
-use outrider_proto::status;
+use outrider_proto::{rpc, status};
+use outrider_state::State;
+use outrider_state::jobs::{NewJob, Turn, Work};
+use plan::{Plan, Planned, Step};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorService, restores};
 use crate::leader::{Leader, Test, test_job};
-use crate::state::State;
-use crate::state::jobs::{NewJob, Turn, Work};
-use plan::{Plan, Planned, Step};
 
 impl OperatorService {
     pub(crate) fn restores(leader: Arc<Leader>, tasks: TaskSpawner) -> RestoresServer<Self> {

@@ -8,17 +8,17 @@ use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::rpc::plans_server::{Plans, PlansServer};
+use outrider_state::State;
+use outrider_state::facts::Consistency;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{End, Job, Restore, Stage, Work};
+use outrider_state::points::Point;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorService, restores, view};
 use crate::leader::Leader;
 use crate::schedule::Live;
 use crate::schedule::protection::flaws;
-use crate::state::State;
-use crate::state::facts::Consistency;
-use crate::state::jobs::{End, Job, Restore, Stage, Work};
-use crate::state::points::Point;
-use crate::state::vms::Vm;
 
 /// Number of earlier restores that are used to estimate the duration.
 const LATEST: usize = 20;

@@ -2,17 +2,16 @@
 
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{BootCheck, NewJob, Restore, Work};
+use outrider_state::{State, levels};
 use tonic::Status;
 
 use super::names::{self, NameError};
 use super::refusals::{named, no_host};
 use crate::leader::new_job;
-use crate::raft::levels;
 use crate::schedule;
 use crate::schedule::protection::flaws;
-use crate::state::State;
-use crate::state::jobs::{BootCheck, NewJob, Restore, Work};
-use crate::state::vms::Vm;
 
 /// Like [`job`], but refuses a point from which no VM can be created. A restore in place would
 /// otherwise cost the VM its change tracking before it fails.

@@ -4,24 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::tasks::TaskSpawner;
-use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
-use outrider_proto::rpc;
 use outrider_proto::rpc::retention_server::{Retention, RetentionServer};
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_state::points::Point;
+use outrider_state::retention::assignment::RetentionPolicy;
+use outrider_state::retention::policy::{Rule, Verdict};
+use outrider_state::retention::{Deleted, KeepingChange, Mode, UNDELETED, moment};
+use outrider_state::{Change, State, levels};
 use tonic::{Request, Response, Status};
 
-use super::effects;
 use super::names::{self, NameError};
 use super::refusals::named;
-use super::{OperatorService, view};
+use super::{OperatorService, effects, view};
 use crate::leader::Leader;
-use crate::raft::levels;
-use crate::retention::{Rule, Verdict};
-use crate::state::keeping::{Deleted, KeepingChange, Mode, UNDELETED, moment};
-use crate::state::points::Point;
-use crate::state::retention::RetentionPolicy;
-use crate::state::{Change, State};
 
 /// Longest duration of a lock, which cannot be undone.
 pub(super) const LONGEST_LOCK_MS: u64 = 10 * 366 * 24 * 3_600_000;

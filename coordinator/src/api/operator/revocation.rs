@@ -8,17 +8,17 @@ use outrider_proto::error_code::{BAD_NAME, NOT_REVOKED};
 use outrider_proto::rpc;
 use outrider_proto::rpc::revocations_server::{Revocations, RevocationsServer};
 use outrider_proto::status::status;
+use outrider_raft::PeerView;
+use outrider_state::access::distrust::Distrust;
+use outrider_state::access::enrolment::member_key;
+use outrider_state::access::revocation::{Certificates, Revocation, Revoked};
+use outrider_state::{Change, Command, Outcome, State};
 use tonic::{Request, Response, Status};
 
 use super::{OperatorService, no_keys};
 use crate::api::guard::Shown;
 use crate::api::refused;
 use crate::leader::Leader;
-use crate::raft::PeerView;
-use crate::state::distrust::Distrust;
-use crate::state::enrolment::member_key;
-use crate::state::revocation::{Certificates, Revocation, Revoked};
-use crate::state::{Change, Command, Outcome, State};
 
 impl OperatorService {
     pub(crate) fn revocations(leader: Arc<Leader>, tasks: TaskSpawner) -> RevocationsServer<Self> {
@@ -199,8 +199,9 @@ fn view((entry, revoked): (&String, &Revoked)) -> rpc::RevokedCertificate {
 
 #[cfg(test)]
 mod tests {
+    use outrider_raft::peers::Facts;
+
     use super::*;
-    use crate::raft::peers::Facts;
 
     fn request(role: &str, name: &str, key: &[u8]) -> rpc::RevokeRequest {
         let (role, name, key) = (role.to_owned(), name.to_owned(), key.to_vec());

@@ -2,18 +2,17 @@
 
 use std::collections::HashSet;
 
-use outrider_proto::error_code;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_state::State;
+use outrider_state::jobs::{End, Stage};
 use tonic::Status;
 
 use super::names;
 use super::refusals::{named, refuse_replica, unworkable};
 use crate::schedule::TRAVELS_MS;
 use crate::schedule::timing::span;
-use crate::state::State;
-use crate::state::jobs::{End, Stage};
 
 /// The result of a request.
 #[derive(Debug, Default)]
@@ -123,10 +122,11 @@ pub(super) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<rpc::
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::testing::World;
+
     use super::*;
-    use crate::state::Change;
-    use crate::state::groups::{NewGroup, Policy};
-    use crate::state::tests::World;
 
     #[test]
     fn a_vm_that_is_off_is_skipped_with_the_reason_and_others_of_its_group_are_not() {

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use tonic::Status;
-
-use crate::schedule::calendar::{
+use outrider_state::groups::calendar::{
     Calendar, Schedule, ScheduleError, counts_from_start, interval, same_rule,
 };
+use outrider_state::groups::change::Timing;
+use outrider_state::groups::{Group, Policy};
+use tonic::Status;
+
 use crate::schedule::timing::next_interval;
-use crate::state::groups::change::Timing;
-use crate::state::groups::{Group, Policy};
 
 /// Shortest interval in a schedule with permitted hours or days without runs, because each of its
 /// runs is computed separately.

@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::Job;
+use outrider_state::points::Point;
 use tonic::{Request, Status};
 
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
 use crate::acting::scope;
 use crate::schedule::protection::{Condition, Overview, Protection};
-use crate::state::State;
-use crate::state::jobs::Job;
-use crate::state::points::Point;
-use crate::state::vms::Vm;
 
 /// What one caller may see.
 pub(crate) struct Sight {

@@ -3,13 +3,11 @@
 use outrider_process::identity::enrolment::ENROLLED;
 use outrider_process::identity::token::token_id;
 use outrider_process::identity::{PeerName, Role};
-use outrider_proto::error_code;
-use outrider_proto::rpc;
 use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_state::State;
+use outrider_state::access::enrolment::{MAX_USES, NewToken, Token};
 use tonic::Status;
-
-use crate::state::State;
-use crate::state::enrolment::{MAX_USES, NewToken, Token};
 
 /// Longest validity of a token. Tokens are for machines that are being set up now.
 const LONGEST_MS: u64 = 366 * 24 * 3_600_000;

@@ -7,6 +7,9 @@ use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc::verifications_server::{Verifications, VerificationsServer};
 use outrider_proto::{json as shown, rpc};
+use outrider_state::points::Point;
+use outrider_state::points::verification::{Check, Level};
+use outrider_state::{Change, State};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
@@ -14,9 +17,6 @@ use tonic::{Request, Response, Status};
 use super::refusals::named;
 use super::{OperatorService, names, no_keys};
 use crate::leader::Leader;
-use crate::state::points::Point;
-use crate::state::verified::{Check, Level};
-use crate::state::{Change, State};
 
 /// Longest reason of a failure that is stored, characters.
 const LONGEST_FAILURE: usize = 500;

@@ -2,21 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use outrider_proto::error_code;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::model::legacy;
-use outrider_proto::rpc;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::peers::PeerView;
+use outrider_state::State;
+use outrider_state::groups::Policy;
+use outrider_state::jobs::{End, Job, Stage, Work};
+use outrider_state::points::Point;
+use outrider_state::points::test_restores::{Proof, ProofResult};
 
 use super::wire;
 use crate::leader::{Leader, Outlook, wire_layout};
-use crate::raft::peers::PeerView;
 use crate::schedule::protection::{Condition, Overview};
 use crate::schedule::{self, Live, Waits};
-use crate::state::State;
-use crate::state::groups::Policy;
-use crate::state::jobs::{End, Job, Stage, Work};
-use crate::state::points::Point;
-use crate::state::proofs::{Proof, ProofResult};
 
 /// Default number of jobs in a list.
 const JOBS: usize = 100;
@@ -338,7 +337,7 @@ fn ended_word(job: &Job, end: End) -> &'static str {
     }
 }
 
-fn attempt(attempt: &crate::state::jobs::Attempt) -> rpc::Attempt {
+fn attempt(attempt: &outrider_state::jobs::Attempt) -> rpc::Attempt {
     rpc::Attempt {
         number: attempt.number,
         host: attempt.host.clone(),

@@ -2,12 +2,11 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::retention::assignment::RetentionPolicy;
+use outrider_state::retention::policy::{Rule, Verdict};
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::retention::{Rule, Verdict};
-use crate::state::State;
-use crate::state::retention::RetentionPolicy;
 
 /// Changes of a retention policy. Omitted numbers keep their values; no number at all, or all 0,
 /// keeps everything.

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use outrider_proto::ids::VmKey;
+use outrider_state::State;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{End, Stage, Work};
+use outrider_state::points::test_restores::{ProofResult, is_test_vm};
 
 use crate::schedule::protection::{Condition, Protection, Severity, flaws, grace_ms};
-use crate::state::State;
-use crate::state::jobs::{End, Stage, Work};
-use crate::state::proofs::{ProofResult, is_test_vm};
-use crate::state::vms::Vm;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -208,12 +208,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use outrider_proto::ids::GroupId;
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::testing::World;
 
     use super::*;
     use crate::schedule::protection::Overview;
-    use crate::state::Change;
-    use crate::state::groups::{NewGroup, Policy};
-    use crate::state::tests::World;
 
     fn back_up(world: &mut World, vm: &VmKey, succeeds: bool) {
         let (job, epoch) = world.leased(vm, "hv1");

@@ -1,10 +1,10 @@
 //! Rule F18.
 
 use outrider_proto::ids::ChunkId;
+use outrider_state::inventory::images::Image;
+use outrider_state::jobs::{Restore, Work};
 
 use super::*;
-use crate::state::images::Image;
-use crate::state::jobs::{Restore, Work};
 
 /// An instance of VM 1 whose backing chain has these inodes, top first.
 fn with_images(inodes: &[u64], process: &str) -> Instance {
@@ -167,7 +167,7 @@ fn f18_a_clone_whose_agent_is_upgraded_first_does_not_become_the_original() {
 fn f18_a_vm_that_is_restored_with_its_uuid_is_not_a_clone() {
     let mut l = production();
     let (job, epoch) = l.w.leased(&key(1), "hv1");
-    let crate::state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
+    let outrider_state::Outcome::Committed(point) = l.w.commit(job, epoch) else {
         panic!("it commits")
     };
     l.w.finish(job, epoch, true, None);

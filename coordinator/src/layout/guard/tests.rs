@@ -1,7 +1,7 @@
 use outrider_proto::rpc::LayoutSeen;
+use outrider_state::storage::Slots;
 
 use super::*;
-use crate::state::layout::Slots;
 
 /// A layout of one PG on the nodes `s1` to `sN`, and the drained node `old`.
 fn storage(copies: u8, durable: u8) -> Storage {

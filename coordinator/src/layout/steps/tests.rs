@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::NodeIncarnation;
 use outrider_proto::layout::StorageNode;
+use outrider_state::storage::desired_layout::{LayoutChange, LayoutRefusal};
+use outrider_state::{Change, Command, Outcome, State};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 
 use super::*;
 use crate::config::StorageConfig;
-use crate::state::wishes::{LayoutChange, LayoutRefusal};
-use crate::state::{Change, Command, Outcome, State};
 
 const PGS: u16 = 8;
 
@@ -76,7 +76,7 @@ impl World {
 
     fn wish(&mut self, change: LayoutChange) -> Result<(), LayoutRefusal> {
         match self.apply(Change::Layout(Box::new(change))) {
-            Outcome::Refused(crate::state::Refusal::Layout(why)) => Err(why),
+            Outcome::Refused(outrider_state::Refusal::Layout(why)) => Err(why),
             outcome => {
                 assert_eq!(outcome, Outcome::Done);
                 Ok(())

@@ -9,10 +9,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_raft::ProposeError;
+use outrider_state::Change;
+
 use super::{Attempt, Collecting, Node, Stage};
 use crate::leader::Leader;
-use crate::raft::ProposeError;
-use crate::state::Change;
 
 /// How long a failing collection may hold up removals.
 const MAX_FAILING: Duration = Duration::from_secs(30);

@@ -5,10 +5,10 @@
 //! whose page is on a disk that is not mounted. So such trees are sent along with the listed ones.
 
 use outrider_proto::root::Root;
+use outrider_state::State;
 
 use super::payload::{Payload, payload};
 use crate::leader::Leader;
-use crate::state::State;
 
 impl Leader {
     /// Has garbage collection treat the tree of a root record like that of a listed point, for as long

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
-
-use crate::state::locks::{FoundLock, Lock};
+use outrider_state::retention::locks::{FoundLock, Lock};
 
 /// What the nodes have reported about the lock of one point. `node` was the first of them.
 #[derive(Debug)]

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use outrider_process::shell::quote;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::OmittedDisk;
+use outrider_state::State;
+use outrider_state::points::Point;
+use outrider_state::points::test_restores::ProofResult;
+use outrider_state::points::verification::{Check, Level};
 
 use super::{Condition, Finding};
 use crate::alarms::Code;
 use crate::schedule::timing::span;
-use crate::state::State;
-use crate::state::points::Point;
-use crate::state::proofs::ProofResult;
-use crate::state::verified::{Check, Level};
 
 /// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
 const FIRMWARE: &str = "it is the firmware's memory and not a disk";

@@ -6,18 +6,17 @@ use std::collections::{BTreeMap, HashSet};
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
+use outrider_state::State;
+use outrider_state::groups::Group;
+use outrider_state::groups::roster::Roster;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{End, Job, Stage, Work};
+use outrider_state::points::{Point, order};
 
 use super::{Condition, Finding, LONGEST_GRACE_MS, Protection, flaws, grace_ms};
 use crate::alarms::Code;
 use crate::schedule::hours::Gates;
 use crate::schedule::timing::{self, span};
-use crate::state::State;
-use crate::state::groups::Group;
-use crate::state::groups::roster::Roster;
-use crate::state::jobs::{End, Job, Stage, Work};
-use crate::state::order;
-use crate::state::points::Point;
-use crate::state::vms::Vm;
 
 /// A recovery point that is farther in the future than this was taken by a wrong clock, so its age
 /// is unknown.

@@ -3,18 +3,17 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::model::OmittedDisk;
+use outrider_state::groups::calendar::Schedule;
+use outrider_state::groups::change::{Edit, GroupChange, Only, Pause};
+use outrider_state::groups::{NewGroup, Policy};
+use outrider_state::inventory::vms::Sighting;
+use outrider_state::jobs::Report;
+use outrider_state::points::Point;
+use outrider_state::points::verification::{Check, Level};
+use outrider_state::testing::{World, attempt, sighting, test_restore};
+use outrider_state::{Change, Command, Outcome};
 
 use super::*;
-use crate::schedule::calendar::Schedule;
-use crate::state::groups::change::{Edit, GroupChange, Only, Pause};
-use crate::state::groups::{NewGroup, Policy};
-use crate::state::jobs::Report;
-use crate::state::points::Point;
-use crate::state::proofs::tests::{attempt, test_restore};
-use crate::state::tests::{World, sighting};
-use crate::state::verified::{Check, Level};
-use crate::state::vms::Sighting;
-use crate::state::{Change, Command, Outcome};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
@@ -67,7 +66,7 @@ fn edit(w: &mut World, id: GroupId, edit: Edit) {
 fn protected() -> (World, VmKey, GroupId) {
     let mut w = World::new();
     w.now = 100 * DAY;
-    w.apply(Change::RaiseLevel { level: crate::raft::levels::LEVEL });
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
     let vm = w.vm(1, "hv1");
     let id = group(&mut w, "daily", &[], DAY);
     edit(&mut w, id, Edit { patterns: Some(vec!["vm*".into()]), ..Edit::default() });
@@ -340,7 +339,7 @@ fn vms_that_cannot_be_backed_up_are_never_called_protected() {
 #[test]
 fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
     let mut w = World::new();
-    w.apply(Change::RaiseLevel { level: crate::raft::levels::PLACES });
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::PLACES });
     let vm = w.vm(1, "hv1");
     let held_back = "it was started with the UUID of another VM; start it with its own".to_owned();
     let seen_now = Sighting { held_back, is_copy: true, ..sighting(&vm, "copy") };
@@ -357,7 +356,7 @@ fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
 fn a_vm_that_left_its_group_behind_in_another_cluster_is_an_alarm_until_it_has_it_again() {
     let mut w = World::new();
     w.now = 100 * DAY;
-    w.apply(Change::RaiseLevel { level: crate::raft::levels::INHERITING });
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::INHERITING });
     w.attach("far", "other");
     let old = w.vm(1, "hv1");
     let new = VmKey { realm: "other".into(), ..old.clone() };

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::points::{Point, order};
 use tonic::Status;
 
 use super::namesakes::drop_predecessors;
 use crate::MAX_RESTORES;
 use crate::api::operator::names;
 use crate::api::operator::refusals::named;
-use crate::state::facts::BackupKind;
-use crate::state::points::Point;
-use crate::state::vms::Vm;
-use crate::state::{State, order};
 
 /// Characters that file names on Windows must not contain.
 const NOT_IN_NAMES: &str = "/\\:*?\"<>|";
@@ -228,10 +228,10 @@ fn content_bytes(state: &State, point: &Point) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::Outcome;
+    use outrider_state::testing::{World, backed_up};
+
     use super::*;
-    use crate::state::Outcome;
-    use crate::state::proofs::tests::backed_up;
-    use crate::state::tests::World;
 
     #[test]
     fn points_after_one_that_was_named_are_not_called_damaged() {

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_process::shell::quote;
 use outrider_proto::ids::VmKey;
+use outrider_state::State;
+use outrider_state::inventory::vms::is_primary;
+use outrider_state::points::order;
 
 use super::chosen::Chosen;
 use crate::api::operator::names::with_latest_point;
-use crate::state::vms::is_primary;
-use crate::state::{State, order};
 
 /// Leaves out the members of a group that another member has replaced, and blocks those that a VM
 /// outside the group has replaced.

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::rpc;
-
-use crate::state::State;
-use crate::state::jobs::Work;
+use outrider_state::State;
+use outrider_state::jobs::Work;
 
 /// Answers of the agents, by host. Hosts that did not answer are missing.
 pub(super) type Rooms = BTreeMap<String, rpc::RoomAnswer>;
@@ -184,8 +183,9 @@ impl Volume {
 
 #[cfg(test)]
 mod tests {
+    use outrider_state::testing::World;
+
     use super::*;
-    use crate::state::tests::World;
 
     const GIB: u64 = 1 << 30;
 

@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::inventory::vms::is_primary;
+use outrider_state::jobs::{End, Job, Restore, Stage, Work};
 use tonic::Status;
 
 use super::chosen::{self, Chosen};
@@ -14,9 +17,6 @@ use super::namesakes::name_conflicts;
 use super::places::{Need, Place, Places, Room, Rooms};
 use crate::api::operator::{restore_plan, view};
 use crate::schedule::Live;
-use crate::state::State;
-use crate::state::jobs::{End, Job, Restore, Stage, Work};
-use crate::state::vms::is_primary;
 
 /// A VM that was restored in place from the same point less than this ago is not restored again: the
 /// command was repeated.

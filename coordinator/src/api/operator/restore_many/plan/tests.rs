@@ -1,13 +1,13 @@
 use outrider_proto::ids::{GroupId, PointId, VmKey};
+use outrider_state::facts::Disk;
+use outrider_state::groups::{NewGroup, Policy};
+use outrider_state::jobs::Report;
+use outrider_state::testing::{World, key};
+use outrider_state::{Change, Outcome};
 
 use super::*;
 use crate::api::operator::restores;
 use crate::leader::{Test, test_job};
-use crate::state::facts::Disk;
-use crate::state::groups::{NewGroup, Policy};
-use crate::state::jobs::Report;
-use crate::state::tests::{World, key};
-use crate::state::{Change, Outcome};
 
 const GIB: u64 = 1 << 30;
 
@@ -96,7 +96,7 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     let host = vm2.shown.host.clone();
     let Outcome::Leased(epoch) = w.lease(id, &host) else { panic!("not leased") };
     let made = w.vm(9, &host);
-    w.apply(Change::VmSeen(Box::new(crate::state::tests::sighting(&made, "vm2"))));
+    w.apply(Change::VmSeen(Box::new(outrider_state::testing::sighting(&made, "vm2"))));
     let report =
         Report { data_safe: true, host_clean: true, restored_vm: Some(made), ..Report::default() };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
@@ -216,10 +216,10 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
 
 /// A VM called erp with a recovery point, a minute after all that came before.
 fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
-    w.apply(Change::RaiseLevel { level: crate::raft::levels::KEEPING });
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::KEEPING });
     w.now += 60_000;
     let vm = w.vm(n, "hv1");
-    w.apply(Change::VmSeen(Box::new(crate::state::tests::sighting(&vm, "erp"))));
+    w.apply(Change::VmSeen(Box::new(outrider_state::testing::sighting(&vm, "erp"))));
     let point = back_up(w, &vm, "hv1", gib);
     (vm, point)
 }

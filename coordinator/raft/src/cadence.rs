@@ -1,0 +1,48 @@
+//! Decides when a member writes a snapshot.
+//!
+//! A snapshot holds the whole state, which is about a gigabyte for a million recovery points. So
+//! the larger the state, the more the log grows before the next snapshot. This keeps the bytes
+//! written for snapshots at a small multiple of those written for the log, and a restart replays a
+//! log that is small compared to the snapshot that it reads.
+
+use crate::member::Member;
+
+/// Smallest number of entries between two snapshots.
+const LEAST: u64 = 2_000;
+/// Bytes of the last snapshot per log entry before the next one. An entry takes about a quarter of
+/// this.
+const BYTES: u64 = 4 << 10;
+
+/// Whether a snapshot is due. `since`: entries after the last snapshot. `bytes`: its length. Pure.
+fn is_due(since: u64, bytes: u64) -> bool {
+    since >= LEAST.max(bytes / BYTES)
+}
+
+impl Member {
+    /// Starts a snapshot if one is due. It is written in the background.
+    pub(super) async fn snapshot_if_due(&self) {
+        let since = {
+            let metrics = self.raft().metrics();
+            let metrics = metrics.borrow();
+            let next = |id: Option<crate::LogId>| id.map_or(0, |id| id.index + 1);
+            next(metrics.last_applied).saturating_sub(next(metrics.snapshot))
+        };
+        if is_due(since, self.snapshots().len())
+            && let Err(error) = self.raft().trigger().snapshot().await
+        {
+            tracing::debug!(%error, "Raft has stopped: no snapshot is written");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_grows_with_the_state_before_it_is_written_again() {
+        assert!(!is_due(1_999, 0) && is_due(2_000, 0));
+        assert!(is_due(2_000, 4 << 20), "small states are written as often as empty ones");
+        assert!(!is_due(100_000, 1 << 30) && is_due(262_144, 1 << 30));
+    }
+}

@@ -1,0 +1,58 @@
+//! Identifies callers and checks their role.
+
+use outrider_process::identity::enrolment::key_id_of;
+use outrider_process::identity::{PeerName, Role, peer_of_request};
+use outrider_proto::error_code::DENIED;
+use outrider_proto::status::status;
+use tonic::{Request, Status};
+
+/// A caller from inside this process, in the extensions of a request: a user of the console, which
+/// has already checked the user's role. A request from the network cannot contain it.
+#[derive(Debug, Clone)]
+pub struct Inside {
+    pub peer: PeerName,
+    /// Answer from this member's state, even if no majority confirms that it is current.
+    pub stale: bool,
+}
+
+/// The caller, if it has the role.
+///
+/// # Errors
+/// `DENIED`. The handshake has proven the fabric, because each fabric has its own authority.
+pub fn require<T>(request: &Request<T>, role: Role) -> Result<PeerName, Status> {
+    let peer = match request.extensions().get::<Inside>() {
+        Some(inside) => inside.peer.clone(),
+        None => peer_of_request(request)?,
+    };
+    if peer.role == role {
+        return Ok(peer);
+    }
+    Err(status(
+        &DENIED,
+        format!(
+            "{peer} may not make this call, which is for the role {role}; use a certificate of that role"
+        ),
+    ))
+}
+
+/// SHA-256 of the public key in the caller's certificate, hexadecimal.
+pub fn key_of<T>(request: &Request<T>) -> Option<String> {
+    let certs = request.peer_certs()?;
+    certs.first().and_then(key_id_of).map(hex::encode)
+}
+
+/// Refuses a name that differs from the one in the certificate.
+///
+/// # Errors
+/// `DENIED`.
+pub fn same_name(peer: &PeerName, claimed: &str) -> Result<(), Status> {
+    if peer.name == claimed {
+        return Ok(());
+    }
+    Err(status(
+        &DENIED,
+        format!(
+            "{peer} may not speak for {claimed:?}; issue a certificate for that name, or correct `name`"
+        ),
+    ))
+}

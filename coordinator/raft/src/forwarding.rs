@@ -1,0 +1,28 @@
+//! Connections to other members outside of Raft. They forward the console's requests to the leader.
+
+use tonic::transport::{Channel, Error};
+
+use crate::Member;
+
+impl Member {
+    /// The address of the leader, as members reach it. `None` if this member leads or none is
+    /// known.
+    pub fn other_leader(&self) -> Option<String> {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow();
+        let leader = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
+        let members = metrics.membership_config.membership();
+        members.get_node(&leader).map(|node| node.addr.clone())
+    }
+
+    /// Expiry of the certificate used for connections, Unix seconds. A renewed certificate needs
+    /// new ones.
+    pub fn certificate_end(&self) -> i64 {
+        self.network().identity().not_after_unix()
+    }
+
+    /// A connection to another member. It is established on use.
+    pub fn connect(&self, address: &str) -> Result<Channel, Error> {
+        Ok(crate::network::endpoint(self.network().identity(), address)?.connect_lazy())
+    }
+}

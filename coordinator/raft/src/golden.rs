@@ -1,0 +1,40 @@
+//! What a member stores is read as every release wrote it.
+
+use openraft::EntryPayload;
+use outrider_state::golden::{check, unreadable_by};
+use outrider_state::levels::level_of;
+
+use crate::log::Record;
+
+#[test]
+fn snapshots_keep_every_field() {
+    check::<crate::replica::Applied>("snapshot");
+}
+
+#[test]
+fn the_log_keeps_every_command() {
+    check::<Record>("log");
+}
+
+#[test]
+fn a_command_that_3a40f23_cannot_read_has_a_level_above_its_own() {
+    let is_too_low = |record: &Record| match record {
+        Record::Entry(crate::Entry { payload: EntryPayload::Normal(command), .. }) => {
+            level_of(&command.change) <= 7
+        }
+        _ => true,
+    };
+    let mut new = unreadable_by::<Record>("0.1.0", "log");
+    assert!(!new.is_empty(), "this release has new commands");
+    new.retain(|(_, record)| is_too_low(record));
+    let paths: Vec<_> = new.iter().map(|(path, _)| path).collect();
+    assert!(paths.is_empty(), "give these a level in raft/levels.rs: {paths:#?}");
+}
+
+#[test]
+fn the_small_files_of_a_member_keep_every_field() {
+    check::<crate::snapshots::Current>("snapshot-pointer");
+    check::<crate::log::mark::Mark>("log-mark");
+    check::<crate::admission::Kept>("admission");
+    check::<crate::memory::Acknowledged>("acknowledged");
+}

@@ -1,0 +1,219 @@
+//! Implements openraft's log storage. One thread writes, and answers when a change is on disk.
+#![expect(clippy::result_large_err, reason = "openraft asks for this error type")]
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::RangeBounds;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
+use openraft::{
+    AnyError, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError, Vote,
+};
+use tokio::sync::{oneshot, watch};
+
+use crate::log::writer::Writer;
+use crate::log::{Index, Record};
+use crate::snapshots::Coverage;
+use crate::{Entry, LogId, StorageError, Types};
+
+/// Length of the write queue. openraft waits for each change before it requests the next one.
+const QUEUE: usize = 16;
+/// How long the mark may lag behind the log.
+const MARK_BEHIND: Duration = Duration::from_millis(50);
+
+/// Handle to the log. Clones share it.
+#[derive(Debug, Clone)]
+pub struct LogStore {
+    index: Arc<RwLock<Index>>,
+    writing: Arc<Writing>,
+    coverage: watch::Receiver<Coverage>,
+}
+
+/// The writing thread. It ends when the last reference to it is dropped, or when it is closed.
+#[derive(Debug)]
+struct Writing {
+    thread: Mutex<Option<(SyncSender<Request>, JoinHandle<()>)>>,
+}
+
+enum Request {
+    Write(Vec<Record>, oneshot::Sender<io::Result<()>>),
+    /// [`Index::committed`] has changed.
+    Mark,
+}
+
+impl LogStore {
+    /// # Errors
+    /// The system cannot start a thread.
+    pub(super) fn new(writer: Writer, coverage: watch::Receiver<Coverage>) -> io::Result<Self> {
+        let index = writer.index();
+        let (requests, queue) = sync_channel(QUEUE);
+        let thread = std::thread::Builder::new()
+            .name("raft log".to_owned())
+            .spawn(move || write(writer, &queue))?;
+        let thread = Mutex::new(Some((requests, thread)));
+        Ok(Self { index, writing: Arc::new(Writing { thread }), coverage })
+    }
+
+    /// Writes the last mark and releases the files. Writing fails from now on, because connections
+    /// that outlive Raft must not write into a folder that has a new owner.
+    pub(super) fn close(&self) {
+        self.writing.close();
+    }
+
+    /// The in-memory index of the log.
+    pub(super) fn index(&self) -> RwLockReadGuard<'_, Index> {
+        self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn write(&self, records: Vec<Record>) -> Result<(), StorageError> {
+        let (done, written) = oneshot::channel();
+        self.writing.send(Request::Write(records, done));
+        let closed = || io::Error::other("the log is closed");
+        written.await.unwrap_or_else(|_| Err(closed())).map_err(failed(ErrorVerb::Write))
+    }
+}
+
+impl Writing {
+    fn send(&self, request: Request) {
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((requests, _)) = &*thread {
+            match request {
+                // If the thread has ended, the request is dropped without an answer.
+                Request::Write(..) => drop(requests.send(request)),
+                // If the queue is full, the next mark follows soon anyway.
+                Request::Mark => drop(requests.try_send(request)),
+            }
+        }
+    }
+
+    fn close(&self) {
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some((requests, thread)) = thread {
+            drop(requests);
+            if thread.join().is_err() {
+                tracing::error!("the thread that writes the Raft log panicked");
+            }
+        }
+    }
+}
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+fn write(mut writer: Writer, queue: &Receiver<Request>) {
+    let mut mark_by: Option<Instant> = None;
+    loop {
+        let request = match mark_by {
+            Some(by) => queue.recv_timeout(by.saturating_duration_since(Instant::now())),
+            None => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
+        };
+        if let Ok(request) = &request
+            && !matches!(request, Request::Write(records, _) if records.is_empty())
+        {
+            mark_by.get_or_insert_with(|| Instant::now() + MARK_BEHIND);
+        }
+        let ended = matches!(request, Err(RecvTimeoutError::Disconnected));
+        if let Ok(Request::Write(records, done)) = request {
+            // The caller may be gone.
+            let _ = done.send(writer.write(&records));
+        }
+        if mark_by.is_some_and(|by| ended || by <= Instant::now()) {
+            mark_by = None;
+            if let Err(error) = writer.mark() {
+                // The next write fails, and Raft stops with it.
+                tracing::error!(%error, "the mark of the Raft log cannot be written; check the disk of data_dir");
+            }
+        }
+        if ended {
+            return;
+        }
+    }
+}
+
+impl RaftLogReader<Types> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let found = self.index().find(range);
+        // Recent entries are in the system's page cache.
+        found.iter().map(|found| found.read().map_err(failed(ErrorVerb::Read))).collect()
+    }
+}
+
+impl RaftLogStorage<Types> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+        let index = self.index();
+        Ok(LogState { last_purged_log_id: index.heard.purged, last_log_id: index.last() })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
+        self.write(vec![Record::Vote(*vote)]).await
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
+        Ok(self.index().heard.vote)
+    }
+
+    /// Durable with the next mark. After a restart with an older mark, the leader reports the
+    /// committed entry again.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        self.index.write().unwrap_or_else(PoisonError::into_inner).committed = committed;
+        self.writing.send(Request::Mark);
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+        Ok(self.index().committed)
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<Types>,
+    ) -> Result<(), StorageError>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let records = entries.into_iter().map(Record::Entry).collect();
+        self.write(records).await?;
+        callback.log_io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        self.write(vec![Record::Truncate(log_id.index)]).await
+    }
+
+    /// openraft 0.9 purges as soon as it has handed a leader's snapshot to the state machine. A crash
+    /// before that snapshot is durable would leave neither it nor the entries, so this waits for it.
+    /// Snapshots that this member builds are durable before openraft hears of them.
+    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        let safe = |now: &Coverage| now.through >= Some(log_id.index) || !now.receiving;
+        let settled = self.coverage.wait_for(|now| safe(now) || now.failed).await;
+        if !settled.is_ok_and(|now| safe(&now)) {
+            let error =
+                io::Error::other("the snapshot that replaces the entries was not installed");
+            return Err(failed(ErrorVerb::Delete)(error));
+        }
+        self.write(vec![Record::Purge(log_id)]).await
+    }
+}
+
+fn failed(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError {
+    move |error| StorageIOError::new(ErrorSubject::Logs, verb, AnyError::new(&error)).into()
+}

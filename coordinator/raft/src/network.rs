@@ -1,0 +1,250 @@
+//! The network between members: openraft's requests as JSON in the `Raft` service, over mutual TLS.
+//!
+//! Each member has one connection, which all callers share. So a check whether it still leads costs
+//! one round trip and no handshake. Snapshots use a separate connection, so that heartbeats never
+//! wait behind them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use openraft::error::{
+    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
+};
+use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, BasicNode};
+use outrider_process::identity::{Identity, Role};
+use outrider_proto::rpc::raft_client::RaftClient;
+use outrider_proto::rpc::{self};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::Types;
+pub(super) use crate::round_trip::LONGEST_WAIT;
+use crate::round_trip::RoundTrip;
+use crate::store::encode;
+
+/// Version of the JSON encoding.
+pub(super) const VERSION: u32 = 1;
+/// Largest message, bytes. A snapshot part is 512 KiB, and JSON makes it up to four times as large.
+/// Entries are small.
+pub(super) const MAX_MESSAGE: usize = 64 << 20;
+/// Interval of HTTP/2 pings. They detect a member that disappeared while no request is running.
+const PING: Duration = Duration::from_secs(1);
+/// The connection is closed when a ping stays unanswered for this long.
+const PONG: Duration = Duration::from_secs(2);
+
+/// Connections to members. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Network {
+    identity: Arc<Identity>,
+    /// Connections by address. There are as many as there were members while this process ran.
+    lines: Arc<Mutex<BTreeMap<String, Line>>>,
+}
+
+/// The connections to one member. They are established on use, and again after a loss.
+#[derive(Clone)]
+struct Line {
+    client: RaftClient<Channel>,
+    snapshots: RaftClient<Channel>,
+    round_trip: Arc<Mutex<RoundTrip>>,
+    /// Expiry of the certificate used for the connections. A renewed certificate needs new ones.
+    certificate: i64,
+}
+
+impl Network {
+    pub(super) fn new(identity: Arc<Identity>) -> Self {
+        Self { identity, lines: Arc::default() }
+    }
+
+    pub(super) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// A client for the member at this address. It connects on use.
+    ///
+    /// # Errors
+    /// The address is not valid.
+    pub(super) fn client(
+        &self,
+        address: &str,
+    ) -> Result<RaftClient<Channel>, tonic::transport::Error> {
+        Ok(self.line(address)?.client)
+    }
+
+    fn line(&self, address: &str) -> Result<Line, tonic::transport::Error> {
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let certificate = self.identity.not_after_unix();
+        if let Some(line) = lines.get(address).filter(|line| line.certificate == certificate) {
+            return Ok(line.clone());
+        }
+        let endpoint = endpoint(&self.identity, address)?;
+        let client = || {
+            RaftClient::new(endpoint.connect_lazy())
+                .max_decoding_message_size(MAX_MESSAGE)
+                .max_encoding_message_size(MAX_MESSAGE)
+        };
+        let (client, snapshots) = (client(), client());
+        let line = Line { client, snapshots, round_trip: Arc::default(), certificate };
+        lines.insert(address.to_owned(), line.clone());
+        Ok(line)
+    }
+
+    /// Records that no answer came over this connection. A connection that seems lost is not used
+    /// again.
+    fn missed(&self, address: &str, of: &Arc<Mutex<RoundTrip>>) {
+        let lost = of.lock().unwrap_or_else(PoisonError::into_inner).missed();
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        if lost && lines.get(address).is_some_and(|line| Arc::ptr_eq(&line.round_trip, of)) {
+            tracing::debug!(address, "a connection that carries nothing is replaced");
+            lines.remove(address);
+        }
+    }
+}
+
+/// A client for single questions to the member at this address. It connects on use.
+///
+/// # Errors
+/// The address is not valid.
+pub(super) fn client(
+    identity: &Identity,
+    address: &str,
+) -> Result<RaftClient<Channel>, tonic::transport::Error> {
+    Ok(RaftClient::new(endpoint(identity, address)?.connect_lazy()))
+}
+
+pub(super) fn endpoint(
+    identity: &Identity,
+    address: &str,
+) -> Result<Endpoint, tonic::transport::Error> {
+    Endpoint::from_shared(format!("https://{address}"))?
+        .tcp_nodelay(true)
+        .connect_timeout(Duration::from_secs(2))
+        .http2_keep_alive_interval(PING)
+        .keep_alive_timeout(PONG)
+        .keep_alive_while_idle(true)
+        .tls_config(identity.tonic_client_tls(Role::Coordinator))
+}
+
+/// A connection to one member, as openraft uses it.
+pub(crate) struct Connection {
+    target: u64,
+    address: String,
+    network: Network,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Connection {
+        Connection { target, address: node.addr.clone(), network: self.clone() }
+    }
+}
+
+enum Call {
+    Append,
+    Vote,
+    Snapshot,
+}
+
+impl Connection {
+    async fn call<Q, A, E>(
+        &self,
+        call: Call,
+        request: &Q,
+        option: &RPCOption,
+    ) -> Result<A, RPCError<u64, BasicNode, RaftError<u64, E>>>
+    where
+        Q: Serialize,
+        A: DeserializeOwned,
+        E: std::error::Error + DeserializeOwned,
+    {
+        let Line { mut client, mut snapshots, round_trip, .. } =
+            match self.network.line(&self.address) {
+                Ok(line) => line,
+                Err(error) => return Err(Unreachable::new(&error).into()),
+            };
+        let trip = || round_trip.lock().unwrap_or_else(PoisonError::into_inner);
+        let wait = match call {
+            Call::Append | Call::Vote => trip().wait(option.hard_ttl()),
+            // The parts of a snapshot take longer on a slow line.
+            Call::Snapshot => option.hard_ttl(),
+        };
+        let message = rpc::RaftMessage { version: VERSION, body: encode(request) };
+        let mut message = tonic::Request::new(message);
+        message.set_timeout(wait);
+        let asked = Instant::now();
+        let answer = tokio::time::timeout(wait, async {
+            match call {
+                Call::Append => client.append(message).await,
+                Call::Vote => client.vote(message).await,
+                Call::Snapshot => snapshots.install_snapshot(message).await,
+            }
+        });
+        let body = match answer.await {
+            Ok(Ok(answer)) => answer.into_inner().body,
+            // The time limit is sent with the request, so either side may notice first that it is
+            // over.
+            Ok(Err(status))
+                if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) =>
+            {
+                self.network.missed(&self.address, &round_trip);
+                return Err(NetworkError::new(&status).into());
+            }
+            // openraft backs off when a member is unreachable, so that it does not retry in a tight
+            // loop.
+            Ok(Err(status)) => return Err(Unreachable::new(&status).into()),
+            Err(elapsed) => {
+                self.network.missed(&self.address, &round_trip);
+                return Err(NetworkError::new(&elapsed).into());
+            }
+        };
+        if !matches!(call, Call::Snapshot) {
+            trip().answered(asked.elapsed());
+        }
+        let result: Result<A, RaftError<u64, E>> = serde_json::from_slice(&body)
+            .map_err(|error| NetworkError::new(&AnyError::new(&error)))?;
+        result.map_err(|error| RemoteError::new(self.target, error).into())
+    }
+}
+
+impl RaftNetwork<Types> for Connection {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
+        self.call(Call::Append, &request, &option).await
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        request: InstallSnapshotRequest<Types>,
+        option: RPCOption,
+    ) -> Result<
+        InstallSnapshotResponse<u64>,
+        RPCError<u64, BasicNode, RaftError<u64, InstallSnapshotError>>,
+    > {
+        self.call(Call::Snapshot, &request, &option).await
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
+        self.call(Call::Vote, &request, &option).await
+    }
+
+    fn backoff(&self) -> openraft::network::Backoff {
+        // A member that returns should be contacted well within an election timeout.
+        openraft::network::Backoff::new(std::iter::repeat(Duration::from_millis(200)))
+    }
+}

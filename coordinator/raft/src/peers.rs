@@ -1,0 +1,344 @@
+//! What this member knows of the others. It asks each one about once a second.
+//!
+//! Raft does not need this information. It is shown to operators, alarms are derived from it, and
+//! [`outrider_state::levels`] depends on it. A member of a release without this question counts as
+//! reachable, and nothing else is known about it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft::{RaftMetrics, ServerState};
+use outrider_process::identity::unix_now;
+use outrider_proto::rpc;
+use outrider_state::levels;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+use crate::LogId;
+use crate::member::Member;
+use crate::network::{Network, VERSION};
+
+/// Interval between two rounds of questions.
+const EVERY: Duration = Duration::from_secs(1);
+/// A member that does not answer within this time counts as unreachable.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// What a member reports about itself. Fields are added, never renamed or retyped. Fields that an
+/// older release omits have their defaults.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    /// The member's number.
+    pub id: u64,
+    /// The name in its certificate.
+    pub name: String,
+    /// The member's Raft role: `leader`, `follower`, `candidate`, `learner`, `stopped`.
+    pub role: String,
+    /// The latest term that the member has seen.
+    pub term: u64,
+    /// The leader, as far as the member knows.
+    pub leader: Option<u64>,
+    /// Index of the last entry in the log.
+    pub last_log: Option<u64>,
+    /// Index of the last entry that was applied to the state.
+    pub applied: Option<u64>,
+    /// Version of the member's release.
+    pub release: String,
+    /// The level of commands that the member understands: see [`outrider_state::levels`].
+    pub level: u32,
+    /// The level that the fabric has reached, as far as the member knows.
+    pub reached: u32,
+    /// The member's wall clock when it answered, Unix milliseconds.
+    pub clock_ms: u64,
+    /// Expiry of the member's certificate, Unix milliseconds.
+    pub certificate_ends_ms: u64,
+    /// Whether the certificate expires soon although it should have been renewed.
+    pub certificate_ends_soon: bool,
+    /// Free bytes on the file system of the data folder. `None` if unknown.
+    pub free_bytes: Option<u64>,
+    /// Whether the member votes and acknowledges without bounds.
+    pub takes_part: bool,
+    /// A random number of the process. 0 in releases that do not report it.
+    pub process: u64,
+    /// The membership, as far as the member knows.
+    pub roll: Roll,
+}
+
+impl Facts {
+    /// Whether another process reports itself as the same member.
+    fn is_twin(&self, other: &Self) -> bool {
+        self.id == other.id
+            && other.process != 0
+            && self.process != other.process
+            && other.role != "stopped"
+    }
+}
+
+/// The membership of the fabric, as recorded in the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Roll {
+    /// The log entry that set this membership. The latest one is valid.
+    pub at: Option<LogId>,
+    /// Members that vote. During a change, both the old and the new ones.
+    pub voters: Vec<u64>,
+    /// Addresses of all members, including learners.
+    pub members: BTreeMap<u64, String>,
+}
+
+/// Another member, as seen by this one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PeerView {
+    /// The number of the member, from the log or the configuration file.
+    pub id: u64,
+    /// The address that questions are sent to.
+    pub address: String,
+    /// Whether the coordinator belongs to the fabric. The configuration file may list others.
+    pub member: bool,
+    /// Whether the member votes.
+    pub votes: bool,
+    /// Whether the member answered the last question.
+    pub reachable: bool,
+    /// Time since the last answer. `None` if it never answered.
+    pub heard: Option<Duration>,
+    /// Round trip of the last answer.
+    pub round_trip: Duration,
+    /// The member's wall clock minus this one's, milliseconds; accurate to half a round trip.
+    pub clock_offset_ms: i64,
+    /// The last answer. `None` if the member never answered, or its release does not support the
+    /// question.
+    pub facts: Option<Facts>,
+}
+
+/// The last answers of all members. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Peers {
+    seen: Arc<Mutex<BTreeMap<u64, Seen>>>,
+}
+
+#[derive(Debug, Clone)]
+struct Seen {
+    /// Time of the answer, by the monotonic clock.
+    at: Duration,
+    address: String,
+    reachable: bool,
+    round_trip: Duration,
+    clock_offset_ms: i64,
+    facts: Option<Facts>,
+}
+
+impl Roll {
+    pub(super) fn of(metrics: &RaftMetrics<u64, openraft::BasicNode>) -> Self {
+        let stored = &metrics.membership_config;
+        Self {
+            at: *stored.log_id(),
+            voters: stored.voter_ids().collect(),
+            members: stored.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
+        }
+    }
+}
+
+impl Peers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Seen>> {
+        // Ignore poisoning: only plain assignments happen while the lock is held.
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The latest membership that any other member reported.
+    pub(super) fn latest_roll(&self) -> Roll {
+        let seen = self.lock();
+        let rolls = seen.values().filter_map(|seen| seen.facts.as_ref()).map(|facts| &facts.roll);
+        rolls.max_by_key(|roll| roll.at).cloned().unwrap_or_default()
+    }
+
+    fn view(&self, id: u64, address: &str, now: Duration) -> PeerView {
+        let view = PeerView { id, address: address.to_owned(), ..PeerView::default() };
+        let Some(seen) = self.lock().get(&id).filter(|seen| seen.address == address).cloned()
+        else {
+            return view;
+        };
+        PeerView {
+            reachable: seen.reachable,
+            heard: Some(now.saturating_sub(seen.at)),
+            round_trip: seen.round_trip,
+            clock_offset_ms: seen.clock_offset_ms,
+            facts: seen.facts,
+            ..view
+        }
+    }
+}
+
+impl Member {
+    /// What this member reports about itself.
+    pub fn facts(&self) -> Facts {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow();
+        let identity = self.network().identity();
+        let ends = u64::try_from(identity.not_after_unix()).unwrap_or_default();
+        Facts {
+            id: self.id(),
+            name: identity.peer().name.clone(),
+            role: match metrics.state {
+                ServerState::Leader => "leader",
+                ServerState::Follower => "follower",
+                ServerState::Candidate => "candidate",
+                ServerState::Learner => "learner",
+                ServerState::Shutdown => "stopped",
+            }
+            .to_owned(),
+            term: metrics.current_term,
+            leader: metrics.current_leader,
+            last_log: metrics.last_log_index,
+            applied: metrics.last_applied.map(|id| id.index),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            level: levels::LEVEL,
+            reached: self.replica().read(|state| state.members.level),
+            clock_ms: self.clock().unix_millis(),
+            certificate_ends_ms: ends.saturating_mul(1000),
+            certificate_ends_soon: identity.life().ends_soon(unix_now()),
+            free_bytes: self.space().free(),
+            takes_part: *self.takes_part().borrow(),
+            process: self.process(),
+            roll: Roll::of(&metrics),
+        }
+    }
+
+    /// Whether another process runs as this member at `address`, where the others reach this member.
+    /// The two would vote and acknowledge for each other. False if nothing answers there.
+    pub(super) async fn has_twin(&self, address: &str) -> bool {
+        let found = ask(self.network(), address).await;
+        matches!(found, Ok(Some(found)) if self.facts().is_twin(&found))
+    }
+
+    /// All members of the fabric and all coordinators in the configuration file, including this
+    /// one, by number.
+    pub fn views(&self) -> Vec<PeerView> {
+        let now = self.clock().monotonic();
+        let own = self.facts();
+        let roll = &own.roll;
+        self.to_ask()
+            .iter()
+            .map(|(id, address)| {
+                let seen = if *id == own.id {
+                    PeerView {
+                        id: *id,
+                        address: address.clone(),
+                        reachable: true,
+                        heard: Some(Duration::ZERO),
+                        facts: Some(own.clone()),
+                        ..PeerView::default()
+                    }
+                } else {
+                    self.peers().view(*id, address, now)
+                };
+                let member = roll.members.contains_key(id);
+                PeerView { member, votes: roll.voters.contains(id), ..seen }
+            })
+            .collect()
+    }
+
+    /// The members in the log, and the coordinators that only the file lists.
+    fn to_ask(&self) -> BTreeMap<u64, String> {
+        let mut all = self.listed().clone();
+        all.extend(Roll::of(&self.raft().metrics().borrow()).members);
+        all
+    }
+
+    /// Asks the others regularly until `stop` is cancelled.
+    pub async fn observe(&self, stop: CancellationToken) {
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = self.look_at_all() => {}
+            }
+            self.snapshot_if_due().await;
+            self.look_for_place(&self.peers().latest_roll());
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = self.finish_changes() => {}
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(EVERY) => {}
+            }
+        }
+    }
+
+    /// Asks each of the others once, now.
+    pub async fn look_at_all(&self) {
+        let others = self.to_ask().into_iter().filter(|(id, _)| *id != self.id());
+        let asked = others.map(async |(id, address)| self.look_at(id, address).await);
+        futures::future::join_all(asked).await;
+    }
+
+    async fn look_at(&self, id: u64, address: String) {
+        let asked = self.clock().monotonic();
+        let asked_ms = self.clock().unix_millis();
+        let answer = ask(self.network(), &address).await;
+        let at = self.clock().monotonic();
+        let round_trip = at.saturating_sub(asked);
+        let mut seen = self.peers().lock();
+        match answer {
+            Ok(facts) => {
+                let half = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
+                let offset = facts.as_ref().map_or(0, |facts| {
+                    facts.clock_ms.cast_signed().saturating_sub((asked_ms + half).cast_signed())
+                });
+                // A process whose Raft has stopped may still answer while it shuts down.
+                let stopped = facts.as_ref().is_some_and(|facts| facts.role == "stopped");
+                let now = Seen {
+                    at,
+                    address,
+                    reachable: !stopped,
+                    round_trip,
+                    clock_offset_ms: offset,
+                    facts,
+                };
+                seen.insert(id, now);
+            }
+            Err(status) => {
+                if let Some(seen) = seen.get_mut(&id)
+                    && std::mem::take(&mut seen.reachable)
+                {
+                    tracing::warn!(id, address, %status, "another coordinator does not answer");
+                }
+            }
+        }
+    }
+}
+
+/// Asks the coordinator at this address for its [`Facts`]. `None` if its release does not support
+/// the question.
+pub(super) async fn ask(network: &Network, address: &str) -> Result<Option<Facts>, tonic::Status> {
+    let unusable = |e: tonic::transport::Error| {
+        tonic::Status::invalid_argument(format!("{address:?} cannot be an address: {e}"))
+    };
+    let mut client = network.client(address).map_err(unusable)?;
+    let mut question = tonic::Request::new(rpc::RaftMessage { version: VERSION, body: Vec::new() });
+    question.set_timeout(PATIENCE);
+    match tokio::time::timeout(PATIENCE, client.observe(question)).await {
+        Ok(Ok(answer)) => Ok(serde_json::from_slice(&answer.into_inner().body).ok()),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(tonic::Status::deadline_exceeded("no answer in time")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_twin_is_another_process_with_the_same_id() {
+        let own = Facts { id: 2, process: 7, ..Facts::default() };
+        let other = |id, process| Facts { id, process, ..Facts::default() };
+        assert!(own.is_twin(&other(2, 8)));
+        assert!(!own.is_twin(&other(2, 7)), "itself");
+        assert!(!own.is_twin(&other(3, 8)));
+        assert!(!own.is_twin(&other(2, 0)), "an older release");
+        let ending = Facts { role: "stopped".into(), ..other(2, 8) };
+        assert!(!own.is_twin(&ending), "the process before this one");
+    }
+}

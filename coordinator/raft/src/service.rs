@@ -1,0 +1,127 @@
+//! The server side of the `Raft` service.
+
+use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use outrider_process::identity::Role;
+use outrider_proto::rpc::RaftMessage;
+use outrider_proto::rpc::raft_server::Raft as RaftRpc;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tonic::{Request, Response, Status};
+
+use crate::admission::NotYet;
+use crate::generation::Former;
+use crate::network::VERSION;
+use crate::store::encode;
+use crate::{Member, Types, caller, network};
+
+/// Serves requests of other members.
+pub struct RaftService {
+    member: Member,
+}
+
+impl RaftService {
+    pub fn server(member: Member) -> outrider_proto::rpc::raft_server::RaftServer<Self> {
+        outrider_proto::rpc::raft_server::RaftServer::new(Self { member })
+            .max_decoding_message_size(network::MAX_MESSAGE)
+            .max_encoding_message_size(network::MAX_MESSAGE)
+    }
+}
+
+#[tonic::async_trait]
+impl RaftRpc for RaftService {
+    async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        let body = open(request)?;
+        let request: AppendEntriesRequest<Types> = parse(&body)?;
+        self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
+        let admission = self.member.admission();
+        admission.takes(request.vote.leader_id.term).map_err(refused)?;
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        self.member.strays(&request.vote).map_err(refused)?;
+        admission
+            .agrees(&request.vote, request.prev_log_id.into_iter().chain(entries))
+            .map_err(refused)?;
+        let appended = self.member.raft().append_entries(request).await;
+        if appended.as_ref().is_ok_and(openraft::raft::AppendEntriesResponse::is_success) {
+            self.member.leader_seen().send_if_modified(|seen| !std::mem::replace(seen, true));
+        }
+        answer(&appended)
+    }
+
+    async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        let body = open(request)?;
+        let request: VoteRequest<u64> = parse(&body)?;
+        self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
+        self.member.admission().votes().map_err(refused)?;
+        answer(&self.member.raft().vote(request).await)
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<RaftMessage>,
+    ) -> Result<Response<RaftMessage>, Status> {
+        let body = open(request)?;
+        let request: InstallSnapshotRequest<Types> = parse(&body)?;
+        self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
+        let admission = self.member.admission();
+        admission.takes(request.vote.leader_id.term).map_err(refused)?;
+        self.member.strays(&request.vote).map_err(refused)?;
+        admission.agrees(&request.vote, request.meta.last_log_id).map_err(refused)?;
+        answer(&self.member.raft().install_snapshot(request).await)
+    }
+
+    async fn standing(
+        &self,
+        request: Request<RaftMessage>,
+    ) -> Result<Response<RaftMessage>, Status> {
+        open(request)?;
+        let metrics = self.member.raft().metrics();
+        let known = self.member.admission().known(&metrics.borrow());
+        answer(&known)
+    }
+
+    async fn take_over(
+        &self,
+        request: Request<RaftMessage>,
+    ) -> Result<Response<RaftMessage>, Status> {
+        open(request)?;
+        self.member.take_over().await.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        answer(&())
+    }
+
+    async fn observe(
+        &self,
+        request: Request<RaftMessage>,
+    ) -> Result<Response<RaftMessage>, Status> {
+        open(request)?;
+        answer(&self.member.facts())
+    }
+}
+
+fn former(why: Former) -> Status {
+    Status::failed_precondition(why.to_string())
+}
+
+fn refused(why: NotYet) -> Status {
+    Status::unavailable(why.to_string())
+}
+
+fn open(request: Request<RaftMessage>) -> Result<Vec<u8>, Status> {
+    caller::require(&request, Role::Coordinator)?;
+    let message = request.into_inner();
+    if message.version != VERSION {
+        return Err(Status::unimplemented(format!(
+            "Raft message of version {}; this member speaks {VERSION}: run one release on all members",
+            message.version
+        )));
+    }
+    Ok(message.body)
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(body)
+        .map_err(|error| Status::invalid_argument(format!("Raft message is malformed: {error}")))
+}
+
+fn answer<T: Serialize>(result: &T) -> Result<Response<RaftMessage>, Status> {
+    Ok(Response::new(RaftMessage { version: VERSION, body: encode(result) }))
+}

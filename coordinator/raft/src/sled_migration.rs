@@ -1,0 +1,179 @@
+//! The database of releases that kept Raft in sled (`data_dir/db`). It is read once, when the
+//! folder is migrated to the current log. Afterwards it stays behind as a guard: an older program
+//! finds a format that it refuses instead of an empty folder.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+
+use openraft::{BasicNode, SnapshotMeta, Vote};
+use outrider_process::fs::{self, FsError};
+use outrider_state::parsing::parse_state;
+use serde::de::DeserializeOwned;
+
+use crate::admission::Bounds;
+use crate::replica::Applied;
+use crate::store::{FORMAT, encode};
+use crate::{Entry, LogId};
+
+/// Folder of the old database in the data folder.
+pub(super) const DIR: &str = "db";
+
+/// Why the old database cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OldError {
+    #[error(transparent)]
+    Fs(#[from] FsError),
+    #[error(transparent)]
+    Sled(sled::Error),
+    /// sled panicked, as it does on some databases, or a record cannot be read.
+    #[error("it is damaged: {0}")]
+    Damaged(&'static str),
+    #[error("it has format {0}")]
+    Newer(u32),
+}
+
+impl From<sled::Error> for OldError {
+    fn from(error: sled::Error) -> Self {
+        match error {
+            sled::Error::Corruption { .. } => Self::Damaged("a checksum is wrong"),
+            error => Self::Sled(error),
+        }
+    }
+}
+
+/// An open database of an older release.
+pub(super) struct Old {
+    path: PathBuf,
+    db: sled::Db,
+    meta: sled::Tree,
+    snapshot: sled::Tree,
+    log: sled::Tree,
+}
+
+/// The contents besides entries.
+pub(super) struct Contents {
+    pub(super) snapshot: Option<(SnapshotMeta<u64, BasicNode>, Applied)>,
+    pub(super) vote: Option<Vote<u64>>,
+    pub(super) purged: Option<LogId>,
+    pub(super) committed: Option<LogId>,
+    pub(super) returning: Option<Bounds>,
+}
+
+impl Old {
+    /// Opens or creates the database.
+    ///
+    /// # Errors
+    /// [`OldError`].
+    pub(super) fn open(path: &Path) -> Result<Self, OldError> {
+        // sled panics if large values of the database were lost.
+        let opened = catch_unwind(AssertUnwindSafe(|| {
+            let db = sled::Config::new().path(path).cache_capacity(16 << 20).open()?;
+            let tree = |name: &str| db.open_tree(name);
+            let (meta, snapshot, log) = (tree("meta")?, tree("snapshot")?, tree("log")?);
+            Ok::<_, sled::Error>(Self { path: path.to_owned(), db, meta, snapshot, log })
+        }));
+        let old = opened.map_err(|_| OldError::Damaged("sled cannot read it"))??;
+        match old.get::<u32>(&old.meta, "format")? {
+            Some(format) if format > FORMAT => Err(OldError::Newer(format)),
+            _ => Ok(old),
+        }
+    }
+
+    /// Whether the database is only a guard: it was migrated, or created for that purpose.
+    pub(super) fn is_guard(&self) -> Result<bool, OldError> {
+        let format = self.get::<u32>(&self.meta, "format")?;
+        let empty = self.log.is_empty() && self.snapshot.is_empty() && self.meta.len() == 1;
+        Ok(format == Some(FORMAT) && empty)
+    }
+
+    /// Makes older programs refuse the database. Durable when it returns.
+    ///
+    /// # Errors
+    /// [`OldError`].
+    pub(super) fn refuse(&self) -> Result<(), OldError> {
+        self.meta.insert("format", encode(&FORMAT))?;
+        self.sync()
+    }
+
+    /// Reads everything except the entries.
+    ///
+    /// # Errors
+    /// [`OldError`].
+    pub(super) fn contents(&self) -> Result<Contents, OldError> {
+        let meta = self.get(&self.snapshot, "meta")?;
+        let content = self.snapshot.get("content")?;
+        let content = content.map(|json| parse_state(&mut &json[..])).transpose();
+        let content = content.map_err(|_| UNREADABLE)?;
+        if meta.is_some() != content.is_some() {
+            return Err(OldError::Damaged("half of the snapshot is missing"));
+        }
+        Ok(Contents {
+            snapshot: meta.zip(content),
+            vote: self.get(&self.meta, "vote")?,
+            purged: self.get(&self.meta, "purged")?,
+            committed: self.get::<Option<LogId>>(&self.meta, "committed")?.flatten(),
+            returning: self.get(&self.meta, "returning")?,
+        })
+    }
+
+    /// The entries in order, without purged ones.
+    pub(super) fn entries(
+        &self,
+        purged: Option<LogId>,
+    ) -> impl Iterator<Item = Result<Entry, OldError>> {
+        // Purging marks entries before it removes them, so some may still be there.
+        let from = purged.map_or(0, |id| id.index + 1).to_be_bytes();
+        self.log.range(from..).values().map(|entry| parse(&entry?))
+    }
+
+    /// Removes what was migrated. The guard stays. Durable when it returns.
+    ///
+    /// # Errors
+    /// [`OldError`].
+    pub(super) fn clear(&self) -> Result<(), OldError> {
+        self.log.clear()?;
+        self.snapshot.clear()?;
+        for key in self.meta.iter().keys() {
+            let key = key?;
+            if key != "format" {
+                self.meta.remove(key)?;
+            }
+        }
+        self.sync()
+    }
+
+    fn get<T: DeserializeOwned>(
+        &self,
+        tree: &sled::Tree,
+        name: &str,
+    ) -> Result<Option<T>, OldError> {
+        tree.get(name)?.map(|bytes| parse(&bytes)).transpose()
+    }
+
+    /// Syncs the files as well, because sled's own flush does not reach the disk.
+    fn sync(&self) -> Result<(), OldError> {
+        self.db.flush()?;
+        sync_tree(&self.path)?;
+        Ok(fs::sync_dir(self.path.parent().unwrap_or(Path::new(".")))?)
+    }
+}
+
+const UNREADABLE: OldError = OldError::Damaged("a record does not read back");
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, OldError> {
+    serde_json::from_slice(bytes).map_err(|_| UNREADABLE)
+}
+
+fn sync_tree(dir: &Path) -> Result<(), FsError> {
+    for entry in std::fs::read_dir(dir).map_err(FsError::io("read", dir))? {
+        let path = entry.map_err(FsError::io("read", dir))?.path();
+        if path.is_dir() {
+            sync_tree(&path)?;
+        } else {
+            // Windows can sync only files that are open for writing.
+            let file = std::fs::OpenOptions::new().write(true).open(&path);
+            file.and_then(|file| file.sync_all()).map_err(FsError::io("sync", &path))?;
+        }
+    }
+    fs::sync_dir(dir)
+}

@@ -1,0 +1,355 @@
+//! Snapshots on disk. Each is the state as JSON in its own file; a small file names the current one
+//! with its checksum.
+//!
+//! A snapshot is valid from the moment the small file names it. Contents are streamed when written
+//! and read.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft::{BasicNode, SnapshotMeta};
+use outrider_process::disk::{Disk, DiskFile};
+use outrider_process::fs::FsError;
+use outrider_state::parsing::parse_state;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::admission::Kept;
+use crate::replica::Applied;
+use crate::{LogId, frame};
+
+const NAME: &str = "snapshot";
+const PREFIX: &str = "state-";
+const BUFFER: usize = 256 << 10;
+
+pub(super) type Meta = SnapshotMeta<u64, BasicNode>;
+
+/// The current snapshot.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Current {
+    /// The file is `state-NUMBER.json`. Numbers grow.
+    number: u64,
+    len: u64,
+    /// BLAKE3 hash of the content, hexadecimal.
+    hash: String,
+    meta: Meta,
+}
+
+/// Why a snapshot cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SnapshotError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Fs(#[from] FsError),
+    /// The content differs from what was written.
+    #[error("the content of {0} is not what was written")]
+    Damaged(PathBuf),
+    /// The checksum is right, but this program does not understand the content.
+    #[error("the content of {path} was written by a later release")]
+    Newer { path: PathBuf, source: serde_json::Error },
+    /// The snapshot lacks entries that are committed here.
+    #[error("the leader's snapshot was made without entries that are committed here")]
+    Contradicts,
+    /// The snapshot that the leader sent cannot be read.
+    #[error("the snapshot that the leader sent cannot be read")]
+    Received(#[source] serde_json::Error),
+}
+
+/// The snapshots of one folder. Clones share them.
+#[derive(Clone)]
+pub(super) struct Snapshots {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    now: Arc<Mutex<Now>>,
+    coverage: watch::Sender<Coverage>,
+}
+
+/// How much of the log the durable snapshot replaces.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Coverage {
+    /// Index of its last entry.
+    pub(super) through: Option<u64>,
+    /// Whether a leader has begun to send a snapshot to this process.
+    pub(super) receiving: bool,
+    /// Whether the state machine has failed, so that no further snapshot will be installed.
+    pub(super) failed: bool,
+}
+
+#[derive(Debug)]
+struct Now {
+    current: Option<Current>,
+    /// Number of the next file.
+    next: u64,
+}
+
+impl Snapshots {
+    /// Opens the snapshots of a folder and reads the state in the current one. Changes nothing.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    pub(super) fn open(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<(Self, Option<Applied>), SnapshotError> {
+        let path = dir.join(NAME);
+        let current = frame::load::<Current>(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => SnapshotError::Damaged(path),
+            _ => error.into(),
+        })?;
+        let state = current.as_ref().map(|current| read(dir, current)).transpose()?;
+        let next = numbers(dir)?.into_iter().max().unwrap_or(0) + 1;
+        let through = current.as_ref().and_then(|current| Some(current.meta.last_log_id?.index));
+        let coverage = watch::Sender::new(Coverage { through, ..Coverage::default() });
+        let now = Arc::new(Mutex::new(Now { current, next }));
+        Ok((Self { disk: Arc::clone(disk), dir: dir.to_owned(), now, coverage }, state))
+    }
+
+    /// Notifies when a snapshot has become durable.
+    pub(super) fn coverage(&self) -> watch::Receiver<Coverage> {
+        self.coverage.subscribe()
+    }
+
+    /// Ends the wait for a snapshot that will not be installed.
+    pub(super) fn note_failure(&self) {
+        self.coverage.send_modify(|coverage| coverage.failed = true);
+    }
+
+    /// Bytes of the current snapshot; 0 without one.
+    pub(super) fn len(&self) -> u64 {
+        self.lock().current.as_ref().map_or(0, |current| current.len)
+    }
+
+    /// Removes unfinished files of an earlier process.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub(super) fn tidy(&self) -> io::Result<()> {
+        let current = self.lock().current.as_ref().map(|current| current.number);
+        for number in numbers(&self.dir)? {
+            if Some(number) != current {
+                std::fs::remove_file(path(&self.dir, number))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The current snapshot, with its content opened at the start.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub(super) fn current(&self) -> io::Result<Option<(Meta, File)>> {
+        // Open the file under the lock, so that no other snapshot replaces it in between.
+        let now = self.lock();
+        let Some(current) = &now.current else { return Ok(None) };
+        Ok(Some((current.meta.clone(), File::open(path(&self.dir, current.number))?)))
+    }
+
+    /// A temporary file for a snapshot that a leader sends. It has no name, and disappears with its
+    /// last handle.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub(super) fn unnamed(&self) -> io::Result<File> {
+        self.coverage.send_modify(|coverage| coverage.receiving = true);
+        tempfile::tempfile_in(&self.dir)
+    }
+
+    /// Streams a state into a new snapshot. Durable when it returns, so the log before it may be
+    /// purged. Never replaces a newer snapshot: one may arrive from the leader while this one is
+    /// built, and the log between the two may be gone by then.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    pub(super) fn write(&self, meta: &Meta, applied: &Applied) -> Result<File, SnapshotError> {
+        self.store(meta, |content| {
+            Ok(serde_json::to_writer(content, applied).map_err(io::Error::from)?)
+        })
+    }
+
+    /// Stores a snapshot that a leader sent, like [`Self::write`], and returns the state in it.
+    /// `applied` is the last entry that this member has applied. A state that was made without that
+    /// entry is refused, and the member has to join again.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    pub(super) fn receive(
+        &self,
+        meta: &Meta,
+        mut sent: File,
+        applied: Option<LogId>,
+    ) -> Result<Applied, SnapshotError> {
+        sent.rewind()?;
+        let mut received = None;
+        self.store(meta, |content| {
+            let mut copy = Copy { from: sent, to: content };
+            let state: Applied = parse_state(&mut copy).map_err(|error| match error.is_io() {
+                true => SnapshotError::Io(error.into()),
+                false => SnapshotError::Received(error),
+            })?;
+            if !state.follows(applied) {
+                Kept::Contradicted.save(&self.dir)?;
+                return Err(SnapshotError::Contradicts);
+            }
+            received = Some(state);
+            Ok(())
+        })?;
+        received.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof).into())
+    }
+
+    fn store(
+        &self,
+        meta: &Meta,
+        fill: impl FnOnce(&mut BufWriter<Hashing<Stream>>) -> Result<(), SnapshotError>,
+    ) -> Result<File, SnapshotError> {
+        let number = {
+            let mut now = self.lock();
+            now.next += 1;
+            now.next - 1
+        };
+        let new = path(&self.dir, number);
+        let file = Hashing::new(Stream { file: self.disk.open(&new)?, at: 0 });
+        let mut content = BufWriter::with_capacity(BUFFER, file);
+        let written = fill(&mut content).and_then(|()| {
+            let mut content = content.into_inner().map_err(io::IntoInnerError::into_error)?;
+            content.inner.file.sync()?;
+            Ok(content)
+        });
+        let content = match written {
+            Ok(content) => content,
+            Err(error) => {
+                // Any remains are removed at the next start.
+                let _ = std::fs::remove_file(&new);
+                return Err(error);
+            }
+        };
+        // Open the file before another snapshot can replace and remove it.
+        let written = File::open(&new)?;
+        let hash = content.hasher.finalize().to_hex().to_string();
+        let current = Current { number, len: content.len, hash, meta: meta.clone() };
+        let mut now = self.lock();
+        let old = match &now.current {
+            Some(newer) if newer.meta.last_log_id > meta.last_log_id => Some(number),
+            old => {
+                let old = old.as_ref().map(|old| old.number);
+                self.disk.sync_dir(&self.dir)?;
+                frame::save_on(&*self.disk, &self.dir.join(NAME), &current)?;
+                now.current = Some(current);
+                let through = meta.last_log_id.map(|id| id.index);
+                self.coverage.send_modify(|coverage| coverage.through = through);
+                old
+            }
+        };
+        if let Some(old) = old {
+            std::fs::remove_file(path(&self.dir, old))?;
+        }
+        Ok(written)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Now> {
+        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn read(dir: &Path, current: &Current) -> Result<Applied, SnapshotError> {
+    let path = path(dir, current.number);
+    let damaged = || SnapshotError::Damaged(path.clone());
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(damaged()),
+        opened => opened?,
+    };
+    let mut content = Hashing::new(file);
+    let applied = parse_state(&mut content);
+    // The checksum is verified first. It also covers what follows the JSON.
+    io::copy(&mut content, &mut io::sink())?;
+    if content.len != current.len || content.hasher.finalize().to_hex().as_str() != current.hash {
+        return Err(damaged());
+    }
+    applied.map_err(|source| SnapshotError::Newer { path, source })
+}
+
+fn path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{PREFIX}{number}.json"))
+}
+
+fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|n| n.strip_prefix(PREFIX)?.strip_suffix(".json"));
+        numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
+    }
+    Ok(numbers)
+}
+
+/// A file that is written sequentially.
+struct Stream {
+    file: Box<dyn DiskFile>,
+    at: u64,
+}
+
+impl Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_at(self.at, &[bytes])?;
+        self.at += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Counts and hashes the bytes that pass through.
+struct Hashing<T> {
+    inner: T,
+    hasher: blake3::Hasher,
+    len: u64,
+}
+
+impl<T> Hashing<T> {
+    fn new(inner: T) -> Self {
+        Self { inner, hasher: blake3::Hasher::new(), len: 0 }
+    }
+
+    fn pass(&mut self, bytes: &[u8]) {
+        self.hasher.update(bytes);
+        self.len += bytes.len() as u64;
+    }
+}
+
+impl<T: Write> Write for Hashing<T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let n = self.inner.write(bytes)?;
+        self.pass(&bytes[..n]);
+        Ok(n)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+impl<T: Read> Read for Hashing<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let n = self.inner.read(buffer)?;
+        self.pass(&buffer[..n]);
+        Ok(n)
+    }
+}
+
+/// A reader that copies everything it reads to a writer.
+struct Copy<R, W> {
+    from: R,
+    to: W,
+}
+
+impl<R: Read, W: Write> Read for Copy<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let n = self.from.read(buffer)?;
+        self.to.write_all(&buffer[..n])?;
+        Ok(n)
+    }
+}

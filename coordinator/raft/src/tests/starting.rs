@@ -1,0 +1,41 @@
+//! What a member knows as soon as it has started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{BasicNode, Membership, StoredMembership};
+use outrider_process::clock::SystemClock;
+use outrider_process::identity::ca::FabricCa;
+use outrider_process::identity::{Identity, Role};
+use outrider_proto::ids::FabricId;
+
+use super::{log_id, open};
+use crate::space::{Space, SpaceConfig};
+use crate::{Applied, Member, RaftTimes, Setup, Store};
+
+/// On one thread, Raft's task runs only while this test waits for it.
+#[tokio::test]
+async fn a_recovered_member_never_takes_its_database_for_an_empty_one() {
+    let (data, own) = (tempfile::tempdir().expect("a"), tempfile::tempdir().expect("b"));
+    let (last, hour) = (Some(log_id(7)), Duration::from_secs(3600));
+    let nodes = BTreeMap::from([(1, BasicNode::new("127.0.0.1:1"))]);
+    let membership = StoredMembership::new(last, Membership::new(vec![BTreeSet::from([1])], nodes));
+    Store::create(data.path(), Applied { last, membership, ..Applied::default() })
+        .expect("created");
+    let ca = FabricCa::create(&FabricId::random().to_string()).expect("a fabric");
+    ca.issue(Role::Coordinator, "c1", hour).expect("issued").save(own.path()).expect("saved");
+    let setup = Setup {
+        id: 1,
+        identity: Arc::new(Identity::load(own.path()).expect("loaded")),
+        times: RaftTimes { heartbeat: hour, election_min: 2 * hour, election_max: 3 * hour },
+        clock: Arc::new(SystemClock::new()),
+        listed: BTreeMap::new(),
+        space: Space::keep(data.path(), &SpaceConfig::default()).expect("a reserve"),
+    };
+
+    let member = Member::start(open(data.path()), setup).await.expect("started");
+    assert_eq!(member.roll().voters, [1]);
+    assert_eq!(member.raft().metrics().borrow().last_log_index, Some(7));
+    member.shutdown().await;
+}

@@ -1,0 +1,9 @@
+//! Who may do what: users and tokens, certificates, wrapped keys, and the audit log.
+
+pub mod audit;
+pub mod distrust;
+pub mod enrolment;
+mod excerpt;
+pub mod keys;
+pub mod revocation;
+pub mod users;

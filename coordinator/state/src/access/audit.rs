@@ -1,0 +1,161 @@
+//! The audit log: an entry for each change that a user or an operator's certificate requested,
+//! including refused ones.
+//!
+//! The entry is part of the same command as the change, so neither exists without the other.
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::Change;
+
+/// Number of entries that are kept. Older ones are in the coordinators' logs.
+const KEPT: usize = 10_000;
+
+/// The latest entries.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Audit {
+    /// Number of the next entry.
+    next: u64,
+    entries: OrdMap<u64, Entry>,
+}
+
+/// One action.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Entry {
+    pub at_ms: u64,
+    /// `ann` for a user, `operator/op` for a certificate, `token/grafana` for a token.
+    pub by: String,
+    /// Address that the request came from. Empty if unknown.
+    pub from: String,
+    /// `back up`, `cancel job`, ...
+    pub action: String,
+    /// Name of the object that was changed.
+    pub object: String,
+    /// Why the request was refused. Empty if it was not.
+    pub refused: String,
+    /// Hash of this entry and the one before, hexadecimal. A changed or missing entry breaks the
+    /// chain. Empty in entries of older releases.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub chain: String,
+}
+
+impl Entry {
+    /// The link that belongs to this entry after `before`.
+    pub fn link(&self, number: u64, before: &str) -> String {
+        let Self { at_ms, by, from, action, object, refused, chain: _ } = self;
+        let numbers = [number.to_string(), at_ms.to_string()];
+        let texts = [before, &numbers[0], &numbers[1], by, from, action, object, refused];
+        let mut hash = blake3::Hasher::new();
+        for text in texts {
+            // With its length, so that nothing can move from one field to the next.
+            hash.update(format!("{}:", text.len()).as_bytes()).update(text.as_bytes());
+        }
+        hash.finalize().to_hex().to_string()
+    }
+}
+
+/// A change with its entry in the audit log.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Act {
+    pub by: String,
+    pub from: String,
+    pub action: String,
+    pub object: String,
+    /// `None` if the action does not change the state.
+    pub change: Option<Box<Change>>,
+}
+
+impl Audit {
+    /// Entries before the given number, newest first.
+    pub fn before(&self, number: u64) -> impl Iterator<Item = (u64, &Entry)> {
+        self.entries.range(..number).rev().map(|(number, entry)| (*number, entry))
+    }
+
+    /// Adds an entry. `chained`: all members link entries.
+    pub(crate) fn add(&mut self, mut entry: Entry, chained: bool) {
+        if chained {
+            let last = self.entries.get_max().map(|(_, last)| last.chain.as_str());
+            entry.chain = entry.link(self.next, last.unwrap_or_default());
+        }
+        self.entries.insert(self.next, entry);
+        self.next += 1;
+        while self.entries.len() > KEPT {
+            let Some(first) = self.entries.get_min().map(|(number, _)| *number) else { return };
+            self.entries.remove(&first);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Outcome;
+    use crate::testing::{World, key};
+
+    fn act(object: &str, change: Option<Change>) -> Change {
+        Change::Act(Box::new(Act {
+            by: "ann".into(),
+            from: "10.0.0.1".into(),
+            action: "settle".into(),
+            object: object.into(),
+            change: change.map(Box::new),
+        }))
+    }
+
+    #[test]
+    fn what_is_done_and_what_is_refused_is_written_down_with_its_reason() {
+        let mut world = World::new();
+        let outcome = world.apply(act("ghost", Some(Change::SettleVm { vm: key(9) })));
+        assert!(matches!(outcome, Outcome::Refused(_)), "the caller gets the answer: {outcome:?}");
+        world.apply(act("web", None));
+        let entries: Vec<_> = world.state.audit.before(u64::MAX).collect();
+        assert_eq!(entries.len(), 2);
+        assert_eq!((entries[0].0, entries[0].1.object.as_str()), (1, "web"));
+        assert_eq!(entries[0].1.refused, "");
+        assert!(entries[1].1.refused.contains("no VM"), "{entries:?}");
+        assert_eq!(world.state.audit.before(1).count(), 1);
+    }
+
+    #[test]
+    fn a_changed_or_missing_entry_breaks_the_chain() {
+        let mut audit = Audit::default();
+        let entry = |object: &str| Entry {
+            at_ms: 1,
+            by: "ann".into(),
+            from: String::new(),
+            action: "restore".into(),
+            object: object.into(),
+            refused: String::new(),
+            chain: String::new(),
+        };
+        audit.add(entry("old"), false);
+        for object in ["a", "b", "c"] {
+            audit.add(entry(object), true);
+        }
+        let all: Vec<(u64, Entry)> = audit.entries.clone().into_iter().collect();
+        let holds = |all: &[(u64, Entry)]| {
+            let links = |pair: &[(u64, Entry)]| {
+                pair[1].1.link(pair[1].0, &pair[0].1.chain) == pair[1].1.chain
+            };
+            all.windows(2).all(links)
+        };
+        assert!(holds(&all));
+        let mut changed = all.clone();
+        changed[2].1.object = "x".into();
+        assert!(!holds(&changed));
+        changed = all;
+        changed.remove(2);
+        assert!(!holds(&changed));
+    }
+
+    #[test]
+    fn the_log_is_bounded() {
+        let mut world = World::new();
+        for _ in 0..KEPT + 5 {
+            world.apply(act("x", None));
+        }
+        assert_eq!(world.state.audit.before(u64::MAX).count(), KEPT);
+        assert_eq!(world.state.audit.before(u64::MAX).next().map(|e| e.0), Some(KEPT as u64 + 4));
+    }
+}

@@ -1,0 +1,53 @@
+//! The part of the state that concerns some protection groups.
+
+use std::collections::{BTreeSet, HashSet};
+
+use outrider_proto::ids::{GroupId, VmKey};
+
+use crate::State;
+use crate::groups::roster::Roster;
+use crate::points::verification::Verified;
+
+impl State {
+    /// A state with these groups and their VMs only, to answer people who may see no others. It is
+    /// for reading: never apply a change to it.
+    ///
+    /// A part of the state that is not listed here stays empty, so a new one reveals nothing.
+    pub fn excerpt(&self, groups: &BTreeSet<GroupId>) -> Self {
+        let roster = Roster::of(self);
+        let members = self.vms.iter().filter(|(key, vm)| {
+            roster.group_of(key, vm).is_some_and(|(group, _)| groups.contains(&group))
+        });
+        let members: Vec<_> = members.collect();
+        let keys: HashSet<&VmKey> = members.iter().map(|(key, _)| *key).collect();
+        let groups = groups.iter().filter_map(|id| Some((*id, self.groups.get(id)?.clone())));
+        let duties = self.duties.iter().filter(|(_, duty)| keys.contains(&duty.vm));
+        let mut excerpt = Self {
+            groups: groups.collect(),
+            duties: duties.map(|(id, duty)| (*id, duty.clone())).collect(),
+            jobs: self.jobs.only(|vm| keys.contains(vm)),
+            points: self.points.only(keys.iter().copied()),
+            moves: self.moves.only(|vm| keys.contains(vm)),
+            // These name no VM.
+            members: self.members.clone(),
+            hosts: self.hosts.clone(),
+            storage: self.storage.clone(),
+            damage: self.damage.clone(),
+            // These are consulted only for the points above.
+            keys: self.keys.clone(),
+            incidents: self.incidents.clone(),
+            verified: Verified { points: self.verified.points.clone(), ..Verified::default() },
+            ..Self::default()
+        };
+        excerpt.comparisons.marked = self.comparisons.marked.clone();
+        for (key, vm) in members {
+            excerpt.vms.insert(key.clone(), vm.clone());
+            let compared = self.comparisons.in_full.get(key);
+            excerpt.comparisons.in_full.extend(compared.map(|ms| (key.clone(), *ms)));
+            excerpt.bases.extend(self.bases.get(key).map(|base| (key.clone(), base.clone())));
+            excerpt.proofs.extend(self.proofs.get(key).map(|proof| (key.clone(), proof.clone())));
+            excerpt.tallies.extend(self.tallies.get(key).map(|sums| (key.clone(), sums.clone())));
+        }
+        excerpt
+    }
+}

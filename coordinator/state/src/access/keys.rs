@@ -1,0 +1,85 @@
+//! The fabric's keys, wrapped. The Raft log never holds an open key.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, VmKey};
+use serde::{Deserialize, Serialize};
+
+use crate::{Outcome, State};
+
+/// The keys that a group is to have.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum KeysOfGroup {
+    /// Those that all groups share which have none of their own.
+    Shared,
+    /// New ones.
+    Own(DomainId, Box<Domain>),
+}
+
+/// Wrapped keys of the fabric.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Keys {
+    /// The fabric that the keys were created for.
+    pub fabric: FabricId,
+    /// Ed25519 key that signs tickets, PKCS #8, wrapped.
+    pub ticket_key: Vec<u8>,
+    /// Public half of `ticket_key`.
+    pub ticket_public: Vec<u8>,
+    /// Dedup domains.
+    pub domains: BTreeMap<DomainId, Domain>,
+    /// The first domain, which points and jobs need not name.
+    pub default_domain: DomainId,
+}
+
+/// A dedup domain.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Domain {
+    /// Key for chunk ids, wrapped. It never changes.
+    pub id_key: Vec<u8>,
+    /// Keys for chunk contents, wrapped.
+    pub data_keys: BTreeMap<KeyEpoch, Vec<u8>>,
+    /// Epoch of the key that encrypts new records.
+    pub current: KeyEpoch,
+    /// Size of a chunk, bytes.
+    pub chunk_size: u32,
+}
+
+impl State {
+    /// Sets the first keys. Two leaders may both have created some; later ones are ignored.
+    pub(crate) fn create_keys(&mut self, keys: Keys) -> Outcome {
+        self.keys.get_or_insert(keys);
+        Outcome::Done
+    }
+
+    /// Stores new keys, if there are any, and returns their domain. Keys stay for ever: recovery
+    /// points may need them.
+    pub(crate) fn add_domain(&mut self, keys: KeysOfGroup) -> Option<DomainId> {
+        let KeysOfGroup::Own(id, domain) = keys else { return None };
+        self.keys.as_mut()?.domains.entry(id).or_insert(*domain);
+        Some(id)
+    }
+
+    /// Whether the state holds the keys of a domain.
+    pub fn has_domain(&self, id: &DomainId) -> bool {
+        self.keys.as_ref().is_some_and(|keys| keys.domains.contains_key(id))
+    }
+
+    /// Adds keys that were found on the storage nodes. Known ones stay as they are.
+    pub fn add_domains(&mut self, domains: BTreeMap<DomainId, Domain>) {
+        for (id, domain) in domains {
+            self.add_domain(KeysOfGroup::Own(id, Box::new(domain)));
+        }
+    }
+
+    /// Whether both states go back to the same first keys. A coordinator that starts empty and
+    /// finds no storage node with data creates keys of its own.
+    pub fn has_origin_of(&self, other: &Self) -> bool {
+        let first = |state: &Self| state.keys.as_ref().map(|keys| keys.default_domain);
+        first(self) == first(other)
+    }
+
+    /// The domain in which a VM is backed up. `None`: the fabric's first one.
+    pub fn domain_of(&self, vm: &VmKey) -> Option<DomainId> {
+        self.group_of(vm).and_then(|(_, group)| group.domain).or(self.shared_domain)
+    }
+}

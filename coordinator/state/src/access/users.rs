@@ -1,0 +1,519 @@
+//! Users of the console and the HTTP API, their sessions, and API tokens for scripts.
+//!
+//! Secrets are never stored here: passwords arrive as Argon2 hashes, cookies and tokens as digests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use outrider_proto::ids::GroupId;
+use serde::{Deserialize, Serialize};
+
+use crate::{Outcome, Refusal, State};
+
+/// Maximum number of users, and of tokens, in a fabric.
+const MAX: usize = 1_000;
+/// Maximum number of sessions of one user. A further login ends the session that would expire
+/// first.
+const SESSIONS: usize = 20;
+
+/// Users, sessions and tokens.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct People {
+    /// Users by name.
+    pub users: BTreeMap<String, User>,
+    /// Sessions by the digest of the cookie.
+    pub sessions: BTreeMap<String, Session>,
+    /// API tokens by the digest of the token.
+    pub tokens: BTreeMap<String, ApiToken>,
+}
+
+/// What a user or a token may do. Each role includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UserRole {
+    /// Sees everything, changes nothing.
+    Viewer,
+    /// Reads the audit log.
+    Auditor,
+    /// Starts backups and cancels jobs.
+    Operator,
+    /// Restores VMs.
+    RestoreOperator,
+    /// Manages groups and people.
+    Admin,
+}
+
+impl UserRole {
+    pub const ALL: [Self; 5] =
+        [Self::Viewer, Self::Auditor, Self::Operator, Self::RestoreOperator, Self::Admin];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Auditor => "auditor",
+            Self::Operator => "operator",
+            Self::RestoreOperator => "restore-operator",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+impl fmt::Display for UserRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for UserRole {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(())
+    }
+}
+
+/// A user.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct User {
+    pub role: UserRole,
+    /// Argon2 hash, PHC string. Empty for people who log in by the identity provider.
+    pub password: String,
+    pub created_ms: u64,
+    pub created_by: String,
+    /// When the password was set, Unix milliseconds.
+    pub password_ms: u64,
+    /// Until when the user has seen failed runs, Unix milliseconds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failures_seen_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_factor: Option<SecondFactor>,
+    /// Who the person is for the identity provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Subject>,
+    /// The groups whose VMs the user may change things of. Empty: all.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<GroupId>,
+}
+
+/// The second factor of a user: one-time codes of an app.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SecondFactor {
+    /// The secret, sealed with the fabric's key-encryption key.
+    pub sealed: String,
+    /// The step of the last code that was used. Codes up to it are void.
+    pub used: u64,
+}
+
+/// A person at an identity provider. Names there may change; this does not.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subject {
+    pub issuer: String,
+    pub id: String,
+}
+
+/// Omits a number that is not set, so that the stored state is the one of older releases.
+pub(crate) fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// A session of a logged-in user.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Session {
+    pub user: String,
+    pub created_ms: u64,
+    pub expires_ms: u64,
+}
+
+/// An API token for scripts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ApiToken {
+    pub name: String,
+    pub role: UserRole,
+    pub created_ms: u64,
+    pub created_by: String,
+    pub expires_ms: u64,
+    /// See [`User::groups`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<GroupId>,
+}
+
+/// A change of users, sessions or tokens.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum PeopleChange {
+    AddUser {
+        name: String,
+        role: UserRole,
+        password: String,
+        by: String,
+    },
+    /// Changes a user. Omitted fields keep their values. A new password ends all sessions of the
+    /// user except `keep`.
+    ChangeUser {
+        name: String,
+        role: Option<UserRole>,
+        password: Option<String>,
+        keep: Option<String>,
+    },
+    RemoveUser {
+        name: String,
+    },
+    BeginSession {
+        digest: String,
+        user: String,
+        valid_ms: u64,
+    },
+    EndSession {
+        digest: String,
+    },
+    AddToken {
+        digest: String,
+        name: String,
+        role: UserRole,
+        valid_ms: u64,
+        by: String,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        groups: BTreeSet<GroupId>,
+    },
+    RemoveToken {
+        name: String,
+    },
+    /// The user has looked at the failed runs.
+    SeeFailures {
+        user: String,
+    },
+    /// Sets or removes a second factor. `used` is the step of the code that proved it.
+    SetSecondFactor {
+        user: String,
+        sealed: Option<String>,
+        used: u64,
+    },
+    /// Confines a user to the VMs of these groups. Empty: all.
+    Confine {
+        user: String,
+        groups: BTreeSet<GroupId>,
+    },
+    /// A code was right. Refused if it was used before.
+    UseCode {
+        user: String,
+        step: u64,
+    },
+    /// The identity provider vouches for a person, who becomes a user at the first login.
+    Arrive {
+        name: String,
+        subject: Subject,
+        role: UserRole,
+    },
+}
+
+/// Why a change was refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum PeopleRefusal {
+    #[error("a user named {0:?} exists already; choose another name, or change that user")]
+    UserExists(String),
+    #[error("no user {0:?} is known; list the users with `outrider user list`")]
+    UnknownUser(String),
+    #[error("an API token named {0:?} exists already; choose another name, or remove that token")]
+    TokenExists(String),
+    #[error("no API token {0:?} is known; the page People of the console lists them")]
+    UnknownToken(String),
+    #[error(
+        "{0} may change only what belongs to the VMs of some protection groups, and this is more"
+    )]
+    OutOfScope(String),
+    #[error("this code was used already; wait for the next one")]
+    UsedCode,
+    #[error(
+        "the name {0:?} belongs to another user of the console; an administrator removes that user, or the identity provider \
+         sends another name"
+    )]
+    NameHeld(String),
+    #[error("there are {0} of them already; remove some that are no longer needed")]
+    TooMany(usize),
+}
+
+impl People {
+    /// The user of a session, unless the session has expired.
+    pub fn session(&self, digest: &str, now: u64) -> Option<(&str, &User)> {
+        let session = self.sessions.get(digest).filter(|session| now < session.expires_ms)?;
+        Some((&session.user, self.users.get(&session.user)?))
+    }
+
+    /// An API token, unless it has expired.
+    pub fn token(&self, digest: &str, now: u64) -> Option<&ApiToken> {
+        self.tokens.get(digest).filter(|token| now < token.expires_ms)
+    }
+
+    fn end_sessions(&mut self, user: &str, keep: Option<&str>) {
+        self.sessions.retain(|digest, session| session.user != user || Some(&**digest) == keep);
+    }
+
+    fn begin(&mut self, digest: String, user: String, valid_ms: u64, now: u64) {
+        self.sessions.retain(|_, session| now < session.expires_ms);
+        let of_user = self.sessions.iter().filter(|(_, session)| session.user == user);
+        if of_user.clone().count() >= SESSIONS {
+            let first = of_user.min_by_key(|(_, s)| s.expires_ms).map(|(digest, _)| digest.clone());
+            self.sessions.remove(&first.unwrap_or_default());
+        }
+        let expires_ms = now.saturating_add(valid_ms);
+        self.sessions.insert(digest, Session { user, created_ms: now, expires_ms });
+    }
+}
+
+impl State {
+    pub(crate) fn change_people(&mut self, change: PeopleChange, now: u64) -> Outcome {
+        match self.people.change(change, now) {
+            Ok(()) => Outcome::Done,
+            Err(refusal) => Refusal::People(refusal).into(),
+        }
+    }
+}
+
+impl People {
+    /// The name of the person whom an identity provider vouches for.
+    pub fn arrived(&self, subject: &Subject) -> Option<&str> {
+        let found = self.users.iter().find(|(_, user)| user.subject.as_ref() == Some(subject));
+        found.map(|(name, _)| name.as_str())
+    }
+
+    fn known(&mut self, name: &str) -> Result<&mut User, PeopleRefusal> {
+        self.users.get_mut(name).ok_or_else(|| PeopleRefusal::UnknownUser(name.to_owned()))
+    }
+
+    fn arrive(
+        &mut self,
+        name: String,
+        subject: Subject,
+        role: UserRole,
+        now: u64,
+    ) -> Result<(), PeopleRefusal> {
+        if let Some(known) = self.arrived(&subject).map(str::to_owned) {
+            self.known(&known)?.role = role;
+            return Ok(());
+        }
+        if self.users.contains_key(&name) {
+            return Err(PeopleRefusal::NameHeld(name));
+        }
+        if self.users.len() >= MAX {
+            return Err(PeopleRefusal::TooMany(MAX));
+        }
+        let user = User {
+            role,
+            password: String::new(),
+            created_ms: now,
+            created_by: subject.issuer.clone(),
+            password_ms: 0,
+            failures_seen_ms: 0,
+            second_factor: None,
+            subject: Some(subject),
+            groups: BTreeSet::new(),
+        };
+        self.users.insert(name, user);
+        Ok(())
+    }
+
+    fn change(&mut self, change: PeopleChange, now: u64) -> Result<(), PeopleRefusal> {
+        match change {
+            PeopleChange::AddUser { name, role, password, by } => {
+                if self.users.contains_key(&name) {
+                    return Err(PeopleRefusal::UserExists(name));
+                }
+                if self.users.len() >= MAX {
+                    return Err(PeopleRefusal::TooMany(MAX));
+                }
+                let user = User {
+                    role,
+                    password,
+                    created_ms: now,
+                    created_by: by,
+                    password_ms: now,
+                    failures_seen_ms: 0,
+                    second_factor: None,
+                    subject: None,
+                    groups: BTreeSet::new(),
+                };
+                self.users.insert(name, user);
+            }
+            PeopleChange::ChangeUser { name, role, password, keep } => {
+                let Some(user) = self.users.get_mut(&name) else {
+                    return Err(PeopleRefusal::UnknownUser(name));
+                };
+                user.role = role.unwrap_or(user.role);
+                if let Some(password) = password {
+                    user.password = password;
+                    user.password_ms = now;
+                    self.end_sessions(&name, keep.as_deref());
+                }
+            }
+            PeopleChange::RemoveUser { name } => {
+                if self.users.remove(&name).is_none() {
+                    return Err(PeopleRefusal::UnknownUser(name));
+                }
+                self.end_sessions(&name, None);
+            }
+            PeopleChange::BeginSession { digest, user, valid_ms } => {
+                if !self.users.contains_key(&user) {
+                    return Err(PeopleRefusal::UnknownUser(user));
+                }
+                self.begin(digest, user, valid_ms, now);
+            }
+            PeopleChange::EndSession { digest } => {
+                self.sessions.remove(&digest);
+            }
+            PeopleChange::AddToken { digest, name, role, valid_ms, by, groups } => {
+                self.tokens.retain(|_, token| now < token.expires_ms);
+                if self.tokens.values().any(|token| token.name == name) {
+                    return Err(PeopleRefusal::TokenExists(name));
+                }
+                if self.tokens.len() >= MAX {
+                    return Err(PeopleRefusal::TooMany(MAX));
+                }
+                let expires_ms = now.saturating_add(valid_ms);
+                let token =
+                    ApiToken { name, role, created_ms: now, created_by: by, expires_ms, groups };
+                self.tokens.insert(digest, token);
+            }
+            PeopleChange::SeeFailures { user } => self.known(&user)?.failures_seen_ms = now,
+            PeopleChange::SetSecondFactor { user, sealed, used } => {
+                self.known(&user)?.second_factor =
+                    sealed.map(|sealed| SecondFactor { sealed, used });
+            }
+            PeopleChange::Confine { user, groups } => self.known(&user)?.groups = groups,
+            PeopleChange::UseCode { user, step } => {
+                let factor = self.known(&user)?.second_factor.as_mut();
+                match factor.filter(|factor| factor.used < step) {
+                    Some(factor) => factor.used = step,
+                    None => return Err(PeopleRefusal::UsedCode),
+                }
+            }
+            PeopleChange::Arrive { name, subject, role } => {
+                self.arrive(name, subject, role, now)?;
+            }
+            PeopleChange::RemoveToken { name } => {
+                let before = self.tokens.len();
+                self.tokens.retain(|_, token| token.name != name);
+                if self.tokens.len() == before {
+                    return Err(PeopleRefusal::UnknownToken(name));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+
+    fn with_user(name: &str) -> People {
+        let mut people = People::default();
+        let add = PeopleChange::AddUser {
+            name: name.into(),
+            role: UserRole::Viewer,
+            password: "hash".into(),
+            by: "operator/op".into(),
+        };
+        people.change(add.clone(), 1).expect("new");
+        assert_eq!(people.change(add, 2), Err(PeopleRefusal::UserExists(name.into())));
+        people
+    }
+
+    fn begin(people: &mut People, digest: &str, now: u64) {
+        let (digest, user) = (digest.to_owned(), "ann".to_owned());
+        let begin = PeopleChange::BeginSession { digest, user, valid_ms: HOUR };
+        people.change(begin, now).expect("a user");
+    }
+
+    #[test]
+    fn a_session_ends_with_its_time_its_password_and_its_user() {
+        let mut people = with_user("ann");
+        begin(&mut people, "a", 10);
+        begin(&mut people, "b", 20);
+        assert!(people.session("a", 10 + HOUR - 1).is_some());
+        assert!(people.session("a", 10 + HOUR).is_none(), "its time is over");
+        let password = Some("other".to_owned());
+        let change = |keep: Option<&str>| PeopleChange::ChangeUser {
+            name: "ann".into(),
+            role: None,
+            password: password.clone(),
+            keep: keep.map(str::to_owned),
+        };
+        people.change(change(Some("b")), 30).expect("changed");
+        assert!(people.session("a", 31).is_none() && people.session("b", 31).is_some());
+        people.change(PeopleChange::RemoveUser { name: "ann".into() }, 40).expect("removed");
+        assert!(people.session("b", 41).is_none() && people.sessions.is_empty());
+    }
+
+    #[test]
+    fn a_user_has_a_bounded_number_of_sessions() {
+        let mut people = with_user("ann");
+        for n in 0..SESSIONS + 3 {
+            begin(&mut people, &n.to_string(), 100 + n as u64);
+        }
+        assert_eq!(people.sessions.len(), SESSIONS);
+        assert!(people.session("2", 200).is_none() && people.session("3", 200).is_some());
+    }
+
+    #[test]
+    fn tokens_end_and_free_their_names() {
+        let mut people = People::default();
+        let add = |digest: &str| PeopleChange::AddToken {
+            digest: digest.into(),
+            name: "grafana".into(),
+            role: UserRole::Viewer,
+            valid_ms: HOUR,
+            by: "ann".into(),
+            groups: BTreeSet::new(),
+        };
+        people.change(add("x"), 0).expect("new");
+        assert!(matches!(people.change(add("y"), 1), Err(PeopleRefusal::TokenExists(_))));
+        assert!(people.token("x", HOUR - 1).is_some() && people.token("x", HOUR).is_none());
+        people.change(add("y"), HOUR).expect("the old one has ended");
+        people.change(PeopleChange::RemoveToken { name: "grafana".into() }, HOUR).expect("there");
+        assert!(people.tokens.is_empty());
+    }
+
+    #[test]
+    fn a_code_is_good_once_and_earlier_ones_are_void() {
+        let mut people = with_user("ann");
+        let code = |step| PeopleChange::UseCode { user: "ann".into(), step };
+        assert_eq!(people.change(code(7), 1), Err(PeopleRefusal::UsedCode), "there is no factor");
+        let sealed = Some("sealed".to_owned());
+        let set = PeopleChange::SetSecondFactor { user: "ann".into(), sealed, used: 5 };
+        people.change(set, 1).expect("known");
+        assert_eq!(people.change(code(5), 1), Err(PeopleRefusal::UsedCode), "it proved the factor");
+        assert_eq!(people.change(code(7), 1), Ok(()));
+        assert_eq!(people.change(code(7), 1), Err(PeopleRefusal::UsedCode));
+        assert_eq!(people.change(code(6), 1), Err(PeopleRefusal::UsedCode));
+    }
+
+    #[test]
+    fn a_provider_cannot_vouch_for_the_name_of_somebody_else() {
+        let mut people = with_user("ann");
+        let arrive = |name: &str, id: &str, role| PeopleChange::Arrive {
+            name: name.into(),
+            subject: Subject { issuer: "https://login".into(), id: id.into() },
+            role,
+        };
+        let held = Err(PeopleRefusal::NameHeld("ann".into()));
+        assert_eq!(people.change(arrive("ann", "1", UserRole::Admin), 1), held);
+        assert_eq!(people.users["ann"].role, UserRole::Viewer);
+        people.change(arrive("bob", "1", UserRole::Operator), 1).expect("new");
+        people.change(arrive("robert", "1", UserRole::Viewer), 2).expect("the same person");
+        assert_eq!((people.users.len(), people.users["bob"].role), (2, UserRole::Viewer));
+        let held = Err(PeopleRefusal::NameHeld("bob".into()));
+        assert_eq!(people.change(arrive("bob", "2", UserRole::Admin), 3), held);
+    }
+
+    #[test]
+    fn roles_are_a_ladder_and_have_one_text_form() {
+        assert!(UserRole::ALL.is_sorted());
+        for role in UserRole::ALL {
+            assert_eq!(role.as_str().parse(), Ok(role));
+            assert_eq!(serde_json::to_value(role).expect("text"), role.as_str());
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! Commands are the only way to change the state; this module defines them and their outcomes. They
+//! form the Raft log and are stored on disk, so fields are added with `#[serde(default)]` and never
+//! renamed or retyped. A new command gets a level in `raft::levels`.
+
+use outrider_process::identity::Role;
+use outrider_process::shell::quote;
+use outrider_proto::error_code::{self, ErrorCode};
+use outrider_proto::ids::{
+    DutyId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
+};
+use outrider_proto::layout::StorageNode;
+use outrider_proto::model::Binding;
+use serde::{Deserialize, Serialize};
+
+use crate::access::audit::Act;
+use crate::access::distrust::Distrust;
+use crate::access::enrolment::{Authority, Enrol, NewToken};
+use crate::access::keys::Keys;
+use crate::access::revocation::Revocation;
+use crate::access::users::{PeopleChange, PeopleRefusal};
+use crate::coordinators::notifications::Sent;
+use crate::coordinators::recovery::RecoveryChange;
+use crate::groups::change::GroupChange;
+use crate::groups::{NewGroup, Policy};
+use crate::inventory::hosts::Attached;
+use crate::inventory::stuck::Lasting;
+use crate::inventory::vms::Sighting;
+use crate::jobs::cleanup::{DutyStep, NewDuty};
+use crate::jobs::takeover::Offer;
+use crate::jobs::{NewJob, Report};
+use crate::points::Proposal;
+use crate::points::imports::ImportChange;
+use crate::points::verification::{Check, Level};
+use crate::pruning::Prune;
+use crate::retention::KeepingChange;
+use crate::storage::NewLayout;
+use crate::storage::desired_layout::{LayoutChange, LayoutRefusal};
+
+/// A change, with the time of the leader that proposed it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Command {
+    /// Wall clock of that leader, Unix milliseconds.
+    pub at_ms: u64,
+    pub change: Change,
+}
+
+/// A change of the replicated state.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Change {
+    /// Several changes, each applied or refused on its own.
+    Many(Vec<Change>),
+    /// Sets the fabric's keys. The first ones stay; later ones are ignored.
+    CreateKeys(Box<Keys>),
+    /// Records where agents and operators reach the leader.
+    Advertise { member: u64, address: String },
+    /// Sets the authority that signs certificates of joining machines. The first one stays.
+    SetEnrolmentAuthority(Box<Authority>),
+    /// Creates a join token.
+    CreateToken(Box<NewToken>),
+    /// Revokes a join token.
+    RevokeToken { public_key: [u8; 32], by: String },
+    /// Adds a machine that joins with a token.
+    Enrol(Box<Enrol>),
+    /// An agent attached.
+    HostAttached(Attached),
+    /// The cluster reports a host as up.
+    HostUp { host: String },
+    /// The cluster reports a host as down, so the change tracking of its VMs is unproven.
+    HostDown { host: String },
+    /// Drains a host: no new jobs, and what Outrider left there is removed.
+    RetireHost { host: String, by: String },
+    /// Stops draining a host.
+    KeepHost { host: String },
+    /// Gives up the base of a VM on a host that is being drained. Its reference point becomes a
+    /// duty.
+    ReleaseBase { vm: VmKey, duty: DutyId },
+    /// An operator wants no change tracking of Outrider on the VM's disks until its next backup.
+    ReleaseTracking { vm: VmKey, duty: DutyId },
+    /// Removes a host from the fabric. `force` allows it although something of Outrider's may be
+    /// left there.
+    ForgetHost { host: String, by: String, force: bool },
+    /// Facts about a VM, as an agent reported them.
+    VmSeen(Box<Sighting>),
+    /// Follow decided that the VM runs on this host.
+    VmPlaced { vm: VmKey, host: String },
+    /// Follow decided whether this VM is a duplicate.
+    VmDuplicate { vm: VmKey, duplicate: bool },
+    /// A host runs a copy of a VM that another host has, or does not any more.
+    VmCopied { vm: VmKey, host: String, runs: bool },
+    /// No host has the VM any more.
+    VmGone { vm: VmKey },
+    /// The VM is proven absent: its waiting jobs end, and its duties rest until it returns.
+    VmAbsent { vm: VmKey },
+    /// Conditions that a check of a host found and that should be temporary.
+    Lasting { host: String, vms: Vec<(VmKey, Lasting)> },
+    /// An operator has dealt with what a deleted VM left, so its resting duties end.
+    SettleVm { vm: VmKey },
+    /// The VM has another role in its realm now.
+    RoleLeft { vm: VmKey },
+    /// The VM's former host crashed, although the VM has moved since.
+    TrackingUnproven { vm: VmKey },
+    /// Creates a protection group.
+    CreateGroup(Box<NewGroup>),
+    /// Replaces the policy of a group.
+    EditGroup { group: GroupId, policy: Box<Policy> },
+    /// All other changes of groups.
+    Group(Box<GroupChange>),
+    /// An operator removes a VM that is gone from the list.
+    ForgetVm { vm: VmKey },
+    /// An operator says that a VM continues the history of one that is gone.
+    InheritVm { vm: VmKey, from: VmKey },
+    /// Starts a scheduled run of a group.
+    RunGroup { group: GroupId, jobs: Vec<NewJob>, skipped: u64, next_run_ms: u64 },
+    /// Creates one job.
+    CreateJob(Box<NewJob>),
+    /// Leases a pending job to a host.
+    Lease { job: JobId, host: String, boot_id: u64, placement: PlacementEpoch },
+    /// The holder is silent, restarted, or gave the lease up. The job is not leased again before
+    /// `not_before_ms`.
+    LeaseLost { job: JobId, epoch: LeaseEpoch, why: String, not_before_ms: u64 },
+    /// The holder of an ended lease has closed everything it had open.
+    SourcesClosed { job: JobId, epoch: LeaseEpoch },
+    /// An operator cancels a job.
+    Cancel { job: JobId, by: String },
+    /// The leader cancels a job for a reason that has an error code.
+    CancelWithCode { job: JobId, by: String, error_code: String },
+    /// The holder ends its attempt. Without `retry_at_ms` a failure is final.
+    Finish { job: JobId, epoch: LeaseEpoch, report: Box<Report>, retry_at_ms: Option<u64> },
+    /// Records a duty before its checkpoint is created.
+    RecordDuty(Box<NewDuty>),
+    /// Updates a duty.
+    UpdateDuty { job: JobId, epoch: LeaseEpoch, duty: DutyId, step: DutyStep },
+    /// Commits a recovery point whose receipts were verified.
+    Commit(Box<Proposal>),
+    /// Binds a reference point to a committed recovery point, as the base of the next incremental
+    /// backup.
+    Bind { job: JobId, epoch: LeaseEpoch, binding: Box<Binding> },
+    /// Announces that disks are about to change behind change tracking.
+    RaiseIncarnation { job: JobId, epoch: LeaseEpoch, vm: VmKey, why: String },
+    /// The host of a restore says whether another one may continue it.
+    OfferRestore { job: JobId, offer: Offer },
+    /// Another host continues a restore whose host is down.
+    TakeOverRestore { job: JobId, host: String },
+    /// A storage node registered or restarted.
+    StorageSeen(Box<StorageNode>),
+    /// Sets the first layout.
+    SetLayout(Box<NewLayout>),
+    /// Changes the desired layout, or takes the next step towards it.
+    Layout(Box<LayoutChange>),
+    /// Removes old entries.
+    Prune(Box<Prune>),
+    /// Returns lost points, or confirms a recovery.
+    Recovery(Box<RecoveryChange>),
+    /// Numbers the state backup that this leader is about to write.
+    BeginStateBackup { writer: u64 },
+    /// A step in taking over what the storage nodes hold and this state lacks.
+    Takeover(Box<crate::coordinators::takeover::Takeover>),
+    /// A step in the import of a recovery point from a folder.
+    Import(Box<ImportChange>),
+    /// Removes a compromised host, and replaces the encryption keys.
+    Distrust(Box<Distrust>),
+    /// Records a verification that an operator's machine has run.
+    Verified { point: PointId, level: Level, check: Check },
+    /// All members understand commands up to this level (`raft::levels`).
+    RaiseLevel { level: u32 },
+    /// Records numbers of coordinators. They are never given to another one.
+    KnowMembers { ids: Vec<u64> },
+    /// Holds, locks, deletes or removes recovery points, or changes a group's retention rule.
+    Keep(Box<KeepingChange>),
+    /// Changes users, sessions or API tokens.
+    People(Box<PeopleChange>),
+    /// A change that an operator asked for, with its entry in the audit log.
+    Act(Box<Act>),
+    /// A storage node reports which recovery points lack data, and at how many places.
+    Damage { node: String, points: Vec<(PointId, u64)> },
+    /// A receiver accepted a notification about alarms.
+    AlertSent(Box<Sent>),
+    /// Revokes certificates, or accepts them again.
+    Revocation(Box<Revocation>),
+}
+
+/// The result of [`crate::State::apply`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// Applied, with nothing to return. Also the result of Raft's own entries.
+    Done,
+    /// Refused; nothing was changed.
+    Refused(Refusal),
+    /// The jobs were created.
+    Jobs(Vec<JobId>),
+    /// The job was leased under this epoch.
+    Leased(LeaseEpoch),
+    /// The group exists.
+    Group(GroupId),
+    /// The point is committed, now or earlier by the same job.
+    Committed(PointId),
+    /// The caller's lease or placement is not current.
+    Superseded(String),
+    /// The receipts name a layout or an incarnation that is no longer current.
+    ReceiptsVoid,
+    /// The duty is recorded.
+    Duty(DutyId),
+    /// The binding is recorded.
+    Bound,
+    /// The VM's current incarnation.
+    Incarnation(VmIncarnation),
+}
+
+/// Why a change was refused.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    #[error("no VM {0} is known; list the VMs with `outrider vm list`")]
+    UnknownVm(VmKey),
+    #[error("no job {0} is known; list the jobs with `outrider job list`")]
+    UnknownJob(JobId),
+    #[error("no protection group {0} is known; list the groups with `outrider group list`")]
+    UnknownGroup(GroupId),
+    #[error("no recovery point {0} is known; list the points with `outrider point list`")]
+    UnknownPoint(PointId),
+    #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
+    UnknownHost(String),
+    #[error("no duty {0} is known for this VM")]
+    UnknownDuty(DutyId),
+    #[error("a protection group named {0:?} exists already; choose another name")]
+    NameTaken(String),
+    #[error("VM {vm} is in the protection group {group:?} already; a VM has one policy only")]
+    VmTaken { vm: VmKey, group: String },
+    #[error("job {job} works on VM {vm}; wait for it, or cancel it with `outrider job cancel`")]
+    Busy { vm: VmKey, job: JobId },
+    #[error("VM {vm} stays on the list: {why}")]
+    VmNotGone { vm: VmKey, why: String },
+    #[error("VM {vm} cannot continue that history: {why}")]
+    NotHeir { vm: VmKey, why: String },
+    #[error("job {0} has ended already")]
+    Ended(JobId),
+    #[error("job {job} is not a {expected} job")]
+    WrongKind { job: JobId, expected: String },
+    #[error("job {job} was to make the recovery point {expected}, not {found}")]
+    WrongPoint { job: JobId, expected: PointId, found: PointId },
+    #[error("{0}")]
+    NotBindable(String),
+    #[error("job {0} is not pending, or its VM has moved")]
+    NotLeasable(JobId),
+    #[error(
+        "storage node {node} restarted as incarnation {current}; {found} is older. If two processes run as {node}, stop this one; otherwise restart it"
+    )]
+    StaleStorageNode { node: String, current: u64, found: u64 },
+    #[error(
+        "join token {0} is not known to this fabric; make one with `outrider fabric token create`"
+    )]
+    UnknownToken(String),
+    #[error(
+        "join token {id} expired {} ago; make a new one with `outrider fabric token create`",
+        ago(*.ago_ms)
+    )]
+    TokenExpired { id: String, ago_ms: u64 },
+    #[error(
+        "join token {id} is used up: {by} joined by it; make a new one with `outrider fabric token create`"
+    )]
+    TokenUsedUp { id: String, by: String },
+    #[error(
+        "join token {id} was revoked by {by}; ask them, or make a new one with `outrider fabric token create`"
+    )]
+    TokenRevoked { id: String, by: String },
+    #[error(
+        "join token {id} is for {wanted:?} alone, not for {found:?}; make one for that name with `outrider fabric token create`"
+    )]
+    TokenName { id: String, wanted: String, found: String },
+    #[error(
+        "a {role} named {name:?} is a member already, with another key; if this machine is to take its place, make a \
+         token with `outrider fabric token create --role {role} --name {} --replace`",
+        quote(.name)
+    )]
+    NameHeld { role: Role, name: String },
+    #[error(
+        "the key of this machine was given up when {member} was removed from the fabric by {by}; remove the folder of its identity, so \
+         that it makes a new one, and join again"
+    )]
+    Revoked { member: String, by: String },
+    #[error(
+        "the certificate of {member} was revoked by {by}; use another identity, which `outrider fabric issue` makes"
+    )]
+    CertificateRevoked { member: String, by: String },
+    #[error("{0} is not revoked; see `outrider fabric revoked`")]
+    NotRevoked(String),
+    #[error(
+        "there are {0} revocations already; accept some again whose certificates have expired, with `outrider fabric revoke --undo`"
+    )]
+    TooManyRevocations(usize),
+    #[error(
+        "host {0:?} is not leaving; begin with `outrider host retire`, or say --force if the machine is gone"
+    )]
+    NotLeaving(String),
+    #[error("encryption keys have changed in the meantime; run the command again")]
+    KeysChanged,
+    #[error("host {host:?} is not clean yet: {waits}")]
+    NotClean { host: String, waits: String },
+    #[error("there are {0} join tokens already; wait until old ones expire")]
+    TooManyTokens(usize),
+    #[error(
+        "the fabric's coordinators were recovered (generation {current}), and this coordinator is from before that (generation {found}): \
+         stop it, move its data_dir away, and add it as a new member with `outrider coordinator add`"
+    )]
+    Recovered { current: u64, found: u64 },
+    #[error(transparent)]
+    People(PeopleRefusal),
+    #[error("recovery point {point} stays: {why}")]
+    PointKept { point: PointId, why: String },
+    #[error(
+        "recovery point {point} is the last good one of VM {vm:?}, which exists; back the VM up first, or add --last to delete it all the same"
+    )]
+    LastPoint { point: PointId, vm: String },
+    #[error("recovery point {0} is deleted; bring it back first, with `outrider point undelete`")]
+    PointDeleted(PointId),
+    #[error("recovery point {0} is being removed from storage and cannot come back")]
+    TooLate(PointId),
+    #[error(
+        "nothing is deleted before an operator has looked at the recovered fabric: see `outrider point list`, then run `outrider fabric confirm-recovery`"
+    )]
+    Unconfirmed,
+    #[error("layout epoch {found} does not follow {current}")]
+    StaleLayout { current: u64, found: u64 },
+    #[error(transparent)]
+    Layout(LayoutRefusal),
+    #[error(
+        "storage node {0} was removed from the fabric: stop it and delete its data folder. To use the machine again, remove the folder of its \
+         identity, too, and join with a new token"
+    )]
+    StorageRemoved(String),
+}
+
+impl Refusal {
+    /// The stable error code.
+    pub fn code(&self) -> &'static ErrorCode {
+        match self {
+            Self::UnknownVm(_) => &error_code::UNKNOWN_VM,
+            Self::UnknownJob(_) | Self::Ended(_) => &error_code::UNKNOWN_JOB,
+            Self::UnknownGroup(_) => &error_code::UNKNOWN_GROUP,
+            Self::UnknownPoint(_) => &error_code::UNKNOWN_POINT,
+            Self::UnknownHost(_) => &error_code::UNKNOWN_HOST,
+            Self::NameTaken(_) => &error_code::AMBIGUOUS_NAME,
+            Self::VmTaken { .. } => &error_code::VM_TAKEN,
+            Self::Busy { .. } => &error_code::BUSY,
+            Self::VmNotGone { .. } => &error_code::VM_NOT_GONE,
+            Self::UnknownToken(_)
+            | Self::TokenExpired { .. }
+            | Self::TokenUsedUp { .. }
+            | Self::TokenRevoked { .. }
+            | Self::TokenName { .. }
+            | Self::TooManyTokens(_) => &error_code::TOKEN_REFUSED,
+            Self::NameHeld { .. } => &error_code::NAME_HELD,
+            Self::People(PeopleRefusal::OutOfScope(_)) => &error_code::ROLE_TOO_LOW,
+            Self::People(_) => &error_code::USER_REFUSED,
+            Self::Revoked { .. } | Self::CertificateRevoked { .. } => &error_code::REVOKED,
+            Self::NotRevoked(_) | Self::TooManyRevocations(_) | Self::KeysChanged => {
+                &error_code::NOT_REVOKED
+            }
+            Self::NotLeaving(_) | Self::NotClean { .. } => &error_code::HOST_NOT_LEFT,
+            Self::PointKept { .. }
+            | Self::LastPoint { .. }
+            | Self::PointDeleted(_)
+            | Self::TooLate(_)
+            | Self::Unconfirmed => &error_code::POINT_KEPT,
+            Self::Layout(_) => &error_code::LAYOUT_REFUSED,
+            Self::UnknownDuty(_)
+            | Self::StorageRemoved(_)
+            | Self::NotHeir { .. }
+            | Self::WrongKind { .. }
+            | Self::WrongPoint { .. }
+            | Self::NotBindable(_)
+            | Self::NotLeasable(_)
+            | Self::StaleStorageNode { .. }
+            | Self::Recovered { .. }
+            | Self::StaleLayout { .. } => &error_code::DENIED,
+        }
+    }
+}
+
+/// Formats a duration in its largest units, rounded up to whole seconds.
+fn ago(ms: u64) -> String {
+    let seconds = std::time::Duration::from_secs(ms.div_ceil(1000));
+    humantime::format_duration(seconds).to_string()
+}
+
+impl From<Refusal> for Outcome {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}

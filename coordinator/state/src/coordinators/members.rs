@@ -1,0 +1,33 @@
+//! What the log records about the coordinators besides Raft's own membership.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Outcome, State, levels};
+
+/// The coordinators of this fabric.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Members {
+    /// All members understand commands up to this level.
+    pub level: u32,
+    /// All numbers that were ever given to members. A new member must not inherit what another one
+    /// promised under its number.
+    pub known: BTreeSet<u64>,
+}
+
+impl State {
+    pub(crate) fn raise_level(&mut self, level: u32) -> Outcome {
+        if self.members.level < levels::RETENTION && level >= levels::RETENTION {
+            self.assign_points_to_groups();
+        }
+        self.members.level = self.members.level.max(level);
+        Outcome::Done
+    }
+
+    pub(crate) fn know_members(&mut self, ids: Vec<u64>) -> Outcome {
+        self.members.known.extend(ids);
+        Outcome::Done
+    }
+}

@@ -1,0 +1,172 @@
+//! Takes over a state backup that holds what this state lacks.
+//!
+//! The leader sends the backup through the log in parts. A backup that descends from this state
+//! replaces it. If both went on separately, this state stays and gets what is needed to read and to
+//! keep the other's recovery points. Either way, nothing is deleted until an operator confirms.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{DomainId, LayoutEpoch};
+use serde::{Deserialize, Serialize};
+
+use super::recovery::Recovery;
+use super::state_backups::{Position, Stamp};
+use crate::access::keys::Domain;
+use crate::points::Point;
+use crate::{Outcome, State};
+
+/// Bytes of text in one log entry. Raft sends up to 64 entries in one message.
+const PART_BYTES: usize = 128 << 10;
+
+/// A step of a takeover.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Takeover {
+    /// A part of the backup's text. Number 0 discards the parts of an interrupted takeover.
+    Part { number: usize, text: String },
+    /// Replaces the state with the backup. [`State::recover`] has been applied to the backup.
+    Replace { position: Position },
+    /// Merges the backup into the state.
+    Merge { position: Position },
+    /// Storage shows that the state missed changes, and no readable backup contains them.
+    Missed(Missed),
+}
+
+/// What is known of changes that no readable state backup contains.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Missed {
+    /// Keys from key records.
+    pub domains: BTreeMap<DomainId, Domain>,
+    /// The damaged backups.
+    pub stamps: Vec<Stamp>,
+    /// The highest position among them.
+    pub position: Position,
+    /// The epoch of a layout that is not known: data may lie on any storage node.
+    pub layout: Option<LayoutEpoch>,
+}
+
+impl Takeover {
+    /// The steps that carry a backup through the log.
+    pub fn parts(backup: &State) -> Vec<Self> {
+        let text = serde_json::to_string(backup).expect("the state has text keys only");
+        let (mut parts, mut rest) = (Vec::new(), text.as_str());
+        while !rest.is_empty() {
+            let mut end = rest.len().min(PART_BYTES);
+            while !rest.is_char_boundary(end) {
+                end -= 1;
+            }
+            let (text, after) = rest.split_at(end);
+            parts.push(Self::Part { number: parts.len(), text: text.to_owned() });
+            rest = after;
+        }
+        parts
+    }
+}
+
+impl State {
+    /// Whether operators have put nothing into the state that could be lost.
+    pub fn is_blank(&self) -> bool {
+        self.groups.is_empty() && self.stored_points().next().is_none()
+    }
+
+    pub(crate) fn take_over(&mut self, step: Takeover, now: u64) -> Outcome {
+        let position = match step {
+            Takeover::Part { number, text } => {
+                self.backups.staged.truncate(number);
+                self.backups.staged.push(text.into());
+                return Outcome::Done;
+            }
+            Takeover::Replace { position } | Takeover::Merge { position } => {
+                let text = std::mem::take(&mut self.backups.staged).concat();
+                match crate::parsing::parse_state(&mut text.as_bytes()) {
+                    Ok(backup) if matches!(step, Takeover::Replace { .. }) => self.replace(backup),
+                    Ok(backup) => self.merge(backup),
+                    Err(_) => return Outcome::Superseded("parts are missing".to_owned()),
+                }
+                position
+            }
+            Takeover::Missed(Missed { domains, stamps, position, layout }) => {
+                self.add_domains(domains);
+                stamps.into_iter().for_each(|stamp| self.backups.include(stamp));
+                if let Some(epoch) = layout {
+                    self.gather_from_all(epoch);
+                }
+                position
+            }
+        };
+        self.backups.floor = self.backups.floor.max(position);
+        self.backups.taken_over_ms = Some(now);
+        let (state_ms, voided) =
+            self.recovery.take().map_or((now, [].into()), |last| (last.state_ms, last.voided));
+        self.recovery = Some(Recovery { at_ms: now, state_ms, voided, confirmed_by: None });
+        Outcome::Done
+    }
+
+    /// Continues from a backup that descends from this state. Points that only this state lists
+    /// return from their root records.
+    fn replace(&mut self, backup: Self) {
+        let own = std::mem::replace(self, backup);
+        self.backups.staged.clear();
+        self.backups.include_all(&own.backups);
+        self.raise_level(own.members.level);
+        // These describe the coordinators that run now.
+        self.generation = own.generation;
+        self.members = own.members;
+        self.advertised = own.advertised;
+        self.alerts = own.alerts;
+        self.add_domains(own.keys.map(|keys| keys.domains).unwrap_or_default());
+        // Nodes that have restarted since the backup have registered with this state.
+        for node in own.storage.nodes.values() {
+            self.storage_seen(node.clone());
+        }
+        // Storage nodes that followed this state's layout would ignore an earlier one.
+        if own.storage.layout.epoch >= self.storage.layout.epoch {
+            self.gather_from(&own.storage);
+        }
+        // What operators protected or revoked while the storage nodes were away remains so.
+        let backup_ms = self.recovery.as_ref().map_or(0, |recovery| recovery.state_ms);
+        for (id, hold) in own.keeping.holds {
+            if hold.at_ms > backup_ms && self.points.contains_key(&id) {
+                self.keeping.holds.entry(id).or_insert(hold);
+            }
+        }
+        for (entry, revoked) in own.enrolment.revoked {
+            if revoked.at_ms > backup_ms {
+                self.enrolment.revoked.entry(entry).or_insert(revoked);
+            }
+        }
+    }
+
+    /// Adds the keys, recovery points, holds and revocations of a state that went on separately,
+    /// and has its data copied to the replicas of this layout.
+    pub fn merge(&mut self, other: Self) {
+        self.backups.include_all(&other.backups);
+        self.gather_from(&other.storage);
+        let first = |state: &Self| state.keys.as_ref().map(|keys| keys.default_domain);
+        let (own_first, other_first) = (first(self), first(&other));
+        for point in other.points.values() {
+            let (id, hold) = (point.id, other.keeping.holds.get(&point.id));
+            if hold.is_some() || other.keeping.locks.contains_key(&id) {
+                self.keeping.deleted.remove(&id);
+                self.keeping.removing.remove(&id);
+            }
+            if self.keeping.has_ended(&id) {
+                continue;
+            }
+            let domain = point.domain.or(other_first).filter(|domain| Some(*domain) != own_first);
+            // The numbers of its commits have no meaning here.
+            self.points.insert(id, Point { domain, number: 0, ..point.clone() });
+            if let Some(hold) = hold {
+                self.keeping.holds.entry(id).or_insert_with(|| hold.clone());
+            }
+        }
+        self.spare_points_of_longer_rules(&other);
+        self.add_domains(other.keys.map(|keys| keys.domains).unwrap_or_default());
+        for (entry, revoked) in other.enrolment.revoked {
+            self.enrolment.revoked.entry(entry).or_insert(revoked);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,11 @@
+//! Hosts and VMs: which exist, where each VM runs, and how they leave the fabric.
+
+pub mod absence;
+mod forget;
+pub mod host_removal;
+pub mod hosts;
+pub mod images;
+mod inheritance;
+pub mod moves;
+pub mod stuck;
+pub mod vms;

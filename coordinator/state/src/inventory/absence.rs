@@ -1,0 +1,142 @@
+//! VMs that are proven to be nowhere in their realm (rule F15 of `docs/follow.md`): deleted, or
+//! moved to another realm.
+//!
+//! The VM's recovery points and history stay. Jobs stop waiting for it, and its duties rest. If the
+//! VM returns under its GUID, it was registered again: its base is given up and its duties are open
+//! again. So even a wrong proof costs only a base.
+
+use outrider_process::shell::quote;
+use outrider_proto::error_code;
+use outrider_proto::ids::{DutyId, JobId, VmKey};
+
+use crate::jobs::End;
+use crate::jobs::cleanup::{Duty, DutyState};
+use crate::{Outcome, Refusal, State};
+
+/// Why a VM that returns has no base.
+const UNBASED: &str = "no host of its realm had the VM for a while: it was registered again, and nothing shows what changed its disks in between";
+
+/// A duty of a VM that no longer exists.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LeftBehind<'a> {
+    pub vm: &'a VmKey,
+    pub name: &'a str,
+    /// The last host of the VM.
+    pub host: Option<&'a str>,
+    pub duty: &'a Duty,
+}
+
+impl LeftBehind<'_> {
+    /// Describes what may be left on the host, and why.
+    pub fn why(&self) -> String {
+        format!(
+            "the VM went while the checkpoint {:?} of job {} was there, and no host of {:?} and no cluster database knows it any more; what it wrote since lies in .avhdx files beside its disks",
+            self.duty.checkpoint_name, self.duty.job, self.vm.realm
+        )
+    }
+
+    /// What the operator should do.
+    pub fn next(&self) -> String {
+        format!(
+            "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then say so: `outrider vm settle {}`. If it was exported, its duty is open again when it is imported",
+            quote(self.vm)
+        )
+    }
+}
+
+impl State {
+    /// Checkpoints of VMs that no longer exist. A reference point alone does no harm, so it is not
+    /// listed.
+    pub fn left_by_deleted(&self) -> Vec<LeftBehind<'_>> {
+        let left = self.resting_duties().filter(|duty| duty.state < DutyState::Converted);
+        let left = left.filter_map(|duty| {
+            let vm = self.vms.get(&duty.vm)?;
+            let (name, host) = (vm.name.as_str(), vm.host.as_deref());
+            Some(LeftBehind { vm: &duty.vm, name, host, duty })
+        });
+        left.collect()
+    }
+
+    /// VMs worth searching for: they have open duties or a waiting job, or another VM was restored
+    /// in their place; and no job is working on them.
+    pub fn owed(&self) -> Vec<VmKey> {
+        let duties = self.duties.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
+        let waiting = self.jobs.unfinished().filter(|job| job.work.follows_vm());
+        let named = duties.chain(waiting.map(|job| &job.vm)).chain(self.succeeded());
+        let mut vms: Vec<VmKey> = named.cloned().collect();
+        vms.sort();
+        vms.dedup();
+        vms.retain(|vm| self.at_work(vm).is_none());
+        vms
+    }
+
+    /// A job whose holder may still change the VM.
+    fn at_work(&self, key: &VmKey) -> Option<JobId> {
+        let leased = self.jobs.active(key).filter(|job| job.lease().is_some());
+        let open = || {
+            let mut open = self.jobs.open().map(|(job, _)| job);
+            open.find(|job| job.vm == *key && job.work.occupies_vm())
+        };
+        leased.or_else(open).map(|job| job.id)
+    }
+
+    /// Ends the VM's waiting jobs and lets its duties rest. Refused while a job may still work on
+    /// the VM.
+    pub(crate) fn vm_absent(&mut self, key: &VmKey, now: u64) -> Outcome {
+        if let Some(job) = self.at_work(key) {
+            return Refusal::Busy { vm: key.clone(), job }.into();
+        }
+        let Some(vm) = self.vms.get_mut(key) else {
+            return Refusal::UnknownVm(key.clone()).into();
+        };
+        vm.gone_since_ms.get_or_insert(now);
+        self.end_what_waits(key, now);
+        if let Some(base) = self.bases.remove(key) {
+            if let Some(vm) = self.vms.get_mut(key) {
+                vm.incarnation = vm.incarnation.next();
+            }
+            self.unbased.insert(key.clone(), UNBASED.to_owned());
+            // Reference points have no name. If the VM returns, only this duty identifies the
+            // reference point as Outrider's. A job binds one base, so its number is free for one
+            // duty.
+            let duty = Duty::to_remove_base(DutyId(base.job.0), key, base);
+            self.duties.insert(duty.id, duty);
+        }
+        for duty in self.duties.values_mut().filter(|duty| duty.vm == *key) {
+            duty.resting_since_ms.get_or_insert(now);
+        }
+        self.cleanups.remove(key);
+        if let Some(successor) = self.successor(key).filter(|_| self.keeps_places()) {
+            self.stand_in(key, &successor);
+        }
+        Outcome::Done
+    }
+
+    fn end_what_waits(&mut self, key: &VmKey, now: u64) {
+        let waiting = self.jobs.active(key).filter(|job| job.work.follows_vm());
+        let Some((id, safe)) = waiting.map(|job| (job.id, job.committed.is_some())) else { return };
+        if let Some(job) = self.jobs.get_mut(id) {
+            job.data_safe = safe;
+            job.host_clean = false;
+            job.error_code = error_code::UNKNOWN_VM.code.to_owned();
+            job.message = format!(
+                "VM {:?} is not there any more: no host of {:?} and no cluster database knows it; if it was deleted on purpose, look for \
+                 what the backup left beside its disks (`outrider host orphans`)",
+                job.vm_name, key.realm
+            );
+        }
+        // As for any job: what was committed is safe, and the host is not clean.
+        let end = if safe { End::Completed } else { End::Failed };
+        self.jobs.end(id, end, "failed: the VM is not there any more", now);
+    }
+
+    /// Ends the resting duties of a VM on an operator's request. If the VM exists, its host must
+    /// fulfil its duties.
+    pub(crate) fn settle_vm(&mut self, key: &VmKey) -> Outcome {
+        if !self.vms.contains_key(key) {
+            return Refusal::UnknownVm(key.clone()).into();
+        }
+        self.duties.retain(|_, duty| duty.vm != *key || duty.is_open());
+        Outcome::Done
+    }
+}

@@ -1,0 +1,241 @@
+//! Removes VMs from the list at an operator's request: VMs that are gone and have no open duties.
+
+use outrider_proto::ids::{VmIncarnation, VmKey};
+
+use crate::jobs::Work;
+use crate::{Outcome, Refusal, State, levels};
+
+/// Why a VM that a backup left something at stays on the list.
+pub(crate) const LEFT: &str = "a backup left something at the VM; look for it with `outrider host orphans`, then run `outrider vm settle`";
+
+impl State {
+    /// The VM's recovery points stay. If the VM returns, it is a new VM with an old history.
+    pub(crate) fn forget_vm(&mut self, key: &VmKey) -> Outcome {
+        if let Some(refusal) = self.stays_on_the_list(key) {
+            return refusal.into();
+        }
+        if self.duties.values().any(|duty| duty.vm == *key) {
+            return kept(key, LEFT).into();
+        }
+        if let Some(successor) = self.successor(key) {
+            self.stand_in(key, &successor);
+        }
+        self.take_off_the_list(key);
+        Outcome::Done
+    }
+
+    /// Why the VM cannot be taken off the list: it is there, or a job works on it.
+    pub(crate) fn stays_on_the_list(&self, key: &VmKey) -> Option<Refusal> {
+        let Some(vm) = self.vms.get(key) else { return Some(Refusal::UnknownVm(key.clone())) };
+        if vm.gone_since_ms.is_none() {
+            return Some(kept(key, "a host has it; only VMs that are gone can be forgotten"));
+        }
+        let works =
+            self.jobs.active(key).is_some() || self.jobs.open().any(|(job, _)| job.vm == *key);
+        works.then(|| {
+            kept(key, "a job works on it; wait for the job or cancel it with `outrider job cancel`")
+        })
+    }
+
+    pub(crate) fn take_off_the_list(&mut self, key: &VmKey) {
+        self.remove_vm(key);
+        for group in self.groups.values_mut() {
+            group.vms.remove(key);
+            group.own_policies.remove(key);
+        }
+    }
+
+    /// A restore has removed the VM and put another one in its place, which may have a new id.
+    pub(crate) fn replaced(&mut self, key: &VmKey, restored: Option<&VmKey>) {
+        // Its reference points went with it.
+        self.duties.retain(|_, duty| duty.vm != *key || !duty.removes_base());
+        if let Some(restored) = restored.filter(|restored| *restored != key) {
+            self.stand_in(key, restored);
+        }
+    }
+
+    /// Protects a restored VM as the one whose place it takes, unless a group lists it already. The
+    /// other one stays in its group, too: if it returns, it is protected as before.
+    pub(crate) fn stand_in(&mut self, key: &VmKey, restored: &VmKey) {
+        if !self.is_listed(restored) {
+            for group in self.groups.values_mut().filter(|group| group.vms.contains(key)) {
+                group.vms.insert(restored.clone());
+            }
+        }
+        for group in self.groups.values_mut() {
+            if let Some(policy) = group.own_policies.get(key).cloned() {
+                group.own_policies.entry(restored.clone()).or_insert(policy);
+            }
+        }
+    }
+
+    /// Whether all members let restored VMs take the place of others.
+    pub(crate) fn keeps_places(&self) -> bool {
+        self.members.level >= levels::PLACES
+    }
+
+    /// Whether a group lists the VM by its id.
+    fn is_listed(&self, key: &VmKey) -> bool {
+        self.groups.values().any(|group| group.vms.contains(key))
+    }
+
+    /// VMs of groups that are gone and were restored as another VM, which no group lists. It takes
+    /// their place once they are proven to be nowhere.
+    pub(crate) fn succeeded(&self) -> impl Iterator<Item = &VmKey> {
+        let listed = self.groups.values().flat_map(|group| &group.vms);
+        listed.filter(move |key| {
+            self.vms.get(*key).is_some_and(|vm| vm.gone_since_ms.is_some() && !self.is_off(vm))
+                && self.successor(key).is_some_and(|successor| !self.is_listed(&successor))
+        })
+    }
+
+    /// The VM that was restored to replace one that is gone: under the same name, and not for a
+    /// test. It takes the other VM's place in the group once all hosts have confirmed that the other
+    /// one is nowhere, or an operator has.
+    pub fn successor(&self, key: &VmKey) -> Option<VmKey> {
+        let name = &self.vms.get(key)?.name;
+        let restored = self.jobs.iter().filter(|job| job.vm == *key).filter_map(|job| {
+            let Work::Restore(restore) = &job.work else { return None };
+            let replaces = restore.name == *name && restore.boot_check.is_none();
+            Some((job.number, job.created_ms, job.restored_vm.clone().filter(|_| replaces)?))
+        });
+        let (_, _, restored) = restored.max()?;
+        let vm = self.vms.get(&restored)?;
+        (restored != *key && vm.gone_since_ms.is_none() && !vm.duplicate).then_some(restored)
+    }
+
+    /// Removes everything recorded about a VM except its points.
+    pub(crate) fn remove_vm(&mut self, key: &VmKey) {
+        self.vms.remove(key);
+        self.bases.remove(key);
+        self.unbased.remove(key);
+        self.unread_since_recovery.remove(key);
+        self.cleanups.remove(key);
+        self.lasting.remove(key);
+        self.proofs.remove(key);
+        self.verified.restores.remove(key);
+        self.comparisons.forget(key);
+    }
+
+    /// The first incarnation of a VM. It is higher than those of the points that the VM left when
+    /// it was forgotten.
+    pub(crate) fn first_incarnation(&self, key: &VmKey) -> VmIncarnation {
+        let last = self.points.of(key).map(|point| point.incarnation).max();
+        // Members of older releases always start with 1.
+        match last.filter(|_| self.members.level >= levels::FORGETTING) {
+            Some(last) => last.next(),
+            None => VmIncarnation(1),
+        }
+    }
+}
+
+pub(crate) fn kept(key: &VmKey, why: &str) -> Refusal {
+    Refusal::VmNotGone { vm: key.clone(), why: why.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::{ChunkId, PointId};
+
+    use super::*;
+    use crate::Change;
+    use crate::jobs::{Report, Restore};
+    use crate::testing::World;
+
+    /// Restores the VM's point under a name, as the VM `new`.
+    fn restore(w: &mut World, vm: &VmKey, point: PointId, name: &str, new: &VmKey) {
+        let work = Work::Restore(Box::new(Restore {
+            power_on: true,
+            ..Restore::copy(point, ChunkId([3; 32]), "hv1".to_owned(), name.into())
+        }));
+        let job = w.create(vm, work).expect("created");
+        let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
+        let report = Report {
+            data_safe: true,
+            host_clean: true,
+            restored_vm: Some(new.clone()),
+            ..Report::default()
+        };
+        w.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms: None });
+        w.apply(Change::SourcesClosed { job, epoch });
+    }
+
+    #[test]
+    fn a_vm_that_is_gone_is_forgotten_and_the_one_restored_in_its_place_is_protected_as_it_was() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::FORGETTING });
+        let (lost, copy, back) = (w.vm(1, "hv1"), w.vm(2, "hv1"), w.vm(3, "hv1"));
+        let id = w.group_with("nightly", &lost);
+        let (job, epoch) = w.leased(&lost, "hv1");
+        let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
+        w.finish(job, epoch, true, None);
+        w.apply(Change::SourcesClosed { job, epoch });
+        restore(&mut w, &lost, point, "vm1", &back);
+        restore(&mut w, &lost, point, "a test", &copy);
+        let forget = Change::ForgetVm { vm: lost.clone() };
+        assert!(matches!(w.apply(forget.clone()), Outcome::Refused(Refusal::VmNotGone { .. })));
+        w.apply(Change::VmGone { vm: lost.clone() });
+        assert_eq!(w.apply(forget), Outcome::Done);
+        assert!(!w.state.vms.contains_key(&lost) && w.state.points.contains_key(&point));
+        assert_eq!(w.state.members(id), std::slice::from_ref(&back));
+        // If the VM does return, none of its points is taken for its present disks.
+        w.vm(1, "hv1");
+        assert_eq!(w.state.vms[&lost].incarnation, VmIncarnation(2));
+    }
+
+    #[test]
+    fn the_vm_restored_for_one_that_is_proven_to_be_nowhere_takes_its_place_in_the_group() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::PLACES });
+        let (lost, back) = (w.vm(1, "hv1"), w.vm(3, "hv1"));
+        let id = w.group_with("nightly", &lost);
+        let (job, epoch) = w.leased(&lost, "hv1");
+        let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
+        w.bind(job, epoch, point);
+        w.finish(job, epoch, true, None);
+        w.apply(Change::SourcesClosed { job, epoch });
+        restore(&mut w, &lost, point, "vm1", &back);
+        assert_eq!(w.state.owed(), [], "the original is there");
+        w.apply(Change::VmGone { vm: lost.clone() });
+        assert_eq!(w.state.owed(), std::slice::from_ref(&lost), "the hosts are asked for it");
+        assert!(!w.state.members(id).contains(&back), "it may only be silent");
+        w.apply(Change::VmAbsent { vm: lost.clone() });
+        assert_eq!(w.state.members(id), [lost, back]);
+        assert_eq!(w.state.owed(), []);
+    }
+
+    #[test]
+    fn a_restore_in_place_leaves_the_vm_protected_and_one_that_fails_leaves_no_reference_point() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::PLACES });
+        let (old, new) = (w.vm(1, "hv1"), w.vm(3, "hv1"));
+        let id = w.group_with("nightly", &old);
+        for succeeds in [false, true] {
+            let (job, epoch) = w.leased(&old, "hv1");
+            let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
+            w.bind(job, epoch, point);
+            w.finish(job, epoch, true, None);
+            w.apply(Change::SourcesClosed { job, epoch });
+            let restore = Restore {
+                overwrite: true,
+                ..Restore::copy(point, ChunkId([3; 32]), "hv1".into(), "vm1".into())
+            };
+            let job = w.create(&old, Work::Restore(Box::new(restore))).expect("created");
+            let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
+            w.apply(Change::RaiseIncarnation { job, epoch, vm: old.clone(), why: "r".into() });
+            let report = Report {
+                data_safe: succeeds,
+                host_clean: true,
+                restored_vm: succeeds.then(|| new.clone()),
+                ..Report::default()
+            };
+            w.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms: None });
+            w.apply(Change::SourcesClosed { job, epoch });
+            let duties = w.state.open_duties(&old).count();
+            assert_eq!(duties, usize::from(!succeeds), "the VM that stays keeps it");
+            assert_eq!(w.state.members(id).contains(&new), succeeds);
+            assert!(w.state.jobs.get(job).expect("kept").host_clean, "it left nothing itself");
+            assert_eq!(w.state.owes_only_bases(&old), !succeeds);
+        }
+    }
+}

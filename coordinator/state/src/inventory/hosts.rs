@@ -1,0 +1,128 @@
+//! Hypervisor hosts.
+
+use outrider_proto::ids::VmKey;
+use serde::{Deserialize, Serialize};
+
+use super::host_removal::Leaving;
+use crate::{Outcome, State};
+
+/// Two readings of the same host start differ by less than this.
+const START_TOLERANCE_MS: u64 = 10_000;
+
+/// A hypervisor host whose agent has attached once, or that a cluster has listed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Host {
+    pub realm: String,
+    pub version: String,
+    pub hypervisor: String,
+    /// Id of the agent process that attached last.
+    pub boot_id: u64,
+    /// Whether the host is up according to the cluster database. An agent that attaches also proves
+    /// it.
+    pub up: bool,
+    /// When `up` last changed, Unix milliseconds.
+    pub since_ms: u64,
+    /// When an agent attached last, Unix milliseconds.
+    pub attached_ms: u64,
+    /// Start of the host's operating system, as last read by its agent, Unix milliseconds; 0: never
+    /// reported.
+    #[serde(default)]
+    pub started_ms: u64,
+    /// SHA-256 of the public key of the agent's certificate, hexadecimal.
+    #[serde(default)]
+    pub key: String,
+    /// Set while the host is draining.
+    #[serde(default)]
+    pub leaving: Option<Leaving>,
+}
+
+/// What an agent reports about itself when it attaches.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Attached {
+    pub host: String,
+    pub realm: String,
+    pub version: String,
+    pub hypervisor: String,
+    pub boot_id: u64,
+    /// Start of the host's operating system, Unix milliseconds; 0: not known.
+    #[serde(default)]
+    pub started_ms: u64,
+    /// SHA-256 of the public key of its certificate, hexadecimal.
+    #[serde(default)]
+    pub key: String,
+}
+
+impl State {
+    /// Records an agent that attached. A host that was restarted may have crashed and returned
+    /// before it was reported down, and no log proves otherwise. So the change tracking of its VMs
+    /// is in doubt.
+    pub(crate) fn host_attached(&mut self, a: Attached, now: u64) -> Outcome {
+        let before = self.hosts.get(&a.host);
+        let since_ms = before.filter(|h| h.up).map_or(now, |h| h.since_ms);
+        let known_ms = before.map_or(0, |h| h.started_ms);
+        if restarted(known_ms, a.started_ms) {
+            self.host_lost_tracking(&a.host, now);
+        }
+        let started_ms = if a.started_ms == 0 { known_ms } else { a.started_ms };
+        let leaving = self.hosts.get(&a.host).and_then(|h| h.leaving.clone());
+        self.hosts.insert(
+            a.host,
+            Host {
+                realm: a.realm,
+                version: a.version,
+                hypervisor: a.hypervisor,
+                boot_id: a.boot_id,
+                up: true,
+                since_ms,
+                attached_ms: now,
+                started_ms,
+                key: a.key,
+                leaving,
+            },
+        );
+        Outcome::Done
+    }
+
+    pub(crate) fn host_up(&mut self, host: &str, now: u64) -> Outcome {
+        if let Some(h) = self.hosts.get_mut(host).filter(|h| !h.up) {
+            h.up = true;
+            h.since_ms = now;
+        }
+        Outcome::Done
+    }
+
+    /// The change tracking of VMs on a crashed host was not flushed, so the next incremental backup
+    /// reads the coarse map.
+    pub(crate) fn host_down(&mut self, host: &str, now: u64) -> Outcome {
+        match self.hosts.get_mut(host) {
+            Some(h) if h.up => {
+                h.up = false;
+                h.since_ms = now;
+            }
+            _ => return Outcome::Done,
+        }
+        self.host_lost_tracking(host, now);
+        for (job, epoch) in self.jobs.leased_to(host) {
+            self.lease_lost(job, epoch, "the host is down", 0, now);
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn host_lost_tracking(&mut self, host: &str, now: u64) {
+        for vm in self.vms_on(host) {
+            self.tracking_unproven(&vm, now);
+        }
+    }
+
+    pub(crate) fn vms_on(&self, host: &str) -> Vec<VmKey> {
+        let there = self.vms.iter().filter(|(_, vm)| vm.host.as_deref() == Some(host));
+        there.map(|(key, _)| key.clone()).collect()
+    }
+}
+
+/// Whether two readings of a host's start time belong to two different starts. An unknown time does
+/// not count as a restart. The reading is the wall clock minus the uptime, so it shifts when the
+/// clock is set. A restart that is detected wrongly costs only a check.
+fn restarted(before_ms: u64, now_ms: u64) -> bool {
+    before_ms != 0 && now_ms != 0 && before_ms.abs_diff(now_ms) > START_TOLERANCE_MS
+}

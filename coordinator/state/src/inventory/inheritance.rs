@@ -1,0 +1,157 @@
+//! Joins the histories of two VMs at an operator's request. A VM that moved to another cluster, or that
+//! was restored or rebuilt under a new id, is another VM until an operator says that it is the same:
+//! retention must never count the recovery points of one VM for another.
+
+use outrider_proto::ids::{DutyId, VmKey};
+
+use super::forget::{LEFT, kept};
+use crate::jobs::cleanup::Duty;
+use crate::{Outcome, Refusal, State};
+
+impl State {
+    /// Gives the recovery points of `from` to `heir`, and its place in its group. `from` goes off the
+    /// list.
+    pub(crate) fn inherit(&mut self, heir: &VmKey, from: &VmKey) -> Outcome {
+        if self.is_clone_of(heir, from) {
+            return self.accept_clone(heir, from);
+        }
+        if let Some(refusal) = self.cannot_inherit(heir, from) {
+            return refusal.into();
+        }
+        self.points.hand_over(from, heir);
+        let deleted = self.keeping.deleted.iter().filter(|(_, deleted)| deleted.point.vm == *from);
+        for id in deleted.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if let Some(deleted) = self.keeping.deleted.get_mut(&id) {
+                deleted.point.pass_to(heir);
+            }
+        }
+        if let Some(proof) = self.proofs.get(from).cloned()
+            && !self.proofs.contains_key(heir)
+        {
+            self.proofs.insert(heir.clone(), proof);
+        }
+        // The reference points may have come along with the disks. A job binds one base, so its number
+        // is free for one duty.
+        if let Some(base) = self.bases.remove(from) {
+            let duty = Duty::to_remove_base(DutyId(base.job.0), heir, base);
+            self.duties.insert(duty.id, duty);
+        }
+        for duty in self.duties.values_mut().filter(|duty| duty.vm == *from) {
+            duty.vm = heir.clone();
+            duty.resting_since_ms = None;
+        }
+        self.stand_in(from, heir);
+        self.take_off_the_list(from);
+        Outcome::Done
+    }
+
+    fn cannot_inherit(&self, heir: &VmKey, from: &VmKey) -> Option<Refusal> {
+        let refused = |why: &str| Some(Refusal::NotHeir { vm: heir.clone(), why: why.to_owned() });
+        let Some(new) = self.vms.get(heir) else { return Some(Refusal::UnknownVm(heir.clone())) };
+        let old = self.vms.get(from);
+        let last = self.history(from).pop();
+        if old.is_none() && last.is_none() {
+            return Some(Refusal::UnknownVm(from.clone()));
+        }
+        if heir == from || heir.role != from.role {
+            return refused("name two VMs, and not the two sides of a replication");
+        }
+        if new.gone_since_ms.is_some() || new.host.is_none() || new.duplicate || new.is_copy {
+            return refused(
+                "only a VM that a host has, and that has an identity of its own, can continue a history",
+            );
+        }
+        if let Some(refusal) = old.and_then(|_| self.stays_on_the_list(from)) {
+            return Some(refusal);
+        }
+        if self.duties.values().any(|duty| duty.vm == *from && !duty.removes_base()) {
+            return Some(kept(from, LEFT));
+        }
+        let had_its_name = old.is_some_and(|old| old.name == new.name)
+            || last.is_some_and(|last| last.vm_name == new.name);
+        let replaced_it = || self.successor(from).is_some_and(|successor| successor == *heir);
+        if heir.guid != from.guid && !had_its_name && !replaced_it() {
+            return refused(
+                "the two VMs have neither their id nor their name in common, so their recovery points are kept apart",
+            );
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::PointId;
+
+    use super::*;
+    use crate::testing::{World, sighting};
+    use crate::{Change, Refusal, levels};
+
+    fn back_up(w: &mut World, vm: &VmKey, host: &str) -> PointId {
+        let (job, epoch) = w.leased(vm, host);
+        let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("it commits") };
+        w.bind(job, epoch, point);
+        w.finish(job, epoch, true, None);
+        w.apply(Change::SourcesClosed { job, epoch });
+        point
+    }
+
+    fn there(w: &mut World, vm: &VmKey, name: &str, host: &str) {
+        w.apply(Change::VmSeen(Box::new(sighting(vm, name))));
+        w.place(vm, host);
+    }
+
+    #[test]
+    fn a_vm_in_another_cluster_continues_its_history_on_an_operators_word_only() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::INHERITING });
+        w.attach("far", "other");
+        let old = w.vm(1, "hv1");
+        let new = VmKey { realm: "other".into(), ..old.clone() };
+        let id = w.group_with("nightly", &old);
+        let before = [back_up(&mut w, &old, "hv1"), back_up(&mut w, &old, "hv1")];
+        there(&mut w, &new, "vm1", "far");
+        let inherit = Change::InheritVm { vm: new.clone(), from: old.clone() };
+        let refused = w.apply(inherit.clone());
+        assert!(matches!(refused, Outcome::Refused(Refusal::VmNotGone { .. })), "{refused:?}");
+        w.apply(Change::VmGone { vm: old.clone() });
+        let after = back_up(&mut w, &new, "far");
+        assert_eq!(w.state.history(&new).len(), 1, "nothing is joined by itself");
+        assert_eq!(w.apply(inherit), Outcome::Done);
+
+        let history = w.state.history(&new);
+        let ids: Vec<PointId> = history.iter().map(|point| point.id).collect();
+        assert_eq!(ids, [before[0], before[1], after]);
+        assert_eq!((history[0].origin(), history[2].origin()), (&old, &new));
+        assert!(!w.state.vms.contains_key(&old) && w.state.history(&old).is_empty());
+        assert_eq!(w.state.members(id), std::slice::from_ref(&new));
+        assert_eq!(w.state.bases[&new].binding.point, after, "its own base stays");
+        assert!(w.state.owes_only_bases(&new), "the old reference point may have come along");
+        let json = serde_json::to_vec(&w.state).expect("serialises");
+        let back: State = serde_json::from_slice(&json).expect("reads back");
+        assert_eq!(back.history(&new).len(), 3, "also from a snapshot");
+    }
+
+    #[test]
+    fn strangers_and_vms_that_are_at_work_do_not_inherit() {
+        let mut w = World::new();
+        let (old, other, namesake) = (w.vm(1, "hv1"), w.vm(2, "hv1"), w.vm(3, "hv1"));
+        there(&mut w, &namesake, "vm1", "hv1");
+        let point = back_up(&mut w, &old, "hv1");
+        let inherit = |w: &mut World, vm: &VmKey, from: &VmKey| {
+            w.apply(Change::InheritVm { vm: vm.clone(), from: from.clone() })
+        };
+        let pending = w.backup(&old).expect("created");
+        w.apply(Change::VmGone { vm: old.clone() });
+        let busy = inherit(&mut w, &namesake, &old);
+        assert!(matches!(busy, Outcome::Refused(Refusal::VmNotGone { .. })), "{busy:?}");
+        w.apply(Change::Cancel { job: pending, by: "op".into() });
+        for (vm, from) in [(&other, &old), (&old, &old), (&old, &other)] {
+            let outcome = inherit(&mut w, vm, from);
+            assert!(matches!(outcome, Outcome::Refused(_)), "{vm} from {from}: {outcome:?}");
+        }
+        assert_eq!(w.state.points.get(&point).map(|point| &point.vm), Some(&old));
+        assert_eq!(inherit(&mut w, &namesake, &old), Outcome::Done, "it was rebuilt by name");
+        assert_eq!(w.state.points.get(&point).map(|point| &point.vm), Some(&namesake));
+    }
+}

@@ -1,0 +1,274 @@
+//! VMs and where they run.
+
+use std::collections::BTreeSet;
+
+use outrider_proto::ids::{PlacementEpoch, VmGuid, VmIncarnation, VmKey, VmRole};
+use serde::{Deserialize, Serialize};
+
+use super::images::Images;
+use super::moves::Move;
+use crate::facts::Disk;
+use crate::{Outcome, Refusal, State, levels};
+
+/// A VM, as last reported.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Vm {
+    /// Display name; any Unicode.
+    pub name: String,
+    /// State reported by the hypervisor: running, off, saved, paused, other.
+    pub state: String,
+    pub generation: u32,
+    pub config_version: String,
+    pub disks: Vec<Disk>,
+    pub clustered: bool,
+    /// The host that the VM runs on. `None` until follow has decided.
+    pub host: Option<String>,
+    /// Grows by one at every move.
+    pub placement: PlacementEpoch,
+    /// Grows whenever its disks may have changed behind change tracking.
+    pub incarnation: VmIncarnation,
+    /// Another realm had the same VM first. The duplicate is shown, but not followed.
+    pub duplicate: bool,
+    /// Since when no host has the VM, Unix milliseconds.
+    pub gone_since_ms: Option<u64>,
+    pub first_seen_ms: u64,
+    #[serde(default, skip_serializing_if = "Traits::is_empty")]
+    pub traits: Traits,
+    /// Why no backup of it can be made, and after a semicolon what to do. Empty if nothing is known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub held_back: String,
+    /// Whether it was started with the identity of another VM of its host.
+    #[serde(default)]
+    pub is_copy: bool,
+    /// Hosts that run a copy with the VM's identity beside it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub copies: BTreeSet<String>,
+}
+
+/// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traits {
+    pub notes: String,
+    /// Folders of its disks, as its host writes them.
+    pub folders: Vec<String>,
+    /// Volumes that hold these folders.
+    pub volumes: Vec<String>,
+    /// Name of its group (role) in the failover cluster. Empty: it has none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster_group: String,
+    #[serde(skip_serializing_if = "Images::is_empty")]
+    pub images: Images,
+}
+
+impl Traits {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Facts of a VM, as an agent reported them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Sighting {
+    pub vm: VmKey,
+    pub name: String,
+    pub state: String,
+    pub generation: u32,
+    pub config_version: String,
+    pub disks: Vec<Disk>,
+    pub clustered: bool,
+    #[serde(default, skip_serializing_if = "Traits::is_empty")]
+    pub traits: Traits,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub held_back: String,
+    #[serde(default)]
+    pub is_copy: bool,
+}
+
+impl Vm {
+    /// Whether the sighting contains nothing new.
+    pub fn shows(&self, s: &Sighting) -> bool {
+        (
+            &self.name,
+            &self.state,
+            self.generation,
+            &self.config_version,
+            &self.disks,
+            self.clustered,
+            &self.traits,
+            &self.held_back,
+            self.is_copy,
+        ) == (
+            &s.name,
+            &s.state,
+            s.generation,
+            &s.config_version,
+            &s.disks,
+            s.clustered,
+            &s.traits,
+            &s.held_back,
+            s.is_copy,
+        )
+    }
+
+    /// Whether its host can be given work on the VM.
+    pub fn is_workable(&self) -> bool {
+        let known = self.host.is_some() && self.gone_since_ms.is_none();
+        known && !self.duplicate && self.held_back.is_empty()
+    }
+}
+
+/// Whether this is the VM itself and not a replica. Names and patterns refer to it by default.
+pub fn is_primary(vm: &VmKey) -> bool {
+    vm.role == VmRole::Primary
+}
+
+/// Whether a VM with this key is placed on a host and may be given work. A test failover is not,
+/// because it is discarded after the test.
+pub fn is_placed(vm: &VmKey) -> bool {
+    vm.role != VmRole::TestReplica
+}
+
+impl State {
+    /// Whether a VM that no host reports may just be off. A QEMU VM has no process while it is off.
+    pub fn is_off(&self, vm: &Vm) -> bool {
+        let host = vm.host.as_ref().and_then(|host| self.hosts.get(host));
+        vm.gone_since_ms.is_some() && host.is_some_and(|host| host.hypervisor == "qemu")
+    }
+
+    /// The primary VMs with this GUID in other realms. Searches once per realm instead of once per VM,
+    /// because there may be 100,000 VMs.
+    pub fn elsewhere<'a>(&'a self, key: &'a VmKey) -> impl Iterator<Item = (VmKey, &'a Vm)> {
+        let mut realm = self.vms.keys().next().map(|first| &first.realm);
+        let realms = std::iter::from_fn(move || {
+            let now = realm?;
+            // The smallest key above all keys of this realm.
+            let guid = VmGuid::from_bytes([0; 16]);
+            let above = VmKey { realm: format!("{now}\0"), guid, role: VmRole::Primary };
+            realm = self.vms.range(above..).next().map(|(next, _)| &next.realm);
+            Some(now)
+        });
+        realms.filter(|realm| **realm != key.realm).filter_map(|realm| {
+            let other = VmKey { realm: realm.clone(), guid: key.guid, role: VmRole::Primary };
+            self.vms.get(&other).map(|vm| (other, vm))
+        })
+    }
+
+    pub(crate) fn vm_seen(&mut self, s: Sighting, now: u64) -> Outcome {
+        let incarnation = self.first_incarnation(&s.vm);
+        let vm = self.vms.entry(s.vm).or_insert_with(|| Vm {
+            name: String::new(),
+            state: String::new(),
+            generation: 0,
+            config_version: String::new(),
+            disks: Vec::new(),
+            clustered: false,
+            host: None,
+            placement: PlacementEpoch(0),
+            incarnation,
+            duplicate: false,
+            gone_since_ms: None,
+            first_seen_ms: now,
+            traits: Traits::default(),
+            held_back: String::new(),
+            is_copy: false,
+            copies: BTreeSet::new(),
+        });
+        vm.name = s.name;
+        vm.state = s.state;
+        vm.generation = s.generation;
+        vm.config_version = s.config_version;
+        vm.disks = s.disks;
+        vm.clustered = s.clustered;
+        vm.traits = s.traits;
+        vm.held_back = s.held_back;
+        vm.is_copy = s.is_copy;
+        Outcome::Done
+    }
+
+    /// Places a VM on a host. If it moved, the lease of its job ends, and the same job is leased to
+    /// the new host.
+    pub(crate) fn vm_placed(&mut self, key: &VmKey, host: &str, now: u64) -> Outcome {
+        let Some(vm) = self.vms.get_mut(key) else {
+            return Refusal::UnknownVm(key.clone()).into();
+        };
+        vm.gone_since_ms = None;
+        vm.duplicate = false;
+        vm.copies.remove(host);
+        // Duties that rested while the VM was absent are open again.
+        for duty in self.duties.values_mut().filter(|duty| duty.vm == *key) {
+            duty.resting_since_ms = None;
+        }
+        if vm.host.as_deref() == Some(host) {
+            return Outcome::Done;
+        }
+        let from = vm.host.replace(host.to_owned());
+        if let Some(from) = &from
+            && self.members.level >= levels::MOVES
+        {
+            let (from, to, name) = (from.clone(), host.to_owned(), vm.name.clone());
+            self.moves.add(Move { vm: key.clone(), name, from, to, at_ms: now });
+        }
+        vm.placement = vm.placement.next();
+        // A move away from a dead host counts as a crash, whichever of the two is reported first.
+        if from.is_some_and(|from| self.hosts.get(&from).is_some_and(|h| !h.up)) {
+            self.tracking_unproven(key, now);
+        }
+        self.jobs.vm_moved(key, now);
+        Outcome::Done
+    }
+
+    /// Notes that a host runs a copy of a VM that another host has, or does not any more.
+    pub(crate) fn vm_copied(&mut self, key: &VmKey, host: String, runs: bool) -> Outcome {
+        let Some(vm) = self.vms.get_mut(key) else {
+            return Refusal::UnknownVm(key.clone()).into();
+        };
+        if !runs {
+            vm.copies.remove(&host);
+        } else if vm.host.as_ref().is_some_and(|holder| *holder != host) {
+            vm.copies.insert(host);
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn vm_duplicate(&mut self, key: &VmKey, duplicate: bool) -> Outcome {
+        match self.vms.get_mut(key) {
+            Some(vm) => {
+                vm.duplicate = duplicate;
+                Outcome::Done
+            }
+            None => Refusal::UnknownVm(key.clone()).into(),
+        }
+    }
+
+    /// The VM changed its role on its host (a failover). Its disks may have been written behind the
+    /// change tracking of the former role. Its points stay with the former role.
+    pub(crate) fn role_left(&mut self, key: &VmKey, now: u64) -> Outcome {
+        let Some(vm) = self.vms.get_mut(key) else {
+            return Refusal::UnknownVm(key.clone()).into();
+        };
+        vm.gone_since_ms.get_or_insert(now);
+        vm.incarnation = vm.incarnation.next();
+        self.bases.remove(key);
+        Outcome::Done
+    }
+
+    /// Marks a VM as gone. Everything recorded about it stays; retention decides about its points.
+    pub(crate) fn vm_gone(&mut self, key: &VmKey, now: u64) -> Outcome {
+        // A VM that never could be backed up has left nothing. Its id was one of the agent's.
+        let has_points = self.points.of(key).next().is_some();
+        let is_free =
+            self.keeps_places() && self.jobs.active(key).is_none() && !self.has_open_duties(key);
+        if self.vms.get(key).is_some_and(|vm| !vm.held_back.is_empty()) && !has_points && is_free {
+            self.remove_vm(key);
+            return Outcome::Done;
+        }
+        match self.vms.get_mut(key) {
+            Some(vm) => {
+                vm.gone_since_ms.get_or_insert(now);
+                Outcome::Done
+            }
+            None => Refusal::UnknownVm(key.clone()).into(),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! A duty is the recorded promise to clean up a host. It is recorded before the checkpoint exists,
+//! every later lease of the VM carries it, and it ends only when the holder reports DONE.
+//!
+//! The duty of a VM that is proven to be nowhere *rests*, because no host can fulfil it. It is
+//! reported to operators, and opens again as soon as the VM is placed on a host.
+
+use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, VmKey};
+use serde::{Deserialize, Serialize};
+
+use crate::points::bindings::Base;
+use crate::{Outcome, Refusal, State};
+
+/// An open or resting duty.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Duty {
+    pub id: DutyId,
+    pub vm: VmKey,
+    pub job: JobId,
+    pub attempt: u32,
+    pub state: DutyState,
+    pub checkpoint_name: String,
+    pub checkpoint: String,
+    pub reference_point: String,
+    /// Reference points of the VM just before the checkpoint's conversion began.
+    #[serde(default)]
+    pub converting: Option<Vec<String>>,
+    /// Since when the VM has been proven absent, Unix milliseconds. `None` if the duty is open.
+    #[serde(default)]
+    pub resting_since_ms: Option<u64>,
+}
+
+impl Duty {
+    /// Creates the duty to remove the reference point of a base that was given up.
+    pub(crate) fn to_remove_base(id: DutyId, vm: &VmKey, base: Base) -> Self {
+        Self {
+            id,
+            vm: vm.clone(),
+            job: base.job,
+            attempt: 0,
+            state: DutyState::Converted,
+            checkpoint_name: String::new(),
+            checkpoint: String::new(),
+            reference_point: base.binding.reference_point,
+            converting: None,
+            resting_since_ms: None,
+        }
+    }
+
+    /// Whether it is the duty to remove the reference point of a base that was given up.
+    pub(crate) fn removes_base(&self) -> bool {
+        self.attempt == 0 && self.state == DutyState::Converted
+    }
+
+    /// Whether a host has to fulfil the duty.
+    pub fn is_open(&self) -> bool {
+        self.resting_since_ms.is_none()
+    }
+}
+
+/// Progress of a duty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DutyState {
+    Recorded,
+    Created,
+    Converted,
+    Done,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NewDuty {
+    pub id: DutyId,
+    pub job: JobId,
+    pub epoch: LeaseEpoch,
+    pub attempt: u32,
+    pub checkpoint_name: String,
+}
+
+/// An update of a duty. Empty texts leave the old ones unchanged.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DutyStep {
+    pub state: DutyState,
+    pub checkpoint: String,
+    pub reference_point: String,
+    /// Set when the conversion is about to begin: the reference points that exist at that moment.
+    #[serde(default)]
+    pub converting: Option<Vec<String>>,
+}
+
+/// Failed cleanups of a VM.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Cleanups {
+    /// Cleanup jobs in a row that left something on the host.
+    pub failed: u32,
+    /// When the last job on the VM ended without leaving the host clean, Unix milliseconds.
+    pub last_ms: u64,
+}
+
+impl State {
+    pub fn open_duties<'a>(&'a self, vm: &'a VmKey) -> impl Iterator<Item = &'a Duty> {
+        self.duties.values().filter(move |duty| duty.vm == *vm && duty.is_open())
+    }
+
+    /// Duties of VMs that are proven absent.
+    pub fn resting_duties(&self) -> impl Iterator<Item = &Duty> {
+        self.duties.values().filter(|duty| !duty.is_open())
+    }
+
+    pub(crate) fn has_open_duties(&self, vm: &VmKey) -> bool {
+        self.open_duties(vm).next().is_some()
+    }
+
+    /// Whether only reference points are left of the VM's jobs. They cost nothing while they wait.
+    pub fn owes_only_bases(&self, vm: &VmKey) -> bool {
+        self.has_open_duties(vm) && self.open_duties(vm).all(Duty::removes_base)
+    }
+
+    /// The same checkpoint name is the same duty: the request was repeated because its answer was
+    /// lost.
+    pub(crate) fn record_duty(&mut self, new: NewDuty) -> Outcome {
+        let Some(job) = self.jobs.get(new.job) else { return Refusal::UnknownJob(new.job).into() };
+        if job.current(new.epoch).is_none() {
+            return Outcome::Superseded(job.superseded(new.epoch));
+        }
+        let same = self
+            .duties
+            .values()
+            .find(|d| d.job == new.job && d.checkpoint_name == new.checkpoint_name);
+        if let Some(duty) = same {
+            return Outcome::Duty(duty.id);
+        }
+        let duty = Duty {
+            id: new.id,
+            vm: job.vm.clone(),
+            job: new.job,
+            attempt: new.attempt,
+            state: DutyState::Recorded,
+            checkpoint_name: new.checkpoint_name,
+            checkpoint: String::new(),
+            reference_point: String::new(),
+            converting: None,
+            resting_since_ms: None,
+        };
+        self.duties.insert(new.id, duty);
+        Outcome::Duty(new.id)
+    }
+
+    /// Any current lease of the VM may fulfil its duties, whichever job created them.
+    pub(crate) fn update_duty(
+        &mut self,
+        id: JobId,
+        epoch: LeaseEpoch,
+        duty: DutyId,
+        step: &DutyStep,
+    ) -> Outcome {
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        if job.current(epoch).is_none() {
+            return Outcome::Superseded(job.superseded(epoch));
+        }
+        let vm = job.vm.clone();
+        if step.state == DutyState::Done {
+            if self.duties.get(&duty).is_some_and(|d| d.vm != vm) {
+                return Refusal::UnknownDuty(duty).into();
+            }
+            // The duty may be gone: it was done before, and the answer was lost.
+            self.duties.remove(&duty);
+            return Outcome::Duty(duty);
+        }
+        let Some(found) = self.duties.get_mut(&duty).filter(|d| d.vm == vm) else {
+            return Refusal::UnknownDuty(duty).into();
+        };
+        found.state = found.state.max(step.state);
+        if !step.checkpoint.is_empty() {
+            found.checkpoint.clone_from(&step.checkpoint);
+        }
+        if !step.reference_point.is_empty() {
+            found.reference_point.clone_from(&step.reference_point);
+        }
+        if step.converting.is_some() {
+            // A repeated announcement means that the earlier conversion did not happen; otherwise
+            // there would be nothing to convert.
+            found.converting.clone_from(&step.converting);
+        }
+        Outcome::Duty(duty)
+    }
+
+    /// Counts failed cleanups after an attempt ended.
+    pub(crate) fn cleaned(&mut self, vm: &VmKey, clean: bool, was_cleanup: bool, now: u64) {
+        if clean {
+            self.cleanups.remove(vm);
+        } else if was_cleanup || self.has_open_duties(vm) {
+            let tries = self.cleanups.entry(vm.clone()).or_default();
+            tries.last_ms = now;
+            tries.failed = tries.failed.saturating_add(u32::from(was_cleanup));
+        }
+    }
+}

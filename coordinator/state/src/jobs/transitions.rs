@@ -1,0 +1,312 @@
+//! State transitions of jobs: created, leased, lost, ended.
+
+use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
+
+use super::{End, Job, Lease, NewJob, Report, Stage, Work};
+use crate::jobs::cleanup::Duty;
+use crate::{Outcome, Refusal, State};
+
+/// Number of command runs that a job records.
+const MAX_COMMANDS: usize = 8;
+
+impl State {
+    pub(crate) fn create_job(&mut self, new: NewJob, now: u64) -> Outcome {
+        if self.jobs.get(new.id).is_some() {
+            return Outcome::Jobs(vec![new.id]);
+        }
+        let name = match (self.vms.get(&new.vm), &new.work) {
+            (Some(vm), _) => vm.name.clone(),
+            // The point's VM may be unknown by now. Its disks can still be restored.
+            (None, Work::Restore(restore)) => match self.points.get(&restore.point) {
+                Some(point) => point.vm_name.clone(),
+                None => return Refusal::UnknownPoint(restore.point).into(),
+            },
+            (None, _) => return Refusal::UnknownVm(new.vm).into(),
+        };
+        if let Work::Restore(restore) = &new.work {
+            if !self.points.contains_key(&restore.point) {
+                return Refusal::UnknownPoint(restore.point).into();
+            }
+            if !self.hosts.contains_key(&restore.host) {
+                return Refusal::UnknownHost(restore.host.clone()).into();
+            }
+        }
+        if new.work.occupies_vm()
+            && let Some(other) = self.jobs.active(&new.vm)
+        {
+            let waiting_cleanup = matches!(
+                (&other.work, &other.stage),
+                (Work::Cleanup { .. }, Stage::Pending { .. })
+            );
+            if !waiting_cleanup || matches!(new.work, Work::Cleanup { .. }) {
+                return Refusal::Busy { vm: new.vm, job: other.id }.into();
+            }
+            // Every lease carries the VM's open duties, so the new job does the cleanup too.
+            let id = other.id;
+            self.jobs.end(id, End::Cancelled, "another job does the work", now);
+        }
+        let id = new.id;
+        let domain = match &new.work {
+            Work::Backup { .. } => {
+                let domain = self.domain_of(&new.vm);
+                self.leave_domain(&new.vm, domain);
+                domain
+            }
+            Work::Restore(restore) => self.points.get(&restore.point).and_then(|p| p.domain),
+            Work::Cleanup { .. } => None,
+        };
+        // Members of older releases do not number jobs.
+        let number = if self.keeps_places() { self.jobs.next_number() } else { 0 };
+        let newest = self.points.of(&new.vm).map(|point| point.taken_ms).max();
+        self.jobs.insert(Job {
+            id,
+            number,
+            work: new.work,
+            vm: new.vm,
+            vm_name: name,
+            group: new.group,
+            traceparent: new.traceparent,
+            created_ms: now,
+            newest_point_ms: newest.unwrap_or(0),
+            stage: Stage::Pending { not_before_ms: 0 },
+            lease_epoch: LeaseEpoch(0),
+            attempts: Vec::new(),
+            failures: 0,
+            committed: None,
+            data_safe: false,
+            host_clean: false,
+            error_code: String::new(),
+            message: String::new(),
+            warnings: Vec::new(),
+            stats: crate::facts::Stats::default(),
+            restored_vm: None,
+            unproven: false,
+            in_place: false,
+            commands: Vec::new(),
+            scheduled: new.scheduled,
+            domain,
+        });
+        Outcome::Jobs(vec![id])
+    }
+
+    pub(crate) fn lease(
+        &mut self,
+        id: JobId,
+        host: &str,
+        boot_id: u64,
+        placement: PlacementEpoch,
+        now: u64,
+    ) -> Outcome {
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        if !matches!(job.stage, Stage::Pending { .. }) {
+            return Refusal::NotLeasable(id).into();
+        }
+        let vm = self.vms.get(&job.vm);
+        let fits = match &job.work {
+            Work::Restore(restore) => restore.host == host,
+            Work::Backup { .. } | Work::Cleanup { .. } => {
+                vm.is_some_and(|vm| vm.host.as_deref() == Some(host) && vm.placement == placement)
+            }
+        };
+        if !fits || !self.hosts.get(host).is_some_and(|h| h.up) {
+            return Refusal::NotLeasable(id).into();
+        }
+        let epoch = job.lease_epoch.next();
+        let incarnation = vm.map_or(VmIncarnation(1), |vm| vm.incarnation);
+        let lease =
+            Lease { host: host.to_owned(), boot_id, epoch, placement, incarnation, since_ms: now };
+        self.jobs.lease(id, lease);
+        Outcome::Leased(epoch)
+    }
+
+    pub(crate) fn lease_lost(
+        &mut self,
+        id: JobId,
+        epoch: LeaseEpoch,
+        why: &str,
+        not_before_ms: u64,
+        now: u64,
+    ) -> Outcome {
+        match self.jobs.get(id) {
+            None => Refusal::UnknownJob(id).into(),
+            Some(job) if job.current(epoch).is_none() => Outcome::Superseded(job.superseded(epoch)),
+            Some(_) => {
+                self.jobs.release(id, &format!("lost: {why}"), not_before_ms, now);
+                if self.stores_typed_facts()
+                    && let Some(job) = self.jobs.get_mut(id)
+                    && let Some(attempt) = job.attempts.last_mut()
+                {
+                    attempt.lease_lost = true;
+                }
+                Outcome::Done
+            }
+        }
+    }
+
+    /// Closes the attempt of an ended lease. A holder whose lease is current is not closed.
+    pub(crate) fn sources_closed(&mut self, id: JobId, epoch: LeaseEpoch) -> Outcome {
+        match self.jobs.get(id) {
+            None => Refusal::UnknownJob(id).into(),
+            Some(job) if job.current(epoch).is_some() => Outcome::Done,
+            Some(_) => {
+                self.jobs.close(id, epoch);
+                Outcome::Done
+            }
+        }
+    }
+
+    pub(crate) fn cancel(&mut self, id: JobId, by: &str, now: u64) -> Outcome {
+        let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
+        if job.has_ended() {
+            return Refusal::Ended(id).into();
+        }
+        if job.test_restore().is_some() {
+            return self.cancel_test_restore(id, by, now);
+        }
+        if let Some(outcome) = self.stop_undoing(id, now) {
+            return outcome;
+        }
+        let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
+        job.message = format!("cancelled by {by}");
+        job.data_safe = job.committed.is_some();
+        let vm = job.vm.clone();
+        if self.must_undo_begun(id) {
+            self.undo_restore(id, End::Cancelled, "cancelled", now);
+            return Outcome::Done;
+        }
+        let clean = !self.has_open_duties(&vm);
+        if let Some(job) = self.jobs.get_mut(id) {
+            job.host_clean = clean;
+        }
+        self.jobs.end(id, End::Cancelled, "cancelled", now);
+        Outcome::Done
+    }
+
+    pub(crate) fn cancel_with_code(
+        &mut self,
+        id: JobId,
+        by: &str,
+        error_code: String,
+        now: u64,
+    ) -> Outcome {
+        let outcome = self.cancel(id, by, now);
+        if let (Outcome::Done, Some(job)) = (&outcome, self.jobs.get_mut(id)) {
+            job.error_code = error_code;
+        }
+        outcome
+    }
+
+    pub(crate) fn finish(
+        &mut self,
+        id: JobId,
+        epoch: LeaseEpoch,
+        report: Report,
+        retry_at_ms: Option<u64>,
+        now: u64,
+    ) -> Outcome {
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        if job.current(epoch).is_none() {
+            let repeated = job.has_ended() && job.lease_epoch == epoch;
+            return if repeated {
+                Outcome::Done
+            } else {
+                Outcome::Superseded(job.superseded(epoch))
+            };
+        }
+        self.note_restored(id, &report, now);
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        if job.test_restore().is_some() {
+            return self.finish_test_restore(id, epoch, report, retry_at_ms, now);
+        }
+        let (vm, in_place) = (job.vm.clone(), job.in_place);
+        // What other jobs left at the VM is not the fault of a restore beside it.
+        let occupied = !self.keeps_places() || job.work.occupies_vm();
+        // The other VM is there also when it could not be started, or the restore was cancelled late.
+        if in_place && (report.data_safe || report.restored_vm.is_some()) {
+            self.replaced(&vm, report.restored_vm.as_ref());
+        }
+        if let Some(outcome) = self.finish_undoing(id, epoch, &report, now) {
+            return outcome;
+        }
+        // A restore that failed did not make the reference point of the VM that stays.
+        let owes = self.open_duties(&vm).any(|duty| !(in_place && duty.removes_base()));
+        let clean = report.host_clean && !(occupied && owes);
+        let disks = self.jobs.committed(id).and_then(|point| self.missing_disks_warning(point));
+        let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
+        // For a backup, the commit decides whether data is safe, not the agent's report.
+        job.data_safe = match job.work {
+            Work::Backup { .. } => job.committed.is_some(),
+            Work::Restore(_) => report.data_safe,
+            Work::Cleanup { .. } => true,
+        };
+        job.host_clean = clean;
+        job.error_code = report.error_code;
+        job.message = report.message;
+        job.warnings =
+            job.takeover_note().into_iter().chain(disks).chain(report.warnings).collect();
+        job.stats = report.stats;
+        job.restored_vm = report.restored_vm;
+        job.commands.extend(report.commands);
+        let too_many = job.commands.len().saturating_sub(MAX_COMMANDS);
+        job.commands.drain(..too_many);
+        let cleanup = matches!(job.work, Work::Cleanup { .. });
+        let done = if cleanup { clean } else { job.data_safe };
+        if done {
+            self.jobs.end(id, End::Completed, "done", now);
+        } else {
+            job.failures += 1;
+            let word = format!("failed: {}", job.message);
+            match retry_at_ms {
+                Some(at) => self.jobs.release(id, &word, at, now),
+                None if clean && self.must_undo(id) => {
+                    self.undo_restore(id, End::Failed, &word, now);
+                }
+                None => self.jobs.end(id, End::Failed, &word, now),
+            }
+        }
+        self.jobs.close(id, epoch);
+        if occupied {
+            let all_clean = clean && !self.has_open_duties(&vm);
+            self.cleaned(&vm, all_clean, cleanup, now);
+        }
+        Outcome::Done
+    }
+
+    pub(crate) fn raise_incarnation(
+        &mut self,
+        id: JobId,
+        epoch: LeaseEpoch,
+        key: &VmKey,
+        why: &str,
+    ) -> Outcome {
+        let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
+        if job.current(epoch).is_none() {
+            return Outcome::Superseded(job.superseded(epoch));
+        }
+        // A restore may overwrite another VM than the one its point came from. No other job may
+        // touch other VMs.
+        if job.vm != *key && !matches!(job.work, Work::Restore(_)) {
+            return Refusal::WrongKind { job: id, expected: "restore".to_owned() }.into();
+        }
+        let Some(vm) = self.vms.get_mut(key) else { return Refusal::UnknownVm(key.clone()).into() };
+        vm.incarnation = vm.incarnation.next();
+        let incarnation = vm.incarnation;
+        let restores = self.keeps_places() && matches!(job.work, Work::Restore(_));
+        if let Some(base) = self.bases.remove(key).filter(|_| restores) {
+            // If the restore fails, the VM stays, and its reference point with it. A job binds one
+            // base, so its number is free for one duty.
+            let duty = Duty::to_remove_base(DutyId(base.job.0), key, base);
+            self.duties.insert(duty.id, duty);
+        }
+        if let Some(job) = self.jobs.get_mut(id) {
+            if job.vm == *key {
+                job.in_place = restores;
+                if let Some(lease) = job.lease_mut() {
+                    lease.incarnation = incarnation;
+                }
+            }
+            job.warnings.push(format!("change tracking of {key} starts over: {why}"));
+        }
+        Outcome::Incarnation(incarnation)
+    }
+}

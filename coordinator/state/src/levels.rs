@@ -1,0 +1,193 @@
+//! Tracks which commands all members understand.
+//!
+//! A member stops if it cannot read a command in the log. So each command has a level, and each
+//! release understands the commands up to [`LEVEL`]. A member refuses to propose a
+//! command above the level that all members have reached. The leader raises the fabric's level once
+//! every member runs a release that supports it. The log then holds that level, and it never
+//! decreases.
+//!
+//! To add a command, add its variant to [`Change`] and declare its level in [`level_of`]. If a new
+//! field would change how [`State`](crate::State) applies an existing command, add a new
+//! command instead, or give the command a higher level when the field is set, as [`of_policy`] does:
+//! members of the old release would ignore the field and diverge.
+
+use crate::Change;
+use crate::access::users::{PeopleChange, UserRole};
+use crate::groups::Policy;
+use crate::jobs::Work;
+use crate::retention::KeepingChange;
+
+/// The highest level that this release understands. Raise it with the first new command after a release.
+pub const LEVEL: u32 = 8;
+
+/// Since this level, the state has fields for the facts that earlier levels mark only by a text.
+pub const TYPED_FACTS: u32 = 8;
+/// Since this level, changes are recorded in the audit log.
+pub const AUDITED: u32 = 2;
+/// Since this level, VMs can be forgotten.
+pub const FORGETTING: u32 = 2;
+/// Since this level, recovery points can be held, locked, deleted and removed.
+pub const KEEPING: u32 = 3;
+/// Since this level, the layout can change.
+pub const LAYOUT: u32 = 4;
+/// Since this level, the state records damaged recovery points.
+pub const DAMAGE: u32 = 4;
+/// Since this level, the state records sent notifications about alarms.
+pub const ALERTS: u32 = 5;
+/// Since this level, test restores prove that VMs can be restored.
+pub const PROOFS: u32 = 6;
+/// Since this level, groups choose VMs by labels and folders, and have hours, locks, and policies for
+/// single VMs.
+pub const GROUPS: u32 = 7;
+/// Since this level, the state knows the notes, folders and volumes of VMs, and which VMs cannot be
+/// backed up.
+pub const TRAITS: u32 = 7;
+/// Since this level, deletions can wait for a second operator.
+pub const APPROVALS: u32 = 7;
+/// Since this level, the certificates of operators and coordinators can be revoked, and a machine that
+/// joins under a name that another one had replaces that one.
+pub const REVOCATION: u32 = 7;
+/// Since this level, a restored VM takes the place of the one that it replaces, and operators can
+/// release a VM's change tracking.
+pub const PLACES: u32 = 7;
+/// Since this level, a restore that is given up ends only when its host has removed what it wrote.
+pub const UNDONE: u32 = 7;
+/// Since this level, recovery points can be imported from folders.
+pub const IMPORTS: u32 = 7;
+/// Since this level, the state records verifications of recovery points and restore times.
+pub const VERIFIED: u32 = 7;
+/// Since this level, the state records moves of VMs, and which failed runs a user has seen.
+pub const MOVES: u32 = 7;
+/// Since this level, backups stay in the statistics when their jobs are removed.
+pub const TALLIES: u32 = 7;
+/// Since this level, users have second factors, come from an identity provider, and can be auditors
+/// or confined to groups.
+pub const LOGINS: u32 = 7;
+/// Since this level, a VM can continue the history of another one.
+pub const INHERITING: u32 = 7;
+/// Since this level, the state knows copies of VMs that run on other hosts.
+pub const COPIES: u32 = 7;
+/// Since this level, the state records comparisons of recovery points with their source disks.
+pub const COMPARISONS: u32 = 8;
+/// Since this level, the state knows QEMU VMs by their images.
+pub const IMAGES: u32 = 8;
+/// Since this level, state backups are numbered, and a leader takes over a newer one.
+pub const STATE_BACKUPS: u32 = 8;
+/// Since this level, locks are read back from storage nodes and end only when these confirm it, points
+/// remember their protection group, and undeleted points and the last ones with a disk are held.
+pub const RETENTION: u32 = 8;
+/// Since this level, groups record the VMs that left them without an edit, and can accept incomplete
+/// recovery points.
+pub const PROTECTION: u32 = 8;
+/// Since this level, hosts restore single files.
+const FILES: u32 = 7;
+/// Since this level, another host continues a restore whose host is down.
+pub const TAKEOVERS: u32 = 7;
+/// Since this level, a boot check can wait for a port.
+const PORTS: u32 = 7;
+
+/// The level of a command. The match lists every variant, so that a new one does not compile
+/// without a level.
+pub fn level_of(change: &Change) -> u32 {
+    match change {
+        Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
+        Change::Commit(proposal) if proposal.comparison.is_some() => COMPARISONS,
+        Change::CreateKeys(_)
+        | Change::Advertise { .. }
+        | Change::SetEnrolmentAuthority(_)
+        | Change::CreateToken(_)
+        | Change::RevokeToken { .. }
+        | Change::Enrol(_)
+        | Change::HostAttached(_)
+        | Change::HostUp { .. }
+        | Change::HostDown { .. }
+        | Change::RetireHost { .. }
+        | Change::KeepHost { .. }
+        | Change::ReleaseBase { .. }
+        | Change::ForgetHost { .. }
+        | Change::VmPlaced { .. }
+        | Change::VmDuplicate { .. }
+        | Change::VmGone { .. }
+        | Change::VmAbsent { .. }
+        | Change::Lasting { .. }
+        | Change::SettleVm { .. }
+        | Change::RoleLeft { .. }
+        | Change::TrackingUnproven { .. }
+        | Change::RunGroup { .. }
+        | Change::Lease { .. }
+        | Change::LeaseLost { .. }
+        | Change::SourcesClosed { .. }
+        | Change::Cancel { .. }
+        | Change::Finish { .. }
+        | Change::RecordDuty(_)
+        | Change::UpdateDuty { .. }
+        | Change::Commit(_)
+        | Change::Bind { .. }
+        | Change::RaiseIncarnation { .. }
+        | Change::StorageSeen(_)
+        | Change::SetLayout(_) => 0,
+        Change::VmSeen(facts) if !facts.traits.images.is_empty() => IMAGES,
+        Change::VmSeen(facts) if !facts.traits.is_empty() || !facts.held_back.is_empty() => TRAITS,
+        Change::VmSeen(_) => 0,
+        Change::CreateGroup(group) => of_policy(&group.policy),
+        Change::EditGroup { policy, .. } => of_policy(policy),
+        Change::CreateJob(job) => match &job.work {
+            Work::Restore(restore) if restore.files.is_some() => FILES,
+            Work::Restore(restore) if restore.test.is_some() => PROOFS,
+            Work::Restore(r) if r.boot_check.as_ref().is_some_and(|c| !c.port.is_empty()) => PORTS,
+            _ => 0,
+        },
+        // The log may hold a level only if all members understand it.
+        Change::RaiseLevel { level } => (*level).max(1),
+        Change::Prune(_) | Change::KnowMembers { .. } | Change::Recovery(_) => 1,
+        Change::People(change) => match **change {
+            PeopleChange::SeeFailures { .. } => MOVES,
+            PeopleChange::SetSecondFactor { .. }
+            | PeopleChange::UseCode { .. }
+            | PeopleChange::Arrive { .. }
+            | PeopleChange::AddUser { role: UserRole::Auditor, .. }
+            | PeopleChange::ChangeUser { role: Some(UserRole::Auditor), .. }
+            | PeopleChange::AddToken { role: UserRole::Auditor, .. }
+            | PeopleChange::Confine { .. } => LOGINS,
+            PeopleChange::AddToken { ref groups, .. } if !groups.is_empty() => LOGINS,
+            _ => 2,
+        },
+        Change::Act(act) => act.change.as_deref().map_or(AUDITED, level_of).max(AUDITED),
+        Change::Group(_) => GROUPS,
+        Change::ForgetVm { .. } => FORGETTING,
+        Change::Keep(change) => match &**change {
+            KeepingChange::Ask { .. } | KeepingChange::Settle { .. } => APPROVALS,
+            KeepingChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => GROUPS,
+            KeepingChange::AdoptLocks { .. }
+            | KeepingChange::EndLocks { .. }
+            | KeepingChange::AcceptPolicy { .. }
+            | KeepingChange::Undelete { hold_by: Some(_), .. } => RETENTION,
+            _ => KEEPING,
+        },
+        Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,
+        Change::Import(_) => IMPORTS,
+        Change::CancelWithCode { .. } => TYPED_FACTS,
+        Change::Verified { .. } => VERIFIED,
+        Change::Layout(_) => LAYOUT,
+        Change::Damage { .. } => DAMAGE,
+        Change::AlertSent(_) => ALERTS,
+        Change::Revocation(_) | Change::Distrust(_) => REVOCATION,
+        Change::ReleaseTracking { .. } => PLACES,
+        Change::InheritVm { .. } => INHERITING,
+        Change::VmCopied { .. } => COPIES,
+        Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
+    }
+}
+
+/// The level of a command that sets this policy.
+fn of_policy(policy: &Policy) -> u32 {
+    if policy.options.compare_within_ms.is_some() {
+        COMPARISONS
+    } else if policy.options.checkpoint_space > 0 {
+        GROUPS
+    } else if policy.proof.is_some() {
+        PROOFS
+    } else {
+        0
+    }
+}

@@ -1,0 +1,288 @@
+//! The replicated state: what all members agree on, and the only ways to change it.
+//!
+//! The crate is pure: it uses no clock, no I/O and no randomness. [`State::apply`] gives the same
+//! result on every member for any input, so it refuses instead of panicking. Times come from the
+//! leader that proposed the command. Progress of running jobs is not replicated; the leader keeps
+//! it.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | [`inventory`] | hosts and VMs, and where each VM runs |
+//! | [`groups`] | protection groups, their members, policies and calendars |
+//! | [`jobs`] | jobs, leases, cleanup tasks and statistics |
+//! | [`points`] | recovery points, and what is known about their integrity |
+//! | [`retention`] | retention policies, holds, locks and deletion |
+//! | [`storage`] | storage nodes and the layout |
+//! | [`access`] | users, certificates, keys and the audit log |
+//! | [`coordinators`] | members, state backups and disaster recovery |
+//! | [`change`], [`levels`] | the commands of the Raft log, and which release understands each |
+//!
+//! The names of fields and variants are the format on disk. A renamed one keeps its stored name with
+//! `#[serde(rename)]`; the golden files fail otherwise.
+
+#![expect(missing_docs, reason = "public only for the coordinator's other crates")]
+
+pub mod access;
+pub mod change;
+pub mod coordinators;
+pub mod facts;
+#[cfg(any(test, feature = "testing"))]
+pub mod golden;
+pub mod groups;
+pub mod inventory;
+pub mod jobs;
+pub mod levels;
+mod pairs;
+pub mod parsing;
+pub mod points;
+pub mod pruning;
+pub mod retention;
+pub mod storage;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
+use outrider_proto::ids::{DomainId, DutyId, GroupId, PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use crate::access::audit::{Act, Audit, Entry};
+use crate::access::distrust::Incident;
+use crate::access::enrolment::Enrolment;
+use crate::access::keys::Keys;
+use crate::access::users::People;
+pub use crate::change::{Change, Command, Outcome, Refusal};
+use crate::coordinators::members::Members;
+use crate::coordinators::notifications::Known;
+use crate::coordinators::recovery::Recovery;
+use crate::coordinators::state_backups::Backups;
+use crate::groups::Group;
+use crate::inventory::hosts::Host;
+use crate::inventory::moves::Moves;
+use crate::inventory::stuck::Lasting;
+use crate::inventory::vms::Vm;
+use crate::jobs::Jobs;
+use crate::jobs::cleanup::{Cleanups, Duty};
+use crate::jobs::statistics::Tallies;
+use crate::points::bindings::Base;
+use crate::points::catalogue::Points;
+use crate::points::comparisons::Comparisons;
+use crate::points::damage::Damage;
+use crate::points::imports::Import;
+use crate::points::test_restores::Proof;
+use crate::points::verification::Verified;
+use crate::retention::Keeping;
+use crate::storage::Storage;
+
+/// The whole replicated state.
+///
+/// Cloning is cheap: the parts that grow with VMs and time are maps that clones share.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct State {
+    /// Number of recoveries of the coordinators; 0 before the first.
+    pub generation: u64,
+    /// The last recovery.
+    pub recovery: Option<Recovery>,
+    /// The state backups that this state descends from.
+    #[serde(skip_serializing_if = "Backups::is_empty")]
+    pub backups: Backups,
+    /// Wrapped keys. `None` until the first leader creates them.
+    pub keys: Option<Keys>,
+    /// The domain of groups without keys of their own. `None`: the fabric's first one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared_domain: Option<DomainId>,
+    /// Hosts that were compromised.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub incidents: Vec<Incident>,
+    /// Addresses where agents and operators reach members, by member number. Each member records
+    /// its own when it leads.
+    pub advertised: BTreeMap<u64, String>,
+    /// The coordinators.
+    pub members: Members,
+    /// Join tokens, the enrolment authority, and the machines that joined.
+    pub enrolment: Enrolment,
+    /// Hosts by name.
+    pub hosts: BTreeMap<String, Host>,
+    /// All VMs that agents have reported.
+    #[serde(with = "crate::pairs")]
+    pub vms: OrdMap<VmKey, Vm>,
+    /// The latest moves of VMs between hosts.
+    #[serde(skip_serializing_if = "Moves::is_empty")]
+    pub moves: Moves,
+    /// Protection groups.
+    pub groups: BTreeMap<GroupId, Group>,
+    /// Jobs with their attempts and leases.
+    pub jobs: Jobs,
+    /// Sums of the backups whose jobs were removed.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub tallies: OrdMap<VmKey, Tallies>,
+    /// Duties that are not fulfilled yet.
+    pub duties: BTreeMap<DutyId, Duty>,
+    /// Failed cleanups, per VM with open duties.
+    #[serde(with = "crate::pairs")]
+    pub cleanups: BTreeMap<VmKey, Cleanups>,
+    /// Bases of the next incremental backups.
+    #[serde(with = "crate::pairs")]
+    pub bases: OrdMap<VmKey, Base>,
+    /// Why a VM has no base, if a specific reason is known.
+    #[serde(with = "crate::pairs")]
+    pub unbased: BTreeMap<VmKey, String>,
+    /// VMs that have not been read in full since the coordinators were recovered.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unread_since_recovery: BTreeSet<VmKey>,
+    /// Conditions on hosts that should be temporary but persist, such as long merges.
+    #[serde(with = "crate::pairs")]
+    pub lasting: BTreeMap<VmKey, Lasting>,
+    /// Recovery points.
+    pub points: Points,
+    /// Recovery points with missing data.
+    pub damage: Damage,
+    /// Results of comparisons with the source disks.
+    #[serde(skip_serializing_if = "Comparisons::is_empty")]
+    pub comparisons: Comparisons,
+    /// Results of the last test restores.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub proofs: OrdMap<VmKey, Proof>,
+    /// Results of verifications, and measured restore times.
+    #[serde(skip_serializing_if = "Verified::is_empty")]
+    pub verified: Verified,
+    /// Open imports, by the id that the point has in its folder.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub imports: BTreeMap<PointId, Import>,
+    /// Retention rules, holds, locks, and deleted points.
+    pub keeping: Keeping,
+    /// Storage nodes and the layout.
+    pub storage: Storage,
+    /// Users of the console and the HTTP API.
+    pub people: People,
+    /// Alarms that were sent, by receiver.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub alerts: BTreeMap<String, Known>,
+    /// The audit log.
+    pub audit: Audit,
+}
+
+impl State {
+    /// Applies the command or refuses it. Never panics.
+    pub fn apply(&mut self, command: Command) -> Outcome {
+        self.change(command.change, command.at_ms)
+    }
+
+    fn change(&mut self, change: Change, now: u64) -> Outcome {
+        match change {
+            Change::Many(all) => {
+                for one in all {
+                    // Parts of a batch are independent. A caller that needs the outcome proposes a
+                    // single change.
+                    let _ = self.change(one, now);
+                }
+                Outcome::Done
+            }
+            Change::CreateKeys(keys) => self.create_keys(*keys),
+            Change::Advertise { member, address } => {
+                self.advertised.insert(member, address);
+                Outcome::Done
+            }
+            Change::SetEnrolmentAuthority(authority) => self.set_enrolment_authority(*authority),
+            Change::CreateToken(token) => self.create_token(*token, now),
+            Change::RevokeToken { public_key, by } => self.revoke_token(public_key, by),
+            Change::Enrol(enrol) => self.enrol(*enrol, now),
+            Change::HostAttached(host) => self.host_attached(host, now),
+            Change::HostUp { host } => self.host_up(&host, now),
+            Change::HostDown { host } => self.host_down(&host, now),
+            Change::RetireHost { host, by } => self.retire_host(&host, &by, now),
+            Change::KeepHost { host } => self.keep_host(&host),
+            Change::ReleaseBase { vm, duty } => self.release_base(&vm, duty),
+            Change::ReleaseTracking { vm, duty } => self.release_tracking(&vm, duty),
+            Change::ForgetHost { host, by, force } => self.forget_host(&host, &by, force, now),
+            Change::Distrust(new) => self.distrust(*new, now),
+            Change::VmSeen(seen) => {
+                self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))
+            }
+            Change::VmPlaced { vm, host } => {
+                self.noting_dropout(&vm, now, |state| state.vm_placed(&vm, &host, now))
+            }
+            Change::VmDuplicate { vm, duplicate } => self.vm_duplicate(&vm, duplicate),
+            Change::VmCopied { vm, host, runs } => self.vm_copied(&vm, host, runs),
+            Change::VmGone { vm } => self.vm_gone(&vm, now),
+            Change::VmAbsent { vm } => self.vm_absent(&vm, now),
+            Change::Lasting { host, vms } => self.lasts(&host, vms),
+            Change::SettleVm { vm } => self.settle_vm(&vm),
+            Change::RoleLeft { vm } => self.role_left(&vm, now),
+            Change::TrackingUnproven { vm } => self.tracking_unproven(&vm, now),
+            Change::CreateGroup(group) => self.create_group(*group),
+            Change::EditGroup { group, policy } => self.edit_group(group, *policy, now),
+            Change::Group(change) => self.change_group(*change, now),
+            Change::ForgetVm { vm } => self.forget_vm(&vm),
+            Change::InheritVm { vm, from } => self.inherit(&vm, &from),
+            Change::RunGroup { group, jobs, skipped, next_run_ms } => {
+                self.run_group(group, jobs, skipped, next_run_ms, now)
+            }
+            Change::CreateJob(job) => self.create_job(*job, now),
+            Change::Lease { job, host, boot_id, placement } => {
+                self.lease(job, &host, boot_id, placement, now)
+            }
+            Change::LeaseLost { job, epoch, why, not_before_ms } => {
+                self.lease_lost(job, epoch, &why, not_before_ms, now)
+            }
+            Change::SourcesClosed { job, epoch } => self.sources_closed(job, epoch),
+            Change::Cancel { job, by } => self.cancel(job, &by, now),
+            Change::CancelWithCode { job, by, error_code } => {
+                self.cancel_with_code(job, &by, error_code, now)
+            }
+            Change::Finish { job, epoch, report, retry_at_ms } => {
+                self.finish(job, epoch, *report, retry_at_ms, now)
+            }
+            Change::RecordDuty(duty) => self.record_duty(*duty),
+            Change::UpdateDuty { job, epoch, duty, step } => {
+                self.update_duty(job, epoch, duty, &step)
+            }
+            Change::Commit(proposal) => self.commit(*proposal, now),
+            Change::Bind { job, epoch, binding } => self.bind(job, epoch, *binding, now),
+            Change::OfferRestore { job, offer } => self.offer_restore(job, offer),
+            Change::TakeOverRestore { job, host } => self.take_over_restore(job, host),
+            Change::RaiseIncarnation { job, epoch, vm, why } => {
+                self.raise_incarnation(job, epoch, &vm, &why)
+            }
+            Change::StorageSeen(node) => self.storage_seen(*node),
+            Change::SetLayout(layout) => self.set_layout(*layout),
+            Change::Layout(change) => self.change_layout(*change),
+            Change::Prune(prune) => self.prune(*prune),
+            Change::Recovery(change) => self.change_recovery(*change),
+            Change::BeginStateBackup { writer } => self.backups.begin(writer, now),
+            Change::Takeover(step) => self.take_over(*step, now),
+            Change::Import(change) => self.change_import(*change, now),
+            Change::Verified { point, level, check } => self.note_check(point, level, check),
+            Change::RaiseLevel { level } => self.raise_level(level),
+            Change::KnowMembers { ids } => self.know_members(ids),
+            Change::Keep(change) => self.keep(*change, now),
+            Change::Damage { node, points } => self.note_damage(node, points),
+            Change::People(change) => self.change_people(*change, now),
+            Change::Act(act) => self.act(*act, now),
+            Change::AlertSent(sent) => self.alert_sent(*sent),
+            Change::Revocation(change) => self.change_revocation(*change, now),
+        }
+    }
+
+    /// Whether all members know the fields that replace the texts of `model::legacy`.
+    fn stores_typed_facts(&self) -> bool {
+        self.members.level >= levels::TYPED_FACTS
+    }
+
+    /// Applies the change and adds its entry to the audit log.
+    fn act(&mut self, act: Act, now: u64) -> Outcome {
+        let Act { by, from, action, object, change } = act;
+        let outcome = change.map_or(Outcome::Done, |change| self.change(*change, now));
+        let refused = match &outcome {
+            Outcome::Refused(refusal) => refusal.to_string(),
+            _ => String::new(),
+        };
+        let entry = Entry { at_ms: now, by, from, action, object, refused, chain: String::new() };
+        self.audit.add(entry, self.members.level >= levels::LOGINS);
+        outcome
+    }
+}

@@ -1,0 +1,215 @@
+//! Recovery points, and the commit of a backup.
+
+pub mod bindings;
+pub mod catalogue;
+pub mod comparisons;
+pub mod damage;
+pub mod imports;
+pub mod order;
+pub mod test_restores;
+pub mod verification;
+
+use std::sync::Arc;
+
+use outrider_proto::ids::{
+    ChunkId, DomainId, GroupId, JobId, LayoutEpoch, LeaseEpoch, NodeIncarnation, PlacementEpoch,
+    PointId, VmIncarnation, VmKey,
+};
+use outrider_proto::model::{self, OmittedDisk};
+use serde::{Deserialize, Serialize};
+
+use crate::facts::{BackupKind, Consistency, Disk, Stats};
+use crate::jobs::Work;
+use crate::points::verification::Level;
+use crate::{Outcome, Refusal, State};
+
+/// A complete, restorable state of a VM.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Point {
+    pub id: PointId,
+    pub vm: VmKey,
+    pub vm_name: String,
+    pub job: JobId,
+    pub incarnation: VmIncarnation,
+    pub manifest: ChunkId,
+    pub taken_ms: u64,
+    pub committed_ms: u64,
+    pub consistency: Consistency,
+    pub kind: BackupKind,
+    pub stats: Stats,
+    pub reasons: Arc<[String]>,
+    pub checkpoint: String,
+    pub tracking_unproven: bool,
+    pub disks: Arc<[Disk]>,
+    pub hosts: Arc<[String]>,
+    pub parent: Option<PointId>,
+    /// Position in the order of commits; 0: unknown.
+    #[serde(default)]
+    pub number: u64,
+    /// The VM that was backed up, if its history went over to `vm` afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken_of: Option<VmKey>,
+    /// The dedup domain whose keys open the point. `None`: the fabric's first one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<DomainId>,
+    /// Empty for points of version 0.1.0, so read it through [`Point::omitted_disks`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<OmittedDisk>,
+    /// Empty for points of version 0.1.0, so read it through [`Point::disks_only`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub disks_only: String,
+    /// The protection group whose retention policy may expire the point. `None`: no group's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupId>,
+}
+
+impl Point {
+    /// Why no VM can be created from the point, so that only its disks can be restored.
+    pub fn disks_only(&self) -> Option<&str> {
+        model::disks_only(&self.disks_only, &self.reasons)
+    }
+
+    /// The disks of the VM that the point lacks.
+    pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
+        OmittedDisk::resolve(&self.omitted, &self.reasons)
+    }
+
+    /// The VM that was backed up. Its root record and its manifest name this one.
+    pub fn origin(&self) -> &VmKey {
+        self.taken_of.as_ref().unwrap_or(&self.vm)
+    }
+
+    /// Makes the point a part of another VM's history.
+    pub fn pass_to(&mut self, heir: &VmKey) {
+        let origin = self.origin().clone();
+        self.vm = heir.clone();
+        self.taken_of = Some(origin).filter(|origin| origin != heir);
+    }
+}
+
+/// A commit whose receipts the leader has verified against the layout and the incarnations named here.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Proposal {
+    pub job: JobId,
+    pub epoch: LeaseEpoch,
+    pub placement: PlacementEpoch,
+    pub point: PointId,
+    pub manifest: ChunkId,
+    pub taken_ms: u64,
+    pub consistency: Consistency,
+    pub kind: BackupKind,
+    pub stats: Stats,
+    pub reasons: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<OmittedDisk>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub disks_only: String,
+    pub checkpoint: String,
+    pub tracking_unproven: bool,
+    pub disks: Vec<Disk>,
+    pub parent: Option<PointId>,
+    /// The layout that the receipts were checked against.
+    pub layout: LayoutEpoch,
+    /// Nodes whose receipts count, with their incarnations at that time.
+    pub witnesses: Vec<(String, NodeIncarnation)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<comparisons::Comparison>,
+}
+
+impl State {
+    /// All recovery points, including deleted ones that can be brought back.
+    pub fn stored_points(&self) -> impl Iterator<Item = &Point> {
+        self.points.values().chain(self.keeping.deleted.values().map(|deleted| &deleted.point))
+    }
+
+    pub(crate) fn commit(&mut self, p: Proposal, now: u64) -> Outcome {
+        // This answer is kept forever: a caller that repeats the request, however late, gets the
+        // point that this job committed.
+        if let Some(point) = self.jobs.committed(p.job) {
+            return Outcome::Committed(point);
+        }
+        let Some(job) = self.jobs.get(p.job) else { return Refusal::UnknownJob(p.job).into() };
+        let Some(lease) = job.current(p.epoch) else {
+            return Outcome::Superseded(job.superseded(p.epoch));
+        };
+        let Work::Backup { point, kind, .. } = &job.work else {
+            return Refusal::WrongKind { job: p.job, expected: "backup".to_owned() }.into();
+        };
+        if *point != p.point {
+            return Refusal::WrongPoint { job: p.job, expected: *point, found: p.point }.into();
+        }
+        let Some(vm) = self.vms.get(&job.vm) else {
+            return Refusal::UnknownVm(job.vm.clone()).into();
+        };
+        if vm.placement != p.placement || vm.placement != lease.placement {
+            return Outcome::Superseded("the VM has moved".to_owned());
+        }
+        if vm.incarnation != lease.incarnation {
+            return Outcome::Superseded("the VM's disks were replaced meanwhile".to_owned());
+        }
+        if !self.receipts_hold(p.layout, &p.witnesses) {
+            return Outcome::ReceiptsVoid;
+        }
+        // Only the ticket of such a job makes storage nodes read what they confirm.
+        let compared = *kind == BackupKind::ConsistencyCheck && p.kind == *kind;
+        let hosts = job.hosts().into();
+        // The duration covers all attempts, not only that of the host that committed.
+        let began = job.attempts.first().map_or(now, |a| a.started_ms);
+        let stats = Stats { duration_ms: now.saturating_sub(began), ..p.stats };
+        let mut point = Point {
+            number: 0,
+            id: p.point,
+            vm: job.vm.clone(),
+            vm_name: vm.name.clone(),
+            job: p.job,
+            incarnation: vm.incarnation,
+            manifest: p.manifest,
+            taken_ms: p.taken_ms,
+            committed_ms: now,
+            consistency: p.consistency,
+            kind: p.kind,
+            stats,
+            reasons: p.reasons.into(),
+            checkpoint: p.checkpoint,
+            tracking_unproven: p.tracking_unproven || (job.unproven && p.parent.is_some()),
+            disks: p.disks.into(),
+            hosts,
+            parent: p.parent,
+            taken_of: None,
+            domain: job.domain,
+            omitted: if self.stores_typed_facts() { p.omitted } else { Vec::new() },
+            disks_only: if self.stores_typed_facts() { p.disks_only } else { String::new() },
+            group: self.group_for_new_point(&job.vm),
+        };
+        point.number = self.next_number();
+        if let Some(comparison) = p.comparison {
+            self.note_comparison(&point, comparison);
+        }
+        let vm = point.vm.clone();
+        self.points.insert(point.id, point);
+        self.lock_new_point(p.point, &vm, now);
+        self.regroup_covered_points(&vm);
+        self.hold_missing_disks(&vm, p.point, now);
+        if let Some(job) = self.jobs.get_mut(p.job) {
+            job.committed = Some(p.point);
+            job.data_safe = true;
+            job.stats = stats;
+        }
+        if compared {
+            self.note_job_check(p.job, p.point, Level::Source, String::new(), now);
+        }
+        Outcome::Committed(p.point)
+    }
+
+    /// Whether the layout and the nodes that receipts were checked against are still current.
+    pub(crate) fn receipts_hold(
+        &self,
+        layout: LayoutEpoch,
+        witnesses: &[(String, NodeIncarnation)],
+    ) -> bool {
+        let fresh = |(name, incarnation): &(String, NodeIncarnation)| {
+            self.storage.nodes.get(name).is_some_and(|node| node.incarnation == *incarnation)
+        };
+        self.storage.layout.epoch == layout && witnesses.iter().all(fresh)
+    }
+}

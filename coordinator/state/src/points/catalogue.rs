@@ -1,0 +1,164 @@
+//! All recovery points, by id and by VM.
+
+use std::fmt;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use outrider_proto::ids::{GroupId, PointId, VmKey};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::Point;
+
+/// The recovery points of the fabric. Clones share them, so a snapshot of the state costs nothing.
+#[derive(Debug, Clone, Default)]
+pub struct Points {
+    by_id: OrdMap<PointId, Arc<Point>>,
+    /// The same points by VM. Not stored, but rebuilt from `by_id`.
+    by_vm: OrdMap<VmKey, Vec<Arc<Point>>>,
+}
+
+impl Points {
+    pub fn get(&self, id: &PointId) -> Option<&Point> {
+        self.by_id.get(id).map(Arc::as_ref)
+    }
+
+    pub fn contains_key(&self, id: &PointId) -> bool {
+        self.by_id.contains_key(id)
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// All points, ordered by id.
+    pub fn values(&self) -> impl Iterator<Item = &Point> {
+        self.by_id.values().map(Arc::as_ref)
+    }
+
+    /// The points of one VM, in no particular order.
+    pub fn of(&self, vm: &VmKey) -> impl Iterator<Item = &Point> {
+        self.by_vm.get(vm).into_iter().flatten().map(Arc::as_ref)
+    }
+
+    /// The points of some VMs, shared with this catalogue.
+    pub(crate) fn only<'k>(&self, vms: impl Iterator<Item = &'k VmKey>) -> Self {
+        let mut only = Self::default();
+        for (vm, points) in vms.filter_map(|vm| self.by_vm.get_key_value(vm)) {
+            only.by_id.extend(points.iter().map(|point| (point.id, Arc::clone(point))));
+            only.by_vm.insert(vm.clone(), points.clone());
+        }
+        only
+    }
+
+    /// Adds a point. An existing point with this id stays.
+    pub fn insert(&mut self, id: PointId, mut point: Point) {
+        if !self.by_id.contains_key(&id) {
+            let of_vm = self.by_vm.entry(point.vm.clone()).or_default();
+            if let Some(other) = of_vm.last() {
+                share(&mut point, other);
+            }
+            let point = Arc::new(point);
+            of_vm.push(Arc::clone(&point));
+            self.by_id.insert(id, point);
+        }
+    }
+
+    /// Gives the points of one VM to another.
+    pub(crate) fn hand_over(&mut self, from: &VmKey, to: &VmKey) {
+        for point in self.by_vm.remove(from).unwrap_or_default() {
+            self.by_id.remove(&point.id);
+            let mut point = Arc::unwrap_or_clone(point);
+            point.pass_to(to);
+            self.insert(point.id, point);
+        }
+    }
+
+    /// The VMs that have points.
+    pub(crate) fn vms(&self) -> impl Iterator<Item = &VmKey> {
+        self.by_vm.keys()
+    }
+
+    /// Assigns the chosen points of a VM to a protection group.
+    pub(crate) fn regroup(
+        &mut self,
+        vm: &VmKey,
+        group: Option<GroupId>,
+        chosen: impl Fn(&Point) -> bool,
+    ) {
+        let changes = |point: &Point| point.group != group && chosen(point);
+        if !self.of(vm).any(changes) {
+            return;
+        }
+        for point in self.by_vm.get_mut(vm).into_iter().flatten().filter(|point| changes(point)) {
+            Arc::make_mut(point).group = group;
+            self.by_id.insert(point.id, Arc::clone(point));
+        }
+    }
+
+    /// Removes a point.
+    pub fn remove(&mut self, id: &PointId) -> Option<Point> {
+        let point = self.by_id.remove(id)?;
+        if let Some(others) = self.by_vm.get_mut(&point.vm) {
+            others.retain(|other| other.id != *id);
+            if others.is_empty() {
+                self.by_vm.remove(&point.vm);
+            }
+        }
+        Some(Arc::unwrap_or_clone(point))
+    }
+}
+
+/// Points of one VM are alike, and there are many. Equal parts are kept in memory once.
+fn share(point: &mut Point, other: &Point) {
+    for (own, known) in [(&mut point.reasons, &other.reasons), (&mut point.hosts, &other.hosts)] {
+        if own == known {
+            *own = Arc::clone(known);
+        }
+    }
+    if point.disks == other.disks {
+        point.disks = Arc::clone(&other.disks);
+    }
+}
+
+impl PartialEq for Points {
+    fn eq(&self, other: &Self) -> bool {
+        self.by_id == other.by_id
+    }
+}
+
+/// Serialized as a map from ids to points.
+impl Serialize for Points {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.by_id.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Points {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(One)
+    }
+}
+
+/// Adds points one at a time while they are read.
+struct One;
+
+impl<'de> Visitor<'de> for One {
+    type Value = Points;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("recovery points by their ids")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Points, A::Error> {
+        let mut points = Points::default();
+        while let Some((id, point)) = map.next_entry()? {
+            points.insert(id, point);
+        }
+        Ok(points)
+    }
+}

@@ -1,0 +1,160 @@
+//! Recovery points with data that no storage node has any more.
+//!
+//! Each storage node detects missing records and reports them for itself. The state keeps the
+//! reports, so that a new leader knows at once which points are whole, and no member takes a
+//! damaged point for the last good one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_process::shell::quote;
+use outrider_proto::ids::{PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use super::Point;
+use crate::{Outcome, State};
+
+/// The latest report of each storage node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Damage {
+    /// Per storage node and point, the number of places at which a record is missing.
+    nodes: BTreeMap<String, BTreeMap<PointId, u64>>,
+}
+
+impl Damage {
+    /// The latest report of a storage node.
+    pub fn of(&self, node: &str) -> Option<&BTreeMap<PointId, u64>> {
+        self.nodes.get(node)
+    }
+}
+
+impl State {
+    pub(crate) fn note_damage(&mut self, node: String, points: Vec<(PointId, u64)>) -> Outcome {
+        if points.is_empty() {
+            self.damage.nodes.remove(&node);
+        } else {
+            self.damage.nodes.insert(node, points.into_iter().collect());
+        }
+        Outcome::Done
+    }
+
+    /// Number of places at which a point lacks a record that no storage node has. 0 if it is whole
+    /// as far as is known.
+    pub fn missing(&self, point: &PointId) -> u64 {
+        let speaks = |node: &&String| self.storage.layout.nodes.contains(node);
+        let said = self.damage.nodes.iter().filter(|(node, _)| speaks(node));
+        said.filter_map(|(_, points)| points.get(point).copied()).max().unwrap_or(0)
+    }
+
+    /// The points that lack records, whether they are listed, deleted or being removed.
+    pub fn damaged_points(&self) -> BTreeSet<PointId> {
+        let reports = self.storage.layout.nodes.iter().filter_map(|node| self.damage.of(node));
+        reports.flatten().filter(|(_, missing)| **missing > 0).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether the point is complete beyond doubt.
+    pub fn is_good(&self, point: &Point) -> bool {
+        !point.tracking_unproven
+            && !self.comparisons.marked.contains_key(&point.id)
+            && self.missing(&point.id) == 0
+            && self.incident_of(point).is_none()
+    }
+
+    /// VMs with damaged points, and the number of those points.
+    pub fn damaged_vms(&self) -> BTreeMap<&VmKey, usize> {
+        let mut vms = BTreeMap::new();
+        if self.damage.nodes.is_empty() {
+            return vms;
+        }
+        for point in self.points.values().filter(|point| self.missing(&point.id) > 0) {
+            *vms.entry(&point.vm).or_default() += 1;
+        }
+        vms
+    }
+
+    /// Describes what is wrong with a point, and what to do about it. `None` if the point is good.
+    pub fn harm(&self, point: &Point) -> Option<(String, String)> {
+        let missing = self.missing(&point.id);
+        if missing == 0 {
+            return None;
+        }
+        let what = format!(
+            "it cannot be restored whole: at {missing} places its data is lost on all storage nodes"
+        );
+        Some((what, self.remedy(&point.vm, Some(point))))
+    }
+
+    /// How to repair this point, or all damaged points of the VM.
+    pub fn remedy(&self, vm: &VmKey, point: Option<&Point>) -> String {
+        let history = self.history(vm);
+        let whole = self.latest(vm).filter(|point| self.missing(&point.id) == 0);
+        let newest_is_whole = history.last().is_some_and(|newest| self.missing(&newest.id) == 0);
+        let here = self.vms.get(vm).filter(|vm| vm.gone_since_ms.is_none());
+        match (here, whole) {
+            (Some(_), Some(whole)) if newest_is_whole => {
+                let which = point.map_or_else(|| "ID".to_owned(), |point| point.id.to_string());
+                format!(
+                    "later backups are whole, and what is lost is not on the VM's disks any more: restore recovery point {}, and delete \
+                     the damaged one with `outrider point delete {which}`",
+                    whole.id
+                )
+            }
+            (Some(vm), _) => format!(
+                "back the VM up: `outrider backup run --vm {}` reads what is lost from its disks and stores it again",
+                quote(&vm.name)
+            ),
+            (None, Some(whole)) => {
+                format!("the VM is gone: restore recovery point {}, which is whole", whole.id)
+            }
+            (None, None) => "the VM is gone: bring back a storage node that had the data, or take what is whole out of the point \
+                             with `outrider export` and `outrider files`"
+                .to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Change;
+    use crate::testing::World;
+
+    #[test]
+    fn a_damaged_point_is_not_good_until_the_storage_node_takes_it_back() {
+        let mut w = World::new();
+        let vm = w.vm(1, "hv1");
+        let mut points = Vec::new();
+        for _ in 0..2 {
+            let (job, epoch) = w.leased(&vm, "hv1");
+            let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("it commits") };
+            w.finish(job, epoch, true, None);
+            points.push(point);
+        }
+        let node = w.state.storage.layout.nodes[0].clone();
+        let say = |w: &mut World, node: &str, points: &[PointId]| {
+            let points = points.iter().map(|point| (*point, 3)).collect();
+            w.apply(Change::Damage { node: node.to_owned(), points });
+        };
+        let good = |w: &World| -> Vec<bool> {
+            points
+                .iter()
+                .map(|id| w.state.is_good(w.state.points.get(id).expect("there")))
+                .collect()
+        };
+        say(&mut w, "stranger", &points);
+        assert_eq!(good(&w), [true, true], "only nodes of the layout count");
+        say(&mut w, &node, &points);
+        assert_eq!(good(&w), [false, false]);
+        assert_eq!(w.state.damaged_vms(), BTreeMap::from([(&vm, 2)]));
+        let remedy = |w: &World| {
+            let point = w.state.points.get(&points[0]).expect("there");
+            w.state.harm(point).expect("damaged").1
+        };
+        assert!(remedy(&w).contains("outrider backup run"), "{}", remedy(&w));
+        say(&mut w, &node, &points[..1]);
+        assert_eq!(good(&w), [false, true]);
+        assert!(remedy(&w).contains(&format!("restore recovery point {}", points[1])));
+        say(&mut w, &node, &[]);
+        assert_eq!(good(&w), [true, true]);
+    }
+}

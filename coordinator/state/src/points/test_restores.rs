@@ -1,0 +1,230 @@
+//! Proofs that VMs can be restored: how often a group wants them, and the result of each VM's last
+//! test restore.
+//!
+//! A test restore is a restore job whose VM is removed after the check, whatever the result. The
+//! job ends only when its host reports that nothing of the VM is left. Until then it is leased
+//! again and again, also after an operator has cancelled it.
+
+use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
+use serde::{Deserialize, Serialize};
+
+use super::verification::Level;
+use crate::jobs::{End, Job, Report, Restore, Work};
+use crate::{Outcome, Refusal, State};
+
+/// Names of the VMs of test restores begin with this, followed by the start of the job's id.
+const TEST_VM: &str = "outrider-test-";
+/// Number of hexadecimal digits that follow.
+const DIGITS: usize = 8;
+/// Delay before the first repeated removal of what a restore left, milliseconds. It doubles up to the longest.
+const REMOVE_AGAIN_MS: u64 = 5_000;
+const MOST_DOUBLINGS: u32 = 6;
+
+/// How the VMs of a group are proven restorable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProofRule {
+    /// Longest time between two test restores of a VM, milliseconds.
+    pub every_ms: u64,
+    /// Host that the VMs are restored on. Empty: the host that each VM runs on.
+    pub host: String,
+    /// Folder on that host. Empty: the host chooses a volume.
+    pub folder: String,
+    /// Whether the restored VM must boot. Otherwise it is not started.
+    pub boot: bool,
+    /// Since when the group has a rule, Unix milliseconds.
+    pub since_ms: u64,
+}
+
+/// Result of the last test restore of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    pub job: JobId,
+    pub point: PointId,
+    pub began_ms: u64,
+    pub ended_ms: u64,
+    /// Whether the VM was started to see whether it boots.
+    pub boot: bool,
+    pub result: ProofResult,
+    /// End of the last test restore that succeeded, Unix milliseconds.
+    pub proven_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProofResult {
+    Proven,
+    /// Why the VM could not be restored, or did not boot.
+    Failed(String),
+    /// The operator who cancelled it.
+    Cancelled(String),
+}
+
+/// What distinguishes a test restore from other restores.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TestRestore {
+    /// How the job ends once its VM is removed. `None` while the check has no result.
+    pub ends: Option<End>,
+}
+
+/// The name of the VM that a test restore makes.
+pub fn test_vm_name(job: JobId) -> String {
+    let id = job.0.simple().to_string();
+    format!("{TEST_VM}{}", id.get(..DIGITS).unwrap_or(&id))
+}
+
+/// Delay after `failed` attempts to remove what a restore has left on its host, milliseconds.
+pub(crate) fn removal_pause_ms(failed: u32) -> u64 {
+    REMOVE_AGAIN_MS << failed.min(MOST_DOUBLINGS)
+}
+
+/// Whether a VM of this name belongs to a test restore. Such a VM is never protected.
+pub fn is_test_vm(name: &str) -> bool {
+    let digit = |b: u8| matches!(b, b'0'..=b'9' | b'a'..=b'f');
+    name.strip_prefix(TEST_VM).is_some_and(|id| id.len() == DIGITS && id.bytes().all(digit))
+}
+
+impl Restore {
+    /// Whether the job has nothing left to do but to remove its test VM, or what it wrote before it
+    /// was given up.
+    pub fn only_discards(&self) -> bool {
+        self.undo.is_some() || self.test.as_ref().is_some_and(|test| test.ends.is_some())
+    }
+}
+
+impl Job {
+    /// The parameters, if the job is a test restore.
+    pub fn test_restore(&self) -> Option<&Restore> {
+        match &self.work {
+            Work::Restore(restore) if restore.test.is_some() => Some(restore),
+            _ => None,
+        }
+    }
+
+    fn ends_as(&self) -> Option<End> {
+        self.test_restore()?.test.as_ref()?.ends
+    }
+
+    fn end_once_discarded(&mut self, end: End) {
+        if let Work::Restore(restore) = &mut self.work {
+            restore.test = Some(TestRestore { ends: Some(end) });
+        }
+    }
+}
+
+impl State {
+    /// Ends an attempt of a test restore. `retry_at_ms`: when a failed restore is repeated.
+    pub(crate) fn finish_test_restore(
+        &mut self,
+        id: JobId,
+        epoch: LeaseEpoch,
+        report: Report,
+        retry_at_ms: Option<u64>,
+        now: u64,
+    ) -> Outcome {
+        let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
+        job.host_clean = report.host_clean;
+        let ends = match job.ends_as() {
+            Some(ends) => ends,
+            None => {
+                let good = report.data_safe && report.error_code.is_empty();
+                let ends = if report.data_safe { End::Completed } else { End::Failed };
+                job.data_safe = report.data_safe;
+                job.error_code = report.error_code;
+                job.message = report.message;
+                job.warnings = report.warnings;
+                job.stats = report.stats;
+                let why = job.message.clone();
+                if let Some(at) = retry_at_ms.filter(|_| !report.data_safe) {
+                    job.failures += 1;
+                    self.jobs.release(id, &format!("failed: {why}"), at, now);
+                    self.jobs.close(id, epoch);
+                    return Outcome::Done;
+                }
+                if let Some(restore) = job.test_restore().filter(|_| !good) {
+                    let level =
+                        if restore.boot_check.is_some() { Level::Boot } else { Level::Restore };
+                    let (point, failure) =
+                        (restore.point, format!("the test restore failed: {why}"));
+                    self.note_job_check(id, point, level, failure, now);
+                }
+                let result = if good { ProofResult::Proven } else { ProofResult::Failed(why) };
+                self.note_proof(id, result, now);
+                ends
+            }
+        };
+        if report.host_clean {
+            self.jobs.end(id, ends, "done", now);
+        } else if let Some(job) = self.jobs.get_mut(id) {
+            job.end_once_discarded(ends);
+            let pause = removal_pause_ms(job.failures);
+            job.failures = job.failures.saturating_add(1);
+            self.jobs.release(id, "the test VM is not removed yet", now.saturating_add(pause), now);
+        }
+        self.jobs.close(id, epoch);
+        Outcome::Done
+    }
+
+    /// Cancels a test restore that has not ended. If a host has begun it, the job continues until the
+    /// test VM is removed. Cancelled a second time, it ends at once.
+    pub(crate) fn cancel_test_restore(&mut self, id: JobId, by: &str, now: u64) -> Outcome {
+        let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
+        let (begun, known) = (!job.attempts.is_empty(), job.ends_as());
+        job.host_clean = !begun;
+        if let Some(end) = known {
+            self.jobs.end(id, end, "cancelled", now);
+            return Outcome::Done;
+        }
+        job.message = format!("cancelled by {by}");
+        if begun {
+            job.end_once_discarded(End::Cancelled);
+        }
+        self.note_proof(id, ProofResult::Cancelled(by.to_owned()), now);
+        if begun {
+            self.jobs.release(id, "cancelled", 0, now);
+        } else {
+            self.jobs.end(id, End::Cancelled, "cancelled", now);
+        }
+        Outcome::Done
+    }
+
+    /// Ends the test restores of a host that is removed from the fabric, and the restores that it
+    /// would have to undo: it gets no more work.
+    pub(crate) fn end_discards_on(&mut self, host: &str, now: u64) {
+        let end_of = |job: &Job| match &job.work {
+            Work::Restore(restore) if restore.host == host => match &restore.test {
+                Some(test) => Some(test.ends.unwrap_or(End::Cancelled)),
+                None => restore.undo,
+            },
+            _ => None,
+        };
+        let ends = self.jobs.unfinished().filter_map(|job| Some((job.id, end_of(job)?)));
+        let ends: Vec<(JobId, End)> = ends.collect();
+        for (id, end) in ends {
+            self.jobs.end(id, end, "the host was removed from the fabric", now);
+        }
+    }
+
+    fn note_proof(&mut self, id: JobId, result: ProofResult, now: u64) {
+        let Some(job) = self.jobs.get(id) else { return };
+        let Some(restore) = job.test_restore() else { return };
+        if !self.vms.contains_key(&job.vm) {
+            return;
+        }
+        let proven_ms = match result {
+            ProofResult::Proven => Some(now),
+            _ => self.proofs.get(&job.vm).and_then(|last| last.proven_ms),
+        };
+        let proof = Proof {
+            job: id,
+            point: restore.point,
+            began_ms: job.attempts.first().map_or(now, |attempt| attempt.started_ms),
+            ended_ms: now,
+            boot: restore.boot_check.is_some(),
+            result,
+            proven_ms,
+        };
+        self.proofs.insert(job.vm.clone(), proof);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! When and how each recovery point was verified, and how long the last restore of each VM took.
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+use outrider_proto::ids::{JobId, PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::{Report, Work};
+use crate::{Outcome, Refusal, State, levels};
+
+/// What a verification looks at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Level {
+    /// Enough storage nodes list every page and chunk.
+    Presence,
+    /// The storage nodes have read all copies and checked their hashes.
+    Content,
+    /// A consistency check read all of the VM's disks to make the point.
+    Source,
+    /// A host has decrypted all data and accepted the VM.
+    Restore,
+    /// The restored VM has booted.
+    Boot,
+}
+
+impl Level {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Presence => "presence",
+            Self::Content => "content",
+            Self::Source => "source",
+            Self::Restore => "restore",
+            Self::Boot => "boot",
+        }
+    }
+}
+
+/// The result of one verification.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    /// Its end, Unix milliseconds.
+    pub at_ms: u64,
+    pub took_ms: u64,
+    /// The operator or job that reported the result.
+    pub by: String,
+    /// Empty if the check passed.
+    pub failure: String,
+}
+
+/// Results of verifications.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verified {
+    /// The last result at each level. It is removed with its point.
+    pub points: OrdMap<PointId, BTreeMap<Level, Check>>,
+    /// The last restore of each VM that fetched everything in one attempt. It outlives its point.
+    #[serde(with = "crate::pairs")]
+    pub restores: OrdMap<VmKey, Check>,
+}
+
+impl Verified {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.points.is_empty() && self.restores.is_empty()
+    }
+}
+
+impl State {
+    pub(crate) fn note_check(&mut self, point: PointId, level: Level, check: Check) -> Outcome {
+        if !self.points.contains_key(&point) {
+            return Refusal::UnknownPoint(point).into();
+        }
+        self.verified.points.entry(point).or_default().insert(level, check);
+        Outcome::Done
+    }
+
+    /// Records what the current attempt of a job has shown about a point.
+    pub(crate) fn note_job_check(
+        &mut self,
+        job: JobId,
+        point: PointId,
+        level: Level,
+        failure: String,
+        now: u64,
+    ) -> Option<Check> {
+        if self.members.level < levels::VERIFIED {
+            return None;
+        }
+        let took_ms = now.saturating_sub(self.jobs.get(job)?.attempts.last()?.started_ms);
+        let check = Check { at_ms: now, took_ms, by: format!("job {job}"), failure };
+        self.note_check(point, level, check.clone());
+        Some(check)
+    }
+
+    /// Records a restore that succeeded, whether it was a test or not.
+    pub(crate) fn note_restored(&mut self, id: JobId, report: &Report, now: u64) {
+        let Some(job) = self.jobs.get(id) else { return };
+        let Work::Restore(restore) = &job.work else { return };
+        // These read only a part of the point.
+        let partial = restore.overwrite
+            || restore.instant
+            || !restore.checkpoint.is_empty()
+            || restore.files.is_some();
+        if partial || restore.only_discards() || !report.data_safe {
+            return;
+        }
+        let good = report.error_code.is_empty();
+        let (point, booted) = (restore.point, good && restore.boot_check.is_some());
+        // A later attempt skips what earlier ones wrote.
+        let timed = (good && job.attempts.len() == 1).then(|| job.vm.clone());
+        let check = self.note_job_check(id, point, Level::Restore, String::new(), now);
+        if booted {
+            self.note_job_check(id, point, Level::Boot, String::new(), now);
+        }
+        self.verified.restores.extend(timed.zip(check));
+    }
+}

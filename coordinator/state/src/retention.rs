@@ -1,0 +1,546 @@
+//! Keeps and removes recovery points: holds, locks, deletion and removal.
+//!
+//! A deleted point leaves the catalogue at once, so that nothing new starts from it. It can be
+//! undeleted until its removal begins. During removal, the storage nodes replace its root record.
+//! The leader determines which points expire. Each command names the points, and each member checks
+//! again that nothing protects them.
+
+pub mod approvals;
+pub mod assignment;
+pub mod locks;
+mod missing_disks;
+pub mod policy;
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::{End, Job, Stage, Work};
+use crate::points::{Point, order};
+use crate::retention::approvals::Approvals;
+use crate::retention::locks::{FoundLock, Lock};
+use crate::retention::policy::{Candidate, LEAST, Rule};
+use crate::{Outcome, Refusal, State, levels};
+
+/// Who deletes points that have expired.
+pub const RETENTION: &str = "retention";
+/// The reason of the hold on an undeleted point.
+pub const UNDELETED: &str = "it was undeleted; `outrider point release` ends the hold";
+
+/// What the state keeps besides the catalogue.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Keeping {
+    /// Number of the last commit. It orders points independently of clocks.
+    pub commits: u64,
+    /// Retention rules. A group without a rule keeps everything.
+    pub rules: BTreeMap<GroupId, Rule>,
+    pub holds: BTreeMap<PointId, Hold>,
+    pub locks: OrdMap<PointId, Lock>,
+    /// Grows with each lock that is set.
+    pub locks_revision: u64,
+    /// Points that operators' machines may read, and until when, Unix milliseconds.
+    pub readers: BTreeMap<PointId, u64>,
+    /// Deleted points that can be undeleted.
+    pub deleted: OrdMap<PointId, Deleted>,
+    /// Points whose root records the storage nodes are removing.
+    pub removing: OrdMap<PointId, Removing>,
+    #[serde(skip_serializing_if = "Approvals::is_empty")]
+    pub approvals: Approvals,
+}
+
+/// Keeps a point until the hold is released.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Hold {
+    pub by: String,
+    pub why: String,
+    pub at_ms: u64,
+}
+
+/// A deleted point. It is no longer in the catalogue.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Deleted {
+    pub point: Point,
+    pub by: String,
+    pub why: String,
+    pub at_ms: u64,
+}
+
+/// What is recorded of a point until all storage nodes have removed it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Removing {
+    pub vm: VmKey,
+    pub vm_name: String,
+    pub at_ms: u64,
+    /// Whether retention deleted the point, and not an operator.
+    #[serde(default)]
+    pub expired: bool,
+}
+
+/// Changes of what is kept.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum KeepingChange {
+    /// Deletes points. Each comes with an id for the duty to remove its reference point, if it has
+    /// one.
+    Delete {
+        points: Vec<(PointId, DutyId)>,
+        by: String,
+        why: String,
+        mode: Mode,
+    },
+    Undelete {
+        points: Vec<PointId>,
+        /// Holds the points in this name, so that retention does not delete them again.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        hold_by: Option<String>,
+    },
+    Hold {
+        points: Vec<PointId>,
+        by: String,
+        why: String,
+    },
+    Release {
+        points: Vec<PointId>,
+    },
+    Lock {
+        points: Vec<PointId>,
+        by: String,
+        until_ms: u64,
+    },
+    /// Records locks that storage nodes enforce. Their points return to the catalogue if they were
+    /// deleted.
+    AdoptLocks {
+        locks: Vec<FoundLock>,
+    },
+    /// Ends locks that have expired on all storage nodes. Each point comes with the expiry time that
+    /// was checked, so that an extension in the meantime stays.
+    EndLocks {
+        locks: Vec<(PointId, u64)>,
+    },
+    /// Applies a group's retention policy to the points that these VMs brought along.
+    AcceptPolicy {
+        group: GroupId,
+        vms: Vec<VmKey>,
+    },
+    /// Records that an operator's machine reads the point.
+    Read {
+        point: PointId,
+        until_ms: u64,
+    },
+    /// Starts the removal of points that can no longer be undeleted.
+    Remove {
+        points: Vec<PointId>,
+    },
+    /// Records that no storage node has a root record of the points any more. Also used for points
+    /// that only an old state still lists.
+    Removed {
+        points: Vec<PointId>,
+    },
+    SetRule {
+        group: GroupId,
+        rule: Rule,
+    },
+    /// Records that an operator asks for something that a second one has to ask for, too.
+    Ask {
+        what: String,
+        by: String,
+    },
+    /// Two operators asked for it, and it was carried out.
+    Settle {
+        what: String,
+    },
+}
+
+/// How a deletion treats points that are protected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// Requested by an operator. One protected point refuses the whole request.
+    Asked,
+    /// Requested by an operator who agrees to delete even the last good point of a VM.
+    EvenLast,
+    /// Triggered by retention. Protected points are skipped.
+    Expired,
+}
+
+/// What protects a point from retention.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Protection {
+    Locked {
+        by: String,
+        until_ms: u64,
+        /// Whether that time has passed by the coordinator's clock.
+        overdue: bool,
+    },
+    Held {
+        by: String,
+        why: String,
+    },
+    /// A restore job reads the point.
+    Restored(JobId),
+    /// An operator's machine may be reading the point.
+    Read,
+    /// The point is the base of the next incremental backup.
+    Base,
+}
+
+impl std::fmt::Display for Protection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Locked { by, until_ms, overdue: false } => {
+                write!(f, "it is locked by {by} until {}", moment(*until_ms))
+            }
+            Self::Locked { by, until_ms, overdue: true } => write!(
+                f,
+                "it is locked by {by} until all storage nodes confirm that its lock, set to end at {}, has expired in their \
+                 running time; check `outrider status` for offline nodes and wrong clocks",
+                moment(*until_ms)
+            ),
+            Self::Held { by, why } if why.is_empty() => write!(f, "it is held by {by}"),
+            Self::Held { by, why } => write!(f, "it is held by {by}: {why}"),
+            Self::Restored(job) => write!(f, "restore {job} reads it"),
+            Self::Read => f.write_str("it was opened for reading a short time ago"),
+            Self::Base => f.write_str("the next incremental backup starts from it"),
+        }
+    }
+}
+
+impl KeepingChange {
+    /// Action and object for the audit log.
+    pub fn describe(&self, state: &State) -> (String, String) {
+        let named = |id: &GroupId| state.groups.get(id).map(|g| g.name.clone()).unwrap_or_default();
+        let deleted: Vec<PointId>;
+        let (action, points) = match self {
+            Self::Delete { points, .. } => {
+                deleted = points.iter().map(|(point, _)| *point).collect();
+                ("delete recovery point", &deleted)
+            }
+            Self::Undelete { points, .. } => ("undelete recovery point", points),
+            Self::Hold { points, .. } => ("hold recovery point", points),
+            Self::Release { points } => ("release recovery point", points),
+            Self::Lock { points, .. } => ("lock recovery point", points),
+            Self::Remove { points } | Self::Removed { points } => ("remove recovery point", points),
+            Self::Read { point, .. } => {
+                deleted = vec![*point];
+                ("open recovery point", &deleted)
+            }
+            Self::AdoptLocks { locks } => {
+                deleted = locks.iter().map(|lock| lock.point).collect();
+                ("recover lock", &deleted)
+            }
+            Self::EndLocks { locks } => {
+                deleted = locks.iter().map(|(point, _)| *point).collect();
+                ("end lock", &deleted)
+            }
+            Self::SetRule { group, .. } => return ("change retention".to_owned(), named(group)),
+            Self::AcceptPolicy { group, .. } => {
+                return ("accept retention".to_owned(), named(group));
+            }
+            Self::Ask { what, .. } => return ("ask a second operator".to_owned(), what.clone()),
+            Self::Settle { what } => return ("approve".to_owned(), what.clone()),
+        };
+        let name = |id: &PointId| {
+            let deleted = || state.keeping.deleted.get(id).map(|deleted| &deleted.point);
+            let point = state.points.get(id).or_else(deleted);
+            point.map_or_else(|| id.to_string(), |point| format!("{id} of {}", point.vm_name))
+        };
+        let names: Vec<String> = points.iter().take(20).map(name).collect();
+        (action.to_owned(), names.join(", "))
+    }
+}
+
+impl Keeping {
+    /// Whether the point was deleted and must not return from a root record.
+    pub fn has_ended(&self, point: &PointId) -> bool {
+        self.deleted.contains_key(point) || self.removing.contains_key(point)
+    }
+}
+
+impl State {
+    /// The points of a VM as retention sees them, oldest first.
+    pub fn candidates(&self, vm: &VmKey, now: u64) -> Vec<Candidate> {
+        let history = self.history(vm);
+        // A point that a wrong clock dated ahead must not take the place of another day or month. All
+        // others keep their times: otherwise, one point from a clock that was behind would move all
+        // earlier ones into its day, where all but one expire.
+        let times = order::taken_by(&history);
+        let candidate = |(point, latest_ms): (&Point, u64)| Candidate {
+            id: point.id,
+            taken_ms: if point.taken_ms > now { latest_ms } else { point.taken_ms },
+            good: self.is_good(point),
+            full: point.kind == crate::facts::BackupKind::Full,
+            protected: self.protection(point, now).map(|protection| protection.to_string()),
+        };
+        history.into_iter().zip(times).map(candidate).collect()
+    }
+
+    /// The number of the next commit. Members of older releases do not number commits, so numbering
+    /// starts only when all members support it.
+    pub(crate) fn next_number(&mut self) -> u64 {
+        if self.members.level < levels::KEEPING {
+            return 0;
+        }
+        self.keeping.commits += 1;
+        self.keeping.commits
+    }
+
+    /// Drops points whose root records were removed after this state was copied.
+    pub fn forget_removed(&mut self, points: &[PointId]) {
+        self.keep(KeepingChange::Removed { points: points.to_vec() }, 0);
+    }
+
+    /// VMs whose last backup failed.
+    pub fn last_run_failed(&self) -> std::collections::BTreeSet<VmKey> {
+        let failed = |job: &&Job| matches!(job.stage, Stage::Ended { end: End::Failed, .. });
+        self.jobs.last_backups().filter(failed).map(|job| job.vm.clone()).collect()
+    }
+
+    /// What protects a point from removal, apart from retention rules.
+    pub fn protection(&self, point: &Point, now: u64) -> Option<Protection> {
+        let id = &point.id;
+        if let Some(lock) = self.lock_of(id, now) {
+            let (by, until_ms) = (lock.by.clone(), lock.until_ms);
+            return Some(Protection::Locked { by, until_ms, overdue: until_ms <= now });
+        }
+        if let Some(hold) = self.keeping.holds.get(id) {
+            return Some(Protection::Held { by: hold.by.clone(), why: hold.why.clone() });
+        }
+        if let Some(job) = self.restored_by(id) {
+            return Some(Protection::Restored(job));
+        }
+        if self.keeping.readers.get(id).is_some_and(|until| *until > now) {
+            return Some(Protection::Read);
+        }
+        self.is_base(point).then_some(Protection::Base)
+    }
+
+    fn is_base(&self, point: &Point) -> bool {
+        self.bases.get(&point.vm).is_some_and(|base| base.binding.point == point.id)
+    }
+
+    fn restored_by(&self, point: &PointId) -> Option<JobId> {
+        let reads = |work: &Work| match work {
+            Work::Restore(restore) => restore.point == *point && !restore.only_discards(),
+            Work::Backup { .. } | Work::Cleanup { .. } => false,
+        };
+        self.jobs.restores().find(|job| reads(&job.work)).map(|job| job.id)
+    }
+
+    pub(crate) fn keep(&mut self, change: KeepingChange, now: u64) -> Outcome {
+        match change {
+            KeepingChange::Delete { points, by, why, mode } => {
+                self.delete_points(points, &by, &why, mode, now)
+            }
+            KeepingChange::Undelete { points, hold_by } => {
+                self.undelete_points(&points, hold_by.as_deref(), now)
+            }
+            KeepingChange::Hold { points, by, why } => {
+                if let Some(refusal) = self.not_listed(&points) {
+                    return refusal.into();
+                }
+                let hold = Hold { by, why, at_ms: now };
+                for point in points {
+                    self.keeping.holds.insert(point, hold.clone());
+                }
+                Outcome::Done
+            }
+            KeepingChange::Release { points } => {
+                if let Some(refusal) = self.not_listed(&points) {
+                    return refusal.into();
+                }
+                for point in points {
+                    self.keeping.holds.remove(&point);
+                }
+                Outcome::Done
+            }
+            KeepingChange::Lock { points, by, until_ms } => {
+                self.lock_points(&points, &by, until_ms, now)
+            }
+            KeepingChange::AdoptLocks { locks } => self.adopt_locks(locks),
+            KeepingChange::EndLocks { locks } => self.end_locks(&locks),
+            KeepingChange::AcceptPolicy { group, vms } => self.accept_policy(group, &vms),
+            KeepingChange::Read { point, until_ms } => {
+                if !self.points.contains_key(&point) {
+                    return Refusal::UnknownPoint(point).into();
+                }
+                self.keeping.readers.retain(|_, until| *until > now);
+                let until = self.keeping.readers.get(&point).copied().unwrap_or(0);
+                self.keeping.readers.insert(point, until.max(until_ms));
+                Outcome::Done
+            }
+            KeepingChange::Remove { points } => {
+                for point in points {
+                    self.remove_point(point, now);
+                }
+                Outcome::Done
+            }
+            KeepingChange::Removed { points } => {
+                for id in points {
+                    if let Some(point) = self.points.remove(&id) {
+                        self.lose_base(&point, None);
+                    }
+                    self.keeping.removing.remove(&id);
+                    self.keeping.deleted.remove(&id);
+                    self.keeping.holds.remove(&id);
+                    self.verified.points.remove(&id);
+                    self.keeping.locks.remove(&id);
+                }
+                Outcome::Done
+            }
+            KeepingChange::Ask { what, by } => {
+                self.keeping.approvals.ask(what, by, now);
+                Outcome::Done
+            }
+            KeepingChange::Settle { what } => {
+                self.keeping.approvals.settle(&what);
+                Outcome::Done
+            }
+            KeepingChange::SetRule { group, rule } => {
+                if !self.groups.contains_key(&group) {
+                    return Refusal::UnknownGroup(group).into();
+                }
+                self.spare_former_members(group, rule);
+                if rule.keeps_all() {
+                    self.keeping.rules.remove(&group);
+                } else {
+                    self.keeping.rules.insert(group, rule);
+                }
+                Outcome::Done
+            }
+        }
+    }
+
+    pub(crate) fn not_listed(&self, points: &[PointId]) -> Option<Refusal> {
+        let missing = points.iter().find(|point| !self.points.contains_key(point))?;
+        Some(match self.keeping.deleted.contains_key(missing) {
+            true => Refusal::PointDeleted(*missing),
+            false => Refusal::UnknownPoint(*missing),
+        })
+    }
+
+    fn delete_points(
+        &mut self,
+        points: Vec<(PointId, DutyId)>,
+        by: &str,
+        why: &str,
+        mode: Mode,
+        now: u64,
+    ) -> Outcome {
+        if self.is_unconfirmed() {
+            return Refusal::Unconfirmed.into();
+        }
+        let mut going: BTreeMap<PointId, DutyId> = BTreeMap::new();
+        for (id, duty) in points {
+            // The point is deleted already: the request was repeated.
+            if self.keeping.has_ended(&id) || going.contains_key(&id) {
+                continue;
+            }
+            match self.may_delete(&id, &going, mode, now) {
+                Ok(()) => drop(going.insert(id, duty)),
+                Err(_) if mode == Mode::Expired => {}
+                Err(refusal) => return refusal.into(),
+            }
+        }
+        for (id, duty) in going {
+            let Some(point) = self.points.remove(&id) else { continue };
+            self.lose_base(&point, Some(duty));
+            let (by, why) = (by.to_owned(), why.to_owned());
+            self.keeping.deleted.insert(id, Deleted { point, by, why, at_ms: now });
+        }
+        Outcome::Done
+    }
+
+    /// `going` lists the points that the same command deletes.
+    fn may_delete(
+        &self,
+        id: &PointId,
+        going: &BTreeMap<PointId, DutyId>,
+        mode: Mode,
+        now: u64,
+    ) -> Result<(), Refusal> {
+        let point = self.points.get(id).ok_or(Refusal::UnknownPoint(*id))?;
+        let kept = |why: String| Refusal::PointKept { point: *id, why };
+        match self.protection(point, now) {
+            // An operator may delete these. A point that is being read is removed later; after the
+            // loss of a base, the next backup reads everything.
+            Some(Protection::Read | Protection::Base) if mode != Mode::Expired => {}
+            Some(protection) => return Err(kept(protection.to_string())),
+            None => {}
+        }
+        // A running backup reuses pages of its base.
+        let works = self.jobs.active(&point.vm).filter(|_| self.is_base(point));
+        if let Some(job) = works.filter(|job| matches!(job.work, Work::Backup { .. })) {
+            return Err(Refusal::Busy { vm: point.vm.clone(), job: job.id });
+        }
+        let left =
+            || self.points.of(&point.vm).filter(|p| p.id != *id && !going.contains_key(&p.id));
+        match mode {
+            Mode::Expired if left().count() < LEAST || !left().any(|point| self.is_good(point)) => {
+                Err(kept("it is among the VM's last points".to_owned()))
+            }
+            Mode::Asked if self.exists(&point.vm) && !left().any(|point| self.is_good(point)) => {
+                Err(Refusal::LastPoint { point: *id, vm: point.vm_name.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn exists(&self, vm: &VmKey) -> bool {
+        self.vms.get(vm).is_some_and(|vm| vm.gone_since_ms.is_none())
+    }
+
+    fn lose_base(&mut self, point: &Point, duty: Option<DutyId>) {
+        if self.is_base(point) {
+            let why = "the recovery point that it would start from was deleted";
+            self.give_up_base(&point.vm, duty, why);
+        }
+    }
+
+    fn undelete_points(&mut self, points: &[PointId], hold_by: Option<&str>, now: u64) -> Outcome {
+        for id in points {
+            if self.keeping.removing.contains_key(id) {
+                return Refusal::TooLate(*id).into();
+            }
+            if !self.keeping.deleted.contains_key(id) && !self.points.contains_key(id) {
+                return Refusal::UnknownPoint(*id).into();
+            }
+        }
+        for id in points {
+            if let Some(deleted) = self.keeping.deleted.remove(id) {
+                self.points.insert(*id, deleted.point);
+                if let Some(by) = hold_by {
+                    let hold = Hold { by: by.to_owned(), why: UNDELETED.to_owned(), at_ms: now };
+                    self.keeping.holds.insert(*id, hold);
+                }
+            }
+        }
+        Outcome::Done
+    }
+
+    /// Starts the removal. From here on the point cannot be undeleted.
+    fn remove_point(&mut self, id: PointId, now: u64) {
+        if self.is_unconfirmed() || !self.may_remove(&id, now) {
+            return;
+        }
+        if let Some(deleted) = self.keeping.deleted.remove(&id) {
+            let expired = deleted.by == RETENTION;
+            let Point { vm, vm_name, .. } = deleted.point;
+            self.keeping.removing.insert(id, Removing { vm, vm_name, at_ms: now, expired });
+        }
+    }
+
+    /// Whether a deleted point is neither locked nor read any more.
+    pub fn may_remove(&self, id: &PointId, now: u64) -> bool {
+        self.restored_by(id).is_none()
+            && self.lock_of(id, now).is_none()
+            && self.keeping.readers.get(id).is_none_or(|until| *until <= now)
+    }
+}
+
+/// Formats a time for display.
+pub fn moment(unix_ms: u64) -> String {
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms);
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    text.replace('T', " ").replace('Z', " UTC")
+}

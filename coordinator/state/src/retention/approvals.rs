@@ -1,0 +1,71 @@
+//! Deletions that wait for a second operator.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// How long a request waits for a second operator, milliseconds.
+pub const PATIENCE_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum number of waiting requests. The oldest ones end first.
+const MOST: usize = 100;
+
+/// Requests by what they ask for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Approvals(BTreeMap<String, Asked>);
+
+/// The first operator who asked for something.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Asked {
+    pub by: String,
+    pub at_ms: u64,
+}
+
+impl Approvals {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The request that still waits for a second operator.
+    pub fn waiting(&self, what: &str, now: u64) -> Option<&Asked> {
+        self.0.get(what).filter(|asked| asked.at_ms.saturating_add(PATIENCE_MS) > now)
+    }
+
+    /// Records a request. One that waits already stays as it is.
+    pub(crate) fn ask(&mut self, what: String, by: String, now: u64) {
+        self.0.retain(|_, asked| asked.at_ms.saturating_add(PATIENCE_MS) > now);
+        self.0.entry(what).or_insert(Asked { by, at_ms: now });
+        while self.0.len() > MOST {
+            let oldest = self.0.iter().min_by_key(|(_, asked)| asked.at_ms);
+            let Some(oldest) = oldest.map(|(what, _)| what.clone()) else { return };
+            self.0.remove(&oldest);
+        }
+    }
+
+    /// Removes a request that was carried out.
+    pub(crate) fn settle(&mut self, what: &str) {
+        self.0.remove(what);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_waits_for_a_week_and_the_first_one_counts() {
+        let mut approvals = Approvals::default();
+        approvals.ask("delete a".into(), "anna".into(), 1_000);
+        approvals.ask("delete a".into(), "ben".into(), 2_000);
+        let waiting = |approvals: &Approvals, now| {
+            approvals.waiting("delete a", now).map(|asked| asked.by.clone())
+        };
+        assert_eq!(waiting(&approvals, 3_000).as_deref(), Some("anna"));
+        assert_eq!(waiting(&approvals, 1_000 + PATIENCE_MS), None);
+        for n in 0..MOST as u64 {
+            approvals.ask(format!("delete {n}"), "ben".into(), 3_000 + n);
+        }
+        assert_eq!((approvals.0.len(), waiting(&approvals, 4_000)), (MOST, None), "it is bounded");
+        approvals.settle("delete 1");
+        assert!(approvals.waiting("delete 1", 4_000).is_none());
+    }
+}

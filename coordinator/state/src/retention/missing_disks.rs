@@ -1,0 +1,126 @@
+//! Holds the last recovery point with a disk that its VM no longer has.
+//!
+//! Backups of a VM go on succeeding when a disk is detached or swapped by mistake. Without the hold,
+//! retention would soon expire every point that contains the disk.
+
+use outrider_proto::ids::{PointId, VmKey};
+
+use super::Hold;
+use crate::facts::Disk;
+use crate::points::Point;
+use crate::{State, levels};
+
+/// Who holds such points.
+const HOLDER: &str = "the disk check";
+
+impl State {
+    /// Compares the disks of a point that was just added with those of its neighbours in the VM's
+    /// history. Only a recovery adds points before others.
+    pub(crate) fn hold_missing_disks(&mut self, vm: &VmKey, id: PointId, now: u64) {
+        if self.members.level < levels::RETENTION {
+            return;
+        }
+        let Some((before, point, after)) = self.neighbours(vm, id) else { return };
+        let lost_before = before.map(|before| (before.id, describe_missing(before, point)));
+        let lost_after = after.and_then(|after| describe_missing(point, after));
+        match lost_before {
+            Some((before, Some(what))) => self.hold_for_disks(before, &what, now),
+            // This point has the disks, too, and takes the hold over.
+            Some((before, None)) if lost_after.is_some() && self.is_held_for_disks(before) => {
+                self.keeping.holds.remove(&before);
+            }
+            _ => {}
+        }
+        if let Some(what) = lost_after {
+            self.hold_for_disks(id, &what, now);
+        }
+    }
+
+    /// The warning for the backup that made this point, if it lacks disks of the point before.
+    pub(crate) fn missing_disks_warning(&self, id: PointId) -> Option<String> {
+        let point = self.points.get(&id).filter(|_| self.members.level >= levels::RETENTION)?;
+        let before = self.neighbours(&point.vm, id)?.0?;
+        let (what, held) = (describe_missing(before, point)?, before.id);
+        self.keeping.holds.contains_key(&held).then(|| {
+            format!(
+                "{what} since the previous backup; recovery point {held} is the last one with that data and is held. If this is \
+                 intended, run `outrider point release {held}`"
+            )
+        })
+    }
+
+    fn hold_for_disks(&mut self, id: PointId, what: &str, at_ms: u64) {
+        let why = format!("{what} afterwards; `outrider point release` ends the hold");
+        self.keeping.holds.entry(id).or_insert(Hold { by: HOLDER.to_owned(), why, at_ms });
+    }
+
+    fn is_held_for_disks(&self, id: PointId) -> bool {
+        self.keeping.holds.get(&id).is_some_and(|hold| hold.by == HOLDER)
+    }
+
+    fn neighbours(
+        &self,
+        vm: &VmKey,
+        id: PointId,
+    ) -> Option<(Option<&Point>, &Point, Option<&Point>)> {
+        let history = self.history(vm);
+        let at = history.iter().position(|point| point.id == id)?;
+        Some((history[..at].last().copied(), history[at], history.get(at + 1).copied()))
+    }
+}
+
+/// Names the disks of `earlier` that `later` lacks. `None` if it has them all.
+fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
+    let describe = |disk: &Disk| {
+        let swapped =
+            later.disks.iter().any(|new| new.slot == disk.slot && !earlier.disks.contains(new));
+        let fate = if swapped { "was replaced or shrunk" } else { "has disappeared" };
+        format!("the disk at {} {fate}", disk.slot)
+    };
+    let missing: Vec<_> = missing(&earlier.disks, &later.disks).into_iter().map(describe).collect();
+    (!missing.is_empty()).then(|| missing.join(" and "))
+}
+
+/// A disk is still there if one with its id is at least as large, in whichever slot. Copies of a file
+/// share an id, so each later disk stands for one earlier disk, by preference the one in its slot.
+fn missing<'d>(earlier: &'d [Disk], later: &[Disk]) -> Vec<&'d Disk> {
+    let mut missing: Vec<&Disk> = earlier.iter().collect();
+    let mut unmatched: Vec<&Disk> = later.iter().collect();
+    for any_slot in [false, true] {
+        missing.retain(|old| {
+            let same = |new: &&Disk| {
+                new.id == old.id
+                    && new.size_bytes >= old.size_bytes
+                    && (any_slot || new.slot == old.slot)
+            };
+            unmatched.iter().position(same).map(|at| unmatched.swap_remove(at)).is_none()
+        });
+    }
+    missing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_may_move_or_grow_but_not_vanish_or_be_swapped() {
+        let disk = |id: &str, size_bytes, slot: &str| Disk {
+            id: id.to_owned(),
+            size_bytes,
+            slot: slot.to_owned(),
+        };
+        let earlier = [disk("a", 5, "0"), disk("b", 5, "1"), disk("b", 5, "2")];
+        let table: [(Vec<Disk>, &[&str]); 5] = [
+            (vec![disk("b", 5, "0"), disk("a", 9, "1"), disk("b", 5, "7"), disk("c", 1, "3")], &[]),
+            (vec![disk("a", 5, "0"), disk("b", 5, "2")], &["1"]),
+            (vec![disk("x", 5, "0"), disk("b", 5, "1"), disk("b", 5, "2")], &["0"]),
+            (vec![disk("a", 4, "0"), disk("b", 5, "1"), disk("b", 5, "2")], &["0"]),
+            (vec![], &["0", "1", "2"]),
+        ];
+        for (later, expected) in table {
+            let slots: Vec<_> = missing(&earlier, &later).iter().map(|d| d.slot.as_str()).collect();
+            assert_eq!(slots, expected, "{later:?}");
+        }
+    }
+}

@@ -1,0 +1,408 @@
+//! Decides which recovery points of a VM are kept, and why. A pure function of its points.
+//!
+//! Every recovery point is a complete tree, so any of them can be removed without affecting others.
+//! Some points are kept regardless of the rule: those with holds or locks, those in use, and the
+//! latest ones.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, Zoned};
+use outrider_proto::ids::PointId;
+use serde::{Deserialize, Serialize};
+
+/// Number of points of a VM that are always kept, regardless of the rule and the clock.
+pub const LEAST: usize = 3;
+
+/// How many points to keep: the newest ones, and the newest one of each hour, day, week (from
+/// Monday), month, quarter and year that has a point, up to the given numbers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rule {
+    pub last: u32,
+    pub hourly: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+    pub yearly: u32,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub quarterly: u32,
+    /// Number of full backups that are kept together with all points after them.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub cycles: u32,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+impl Rule {
+    /// Whether the rule keeps everything, because it sets no number.
+    pub fn keeps_all(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Whether points that `other` keeps may expire under this rule.
+    pub fn keeps_less_than(self, other: Self) -> bool {
+        let numbers = |rule: Self| rule.periods().into_iter().chain([rule.last, rule.cycles]);
+        let fewer = || numbers(self).zip(numbers(other)).any(|(own, other)| own < other);
+        !self.keeps_all() && (other.keeps_all() || fewer())
+    }
+
+    /// Whether the time zone influences which points the rule keeps.
+    pub fn uses_calendar(self) -> bool {
+        self.periods().iter().any(|count| *count > 0)
+    }
+
+    fn periods(self) -> [u32; 6] {
+        [self.hourly, self.daily, self.weekly, self.monthly, self.quarterly, self.yearly]
+    }
+}
+
+/// A recovery point, as retention sees it.
+#[derive(Debug, Clone)]
+pub struct Candidate {
+    pub id: PointId,
+    pub taken_ms: u64,
+    /// Whether the point is complete beyond doubt.
+    pub good: bool,
+    /// Whether its backup read everything, and so began a cycle.
+    pub full: bool,
+    /// What protects the point: a hold, a lock, or a job that reads it.
+    pub protected: Option<String>,
+}
+
+/// The decision about a point.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    Keep(Vec<Why>),
+    /// Nothing keeps the point.
+    Expire,
+}
+
+impl Verdict {
+    /// Whether the point is kept for this reason alone.
+    pub fn is_only(&self, reason: &Why) -> bool {
+        matches!(self, Self::Keep(reasons) if reasons == std::slice::from_ref(reason))
+    }
+}
+
+/// Why a point is kept.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Why {
+    NoRule,
+    Protected(String),
+    LastGood,
+    Least,
+    LastRunFailed,
+    /// The point dates from before its VM joined the group, and no operator has accepted the group's
+    /// policy for it.
+    FormerPolicy,
+    Newest(u32),
+    Cycle(u32),
+    Of(Period, u32),
+    GoodOf(Period),
+}
+
+/// Calendar periods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Period {
+    Hour,
+    Day,
+    Week,
+    Month,
+    Quarter,
+    Year,
+}
+
+impl Period {
+    /// A value that is equal for all times in one period. The offset distinguishes the two hours
+    /// that a clock shows twice.
+    fn of(self, at: &Zoned) -> (i16, i16, i16, i32) {
+        match self {
+            Self::Hour => (at.year(), at.day_of_year(), at.hour().into(), at.offset().seconds()),
+            Self::Day => (at.year(), at.day_of_year(), 0, 0),
+            Self::Week => {
+                let week = at.date().iso_week_date();
+                (week.year(), week.week().into(), 0, 0)
+            }
+            Self::Month => (at.year(), at.month().into(), 0, 0),
+            Self::Quarter => (at.year(), ((at.month() - 1) / 3).into(), 0, 0),
+            Self::Year => (at.year(), 0, 0, 0),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Hour => "hour",
+            Self::Day => "day",
+            Self::Week => "week",
+            Self::Month => "month",
+            Self::Quarter => "quarter",
+            Self::Year => "year",
+        }
+    }
+}
+
+impl fmt::Display for Why {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoRule => {
+                f.write_str("no retention rule applies to the VM, so all its points are kept")
+            }
+            Self::Protected(why) => f.write_str(why),
+            Self::LastGood => f.write_str("it is the VM's last good point"),
+            Self::Least => write!(f, "the newest {LEAST} points of a VM are always kept"),
+            Self::LastRunFailed => f.write_str(
+                "the VM's last backup failed; nothing expires before a newer one succeeds",
+            ),
+            Self::FormerPolicy => f.write_str(
+                "it keeps its former retention policy, because the VM changed its group; `outrider group retention accept` \
+                 applies the new one",
+            ),
+            Self::Newest(count) => write!(f, "it is among the newest {count}"),
+            Self::Cycle(count) => {
+                write!(f, "it belongs to the newest {count} cycles of full backups")
+            }
+            Self::GoodOf(period) => {
+                write!(f, "it is the newest good point of its {}", period.name())
+            }
+            Self::Of(period, count) => {
+                let period = period.name();
+                write!(
+                    f,
+                    "it is the newest of its {period}, and the points of {count} {period}s are kept"
+                )
+            }
+        }
+    }
+}
+
+/// Decides about the points of one VM, oldest first. The result is in the same order.
+pub fn judge(
+    points: &[Candidate],
+    rule: Option<Rule>,
+    last_run_failed: bool,
+    zone: &TimeZone,
+) -> Vec<Verdict> {
+    let mut reasons: Vec<Vec<Why>> = points
+        .iter()
+        .map(|point| point.protected.iter().cloned().map(Why::Protected).collect())
+        .collect();
+    let newest_first = || (0..points.len()).rev();
+    let Some(rule) = rule.filter(|rule| !rule.keeps_all()) else {
+        reasons.iter_mut().for_each(|why| why.push(Why::NoRule));
+        return reasons.into_iter().map(Verdict::Keep).collect();
+    };
+    if let Some(last) = newest_first().find(|&at| points[at].good) {
+        reasons[last].push(Why::LastGood);
+    }
+    newest_first().take(LEAST).for_each(|at| reasons[at].push(Why::Least));
+    newest_first()
+        .take(usize::try_from(rule.last).unwrap_or(usize::MAX))
+        .for_each(|at| reasons[at].push(Why::Newest(rule.last)));
+    if let Some(newer) = rule.cycles.checked_sub(1) {
+        let mut fulls = newest_first().filter(|&at| points[at].full && points[at].good);
+        let first = fulls.nth(newer as usize).unwrap_or(0);
+        reasons[first..].iter_mut().for_each(|why| why.push(Why::Cycle(rule.cycles)));
+    }
+    let periods = [
+        (Period::Hour, rule.hourly),
+        (Period::Day, rule.daily),
+        (Period::Week, rule.weekly),
+        (Period::Month, rule.monthly),
+        (Period::Quarter, rule.quarterly),
+        (Period::Year, rule.yearly),
+    ];
+    for (period, count) in periods {
+        // For each period, whether a good point of it is kept.
+        let mut seen = BTreeMap::new();
+        for at in newest_first() {
+            let moment = i64::try_from(points[at].taken_ms).unwrap_or(i64::MAX);
+            let moment = Timestamp::from_millisecond(moment).unwrap_or(Timestamp::MAX);
+            let (key, good) = (period.of(&moment.to_zoned(zone.clone())), points[at].good);
+            reasons[at].push(match seen.get(&key) {
+                None if seen.len() >= count as usize => break,
+                None => Why::Of(period, count),
+                Some(false) if good => Why::GoodOf(period),
+                Some(_) => continue,
+            });
+            seen.insert(key, good);
+        }
+    }
+    let verdict = |mut why: Vec<Why>| {
+        if why.is_empty() && last_run_failed {
+            why.push(Why::LastRunFailed);
+        }
+        if why.is_empty() { Verdict::Expire } else { Verdict::Keep(why) }
+    };
+    reasons.into_iter().map(verdict).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::date;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn point(at: &Zoned) -> Candidate {
+        Candidate {
+            id: PointId::random(),
+            taken_ms: u64::try_from(at.timestamp().as_millisecond()).expect("after 1970"),
+            good: true,
+            full: false,
+            protected: None,
+        }
+    }
+
+    fn kept(points: &[Candidate], rule: Rule, zone: &TimeZone) -> Vec<usize> {
+        let verdicts = judge(points, Some(rule), false, zone);
+        (0..points.len()).filter(|&at| verdicts[at] != Verdict::Expire).collect()
+    }
+
+    /// Two points a day, at 6:00 and 18:00, from the first of January 2024 on.
+    fn twice_a_day(days: i64, zone: &TimeZone) -> Vec<Candidate> {
+        let first = date(2024, 1, 1).at(6, 0, 0, 0).to_zoned(zone.clone()).expect("a time");
+        (0..days * 2)
+            .map(|n| {
+                let day = first.checked_add(jiff::Span::new().days(n / 2)).expect("in range");
+                point(&day.with().hour(if n % 2 == 0 { 6 } else { 18 }).build().expect("a time"))
+            })
+            .collect()
+    }
+
+    #[test]
+    fn a_rule_keeps_less_if_any_of_its_numbers_is_lower() {
+        let all = Rule::default();
+        let week = Rule { daily: 7, ..all };
+        let month = Rule { daily: 30, ..all };
+        let both = Rule { weekly: 4, ..week };
+        for (old, new, expected) in [
+            (all, week, true),
+            (week, all, false),
+            (month, week, true),
+            (week, month, false),
+            (week, both, false),
+            (both, month, true),
+        ] {
+            assert_eq!(new.keeps_less_than(old), expected, "{old:?} to {new:?}");
+        }
+    }
+
+    #[test]
+    fn calendars_worked_out_by_hand() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap_or(TimeZone::UTC);
+        // 1 January to 31 March 2024: 91 days, 182 points. The last is on Sunday, 31 March, at 18:00.
+        let points = twice_a_day(91, &berlin);
+        let evening = |day_of_year: usize| (day_of_year - 1) * 2 + 1;
+        let rule = Rule { daily: 7, ..Rule::default() };
+        // The evenings of 25 to 31 March (days 85 to 91), and the newest three: both of the 31st, the evening of the 30th.
+        let mut expected: Vec<usize> = (85..=91).map(evening).collect();
+        expected.push(evening(91) - 1);
+        expected.sort_unstable();
+        assert_eq!(kept(&points, rule, &berlin), expected);
+        // Weeks end on Sunday: 10, 17, 24 and 31 March are days 70, 77, 84 and 91.
+        let rule = Rule { weekly: 4, ..Rule::default() };
+        let mut expected = vec![evening(70), evening(77), evening(84)];
+        expected.extend([evening(90), evening(91) - 1, evening(91)]);
+        assert_eq!(kept(&points, rule, &berlin), expected);
+        // Months: 31 January (31), 29 February (60), 31 March (91). The year has one.
+        let rule = Rule { monthly: 12, yearly: 5, ..Rule::default() };
+        let mut expected = vec![evening(31), evening(60)];
+        expected.extend([evening(90), evening(91) - 1, evening(91)]);
+        assert_eq!(kept(&points, rule, &berlin), expected);
+    }
+
+    #[test]
+    fn a_damaged_point_does_not_displace_the_whole_one_of_its_month() {
+        let mut points = twice_a_day(40, &TimeZone::UTC);
+        // Both points of 31 January.
+        (points[60].good, points[61].good) = (false, false);
+        let rule = Rule { monthly: 2, ..Rule::default() };
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [59, 61, 77, 78, 79]);
+    }
+
+    #[test]
+    fn quarters_and_cycles_of_full_backups() {
+        let mut points = twice_a_day(200, &TimeZone::UTC);
+        // 31 March is day 91, and 30 June is day 182.
+        let rule = Rule { quarterly: 3, ..Rule::default() };
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), [181, 363, 397, 398, 399]);
+        let rule = Rule { cycles: 2, ..Rule::default() };
+        points[390].full = true;
+        assert_eq!(kept(&points, rule, &TimeZone::UTC).len(), 400, "there is one cycle only");
+        (points[370].full, points[380].full) = (true, true);
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), Vec::from_iter(380..400));
+        points[390].good = false;
+        assert_eq!(kept(&points, rule, &TimeZone::UTC), Vec::from_iter(370..400));
+    }
+
+    #[test]
+    fn an_hour_that_comes_twice_is_two_hours() {
+        let Ok(berlin) = TimeZone::get("Europe/Berlin") else { return };
+        // 27 October 2024: the clock shows 2:30 at 0:30 and at 1:30 UTC.
+        let at = |hour, minute| {
+            date(2024, 10, 27).at(hour, minute, 0, 0).to_zoned(TimeZone::UTC).expect("a time")
+        };
+        let mut points = vec![point(&at(0, 10)), point(&at(0, 30)), point(&at(1, 30))];
+        points.extend((2..8).map(|hour| point(&at(hour, 0))));
+        let rule = Rule { hourly: 8, ..Rule::default() };
+        assert_eq!(kept(&points, rule, &berlin), [1, 2, 3, 4, 5, 6, 7, 8], "only 0:10 expires");
+    }
+
+    #[test]
+    fn reasons_are_sentences_and_a_failed_run_stops_everything() {
+        let points = twice_a_day(20, &TimeZone::UTC);
+        let rule = Rule { last: 5, ..Rule::default() };
+        let failed = judge(&points, Some(rule), true, &TimeZone::UTC);
+        assert!(failed.iter().all(|verdict| *verdict != Verdict::Expire));
+        let Verdict::Keep(why) = &failed[0] else { panic!("kept") };
+        assert!(why[0].to_string().contains("nothing expires before a newer one succeeds"));
+        for rule in [None, Some(Rule::default())] {
+            let all = judge(&points, rule, false, &TimeZone::UTC);
+            assert!(all.iter().all(|verdict| *verdict == Verdict::Keep(vec![Why::NoRule])));
+        }
+    }
+
+    fn rule() -> impl Strategy<Value = Rule> {
+        [0u32..6, 0u32..6, 0u32..6, 0u32..6, 0u32..4, 0u32..3, 0u32..3, 0u32..3].prop_map(
+            |[last, hourly, daily, weekly, monthly, yearly, quarterly, cycles]| Rule {
+                last,
+                hourly,
+                daily,
+                weekly,
+                monthly,
+                yearly,
+                quarterly,
+                cycles,
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn what_must_stay_stays_and_what_expired_once_is_never_missed(
+            steps in prop::collection::vec((1u64..200, any::<bool>(), 0u8..12), 1..80),
+            rule in rule(),
+        ) {
+            let mut at = 1_700_000_000_000;
+            let points: Vec<Candidate> = steps.iter().map(|(hours, good, protected)| {
+                at += hours * 1_800_000;
+                let protected = (*protected == 0).then(|| "held".to_owned());
+                Candidate { id: PointId::random(), taken_ms: at, good: *good, full: hours % 4 == 0, protected }
+            }).collect();
+            let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
+            let stays = |at: usize| verdicts[at] != Verdict::Expire;
+            prop_assert!((0..points.len()).rev().take(LEAST).all(stays), "the newest ones");
+            prop_assert!((0..points.len()).rev().find(|&at| points[at].good).is_none_or(stays));
+            prop_assert!((0..points.len()).filter(|&at| points[at].protected.is_some()).all(stays));
+            // The decisions are the same whether or not expired points were removed before.
+            let left: Vec<Candidate> =
+                (0..points.len()).filter(|&at| stays(at)).map(|at| points[at].clone()).collect();
+            let again = judge(&left, Some(rule), false, &TimeZone::UTC);
+            prop_assert!(again.iter().all(|verdict| *verdict != Verdict::Expire));
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! A populated state and shortcuts through the life of a job, for tests of this crate and others.
+
+use outrider_proto::ids::{
+    ChunkId, DomainId, DutyId, FabricId, GroupId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch,
+    NodeIncarnation, PlacementEpoch, PointId, VmGuid, VmKey, VmRole,
+};
+use outrider_proto::layout::StorageNode;
+use outrider_proto::model::Binding;
+
+use crate::access::keys::{Domain, Keys};
+use crate::facts::{BackupKind, Consistency, Stats};
+use crate::groups::{NewGroup, Policy};
+use crate::inventory::hosts::Attached;
+use crate::inventory::vms::Sighting;
+use crate::jobs::cleanup::{DutyState, DutyStep, NewDuty};
+use crate::jobs::{BootCheck, NewJob, Report, Restore, Work};
+use crate::points::Proposal;
+use crate::points::comparisons::{Comparison, Mismatch};
+use crate::points::test_restores::TestRestore;
+use crate::storage::{NewLayout, Slots};
+use crate::{Change, Command, Outcome, Refusal, State};
+
+/// A state with hosts, VMs and a layout, and a clock.
+pub struct World {
+    pub state: State,
+    pub now: u64,
+}
+
+pub fn key(n: u8) -> VmKey {
+    VmKey { realm: "cluster".into(), guid: VmGuid::from_bytes([n; 16]), role: VmRole::Primary }
+}
+
+pub fn sighting(vm: &VmKey, name: &str) -> Sighting {
+    Sighting {
+        vm: vm.clone(),
+        name: name.to_owned(),
+        state: "running".into(),
+        generation: 2,
+        config_version: "9.0".into(),
+        disks: Vec::new(),
+        clustered: true,
+        traits: crate::inventory::vms::Traits::default(),
+        held_back: String::new(),
+        is_copy: false,
+    }
+}
+
+impl World {
+    pub fn new() -> Self {
+        let mut world = Self { state: State::default(), now: 1_000 };
+        for host in ["hv1", "hv2", "hv3"] {
+            world.attach(host, "cluster");
+        }
+        for name in ["s1", "s2", "s3"] {
+            world.storage(name, 1);
+        }
+        let nodes = ["s1", "s2", "s3"].map(str::to_owned).to_vec();
+        world.apply(Change::SetLayout(Box::new(NewLayout(Slots {
+            epoch: LayoutEpoch(1),
+            replicas: 3,
+            min_durable: 2,
+            nodes,
+            pgs: vec![vec![0, 1, 2]; 4],
+            ..Slots::default()
+        }))));
+        world
+    }
+
+    pub fn attach(&mut self, host: &str, realm: &str) {
+        self.attach_in(host, realm, 0);
+    }
+
+    pub fn attach_started(&mut self, host: &str, started_ms: u64) {
+        self.attach_in(host, "cluster", started_ms);
+    }
+
+    pub fn attach_in(&mut self, host: &str, realm: &str, started_ms: u64) {
+        self.apply(Change::HostAttached(Attached {
+            host: host.to_owned(),
+            realm: realm.to_owned(),
+            version: "1".into(),
+            hypervisor: "hyperv".into(),
+            boot_id: 1,
+            started_ms,
+            key: format!("key of {host}"),
+        }));
+    }
+
+    pub fn storage(&mut self, name: &str, incarnation: u64) -> Outcome {
+        self.apply(Change::StorageSeen(Box::new(StorageNode {
+            name: name.to_owned(),
+            addresses: vec!["127.0.0.1:1".into()],
+            zone: name.to_owned(),
+            capacity_bytes: 1,
+            receipt_key: vec![1; 32],
+            incarnation: NodeIncarnation(incarnation),
+            online: false,
+        })))
+    }
+
+    pub fn apply(&mut self, change: Change) -> Outcome {
+        self.now += 1;
+        self.state.apply(Command { at_ms: self.now, change })
+    }
+
+    pub fn vm(&mut self, n: u8, host: &str) -> VmKey {
+        let vm = key(n);
+        self.apply(Change::VmSeen(Box::new(sighting(&vm, &format!("vm{n}")))));
+        self.place(&vm, host);
+        vm
+    }
+
+    /// A group that lists this VM.
+    pub fn group_with(&mut self, name: &str, vm: &VmKey) -> GroupId {
+        let id = GroupId::random();
+        self.apply(Change::CreateGroup(Box::new(NewGroup {
+            id,
+            name: name.into(),
+            vms: [vm.clone()].into(),
+            patterns: Vec::new(),
+            policy: Policy::default(),
+            created_ms: 1,
+        })));
+        id
+    }
+
+    pub fn place(&mut self, vm: &VmKey, host: &str) -> Outcome {
+        self.apply(Change::VmPlaced { vm: vm.clone(), host: host.to_owned() })
+    }
+
+    pub fn create(&mut self, vm: &VmKey, work: Work) -> Result<JobId, Refusal> {
+        let job = new_job(vm.clone(), work);
+        match self.apply(Change::CreateJob(Box::new(job))) {
+            Outcome::Jobs(ids) => Ok(ids[0]),
+            Outcome::Refused(refusal) => Err(refusal),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn backup(&mut self, vm: &VmKey) -> Result<JobId, Refusal> {
+        self.create(
+            vm,
+            Work::Backup {
+                kind: BackupKind::Incremental,
+                why: String::new(),
+                point: PointId::random(),
+            },
+        )
+    }
+
+    pub fn lease(&mut self, job: JobId, host: &str) -> Outcome {
+        let vm = self.state.jobs.get(job).expect("there").vm.clone();
+        let placement = self.state.vms.get(&vm).map_or(PlacementEpoch(0), |vm| vm.placement);
+        self.apply(Change::Lease { job, host: host.to_owned(), boot_id: 1, placement })
+    }
+
+    pub fn leased(&mut self, vm: &VmKey, host: &str) -> (JobId, LeaseEpoch) {
+        let job = self.backup(vm).expect("created");
+        let Outcome::Leased(epoch) = self.lease(job, host) else { panic!("not leased") };
+        (job, epoch)
+    }
+
+    pub fn proposal(&self, job: JobId, epoch: LeaseEpoch) -> Proposal {
+        let found = self.state.jobs.get(job).expect("there");
+        let point = match &found.work {
+            Work::Backup { point, .. } => *point,
+            _ => PointId::random(),
+        };
+        Proposal {
+            comparison: None,
+            job,
+            epoch,
+            placement: self.state.vms[&found.vm].placement,
+            point,
+            manifest: ChunkId([3; 32]),
+            taken_ms: self.now,
+            consistency: Consistency::Application,
+            kind: BackupKind::Full,
+            stats: Stats::default(),
+            reasons: Vec::new(),
+            omitted: Vec::new(),
+            disks_only: String::new(),
+            checkpoint: "cp".into(),
+            tracking_unproven: false,
+            disks: Vec::new(),
+            parent: None,
+            layout: self.state.storage.layout.epoch,
+            witnesses: vec![("s1".into(), self.state.storage.nodes["s1"].incarnation)],
+        }
+    }
+
+    pub fn commit(&mut self, job: JobId, epoch: LeaseEpoch) -> Outcome {
+        let proposal = self.proposal(job, epoch);
+        self.apply(Change::Commit(Box::new(proposal)))
+    }
+
+    pub fn bind(&mut self, job: JobId, epoch: LeaseEpoch, point: PointId) -> Outcome {
+        let binding = Box::new(Binding {
+            point,
+            manifest: ChunkId([3; 32]),
+            reference_point: format!("rp-{point}"),
+            disks: Vec::new(),
+            tracking_unproven: false,
+        });
+        self.apply(Change::Bind { job, epoch, binding })
+    }
+
+    pub fn duty(&mut self, job: JobId, epoch: LeaseEpoch, name: &str) -> Outcome {
+        self.apply(Change::RecordDuty(Box::new(NewDuty {
+            id: DutyId::random(),
+            job,
+            epoch,
+            attempt: 1,
+            checkpoint_name: name.to_owned(),
+        })))
+    }
+
+    pub fn step(
+        &mut self,
+        (job, epoch): (JobId, LeaseEpoch),
+        duty: DutyId,
+        state: DutyState,
+    ) -> Outcome {
+        let step = DutyStep {
+            state,
+            checkpoint: String::new(),
+            reference_point: String::new(),
+            converting: None,
+        };
+        self.apply(Change::UpdateDuty { job, epoch, duty, step })
+    }
+
+    pub fn finish(
+        &mut self,
+        job: JobId,
+        epoch: LeaseEpoch,
+        clean: bool,
+        retry_at_ms: Option<u64>,
+    ) -> Outcome {
+        let report =
+            Report { data_safe: true, host_clean: clean, message: "m".into(), ..Report::default() };
+        self.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms })
+    }
+}
+
+/// A job that an operator starts, outside of any group.
+pub fn new_job(vm: VmKey, work: Work) -> NewJob {
+    NewJob {
+        id: JobId::random(),
+        work,
+        vm,
+        group: None,
+        traceparent: String::new(),
+        scheduled: false,
+    }
+}
+
+/// Wrapped keys of a new fabric. The state never opens them, so any bytes will do.
+pub fn keys() -> Keys {
+    let (default_domain, first) = domain();
+    Keys {
+        fabric: FabricId::random(),
+        ticket_key: vec![1],
+        ticket_public: vec![2],
+        domains: [(default_domain, first)].into(),
+        default_domain,
+    }
+}
+
+/// Wrapped keys of a new deduplication domain.
+pub fn domain() -> (DomainId, Domain) {
+    let current = KeyEpoch(1);
+    let data_keys = [(current, vec![4])].into();
+    (DomainId::random(), Domain { id_key: vec![3], data_keys, current, chunk_size: 1 << 18 })
+}
+
+/// A VM with a recovery point.
+pub fn backed_up(w: &mut World, n: u8, host: &str) -> (VmKey, PointId) {
+    let vm = w.vm(n, host);
+    let (job, epoch) = w.leased(&vm, host);
+    let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
+    w.finish(job, epoch, true, None);
+    w.apply(Change::SourcesClosed { job, epoch });
+    (vm, point)
+}
+
+/// The work of a test restore.
+pub fn test_restore(point: PointId, host: &str) -> Work {
+    Work::Restore(Box::new(Restore {
+        disconnect: true,
+        discard_saved_state: true,
+        boot_check: Some(BootCheck { patience_ms: 1, ..BootCheck::default() }),
+        test: Some(TestRestore::default()),
+        ..Restore::copy(
+            point,
+            ChunkId([3; 32]),
+            host.to_owned(),
+            "outrider-test-0123abcd".to_owned(),
+        )
+    }))
+}
+
+/// Leases the job and reports the end of the attempt.
+pub fn attempt(w: &mut World, job: JobId, report: Report, retry_at_ms: Option<u64>) {
+    let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
+    w.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms });
+}
+
+/// Commits a point taken at `taken_ms`. `matched_ms` reports a mismatch.
+pub fn back_up_compared(
+    w: &mut World,
+    vm: &VmKey,
+    parent: Option<PointId>,
+    (taken_ms, in_full_ms): (u64, u64),
+    matched_ms: Option<u64>,
+) -> PointId {
+    let (job, epoch) = w.leased(vm, "hv1");
+    let mismatch =
+        matched_ms.map(|matched_ms| Mismatch { slot: "d".into(), offset: 7, matched_ms });
+    let comparison = Some(Comparison { in_full_ms, mismatch });
+    let proposal = Proposal { taken_ms, parent, comparison, ..w.proposal(job, epoch) };
+    let Outcome::Committed(point) = w.apply(Change::Commit(Box::new(proposal))) else {
+        panic!("it commits")
+    };
+    w.finish(job, epoch, true, None);
+    point
+}
