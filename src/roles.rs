@@ -16,14 +16,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
+pub(crate) use export::{Reading, What, export_disks, export_from};
+pub(crate) use guest_files::{OfConsole, point_disks, with_volumes};
+use outrider_console::ConsoleFrontend;
 use outrider_process::ports::Ready;
 use outrider_process::signals;
 use outrider_process::telemetry::{self, LogConfig, TelemetryConfig, host_events};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
-
-pub(crate) use export::{Reading, What, export_disks, export_from};
-pub(crate) use guest_files::{OfConsole, point_disks, with_volumes};
 
 use crate::cli::Done;
 use crate::config::{Role, load};
@@ -101,7 +101,8 @@ pub(crate) async fn coordinator(args: RoleArgs) -> Done {
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
         log: config.log.clone(),
     };
-    let run = |ready, token| outrider_coordinator::run(config, Arc::new(OfConsole), ready, token);
+    let console = Some(ConsoleFrontend::boxed(Arc::new(OfConsole)));
+    let run = |ready, token| outrider_coordinator::run(config, console, ready, token);
     Box::pin(serve(args, who, run, |_, ready: Ready| ready)).await
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use outrider_console::ConsoleFrontend;
 use outrider_process::ports::Ready;
 use outrider_process::telemetry::LogConfig;
 use tokio::sync::{mpsc, oneshot};
@@ -137,8 +138,8 @@ impl Members {
             members.push(start(run, started, move |ready| listed(&name, ready)));
         }
         if let Some(config) = self.coordinator {
-            let files = Arc::new(OfConsole);
-            let run = |ready, stop| outrider_coordinator::run(config, files, ready, stop);
+            let console = Some(ConsoleFrontend::boxed(Arc::new(OfConsole)));
+            let run = |ready, stop| outrider_coordinator::run(config, console, ready, stop);
             members.push(start(run, started, |ready| listed("coordinator", ready)));
         }
         members

@@ -31,16 +31,16 @@ tokio::task_local! {
 
 /// The person or program that makes a call, and its address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Actor {
+pub struct Actor {
     /// Name as in [`outrider_state::access::audit::Entry::by`].
-    pub(crate) name: String,
+    pub name: String,
     /// Address of the client. Empty if unknown.
-    pub(crate) from: String,
-    pub(crate) scope: Scope,
+    pub from: String,
+    pub scope: Scope,
 }
 
 /// Who asks for a change that is outside of their scope.
-pub(crate) fn out_of_scope(state: &State, change: &Change) -> Option<PeopleRefusal> {
+pub fn out_of_scope(state: &State, change: &Change) -> Option<PeopleRefusal> {
     let outside = |actor: &Actor| {
         (!actor.scope.covers(state, change)).then(|| PeopleRefusal::OutOfScope(actor.name.clone()))
     };
@@ -48,17 +48,17 @@ pub(crate) fn out_of_scope(state: &State, change: &Change) -> Option<PeopleRefus
 }
 
 /// The scope of the current task's actor.
-pub(crate) fn scope() -> Scope {
+pub fn scope() -> Scope {
     ACTOR.try_with(|actor| actor.scope.clone()).unwrap_or_default()
 }
 
 /// Runs `work` on behalf of `actor`.
-pub(crate) async fn acting<T>(actor: Actor, work: impl Future<Output = T>) -> T {
+pub async fn acting<T>(actor: Actor, work: impl Future<Output = T>) -> T {
     ACTOR.scope(actor, work).await
 }
 
 /// Adds the audit entry to a change if the current task has an actor.
-pub(crate) fn with_audit_entry(
+pub fn with_audit_entry(
     change: Change,
     describe: impl FnOnce(&Change) -> (String, String),
 ) -> Change {
@@ -77,14 +77,14 @@ fn only_looks(change: &Change) -> bool {
 }
 
 /// An audit entry for an action that does not change the state. `None` without an actor.
-pub(crate) fn noted(action: &str, object: &str) -> Option<Change> {
+pub fn noted(action: &str, object: &str) -> Option<Change> {
     let Ok(Actor { name, from, .. }) = ACTOR.try_with(Clone::clone) else { return None };
     let (action, object) = (action.to_owned(), object.to_owned());
     Some(Change::Act(Box::new(Act { by: name, from, action, object, change: None })))
 }
 
 /// Action and object of a change, for the audit log.
-pub(crate) fn describe(state: &State, change: &Change) -> (String, String) {
+pub fn describe(state: &State, change: &Change) -> (String, String) {
     let group = |id| state.groups.get(id).map_or_else(String::new, |group| group.name.clone());
     let job = |id| state.jobs.get(id).map_or_else(String::new, |job| job.vm_name.clone());
     let vm = |key| state.vms.get(key).map_or_else(|| format!("{key}"), |vm| vm.name.clone());
@@ -196,7 +196,7 @@ fn words(change: &Change) -> String {
 
 /// A gRPC service whose calls are made on behalf of the operator in the caller's certificate.
 #[derive(Debug, Clone)]
-pub(crate) struct ByCertificate<S>(pub(crate) S);
+pub struct ByCertificate<S>(pub(crate) S);
 
 impl<S: NamedService> NamedService for ByCertificate<S> {
     const NAME: &'static str = S::NAME;

@@ -24,13 +24,13 @@ macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
         /// Kind of an alarm. The texts are stable because scripts and alert rules use them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub(crate) enum Code { $($(#[$doc])* $name,)* }
+        pub enum Code { $($(#[$doc])* $name,)* }
 
         impl Code {
             /// All codes. `docs/operations/alarms.md` explains each.
             pub(crate) const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            pub(crate) fn as_str(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
         }
@@ -145,10 +145,10 @@ impl Code {
 
 /// A condition that an operator must act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Alarm {
-    pub(crate) code: Code,
+pub struct Alarm {
+    pub code: Code,
     /// The affected object: `storage/s1`, `host/hv-1`, `coordinator/2`, `vm/...`, `fabric`.
-    pub(crate) object: String,
+    pub object: String,
     /// What happened, as a clause that names the object.
     pub(crate) what: String,
     /// What the operator should do next.

@@ -30,7 +30,7 @@ use outrider_state::Change;
 use outrider_state::coordinators::notifications::Sent;
 use outrider_state::jobs::Jobs;
 pub(crate) use pace::Pace;
-pub(crate) use receiver::all as receivers;
+pub use receiver::all as receivers;
 use receiver::{NotSent, Receiver};
 use tokio_util::sync::CancellationToken;
 

@@ -8,10 +8,10 @@ mod departures;
 pub(crate) mod enrolment;
 pub(crate) mod guard;
 mod members;
-pub(crate) mod operator;
-pub(crate) mod people;
+pub mod operator;
+pub mod people;
 pub(crate) mod storage;
-pub(crate) mod wire;
+pub mod wire;
 
 use outrider_proto::{error_code, status};
 use outrider_raft::ProposeError;

@@ -78,8 +78,8 @@ const LOOK: Duration = Duration::from_millis(250);
 
 /// Settings that do not change while the process runs.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub(crate) fabric: FabricId,
+pub struct Settings {
+    pub fabric: FabricId,
     /// This member's number, and the address where others reach it.
     pub(crate) id: u64,
     pub(crate) address: String,
@@ -101,7 +101,7 @@ pub(crate) struct Settings {
 
 /// The leader's work on this member. It exists also while the member does not lead, and all
 /// services share it.
-pub(crate) struct Leader {
+pub struct Leader {
     member: Member,
     settings: Settings,
     keys: OnceLock<Arc<KeyRing>>,
@@ -187,11 +187,11 @@ impl Leader {
     }
 
     /// The Raft member that this leader runs on.
-    pub(crate) fn member(&self) -> &Member {
+    pub fn member(&self) -> &Member {
         &self.member
     }
 
-    pub(crate) fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &Settings {
         &self.settings
     }
 

@@ -24,45 +24,44 @@
 //! | `outgoing` | connections to other servers: proxy, trusted certificates, HTTP calls |
 //! | `scope` | confines people to the VMs of some groups; pure |
 //! | `passwords` | hashes users' passwords |
-//! | [`guest_files`] | how the console reads files of guests, which the program provides |
-//! | `console` | the web console and the HTTP API, on their own port |
+//! | [`frontend`] | how the console and the HTTP API, a crate of their own, attach |
 //!
 //! This crate does not access hypervisors or disks. Of chunks, it handles only the ids.
 
-mod acting;
-mod alarms;
+#![expect(missing_docs, reason = "much is public only for the console")]
+
+pub mod acting;
+pub mod alarms;
 pub mod alerts;
-mod api;
+pub mod api;
 mod capacity;
 mod commit;
 pub mod config;
-mod console;
 mod copies;
 pub mod doctor;
 mod enrolment;
 mod folder;
 mod follow;
-pub mod guest_files;
+pub mod frontend;
 mod keys;
 mod layout;
-mod leader;
+pub mod leader;
 mod lease;
 mod leftovers;
 mod listeners;
 mod metrics;
-mod outgoing;
-mod passwords;
+pub mod outgoing;
+pub mod passwords;
 mod receipts;
 pub mod recovery;
 mod replica_count;
 mod run;
-mod schedule;
-mod scope;
+pub mod schedule;
+pub mod scope;
 pub mod sizing;
 
 pub use api::operator::point_index::{Ambiguous, PointIndex, latest_point};
 pub use config::Config;
-pub use console::CertificateError;
 pub use folder::{FolderError, Owner};
 pub use keys::KeysError;
 pub use outrider_raft::space::SpaceError;

@@ -20,9 +20,9 @@ use tokio::net::TcpStream;
 use url::{Position, Url};
 
 use crate::config::ProxyConfig;
-pub(crate) use proxy::Proxy;
-pub(crate) use stream::Stream;
-pub(crate) use trust::Trust;
+pub use proxy::Proxy;
+pub use stream::Stream;
+pub use trust::Trust;
 
 /// Longest response, bytes.
 const MAX_RESPONSE: usize = 1 << 20;
@@ -34,7 +34,7 @@ fn text(error: impl Display) -> String {
 }
 
 /// Reads a password or key from a file that the configuration names, without trailing white space.
-pub(crate) fn read_secret(path: &Path) -> Result<String, String> {
+pub fn read_secret(path: &Path) -> Result<String, String> {
     let secret = outrider_process::text::read(path);
     let secret = secret.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
     Ok(secret.trim_ascii_end().to_owned())
@@ -50,7 +50,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// Whether secrets may be sent to this URL: it is encrypted, or on this machine.
-pub(crate) fn is_confidential(url: &Url) -> bool {
+pub fn is_confidential(url: &Url) -> bool {
     url.scheme() == "https" || url.scheme() == "http" && is_loopback(host_of(url))
 }
 
@@ -65,7 +65,7 @@ fn basic_auth(url: &Url, password: Option<&str>) -> Option<HeaderValue> {
     HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(pair))).ok()
 }
 
-pub(crate) async fn connect(host: &str, port: u16) -> Result<Stream, String> {
+pub async fn connect(host: &str, port: u16) -> Result<Stream, String> {
     Ok(Stream::new(TcpStream::connect((host, port)).await.map_err(text)?))
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn connect(host: &str, port: u16) -> Result<Stream, String> {
 ///
 /// # Errors
 /// A clause that says why there is no response.
-pub(crate) async fn call(
+pub async fn call(
     request: Request<Vec<u8>>,
     trust: Trust<'_>,
     proxy: &ProxyConfig,
@@ -132,7 +132,7 @@ async fn exchange(stream: Stream, request: Request<Body>) -> Result<Response<Vec
 }
 
 /// The pause that a response asks for in `Retry-After`, as seconds or as a date.
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let value = |name| Some(headers.get(name)?.to_str().ok()?.trim());
     let date = |text| Some(jiff::fmt::rfc2822::parse(text).ok()?.timestamp());
     let asked = value(header::RETRY_AFTER)?;

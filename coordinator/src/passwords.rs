@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// A sentence for the user who chose the password.
-pub(crate) async fn hash(password: String) -> Result<String, Status> {
+pub async fn hash(password: String) -> Result<String, Status> {
     if password.chars().count() < SHORTEST || password.len() > LONGEST {
         return Err(Status::invalid_argument(format!(
             "a password has at least {SHORTEST} characters and at most {LONGEST} bytes; choose another one"
@@ -38,7 +38,7 @@ pub(crate) async fn hash(password: String) -> Result<String, Status> {
 ///
 /// # Errors
 /// Too many logins are running at the same time.
-pub(crate) async fn is_right(password: String, hash: Option<String>) -> Result<bool, Status> {
+pub async fn is_right(password: String, hash: Option<String>) -> Result<bool, Status> {
     work(move || {
         let argon2 = argon2id();
         match hash {

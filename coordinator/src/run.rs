@@ -24,6 +24,7 @@ use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{ClientRole, Limits as ClientLimits, TransportError};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::acting::ByCertificate;
@@ -36,11 +37,10 @@ use crate::api::operator::OperatorService;
 use crate::api::people::PeopleService;
 use crate::api::storage::StorageService;
 use crate::config::{Config, ConfigConflict};
-use crate::console::{self, ConsoleSetup, PassingService, Site};
 use crate::copies::{Copier, StorageAccess};
 use crate::enrolment::Enroller;
 use crate::folder::{self, FolderError, Owner};
-use crate::guest_files::GuestFiles;
+use crate::frontend::{Frontend, FrontendContext, FrontendError, RunningFrontend};
 use crate::keys::{self, KeyRing, KeysError};
 use crate::leader::{Leader, Settings};
 use crate::listeners;
@@ -125,9 +125,9 @@ pub enum CoordinatorError {
     /// The sockets for connections to storage nodes cannot be opened.
     #[error("this coordinator cannot open connections to storage nodes")]
     Transport(#[from] TransportError),
-    /// The console's certificate cannot be used.
+    /// The console's port or certificate cannot be used.
     #[error("the console cannot be served")]
-    Console(#[from] console::CertificateError),
+    Console(#[from] FrontendError),
     /// A port cannot be used.
     #[error("a port cannot be used")]
     Bind(#[from] BindError),
@@ -140,19 +140,19 @@ pub enum CoordinatorError {
 }
 
 /// Runs a coordinator until the token is cancelled. Sends the bound addresses (`api`, `metrics`)
-/// through `ready` as soon as it serves. `files` reads files of guests for the console.
+/// through `ready` as soon as it serves. Without a `frontend` it serves gRPC only.
 ///
 /// # Errors
 /// [`CoordinatorError`]. Each one needs an operator: a restart alone does not help.
 pub async fn run(
     config: Config,
-    files: Arc<dyn GuestFiles>,
+    frontend: Option<Box<dyn Frontend>>,
     ready: oneshot::Sender<Ready>,
     token: CancellationToken,
 ) -> Result<(), CoordinatorError> {
     let mut ready = Some(ready);
     loop {
-        match run_once(&config, &files, &mut ready, token.clone()).await {
+        match run_once(&config, frontend.as_deref(), &mut ready, token.clone()).await {
             // The next start begins with an empty database, and the other members fill it.
             Err(CoordinatorError::Raft(StartError::Contradicted)) => {}
             ended => return ended,
@@ -162,7 +162,7 @@ pub async fn run(
 
 async fn run_once(
     config: &Config,
-    files: &Arc<dyn GuestFiles>,
+    frontend: Option<&dyn Frontend>,
     ready: &mut Option<oneshot::Sender<Ready>>,
     token: CancellationToken,
 ) -> Result<(), CoordinatorError> {
@@ -198,10 +198,9 @@ async fn run_once(
         source,
     })?;
 
-    let console_listener = console::bind(config).await?;
-    let console_shown = match (&config.console.certificate, &config.console.key) {
-        (Some(certificate), Some(key)) => Some(console::Shown::load(certificate, key)?),
-        _ => None,
+    let frontend = match frontend {
+        Some(frontend) => Some(frontend.bind(config).await?),
+        None => None,
     };
 
     let group = TaskGroup::new(format!("coordinator {}", config.name));
@@ -229,11 +228,11 @@ async fn run_once(
     }
 
     let failed: CancellationToken = CancellationToken::new();
-    let (of_guests, own) = (Arc::clone(files), Arc::clone(&identity));
-    let (provider, alerts) = (config.console.openid.clone(), config.alerts.clone());
-    let setup = ConsoleSetup { kek: kek.clone(), provider, alerts, proxy: config.proxy.clone() };
-    let site = Site::new(Arc::clone(&leader), of_guests, own, setup, group.spawner());
-    let served = serve(&leader, &enroller, &identity, &site, listener, &group, failed.clone())?;
+    let context =
+        FrontendContext { config, leader: &leader, identity: &identity, kek: &kek, tasks: &group };
+    let RunningFrontend { routes, address: console } =
+        frontend.map(|frontend| frontend.start(context)).transpose()?.unwrap_or_default();
+    let served = serve(&leader, &enroller, &identity, routes, listener, &group, failed.clone())?;
     let (start_error, mut start_failed) = oneshot::channel();
     {
         let (member, identity, stop) = (member.clone(), Arc::clone(&identity), group.token());
@@ -322,9 +321,8 @@ async fn run_once(
         });
     }
     let mut announced = Ready::this_process("coordinator", &config.name).with("api", bound);
-    if let Some(listener) = console_listener {
-        let shown = console_shown;
-        announced = console::start(listener, shown, &identity, site, &group, announced)?;
+    if let Some(address) = console {
+        announced = announced.with("console", address);
     }
     if let Some(address) = config.observability {
         let readiness = watch_readiness(&leader, &group.spawner());
@@ -436,7 +434,7 @@ fn serve(
     leader: &Arc<Leader>,
     enroller: &Arc<Enroller>,
     identity: &Identity,
-    site: &Site,
+    frontend: Routes,
     listener: tokio::net::TcpListener,
     group: &TaskGroup,
     failed: CancellationToken,
@@ -451,6 +449,7 @@ fn serve(
         .add_service(EnrolmentService::server(Arc::clone(leader), Arc::clone(enroller)));
     let router = server()
         .layer(guard(leader.member().replica().clone()))
+        .add_routes(frontend)
         .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)))
         .add_service(RaftService::server(leader.member().clone()))
         .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
@@ -464,7 +463,6 @@ fn serve(
             Arc::clone(leader),
             tasks.clone(),
         )))
-        .add_service(PassingService::server(site.clone(), tasks.clone()))
         .add_service(ByCertificate(OperatorService::retention(Arc::clone(leader), tasks.clone())))
         .add_service(ByCertificate(OperatorService::layout(Arc::clone(leader), tasks.clone())))
         .add_service(ByCertificate(OperatorService::revocations(Arc::clone(leader), tasks.clone())))

@@ -7,11 +7,11 @@ mod futile;
 pub(crate) mod hours;
 mod load;
 pub(crate) mod proofs;
-pub(crate) mod protection;
+pub mod protection;
 mod queue;
 mod runs;
 mod takeovers;
-pub(crate) mod timing;
+pub mod timing;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,20 +11,20 @@ use outrider_state::{Change, State};
 
 /// The groups to which a caller is confined. Empty: there is no limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Scope(pub(crate) BTreeSet<GroupId>);
+pub struct Scope(pub BTreeSet<GroupId>);
 
 impl Scope {
-    pub(crate) fn is_confined(&self) -> bool {
+    pub fn is_confined(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// The part of the state that the caller may see.
-    pub(crate) fn visible(&self, state: State) -> State {
+    pub fn visible(&self, state: State) -> State {
         if self.is_confined() { state.excerpt(&self.0) } else { state }
     }
 
     /// Whether the caller may see the VMs of a group. `None`: those without a group.
-    pub(crate) fn shows(&self, group: Option<GroupId>) -> bool {
+    pub fn shows(&self, group: Option<GroupId>) -> bool {
         !self.is_confined() || group.is_some_and(|group| self.0.contains(&group))
     }
 
@@ -39,7 +39,7 @@ impl Scope {
     }
 
     /// Whether the caller may make a change. What is not known to concern these VMs only is refused.
-    pub(crate) fn covers(&self, state: &State, change: &Change) -> bool {
+    pub fn covers(&self, state: &State, change: &Change) -> bool {
         if self.0.is_empty() {
             return true;
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
-use outrider_coordinator::guest_files::{
+use outrider_console::guest_files::{
     Download, GuestFiles, GuestFilesError, GuestPlace, PointAccess, Question,
 };
 use outrider_disk::guest::{FileKind, Name};

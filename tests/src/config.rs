@@ -16,7 +16,14 @@ const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST
 /// Settings for the log and for traces.
 fn watched(plan: &Plan) -> Table {
     let level = if plan.verbose { "debug" } else { "info" };
-    let parts = ["outrider", "outrider_coordinator", "outrider_storage", "outrider_storage_client"];
+    let parts = [
+        "outrider",
+        "outrider_coordinator",
+        "outrider_raft",
+        "outrider_console",
+        "outrider_storage",
+        "outrider_storage_client",
+    ];
     let parts = parts.iter().chain(&["outrider_node", "outrider_process"]);
     let filter = parts.fold("warn".to_owned(), |all, part| format!("{all},{part}={level}"));
     let log = Table::from_iter([("filter".to_owned(), text(filter))]);

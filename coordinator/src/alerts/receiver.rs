@@ -17,7 +17,7 @@ use crate::outgoing::retry_after;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A receiver, with the name that the state and the alarms use.
-pub(crate) struct Receiver {
+pub struct Receiver {
     name: String,
     /// Codes of the alarms that it gets, or their beginnings with `*`. Empty: all.
     only: Vec<String>,
@@ -59,7 +59,7 @@ impl fmt::Display for NotSent {
 }
 
 /// All receivers in the configuration.
-pub(crate) fn all(config: &AlertsConfig) -> Vec<Receiver> {
+pub fn all(config: &AlertsConfig) -> Vec<Receiver> {
     // Each address is a receiver, so that one that is refused is named and retried by itself.
     let mail = config.mail.iter().flat_map(|mail| {
         let mailer = Arc::new(Mailer::new(mail.clone()));
@@ -89,11 +89,11 @@ pub(crate) fn all(config: &AlertsConfig) -> Vec<Receiver> {
 }
 
 impl Receiver {
-    pub(crate) fn only(&self) -> &[String] {
+    pub fn only(&self) -> &[String] {
         &self.only
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 

@@ -23,11 +23,11 @@ mod revocation;
 mod runs;
 mod schedules;
 mod sight;
-pub(crate) use sight::Sight;
+pub use sight::Sight;
 mod tokens;
 mod verification;
 mod view;
-pub(crate) use view::job as job_view;
+pub use view::job as job_view;
 mod watch;
 
 use std::sync::Arc;
@@ -57,13 +57,13 @@ pub(crate) fn group_named(state: &State, name: &str) -> Result<GroupId, Status> 
     names::group(state, name).map_err(named)
 }
 
-pub(crate) struct OperatorService {
+pub struct OperatorService {
     leader: Arc<Leader>,
     tasks: TaskSpawner,
 }
 
 impl OperatorService {
-    pub(crate) fn new(leader: Arc<Leader>, tasks: TaskSpawner) -> Self {
+    pub fn new(leader: Arc<Leader>, tasks: TaskSpawner) -> Self {
         Self { leader, tasks }
     }
 
@@ -103,7 +103,7 @@ impl OperatorService {
     }
 
     /// Adds an action that does not change the state to the audit log.
-    pub(crate) async fn note(&self, action: &str, object: &str) -> Result<(), Status> {
+    pub async fn note(&self, action: &str, object: &str) -> Result<(), Status> {
         match noted(action, object) {
             // Older members would not understand the entry.
             Some(entry) if self.read(|state| state.members.level) >= levels::AUDITED => {

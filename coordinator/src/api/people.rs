@@ -73,7 +73,7 @@ impl People for PeopleService {
 }
 
 /// All users, ordered by name.
-pub(crate) fn list(leader: &Leader) -> Vec<rpc::User> {
+pub fn list(leader: &Leader) -> Vec<rpc::User> {
     let now = leader.member().clock().unix_millis();
     let all = |state: &State| {
         state.people.users.iter().map(|(name, user)| view(state, name, user, now)).collect()
@@ -98,7 +98,7 @@ fn view(state: &State, name: &str, user: &User, now: u64) -> rpc::User {
 }
 
 /// Names of groups. A group that was deleted has only its id.
-pub(crate) fn group_names(state: &State, groups: &BTreeSet<GroupId>) -> Vec<String> {
+pub fn group_names(state: &State, groups: &BTreeSet<GroupId>) -> Vec<String> {
     let name = |id: &GroupId| {
         state.groups.get(id).map_or_else(|| id.to_string(), |group| group.name.clone())
     };
@@ -106,7 +106,7 @@ pub(crate) fn group_names(state: &State, groups: &BTreeSet<GroupId>) -> Vec<Stri
 }
 
 /// The groups to which a user or token of this role is to be confined.
-pub(crate) fn groups(
+pub fn groups(
     leader: &Leader,
     names: &[String],
     role: UserRole,
@@ -120,11 +120,7 @@ pub(crate) fn groups(
 }
 
 /// Adds a user.
-pub(crate) async fn add(
-    leader: &Leader,
-    r: rpc::AddUserRequest,
-    by: String,
-) -> Result<rpc::User, Status> {
+pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<rpc::User, Status> {
     let name = checked(&r.name)?;
     let role = role(&r.role)?;
     let password = passwords::hash(r.password).await?;
@@ -135,7 +131,7 @@ pub(crate) async fn add(
 
 /// Changes a user's role, password or groups, or removes the second factor. A new password ends all
 /// sessions except the one with the digest `keep`.
-pub(crate) async fn change(
+pub async fn change(
     leader: &Leader,
     r: rpc::ChangeUserRequest,
     keep: Option<String>,
@@ -178,12 +174,12 @@ pub(crate) async fn change(
 }
 
 /// Removes a user with all sessions.
-pub(crate) async fn remove(leader: &Leader, name: String) -> Result<(), Status> {
+pub async fn remove(leader: &Leader, name: String) -> Result<(), Status> {
     propose(leader, PeopleChange::RemoveUser { name }).await
 }
 
 /// Proposes a change of users, sessions or tokens.
-pub(crate) async fn propose(leader: &Leader, change: PeopleChange) -> Result<(), Status> {
+pub async fn propose(leader: &Leader, change: PeopleChange) -> Result<(), Status> {
     match leader.propose(Change::People(Box::new(change))).await {
         Ok(Outcome::Refused(refusal)) => Err(super::refused(&refusal)),
         Ok(_) => Ok(()),
@@ -197,7 +193,7 @@ fn one(leader: &Leader, name: &str) -> Result<rpc::User, Status> {
 }
 
 /// Validates the name of a user or a token.
-pub(crate) fn checked(name: &str) -> Result<String, Status> {
+pub fn checked(name: &str) -> Result<String, Status> {
     let fits = !name.is_empty()
         && name.trim() == name
         && name.chars().count() <= 100
@@ -216,7 +212,7 @@ pub(crate) fn checked(name: &str) -> Result<String, Status> {
 }
 
 /// Parses the name of a role.
-pub(crate) fn role(name: &str) -> Result<UserRole, Status> {
+pub fn role(name: &str) -> Result<UserRole, Status> {
     name.parse().map_err(|()| {
         let all = UserRole::ALL.map(UserRole::as_str).join(", ");
         Status::invalid_argument(format!("{name:?} is not a role; the roles are {all}"))

@@ -82,7 +82,7 @@ pub(crate) fn to_consistency(consistency: rpc::Consistency) -> Option<Consistenc
     }
 }
 
-pub(crate) fn backup_kind(kind: BackupKind) -> rpc::BackupKind {
+pub fn backup_kind(kind: BackupKind) -> rpc::BackupKind {
     match kind {
         BackupKind::Incremental => rpc::BackupKind::Incremental,
         BackupKind::Full => rpc::BackupKind::Full,

@@ -33,7 +33,7 @@ impl Leader {
     }
 
     /// All current alarms. A member that does not lead knows only its own.
-    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+    pub fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.own_alarms();
         let now = self.member().clock().monotonic();
         let Some(began) = self.with_term(|term| term.began) else { return alarms };
@@ -94,7 +94,7 @@ impl Leader {
     }
 
     /// Whether this member provably leads, or follows another one.
-    pub(crate) fn has_leader(&self) -> bool {
+    pub fn has_leader(&self) -> bool {
         let metrics = self.member().raft().metrics();
         let (leader, id) = {
             let metrics = metrics.borrow();

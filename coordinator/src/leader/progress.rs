@@ -12,7 +12,7 @@ use crate::schedule::{Limits, Live};
 
 /// What the leader adds to the state when operators look at jobs.
 #[derive(Debug)]
-pub(crate) struct Outlook {
+pub struct Outlook {
     pub(crate) live: Live,
     pub(crate) progress: BTreeMap<JobId, Progress>,
     pub(crate) limits: Limits,
@@ -35,7 +35,7 @@ pub(crate) struct Progress {
 
 impl Leader {
     /// What only the leader knows of jobs. Call it *before* reading the state: see [`Self::lock`].
-    pub(crate) fn outlook(&self) -> Outlook {
+    pub fn outlook(&self) -> Outlook {
         Outlook {
             live: self.live(),
             progress: self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone(),

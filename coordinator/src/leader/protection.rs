@@ -34,7 +34,7 @@ struct Look {
 
 impl Leader {
     /// The protection of all VMs.
-    pub(crate) fn protection(&self) -> Arc<Overview> {
+    pub fn protection(&self) -> Arc<Overview> {
         let mut last = self.looked.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.member.clock().monotonic();
         last.take_if(|look| {

@@ -13,7 +13,7 @@ use super::{Stream, Trust, basic_auth, connect, host_of, is_loopback, read_secre
 use crate::config::ProxyConfig;
 
 /// A proxy with its credentials.
-pub(crate) struct Proxy {
+pub struct Proxy {
     url: Url,
     authorization: Option<HeaderValue>,
 }

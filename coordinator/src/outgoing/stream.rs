@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// A connection to another server.
-pub(crate) struct Stream(Box<dyn Duplex>);
+pub struct Stream(Box<dyn Duplex>);
 
 trait Duplex: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 

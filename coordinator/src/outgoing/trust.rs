@@ -16,7 +16,7 @@ use super::{Stream, text};
 
 /// The certificates that may sign a server's certificate.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Trust<'p> {
+pub enum Trust<'p> {
     /// The system's trust store, the public CAs, and the certificates in this file.
     System(Option<&'p Path>),
     /// The certificates in this file alone.
@@ -24,7 +24,7 @@ pub(crate) enum Trust<'p> {
 }
 
 impl<'p> Trust<'p> {
-    pub(crate) fn file_or_system(ca_file: Option<&'p Path>) -> Self {
+    pub fn file_or_system(ca_file: Option<&'p Path>) -> Self {
         ca_file.map_or(Self::System(None), Self::File)
     }
 

@@ -7,7 +7,7 @@
 //! long as the group's schedule allows.
 
 mod condition;
-pub(crate) mod flaws;
+pub mod flaws;
 mod judge;
 #[cfg(test)]
 mod tests;
@@ -15,7 +15,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-pub(crate) use condition::{Condition, Severity};
+pub use condition::{Condition, Severity};
 use judge::Judge;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
@@ -29,18 +29,18 @@ const LONGEST_GRACE_MS: u64 = 6 * 60 * 60 * 1000;
 
 /// The protection of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Protection {
-    pub(crate) condition: Condition,
-    pub(crate) group: Option<GroupId>,
+pub struct Protection {
+    pub condition: Condition,
+    pub group: Option<GroupId>,
     /// When the newest undamaged recovery point was taken, Unix milliseconds.
-    pub(crate) newest_ms: Option<u64>,
+    pub newest_ms: Option<u64>,
     /// Why the VM is in this condition, as a clause that follows the VM's name. Empty for a
     /// VM that is protected.
-    pub(crate) why: String,
+    pub why: String,
     /// What the operator should do. May be empty.
-    pub(crate) next: String,
+    pub next: String,
     /// The alarm to raise, if an operator must act.
-    pub(crate) alarm: Option<Code>,
+    pub alarm: Option<Code>,
     /// Further problems. Their alarms stay active while the condition hides them.
     others: Vec<Finding>,
 }
@@ -70,30 +70,30 @@ impl Finding {
 
 impl Protection {
     /// All alarms about the VM, each with the cause and the remedy.
-    pub(crate) fn alarms(&self) -> impl Iterator<Item = (Code, &str, &str)> {
+    pub fn alarms(&self) -> impl Iterator<Item = (Code, &str, &str)> {
         let others = self.others.iter().map(|other| (other.alarm, &other.why, &other.next));
         let all = std::iter::once((self.alarm, &self.why, &self.next)).chain(others);
         all.filter_map(|(code, why, next)| Some((code?, why.as_str(), next.as_str())))
     }
 
-    pub(crate) fn severity(&self) -> Severity {
+    pub fn severity(&self) -> Severity {
         self.condition.severity(self.alarm.is_some())
     }
 }
 
 /// The totals of a set of VMs. Copies need no backups and are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Summary {
-    pub(crate) vms: usize,
-    pub(crate) protected: usize,
+pub struct Summary {
+    pub vms: usize,
+    pub protected: usize,
     /// VMs without any usable recovery point.
-    pub(crate) without_point: usize,
+    pub without_point: usize,
     /// That of the worst VM.
-    pub(crate) severity: Severity,
+    pub severity: Severity,
 }
 
 impl Summary {
-    pub(crate) fn of<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> Self {
+    pub fn of<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> Self {
         let mut summary = Self::default();
         for vm in vms.into_iter().filter(|vm| vm.condition != Condition::Copy) {
             summary.vms += 1;
@@ -107,21 +107,20 @@ impl Summary {
 
 /// The protection of all known VMs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Overview {
-    pub(crate) vms: BTreeMap<VmKey, Protection>,
+pub struct Overview {
+    pub vms: BTreeMap<VmKey, Protection>,
     /// The VMs of each severity and condition, by name.
     by_condition: BTreeMap<(Reverse<Severity>, Condition), Vec<VmKey>>,
 }
 
 impl Overview {
     /// The protection of all VMs while storage is online.
-    #[cfg(test)]
-    pub(crate) fn of(state: &State, now_ms: u64) -> Self {
+    pub fn of(state: &State, now_ms: u64) -> Self {
         Self::new(state, &[], now_ms)
     }
 
     /// Determines the protection of all VMs. `outage`: see [`flaws::storage_outage`].
-    pub(crate) fn new(state: &State, outage: &[String], now_ms: u64) -> Self {
+    pub fn new(state: &State, outage: &[String], now_ms: u64) -> Self {
         let judge = Judge::new(state, outage, now_ms);
         let vms = state.vms.iter().map(|(key, vm)| (key.clone(), judge.protection(key, vm)));
         let vms: BTreeMap<_, _> = vms.collect();
@@ -138,7 +137,7 @@ impl Overview {
     }
 
     /// The VMs in the wanted conditions: the worst first, then by name.
-    pub(crate) fn worst(&self, wanted: fn(Condition) -> bool) -> impl Iterator<Item = &VmKey> {
+    pub fn worst(&self, wanted: fn(Condition) -> bool) -> impl Iterator<Item = &VmKey> {
         self.by_condition
             .iter()
             .filter(move |((_, condition), _)| wanted(*condition))
@@ -146,7 +145,7 @@ impl Overview {
     }
 
     /// Number of VMs in each condition that occurs, the worst first.
-    pub(crate) fn counts(&self) -> BTreeMap<Condition, usize> {
+    pub fn counts(&self) -> BTreeMap<Condition, usize> {
         let mut counts = BTreeMap::new();
         for ((_, condition), vms) in &self.by_condition {
             *counts.entry(*condition).or_default() += vms.len();
@@ -156,7 +155,7 @@ impl Overview {
 
     /// For each group, when the newest point of its worst member was taken, Unix milliseconds. No
     /// member with backups has an older state.
-    pub(crate) fn oldest_by_group(&self) -> BTreeMap<GroupId, u64> {
+    pub fn oldest_by_group(&self) -> BTreeMap<GroupId, u64> {
         let mut oldest: BTreeMap<GroupId, u64> = BTreeMap::new();
         for vm in self.vms.values() {
             if let (Some(group), Some(newest)) = (vm.group, vm.newest_ms) {
@@ -169,6 +168,6 @@ impl Overview {
 }
 
 /// How long a run may take before its VM is late, from the time to the next run.
-pub(crate) fn grace_ms(gap_ms: u64) -> u64 {
+pub fn grace_ms(gap_ms: u64) -> u64 {
     (gap_ms / 2).clamp(SHORTEST_GRACE_MS, LONGEST_GRACE_MS)
 }

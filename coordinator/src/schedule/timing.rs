@@ -90,7 +90,7 @@ pub(crate) fn backdated_run(group: &Group, after_ms: u64) -> Option<u64> {
 }
 
 /// The runs of a group before `until_ms`, at most `most`.
-pub(crate) fn planned(group: &Group, now_ms: u64, until_ms: u64, most: usize) -> Vec<Run> {
+pub fn planned(group: &Group, now_ms: u64, until_ms: u64, most: usize) -> Vec<Run> {
     let Some(first) = group.next_run_ms.filter(|_| group.paused.is_none()) else {
         return Vec::new();
     };

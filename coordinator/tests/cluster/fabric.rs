@@ -7,13 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use outrider_coordinator::config::{
     ConsoleConfig, CopiesConfig, EnrolmentConfig, LeaseConfig, LimitsConfig, MemberConfig,
     RaftConfig, SpaceConfig, StorageConfig,
-};
-use outrider_coordinator::guest_files::{
-    Download, GuestFiles, GuestFilesError, GuestPlace, PointAccess, Question,
 };
 use outrider_coordinator::{Config, CoordinatorError, run};
 use outrider_process::identity::ca::FabricCa;
@@ -135,15 +131,14 @@ impl Fabric {
     pub(crate) async fn run_copy(&self, id: u64) -> CoordinatorError {
         let data_dir = self.dir.path().join(format!("copy-{id}"));
         let config = Config { listen: free_address(), data_dir, ..self.config(id) };
-        let ended =
-            run(config, Arc::new(NoFiles), oneshot::channel().0, CancellationToken::new()).await;
+        let ended = run(config, None, oneshot::channel().0, CancellationToken::new()).await;
         ended.expect_err("it does not go on")
     }
 
     fn launch(&mut self, id: u64) -> oneshot::Receiver<outrider_process::ports::Ready> {
         let (ready, serves) = oneshot::channel();
         let token = CancellationToken::new();
-        let task = tokio::spawn(run(self.config(id), Arc::new(NoFiles), ready, token.clone()));
+        let task = tokio::spawn(run(self.config(id), None, ready, token.clone()));
         self.members.insert(id, Member { token, task });
         serves
     }
@@ -428,35 +423,5 @@ fn copy(from: &Path, to: &Path) {
         } else {
             std::fs::copy(&path, &target).expect("copied");
         }
-    }
-}
-
-/// These tests have no guests with files.
-struct NoFiles;
-
-fn none<T>() -> BoxFuture<'static, Result<T, GuestFilesError>>
-where
-    T: Send + 'static,
-{
-    Box::pin(async { Err(GuestFilesError("there are no files".to_owned())) })
-}
-
-impl GuestFiles for NoFiles {
-    fn look(
-        &self,
-        _: PointAccess,
-        _: GuestPlace,
-        _: Question,
-    ) -> BoxFuture<'static, Result<serde_json::Value, GuestFilesError>> {
-        none()
-    }
-
-    fn send(
-        &self,
-        _: PointAccess,
-        _: GuestPlace,
-        _: Box<dyn Download>,
-    ) -> BoxFuture<'static, Result<(), GuestFilesError>> {
-        none()
     }
 }

@@ -59,7 +59,10 @@ fn every_command_and_every_route_is_in_a_script() {
     let routes = routes.map(|(method, path, _)| format!("{method} {}", &path["/api/v1".len()..]));
     let all = commands("outrider").into_iter().chain(routes);
     let absent: Vec<_> = all.filter(|name| !scripts.iter().any(|s| s.covers(name))).collect();
-    assert!(absent.is_empty(), "add a line to tests/e2e/compatibility/interfaces/scripts for {absent:#?}");
+    assert!(
+        absent.is_empty(),
+        "add a line to tests/e2e/compatibility/interfaces/scripts for {absent:#?}"
+    );
 }
 
 /// The commands without subcommands at or below this one.
@@ -92,7 +95,7 @@ fn the_protobuf_schema_keeps_its_names_numbers_and_types() {
 fn no_key_of_a_json_literal_disappears_from_the_source() {
     let mut keys = BTreeSet::new();
     let places =
-        "src proto/src/json.rs coordinator/src/api coordinator/src/console coordinator/src/alerts";
+        "src proto/src/json.rs coordinator/src/api coordinator/console/src coordinator/src/alerts";
     for place in places.split(' ') {
         collect_keys(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut keys);
     }

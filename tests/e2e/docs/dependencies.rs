@@ -27,6 +27,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-storage-client",
         ],
     ),
+    (
+        "outrider-console",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-state",
+            "outrider-raft",
+            "outrider-coordinator",
+        ],
+    ),
     ("outrider-disk", &[]),
     ("outrider-files", &["outrider-proto", "outrider-storage-client", "outrider-disk"]),
     ("outrider-wmi", &[]),

@@ -121,7 +121,7 @@ impl Subject for Coordinators {
              storage = {{ nodes = 1, pg_count = 8, replicas = 1, min_durable = 1 }}\n\
              copies = {{ every = \"0s\" }}\n\
              raft = {{ heartbeat = \"250ms\", election_min = \"2s\", election_max = \"4s\" }}\n\
-             log = {{ filter = \"warn,outrider_coordinator=info\" }}\n",
+             log = {{ filter = \"warn,outrider_coordinator=info,outrider_raft=info\" }}\n",
             id = &name[1..],
             fabric = site.ca.fabric(),
             data = data.display(),

@@ -54,7 +54,7 @@ impl OperatorService {
     }
 
     /// The group with the requested name or id.
-    pub(crate) async fn find_group(
+    pub async fn find_group(
         &self,
         request: Request<String>,
     ) -> Result<(GroupId, rpc::Group), Status> {

@@ -20,8 +20,8 @@ use crate::acting::scope;
 use crate::schedule::protection::{Condition, Overview, Protection};
 
 /// What one caller may see.
-pub(crate) struct Sight {
-    pub(crate) state: State,
+pub struct Sight {
+    pub state: State,
     /// Covers all VMs, and may be slightly older than the state.
     overview: Arc<Overview>,
 }
@@ -31,7 +31,7 @@ impl OperatorService {
     ///
     /// # Errors
     /// This member does not lead.
-    pub(crate) async fn sight(&self, request: Request<()>) -> Result<Sight, Status> {
+    pub async fn sight(&self, request: Request<()>) -> Result<Sight, Status> {
         self.enter(&request).await?;
         let overview = self.leader.protection();
         Ok(Sight { state: scope().visible(self.read(State::clone)), overview })
@@ -40,7 +40,7 @@ impl OperatorService {
 
 impl Sight {
     /// The VMs with their protection. It is `None` for a VM that has just appeared.
-    pub(crate) fn vms(&self) -> impl Iterator<Item = (&VmKey, &Vm, Option<&Protection>)> {
+    pub fn vms(&self) -> impl Iterator<Item = (&VmKey, &Vm, Option<&Protection>)> {
         // Both maps have the same order, so one pass over each suffices.
         let mut judged = self.overview.vms.iter().peekable();
         self.state.vms.iter().map(move |(key, vm)| {
@@ -50,7 +50,7 @@ impl Sight {
     }
 
     /// Number of VMs in each condition that occurs.
-    pub(crate) fn counts(&self) -> BTreeMap<Condition, usize> {
+    pub fn counts(&self) -> BTreeMap<Condition, usize> {
         let mut counts = BTreeMap::new();
         for protection in self.vms().filter_map(|(_, _, protection)| protection) {
             *counts.entry(protection.condition).or_default() += 1;
@@ -59,43 +59,43 @@ impl Sight {
     }
 
     /// The first `most` VMs in the wanted conditions: the worst first, then by name.
-    pub(crate) fn worst(&self, wanted: fn(Condition) -> bool, most: usize) -> Vec<rpc::Vm> {
+    pub fn worst(&self, wanted: fn(Condition) -> bool, most: usize) -> Vec<rpc::Vm> {
         let visible = self.overview.worst(wanted).filter(|key| self.state.vms.contains_key(*key));
         self.show_vms(visible.take(most))
     }
 
-    pub(crate) fn show_vms<'k>(&self, keys: impl IntoIterator<Item = &'k VmKey>) -> Vec<rpc::Vm> {
+    pub fn show_vms<'k>(&self, keys: impl IntoIterator<Item = &'k VmKey>) -> Vec<rpc::Vm> {
         view::vms(&self.state, &self.overview, keys.into_iter().cloned().collect())
     }
 
-    pub(crate) fn show_point(&self, point: &Point) -> rpc::Point {
+    pub fn show_point(&self, point: &Point) -> rpc::Point {
         view::point(&self.state, point)
     }
 
     /// The VM of this name or id, also if only its recovery points are left.
-    pub(crate) fn vm(&self, name: &str) -> Result<VmKey, Status> {
+    pub fn vm(&self, name: &str) -> Result<VmKey, Status> {
         names::vm_with_points(&self.state, name).map_err(named)
     }
 
     /// Checks that a VM has this key or GUID.
-    pub(crate) fn knows_id(&self, id: &str) -> Result<(), Status> {
+    pub fn knows_id(&self, id: &str) -> Result<(), Status> {
         let is =
             |key: &VmKey| key.to_string() == id || key.guid.to_string().eq_ignore_ascii_case(id);
         let known = self.state.vms.keys().any(is);
         if known { Ok(()) } else { Err(named(names::NameError::UnknownVm(id.to_owned()))) }
     }
 
-    pub(crate) fn group(&self, name: &str) -> Result<GroupId, Status> {
+    pub fn group(&self, name: &str) -> Result<GroupId, Status> {
         super::group_named(&self.state, name)
     }
 
-    pub(crate) fn job(&self, id: &str) -> Result<&Job, Status> {
+    pub fn job(&self, id: &str) -> Result<&Job, Status> {
         let found = names::job(&self.state, id).map_err(named)?;
         found.and_then(|id| self.state.jobs.get(id)).ok_or_else(|| unknown_job(&id))
     }
 
     /// The point of this id, or else the newest undamaged one of the VM.
-    pub(crate) fn point(&self, id: &str, vm: &str) -> Result<&Point, Status> {
+    pub fn point(&self, id: &str, vm: &str) -> Result<&Point, Status> {
         names::point(&self.state, id, vm).map_err(named)
     }
 }

@@ -221,7 +221,7 @@ pub(super) fn jobs(
 }
 
 /// A job, with its progress if it is running.
-pub(crate) fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
+pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
     let progress = outlook.progress.get(&job.id).filter(|_| job.lease().is_some());
     let phase = progress.as_ref().map(|p| p.phase.clone()).unwrap_or_default();
     let last_host = || job.attempts.last().map(|a| a.host.clone()).unwrap_or_default();

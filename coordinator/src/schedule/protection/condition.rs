@@ -2,7 +2,7 @@
 
 /// Whether a VM can be restored to a recent enough state; the worst condition first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Condition {
+pub enum Condition {
     /// The last run failed, or no backup of the VM can be made.
     Failing,
     /// The VM has no recovery point.
@@ -37,7 +37,7 @@ pub(crate) enum Condition {
 
 /// How urgently operators should look at a VM; the least urgent first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Severity {
+pub enum Severity {
     #[default]
     Ok,
     Info,
@@ -47,7 +47,7 @@ pub(crate) enum Severity {
 
 impl Severity {
     /// The stable name in the API.
-    pub(crate) const fn as_str(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Info => "info",
@@ -72,12 +72,12 @@ impl Condition {
     }
 
     /// Whether operators should look at the VM.
-    pub(crate) fn is_at_risk(self) -> bool {
+    pub fn is_at_risk(self) -> bool {
         self < Self::Copy
     }
 
     /// All conditions.
-    pub(crate) const ALL: [Self; 15] = [
+    pub const ALL: [Self; 15] = [
         Self::Failing,
         Self::Never,
         Self::Damaged,
@@ -96,7 +96,7 @@ impl Condition {
     ];
 
     /// The name of the condition. It is stable, because scripts and metrics use it.
-    pub(crate) const fn as_str(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Failing => "failing",
             Self::Never => "never-backed-up",

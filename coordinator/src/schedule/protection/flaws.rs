@@ -20,7 +20,7 @@ const FIRMWARE: &str = "it is the firmware's memory and not a disk";
 
 /// The offline storage nodes that hold all replicas of some placement group. The data of each VM is
 /// spread over all placement groups, so no restore can complete unless this is empty.
-pub(crate) fn storage_outage(state: &State, is_online: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn storage_outage(state: &State, is_online: impl Fn(&str) -> bool) -> Vec<String> {
     let layout = &state.storage.layout;
     let name = |place: &u16| layout.nodes.get(usize::from(*place)).map(String::as_str);
     let answers = |place: &u16| name(place).is_some_and(&is_online);
@@ -30,14 +30,14 @@ pub(crate) fn storage_outage(state: &State, is_online: impl Fn(&str) -> bool) ->
 }
 
 /// Why no VM can be restored from the point now, each with the remedy.
-pub(crate) fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String> {
+pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String> {
     let offline = unavailable(outage).map(|found| format!("the VM {}; {}", found.why, found.next));
     let damage = state.harm(point).map(|(what, next)| format!("{what}; {next}"));
     offline.into_iter().chain(damage).chain(disks_only_refusal(point)).collect()
 }
 
 /// What a restored VM would lack, and what casts doubt on the point.
-pub(crate) fn warnings(state: &State, point: &Point) -> Vec<String> {
+pub fn warnings(state: &State, point: &Point) -> Vec<String> {
     let missing = missing_disks(point).into_iter().map(|disk| disk.message);
     let failed = failed_check(state, point).map(|(level, check)| {
         format!("The point failed its last verification ({}): {}", level.name(), check.failure)
@@ -46,12 +46,12 @@ pub(crate) fn warnings(state: &State, point: &Point) -> Vec<String> {
 }
 
 /// Whether a restore of the point gives a VM with all its disks.
-pub(crate) fn is_complete(point: &Point) -> bool {
+pub fn is_complete(point: &Point) -> bool {
     point.disks_only().is_none() && missing_disks(point).is_empty()
 }
 
 /// Why a request to create a VM from the point is refused.
-pub(crate) fn disks_only_refusal(point: &Point) -> Option<String> {
+pub fn disks_only_refusal(point: &Point) -> Option<String> {
     let (why, id) = (point.disks_only()?, point.id);
     Some(format!(
         "no VM can be created from recovery point {id}: {why}; `outrider export --point {id} --to DIR` writes its disks"

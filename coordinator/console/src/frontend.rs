@@ -1,0 +1,91 @@
+//! Attaches the console to a coordinator.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use outrider_coordinator::config::Config;
+use outrider_coordinator::frontend::{
+    BoundFrontend, Frontend, FrontendContext, FrontendError, RunningFrontend,
+};
+use outrider_process::identity::IdentityError;
+use rustls::server::ResolvesServerCert;
+use tokio::net::TcpListener;
+use tonic::service::Routes;
+
+use crate::certificate::Shown;
+use crate::guest_files::GuestFiles;
+use crate::pass::PassingService;
+use crate::site::Site;
+use crate::{ConsoleSetup, listener};
+
+/// The console and the HTTP API, for [`outrider_coordinator::run`].
+pub struct ConsoleFrontend {
+    files: Arc<dyn GuestFiles>,
+}
+
+impl ConsoleFrontend {
+    /// `files` reads the files of guests from storage.
+    pub fn boxed(files: Arc<dyn GuestFiles>) -> Box<dyn Frontend> {
+        Box::new(Self { files })
+    }
+}
+
+#[async_trait]
+impl Frontend for ConsoleFrontend {
+    async fn bind(&self, config: &Config) -> Result<Box<dyn BoundFrontend>, FrontendError> {
+        let listener = listener::bind(config).await?;
+        let certificate = match (&config.console.certificate, &config.console.key) {
+            (Some(certificate), Some(key)) => Some(
+                Shown::load(certificate, key)
+                    .map_err(|error| FrontendError::Certificate(error.into()))?,
+            ),
+            _ => None,
+        };
+        Ok(Box::new(BoundConsole { files: Arc::clone(&self.files), listener, certificate }))
+    }
+}
+
+struct BoundConsole {
+    files: Arc<dyn GuestFiles>,
+    /// Without a port, the member still answers requests that other members forward.
+    listener: Option<TcpListener>,
+    certificate: Option<Arc<Shown>>,
+}
+
+impl BoundFrontend for BoundConsole {
+    fn start(
+        self: Box<Self>,
+        context: FrontendContext<'_>,
+    ) -> Result<RunningFrontend, IdentityError> {
+        let FrontendContext { config, leader, identity, kek, tasks } = context;
+        let setup = ConsoleSetup {
+            kek: kek.clone(),
+            provider: config.console.openid.clone(),
+            alerts: config.alerts.clone(),
+            proxy: config.proxy.clone(),
+        };
+        let site =
+            Site::new(Arc::clone(leader), self.files, Arc::clone(identity), setup, tasks.spawner());
+        let routes = Routes::new(PassingService::server(site.clone(), tasks.spawner()));
+        let Some(listener) = self.listener else {
+            return Ok(RunningFrontend { routes, address: None });
+        };
+        let address = listener.local_addr().ok();
+        let resolver = self.certificate.clone().map(|own| own as Arc<dyn ResolvesServerCert>);
+        let tls = identity.public_server(resolver, &[b"h2", b"http/1.1"])?;
+        if let Some(certificate) = self.certificate {
+            let stop = tasks.token();
+            tasks.spawn("console certificate", async move { certificate.keep_fresh(stop).await });
+        }
+        let (watching, stop) = (site.clone(), tasks.token());
+        tasks.spawn("console events", async move { watching.watch(stop).await });
+        let (spawner, stop) = (tasks.spawner(), tasks.token());
+        tasks.spawn("console", async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = listener::serve(listener, tls, site, spawner) => {}
+            }
+        });
+        Ok(RunningFrontend { routes, address })
+    }
+}

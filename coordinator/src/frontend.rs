@@ -1,0 +1,68 @@
+//! The seam for the console and the HTTP API. They are a crate above this one, so the program hands
+//! them to [`run`](crate::run).
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use outrider_process::identity::{Identity, IdentityError};
+use outrider_process::ports::BindError;
+use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_process::tasks::TaskGroup;
+use tonic::service::Routes;
+
+use crate::config::Config;
+use crate::leader::Leader;
+
+/// Serves users and scripts beside the gRPC services.
+#[async_trait]
+pub trait Frontend: Send + Sync {
+    /// Binds ports and loads certificates. It runs before Raft starts, so that a wrong setting does
+    /// not leave a candidate behind.
+    ///
+    /// # Errors
+    /// [`FrontendError`].
+    async fn bind(&self, config: &Config) -> Result<Box<dyn BoundFrontend>, FrontendError>;
+}
+
+/// A frontend that has its ports, and waits for the coordinator.
+pub trait BoundFrontend: Send {
+    /// Serves until the coordinator's tasks stop.
+    ///
+    /// # Errors
+    /// The coordinator's identity cannot serve TLS.
+    fn start(
+        self: Box<Self>,
+        context: FrontendContext<'_>,
+    ) -> Result<RunningFrontend, IdentityError>;
+}
+
+/// What a frontend gets from the coordinator.
+pub struct FrontendContext<'a> {
+    pub config: &'a Config,
+    pub leader: &'a Arc<Leader>,
+    pub identity: &'a Arc<Identity>,
+    pub kek: &'a KeyEncryptionKey,
+    pub tasks: &'a TaskGroup,
+}
+
+/// What the coordinator gets from a started frontend.
+#[derive(Default)]
+pub struct RunningFrontend {
+    /// Services for the coordinator's gRPC port.
+    pub routes: Routes,
+    /// The address of the console. `None` if it has no port.
+    pub address: Option<SocketAddr>,
+}
+
+/// Why a frontend cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum FrontendError {
+    /// Its port cannot be used.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// Its certificate cannot be used.
+    #[error(transparent)]
+    Certificate(Box<dyn Error + Send + Sync>),
+}
