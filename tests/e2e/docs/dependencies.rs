@@ -8,6 +8,8 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-proto", &[]),
     ("outrider-process", &["outrider-proto"]),
+    ("outrider-settings", &["outrider-proto"]),
+    ("outrider-api", &["outrider-proto", "outrider-settings"]),
     ("outrider-format", &["outrider-proto"]),
     ("outrider-storage-client", &["outrider-proto", "outrider-process"]),
     (

@@ -1,0 +1,215 @@
+//! Sessions, users, API tokens and the audit log.
+//!
+//! Requests with passwords do not implement `Debug`, so that they cannot be logged.
+
+use outrider_proto::rpc;
+use outrider_settings::role::UserRole;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::general::ListFormat;
+use crate::view::view;
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct Session {
+    pub name: String,
+    pub role: UserRole,
+    /// The CSRF token, which changes send in the header `x-outrider-proof`. Null for an API token.
+    pub proof: Option<String>,
+    pub fabric: String,
+    pub release: &'static str,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct SessionStatus {
+    pub session: Option<Session>,
+    /// Name of the identity provider, if there is one.
+    pub provider: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct NewSession {
+    pub session: Session,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LoginRequest {
+    pub name: String,
+    pub password: String,
+    /// Of the second factor.
+    #[serde(default)]
+    pub code: String,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct ProviderRedirect {
+    pub url: String,
+}
+
+/// What the identity provider sent.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProviderCallback {
+    pub code: String,
+    pub state: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PasswordChange {
+    pub old: String,
+    pub new: String,
+    /// Of the second factor.
+    #[serde(default)]
+    pub code: String,
+}
+
+/// A new TOTP secret. It is not set yet.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct SecondFactorOffer {
+    /// The user has a second factor already.
+    pub on: bool,
+    pub secret: String,
+    /// The `otpauth` URI.
+    pub address: String,
+    /// The rows of its QR code.
+    pub picture: Option<Vec<String>>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetSecondFactorRequest {
+    pub password: String,
+    pub secret: String,
+    pub code: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveSecondFactorRequest {
+    pub password: String,
+    pub code: String,
+}
+
+view! {
+    User from |user: rpc::User| {
+        name: String,
+        #[schema(value_type = UserRole)]
+        role: String,
+        created_unix_ms: u64,
+        created_by: String,
+        /// When the password was set.
+        password_unix_ms: u64,
+        sessions: u32,
+        second_factor: bool,
+        /// The user's identity provider; empty: a password.
+        provider: String,
+        /// The user's scope; empty: all groups.
+        groups: Vec<String>,
+    }
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct UserList {
+    pub users: Vec<User>,
+}
+
+view! {
+    UserAnswer from |user: rpc::User| {
+        user: User = user.into(),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewUser {
+    pub name: String,
+    #[schema(value_type = UserRole)]
+    pub role: String,
+    pub password: String,
+}
+
+/// Omitted and empty texts keep their values.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserChanges {
+    #[serde(default)]
+    pub role: String,
+    /// A new one ends the user's sessions.
+    #[serde(default)]
+    pub password: String,
+    /// `false` removes it.
+    pub second_factor: Option<bool>,
+    /// Scopes the user to these groups; an empty list removes the limit.
+    pub groups: Option<Vec<String>>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ApiToken {
+    pub name: String,
+    pub role: UserRole,
+    pub created_unix_ms: u64,
+    pub created_by: String,
+    pub expires_unix_ms: u64,
+    /// Its scope; empty: all groups.
+    #[serde(default)]
+    pub groups: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ApiTokenList {
+    pub tokens: Vec<ApiToken>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewApiToken {
+    pub name: String,
+    pub role: UserRole,
+    #[schema(minimum = 1, maximum = 366)]
+    pub valid_days: u64,
+    /// Its scope; empty: all groups.
+    #[serde(default)]
+    pub groups: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct CreatedApiToken {
+    pub name: String,
+    pub role: UserRole,
+    /// The secret. It is not shown again.
+    pub token: String,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AuditQuery {
+    /// Entries before this number.
+    pub before: Option<u64>,
+    /// 100 unless given; at most 1000.
+    pub limit: usize,
+    /// CSV has all entries, oldest first.
+    pub format: ListFormat,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct AuditLog {
+    /// Newest first.
+    pub entries: Vec<AuditEntry>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct AuditEntry {
+    pub number: u64,
+    pub unix_ms: u64,
+    pub by: String,
+    /// Address of the client.
+    pub from: String,
+    pub action: String,
+    pub object: String,
+    /// Why it was refused; empty if it was done.
+    pub refused: String,
+    /// Hash of this entry and the one before.
+    pub chain: String,
+}

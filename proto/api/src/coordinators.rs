@@ -1,0 +1,86 @@
+//! The coordinators, and changes of their membership.
+
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::list;
+use crate::view::view;
+
+view! {
+    /// A coordinator, as it last reported itself.
+    CoordinatorStatus from |member: rpc::Member| {
+        id: u64,
+        address: String,
+        /// `leader`, `follower`, `learner` or `unreachable`.
+        role: String,
+        release: String,
+        /// Log entries that its state lacks.
+        behind: u64,
+        certificate_ends_unix_ms: u64,
+        free_bytes: u64,
+        /// Its clock minus that of the answering coordinator.
+        clock_offset_ms: i64,
+    }
+}
+
+view! {
+    CoordinatorList from |status: rpc::StatusReply| {
+        coordinators: Vec<CoordinatorStatus> = list(&status.members),
+        leader_id: u64,
+    }
+}
+
+view! {
+    /// A coordinator, as the leader sees it.
+    RaftMember from |member: rpc::Coordinator| {
+        id: u64,
+        /// In its certificate.
+        name: String,
+        address: String,
+        role: String,
+        votes: bool,
+        release: String,
+        /// The last log entry in its state.
+        applied: u64,
+        round_trip_us: u64,
+    }
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct RaftMembership {
+    pub coordinators: Vec<RaftMember>,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddCoordinatorRequest {
+    /// As in its configuration; a number that no coordinator ever had.
+    pub id: u64,
+    /// `host:port`, as the other coordinators reach it.
+    pub address: String,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct CoordinatorAddition {
+    /// Repeat the call until this is empty: then the coordinator votes.
+    pub waits: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TransferLeaderRequest {
+    /// Of the new leader; 0: any other coordinator.
+    pub id: u64,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct NewLeader {
+    pub leader: u64,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct RecoveryConfirmation {
+    /// False if there was nothing to confirm.
+    pub confirmed: bool,
+}

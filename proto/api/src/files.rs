@@ -1,0 +1,146 @@
+//! The volumes and files of guests in recovery points.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FileQuery {
+    /// Id of a recovery point.
+    pub point: String,
+    /// For its newest recovery point, instead of `point`.
+    pub vm: String,
+    /// From 1.
+    pub disk: Option<usize>,
+    pub volume: Option<String>,
+    pub path: Option<String>,
+    /// For searches: a part of the name, or the whole name with `*` and `?`.
+    pub name: String,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PointFiles {
+    pub point_id: String,
+    pub vm_name: String,
+    pub taken_unix_ms: u64,
+    #[serde(flatten)]
+    pub files: FileResults,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum FileResults {
+    Volumes(GuestVolumes),
+    Directory(DirectoryListing),
+    Search(SearchResults),
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct GuestVolumes {
+    pub volumes: Vec<GuestVolume>,
+    /// Faults of disks, partition tables and volume groups.
+    pub doubts: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct GuestVolume {
+    pub disk: usize,
+    /// The partition number, or `GROUP/VOLUME` for a logical volume.
+    pub volume: String,
+    pub size_bytes: u64,
+    #[serde(rename = "type")]
+    pub partition_type: Option<String>,
+    pub name: String,
+    pub content: String,
+    /// Null if it cannot be read.
+    pub file_system: Option<GuestFileSystem>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct GuestFileSystem {
+    pub kind: String,
+    pub label: String,
+    pub size_bytes: u64,
+    pub cluster_bytes: u32,
+    pub id: String,
+    /// Why files may be missing or out of date.
+    pub doubt: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct DirectoryListing {
+    pub disk: usize,
+    pub volume: String,
+    pub path: String,
+    /// `entries` has the first 2000.
+    pub total: usize,
+    pub entries: Vec<FileEntry>,
+    /// Why the list is incomplete.
+    pub trouble: Option<String>,
+    pub doubt: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct SearchResults {
+    pub found: Vec<SearchMatch>,
+    /// The search has seen everything.
+    pub whole: bool,
+    /// Directories that could not be read.
+    pub troubles: u64,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct SearchMatch {
+    pub disk: usize,
+    pub volume: String,
+    /// On the volume.
+    pub path: String,
+    /// As the guest has mounted it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full_path: Option<String>,
+    #[serde(flatten)]
+    pub entry: FileEntry,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileEntry {
+    pub name: String,
+    #[serde(flatten)]
+    pub details: FileDetails,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum FileDetails {
+    Readable(Box<FileProperties>),
+    Unreadable { kind: &'static str, error: String },
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileProperties {
+    /// `file`, `directory`, `link` or `other`.
+    pub kind: &'static str,
+    pub size_bytes: u64,
+    /// RFC 3339; without a zone if it is the guest's local time.
+    pub modified: Option<String>,
+    pub created: Option<String>,
+    pub accessed: Option<String>,
+    pub links: u32,
+    /// Unix permissions, octal.
+    pub mode: Option<String>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    /// Windows attribute bits.
+    pub attributes: Option<u32>,
+    /// Of a symbolic link.
+    pub target: Option<String>,
+    pub streams: Vec<AlternateStream>,
+    /// Why its content cannot be read.
+    pub unreadable: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct AlternateStream {
+    pub name: String,
+    pub size_bytes: u64,
+}

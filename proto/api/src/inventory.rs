@@ -1,0 +1,277 @@
+//! Hosts, their VMs, and orphans on them.
+
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::general::ListFilters;
+use crate::jobs::Job;
+use crate::points::{Disk, RecoveryPoint};
+use crate::retention::RetentionEffect;
+use crate::verification::TestRestoreResult;
+use crate::view::view;
+use crate::{list, text};
+
+view! {
+    /// A virtual machine.
+    Vm from |vm: rpc::Vm| {
+        /// Its id: `realm/guid`, followed by the role unless it is the primary.
+        vm: String = text::vm_key(vm.key.as_ref()),
+        name: String,
+        host: String,
+        /// Grows at every migration.
+        placement_epoch: u64,
+        /// Grows whenever its disks may have changed behind change tracking.
+        incarnation: u64,
+        state: String,
+        disks: Vec<Disk>,
+        group_id: String,
+        group_name: String,
+        last_point_unix_ms: u64,
+        points: u64,
+        /// The base of its next incremental backup.
+        bound_reference_point: String,
+        duties: Vec<CleanupTask>,
+        /// Two hosts report it.
+        duplicate: bool,
+        /// `ok`, `info`, `warning` or `critical`.
+        condition_severity: String,
+        /// Whether it is protected; `docs/operations/groups.md` lists the conditions.
+        condition: String,
+        condition_why: String,
+        /// What to do.
+        condition_next: String,
+        proof: Option<TestRestoreResult>,
+        /// As administrators wrote them in the hypervisor; their words are its labels.
+        notes: String,
+        folders: Vec<String>,
+        /// Its role in the failover cluster.
+        cluster_group: String,
+        /// Every allocated byte was read or compared with its source at this time or later; 0: unknown.
+        compared_unix_ms: u64,
+    }
+}
+
+view! {
+    /// The recorded obligation to remove a checkpoint of a backup.
+    CleanupTask from |task: rpc::Duty| {
+        duty_id: String,
+        job_id: String,
+        state: &'static str = text::cleanup_state(task.state()),
+        checkpoint_name: String,
+        checkpoint_id: String,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct VmQuery {
+    /// A part of the name; case is ignored.
+    pub search: String,
+    pub condition: String,
+    /// Name or id.
+    pub group: String,
+    pub host: String,
+    /// 100 unless given; at most 1000.
+    pub limit: usize,
+    pub offset: usize,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct VmPage {
+    pub vms: Vec<Vm>,
+    /// Of all pages.
+    pub total: usize,
+    pub filters: ListFilters,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct VmDetails {
+    /// Null if only its recovery points are left.
+    pub vm: Option<Vm>,
+    /// Newest first.
+    pub points: Vec<RecoveryPoint>,
+    /// The one that a restore takes by default.
+    pub latest_point_id: Option<String>,
+    pub jobs: Vec<Job>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct VmAnswer {
+    pub vm: Vm,
+}
+
+view! {
+    StartedVm from |reply: rpc::StartVmReply| {
+        name: String,
+        host: String,
+    }
+}
+
+view! {
+    ForgottenVm from |reply: rpc::ForgetVmReply| {
+        name: String,
+        /// Its recovery points, which are kept.
+        points: u64,
+        /// A VM that was restored from it, and takes its place in the group.
+        successor: String,
+    }
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InheritRequest {
+    /// Name or id of the VM that is gone.
+    pub from: String,
+}
+
+view! {
+    InheritedHistory from |reply: rpc::InheritVmReply| {
+        name: String,
+        points: u64,
+        group: String,
+        #[serde(flatten)]
+        effect: RetentionEffect = reply.retention.as_ref().into(),
+    }
+}
+
+/// A move of a VM between hosts.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Migration {
+    pub vm: String,
+    pub name: String,
+    pub from: String,
+    pub to: String,
+    pub unix_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct MigrationList {
+    /// Newest first.
+    pub moves: Vec<Migration>,
+}
+
+view! {
+    /// A hypervisor host with an agent.
+    Host from |host: rpc::Host| {
+        name: String,
+        /// Its failover cluster, or the host itself.
+        realm: String,
+        state: String,
+        version: String,
+        hypervisor: String,
+        vms: u32,
+        jobs: u32,
+        last_heard_unix_ms: u64,
+    }
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct HostList {
+    pub hosts: Vec<Host>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RetireHostRequest {
+    /// The host stays after all.
+    pub cancel: bool,
+}
+
+view! {
+    HostRetirement from |reply: rpc::RetireHostReply| {
+        host: Host = (&reply.host.clone().unwrap_or_default()).into(),
+        /// Nothing of Outrider is left there.
+        clean: bool = reply.waits.is_empty(),
+        /// What is still to be done.
+        waits: Vec<String>,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ForgetHostRequest {
+    /// Also if Outrider's checkpoints may remain there.
+    pub force: bool,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct ForgottenHost {
+    pub host: String,
+    /// What was left behind.
+    pub left: Vec<String>,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DistrustRequest {
+    /// When the host was last surely safe.
+    pub since_unix_ms: u64,
+    /// Show the consequences, and change nothing.
+    #[serde(default)]
+    pub plan: bool,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct DistrustResult {
+    pub plan: bool,
+    pub host: String,
+    pub since_unix_ms: u64,
+    #[serde(flatten)]
+    pub consequences: DistrustConsequences,
+}
+
+view! {
+    DistrustConsequences from |reply: rpc::DistrustHostReply| {
+        /// Recovery points that the host could have forged.
+        suspect_points: u64,
+        /// That the host has worked on since then.
+        vms: Vec<String>,
+        /// VMs whose next backup stores everything again.
+        full_backups: u64,
+        disk_bytes: u64,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct OrphanQuery {
+    /// Empty: all hosts.
+    pub host: String,
+}
+
+view! {
+    OrphanList from |reply: rpc::ListOrphansReply| {
+        orphans: Vec<Orphan>,
+        hosts: Vec<OrphanScan> = list(&reply.looked),
+    }
+}
+
+view! {
+    /// A checkpoint, reference point or file that no cleanup task accounts for.
+    Orphan from |orphan: rpc::Orphan| {
+        host: String,
+        vm: String,
+        vm_name: String,
+        what: String,
+        id: String,
+        name: String,
+        owner: String,
+        created_unix_ms: u64,
+        /// Files, the one that is written to first.
+        chain: Vec<String>,
+        why: String,
+        /// What to do.
+        next: String,
+    }
+}
+
+view! {
+    OrphanScan from |scan: rpc::Looked| {
+        host: String,
+        /// Empty if the host answered.
+        failure: String,
+        /// Checkpoints and reference points that are accounted for.
+        explained: u32,
+    }
+}

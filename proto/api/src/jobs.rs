@@ -1,0 +1,184 @@
+//! Jobs, and requests for backups.
+
+use outrider_proto::rpc;
+use outrider_settings::policy::consistency_name;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::general::{ListFilters, ListFormat};
+use crate::points::{BackupStats, OmittedDisk};
+use crate::view::view;
+use crate::{list, text};
+
+view! {
+    /// A backup, restore or cleanup, with its attempts, progress and results.
+    Job from |job: rpc::Job| {
+        job_id: String,
+        /// `backup`, `restore` or `cleanup`.
+        kind: String,
+        /// As requested.
+        backup_kind: &'static str = text::backup_kind(job.backup_kind()),
+        vm: String,
+        vm_name: String,
+        state: String,
+        phase: String,
+        /// Why it waits or failed, and what to do.
+        reason: String,
+        host: String,
+        attempts: Vec<JobAttempt>,
+        stats: Option<BackupStats>,
+        total_bytes: u64,
+        created_unix_ms: u64,
+        /// 0 until it has ended.
+        ended_unix_ms: u64,
+        /// The recovery point is committed.
+        data_safe: bool,
+        /// What its recovery point has lost since, and what to do.
+        point_damage: String,
+        /// No checkpoint of it is left.
+        host_clean: bool,
+        point_id: String,
+        warnings: Vec<String>,
+        error_code: String,
+        restored_vm: String,
+        commands: Vec<HookRun>,
+        /// Why it was created.
+        why: String,
+        consistency: &'static str = consistency_name(job.consistency()),
+        /// As carried out.
+        point_kind: &'static str = text::backup_kind(job.point_kind()),
+        reasons: Vec<String>,
+        /// Of the restored VM.
+        target_name: String,
+        instant: bool,
+        /// An instant recovery has started the VM, and its disks are not hydrated yet.
+        runs_from_point: bool = job.is_running_from_point(),
+        omitted_disks: Vec<OmittedDisk> = list(&job.omitted_disks()),
+    }
+}
+
+view! {
+    JobAttempt from |attempt: rpc::Attempt| {
+        number: u32,
+        host: String,
+        lease_epoch: u64,
+        started_unix_ms: u64,
+        ended_unix_ms: u64,
+        /// Empty while it runs.
+        end: String,
+    }
+}
+
+view! {
+    /// A run of a pre- or post-backup hook.
+    HookRun from |hook: rpc::CommandReport| {
+        name: String,
+        /// `before` or `after`.
+        when: String,
+        host: String,
+        started_unix_ms: u64,
+        duration_ms: u64,
+        good: bool,
+        end: String,
+        /// The last part of what it printed.
+        output: String,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct JobQuery {
+    pub vm: String,
+    pub state: String,
+    /// A host that worked on the job.
+    pub host: String,
+    /// The group that the job's VM is in now.
+    pub group: String,
+    /// Only jobs that were created in so many days until now.
+    pub days: Option<u32>,
+    /// 100 unless given; CSV has all.
+    pub limit: usize,
+    pub format: ListFormat,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct JobPage {
+    /// Newest first.
+    pub jobs: Vec<Job>,
+    pub removed: PrunedJobs,
+    pub filters: ListFilters,
+}
+
+/// Ended jobs that were too old to be kept.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PrunedJobs {
+    pub jobs: u64,
+    pub ended_until_unix_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct JobAnswer {
+    pub job: Option<Job>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct JobList {
+    pub jobs: Vec<Job>,
+    /// VMs of the group that cannot be backed up now.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SkippedVm>,
+}
+
+impl JobList {
+    pub fn new<'j>(jobs: impl IntoIterator<Item = &'j rpc::Job>) -> Self {
+        Self { jobs: list(jobs), skipped: Vec::new() }
+    }
+}
+
+view! {
+    SkippedVm from |vm: rpc::SkippedVm| {
+        vm: String,
+        name: String,
+        reason: String,
+    }
+}
+
+/// Names a VM or a group.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupRequest {
+    pub vm: String,
+    pub group: String,
+    pub kind: BackupKind,
+    /// Of a group, only the VMs whose last run failed.
+    pub failed_only: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupKind {
+    #[default]
+    #[serde(alias = "")]
+    Incremental,
+    Full,
+    #[serde(rename = "consistency check")]
+    ConsistencyCheck,
+}
+
+impl From<BackupRequest> for rpc::RunBackupRequest {
+    fn from(BackupRequest { vm, group, kind, failed_only }: BackupRequest) -> Self {
+        let kind = match kind {
+            BackupKind::Incremental => rpc::BackupKind::Incremental,
+            BackupKind::Full => rpc::BackupKind::Full,
+            BackupKind::ConsistencyCheck => rpc::BackupKind::ConsistencyCheck,
+        };
+        Self { vm, group, kind: kind.into(), failed_only }
+    }
+}
+
+/// Jobs that failed since the user last looked.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct UnseenFailures {
+    pub failures: usize,
+    pub since_unix_ms: u64,
+}

@@ -1,0 +1,113 @@
+//! The layout: which storage nodes keep the replicas of each placement group.
+
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::list;
+use crate::view::view;
+
+view! {
+    LayoutSummary from |layout: rpc::Layout| {
+        epoch: u64,
+        pg_count: u32,
+        replicas: u32,
+        /// Replicas that must be on disk before a recovery point is committed.
+        min_durable: u32,
+    }
+}
+
+view! {
+    StorageLayout from |layout: rpc::LayoutReply| {
+        epoch: u64,
+        /// Replicas of each chunk.
+        copies: u32,
+        min_durable: u32,
+        moving_groups: u32 = layout.moving_pgs,
+        /// About so much is still to be copied.
+        left_bytes: u64,
+        /// What is in the way, and what to do.
+        waits: Vec<String>,
+        /// The moves for the last change have not begun.
+        unplanned: bool,
+        /// A replica has not confirmed yet that it holds what recovery points need.
+        unconfirmed_groups: u32 = layout.unconfirmed_pgs,
+        /// Recovery points need records of them that no storage node has.
+        lost_groups: u32 = layout.lost_pgs,
+        nodes: Vec<LayoutNode>,
+        groups: Vec<PlacementGroup> = list(&layout.pgs),
+    }
+}
+
+view! {
+    LayoutNode from |node: rpc::StoragePlace| {
+        name: String,
+        standing: String,
+        state: String,
+        zone: String,
+        capacity_bytes: u64,
+        stored_bytes: u64,
+        free_bytes: u64,
+        groups: u32 = node.pgs,
+        /// When all data has moved.
+        groups_to_be: u32 = node.pgs_to_be,
+        left_bytes: u64,
+        /// What to do with it.
+        next: String,
+    }
+}
+
+view! {
+    PlacementGroup from |group: rpc::PgPlace| {
+        group: u32 = group.pg,
+        nodes: Vec<String>,
+        /// The replicas that it gets; empty if it stays.
+        to: Vec<String>,
+        phase: String,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApplyLayoutRequest {
+    /// Replicas of each chunk; 0: as now.
+    pub copies: u8,
+    /// 0: as now, or a quorum of `copies` if these are given.
+    pub min_durable: u8,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DrainRequest {
+    /// The storage node keeps its replicas after all.
+    pub cancel: bool,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceNodeRequest {
+    /// The storage node that takes its place; it has joined and keeps nothing yet.
+    pub new: String,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RemoveNodeRequest {
+    /// Its machine is gone for good; its replicas are rebuilt from the others.
+    pub force: bool,
+    /// With `force`: also if no other node has some of its data. Recovery points are lost then.
+    pub lose_data: bool,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeCapacityRequest {
+    pub capacity_bytes: u64,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeZoneRequest {
+    /// The failure domain: a rack, a room, a site.
+    pub zone: String,
+}

@@ -1,0 +1,30 @@
+//! The operator's API: every object, request and answer, declared once.
+//!
+//! The HTTP API reads and writes these types, its OpenAPI document is derived from them, and
+//! `outrider --json` prints them. Field names are JSON keys: they are added, never renamed or removed.
+//! Settings that are also stored or are flags are in `outrider_settings`.
+//!
+//! Doc comments become descriptions in the OpenAPI document.
+
+#![allow(missing_docs, reason = "a field is documented only if its name does not say everything")]
+
+pub mod access;
+pub mod coordinators;
+pub mod enrolment;
+pub mod files;
+pub mod general;
+pub mod groups;
+pub mod inventory;
+pub mod jobs;
+pub mod layout;
+pub mod points;
+pub mod reports;
+pub mod restores;
+pub mod retention;
+pub mod status;
+pub mod storage;
+pub mod text;
+pub mod verification;
+mod view;
+
+pub use view::list;

@@ -1,0 +1,130 @@
+//! Recovery points.
+
+use outrider_proto::{model, rpc};
+use outrider_settings::policy::consistency_name;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::verification::{TestRestoreResult, VerificationResult};
+use crate::view::view;
+use crate::{list, text};
+
+view! {
+    RecoveryPoint from |point: rpc::Point| {
+        point_id: String,
+        vm: String,
+        vm_name: String,
+        manifest_id: String,
+        job_id: String,
+        taken_unix_ms: u64,
+        committed_unix_ms: u64,
+        consistency: &'static str = consistency_name(point.consistency()),
+        kind: &'static str = text::backup_kind(point.kind()),
+        stats: Option<BackupStats>,
+        /// Why it differs from what was asked for.
+        reasons: Vec<String>,
+        incarnation: u64,
+        checkpoint_id: String,
+        /// The host crashed since its base was made.
+        tracking_unproven: bool,
+        disks: Vec<Disk>,
+        hosts: Vec<String>,
+        parent_point_id: String,
+        /// The messages of `omitted_disks`.
+        missing: Vec<String> = text::missing_disks(point),
+        /// What is lost on all storage nodes; empty if it is intact.
+        damage: String,
+        remedy: String,
+        /// Why it may be forged or lack writes; empty if it is trusted.
+        suspicion: String,
+        omitted_disks: Vec<OmittedDisk> = list(&point.omitted_disks()),
+        /// Why no VM can be created from it.
+        disks_only: Option<String> = point.disks_only_reason().map(Into::into),
+        /// Present if the VM's last test restore was of this point.
+        proof: Option<TestRestoreResult>,
+        /// The last result at each level.
+        verified: Vec<VerificationResult>,
+    }
+}
+
+view! {
+    Disk from |disk: rpc::DiskIdentity| {
+        disk_id: String,
+        size_bytes: u64,
+        /// Controller and position.
+        slot: String,
+    }
+}
+
+/// A disk of the VM that a recovery point does not contain.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct OmittedDisk {
+    pub slot: String,
+    pub path: String,
+    /// The cause and the remedy.
+    pub message: String,
+}
+
+impl From<&model::OmittedDisk> for OmittedDisk {
+    fn from(disk: &model::OmittedDisk) -> Self {
+        let model::OmittedDisk { slot, path, message } = disk.clone();
+        Self { slot, path, message }
+    }
+}
+
+view! {
+    BackupStats from |stats: rpc::JobStats| {
+        disk_bytes: u64,
+        /// According to change tracking or the allocation map.
+        changed_bytes: u64,
+        read_bytes: u64,
+        /// That an earlier attempt had read and stored.
+        reread_bytes: u64,
+        zero_bytes: u64,
+        /// That storage had already.
+        known_bytes: u64,
+        /// Compressed and encrypted.
+        sent_bytes: u64,
+        resent_bytes: u64,
+        /// On all replicas together.
+        stored_bytes: u64,
+        reused_pages: u64,
+        adopted_pages: u64,
+        chunks_new: u64,
+        chunks_known: u64,
+        /// Read although change tracking called them unchanged.
+        sampled_chunks: u64,
+        duration_ms: u64,
+        /// Of page and swap files.
+        excluded_bytes: u64,
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PointQuery {
+    /// Name or id; empty: all VMs.
+    pub vm: String,
+    /// 100 unless given; at most 1000.
+    pub limit: usize,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PointPage {
+    /// Newest first.
+    pub points: Vec<RecoveryPoint>,
+    pub total: usize,
+}
+
+view! {
+    /// How many replicas of a recovery point are reachable now.
+    ReplicaCount from |count: rpc::CountCopiesReply| {
+        /// Of the record that has the fewest; 0: the point cannot be restored now.
+        reachable: u32,
+        wanted: u32,
+        checked_records: u64,
+        /// The point is too large to check all of its records in time.
+        sampled: bool,
+        unreachable_nodes: Vec<String> = count.unreachable.clone(),
+    }
+}

@@ -1,0 +1,238 @@
+//! Restores of one VM, of many VMs, and of files.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::jobs::Job;
+use crate::points::RecoveryPoint;
+use crate::view::view;
+
+/// The options of `outrider restore`.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreRequest {
+    pub point_id: String,
+    /// For its newest recovery point, instead of `point_id`.
+    pub vm: String,
+    /// Empty: where the VM ran last.
+    pub to_host: String,
+    /// Empty: the old name.
+    pub name: String,
+    pub folder: String,
+    pub overwrite: bool,
+    pub keep_guid: bool,
+    pub highly_available: bool,
+    /// Maps switches of the VM (`*`: any other one) to switches of the host.
+    pub switches: BTreeMap<String, String>,
+    pub disconnect: bool,
+    pub discard_saved_state: bool,
+    pub with_checkpoints: bool,
+    /// Restore the VM as of this user checkpoint.
+    pub checkpoint: String,
+    pub keep_replaced: bool,
+    /// Id of another VM of that name, which `overwrite` may replace.
+    pub replace: String,
+    pub power_on: bool,
+    /// Instant recovery: start the VM at once, and hydrate its disks while it runs.
+    pub instant: bool,
+    /// Start the VM, and check that it boots within this time.
+    pub boot_check_seconds: u64,
+    /// For the boot check: a text that must appear on a serial console.
+    pub boot_text: String,
+    /// For the boot check: `[ADDRESS:]PORT` on which the guest must accept connections.
+    pub boot_port: String,
+    /// For the boot check: a settled screen counts, too.
+    pub boot_screen: bool,
+}
+
+impl From<RestoreRequest> for rpc::RestoreRequest {
+    fn from(request: RestoreRequest) -> Self {
+        let boot_check = rpc::BootCheck {
+            patience_ms: request.boot_check_seconds.saturating_mul(1000),
+            text: request.boot_text,
+            port: request.boot_port,
+            screen: request.boot_screen,
+        };
+        Self {
+            point_id: request.point_id,
+            vm: request.vm,
+            to_host: request.to_host,
+            new_name: request.name,
+            target_folder: request.folder,
+            overwrite: request.overwrite,
+            keep_guid: request.keep_guid,
+            highly_available: request.highly_available,
+            switches: switches(request.switches),
+            disconnect: request.disconnect,
+            discard_saved_state: request.discard_saved_state,
+            with_checkpoints: request.with_checkpoints,
+            checkpoint: request.checkpoint,
+            keep_replaced: request.keep_replaced,
+            replace: request.replace,
+            power_on: request.power_on,
+            instant: request.instant,
+            boot_check: (request.boot_check_seconds > 0).then_some(boot_check),
+        }
+    }
+}
+
+view! {
+    RestorePlan from |plan: rpc::RestorePlan| {
+        point: Option<RecoveryPoint>,
+        host: String,
+        name: String,
+        /// Empty: the host chooses one beside the original.
+        folder: String,
+        replaces: String,
+        disk_bytes: u64,
+        /// At the rate of the latest restores; 0: unknown.
+        expected_ms: u64,
+        /// Why it would fail or wait.
+        obstacles: Vec<String>,
+        remarks: Vec<String>,
+    }
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct RestorePlanAnswer {
+    pub plan: RestorePlan,
+}
+
+/// Names a group, or VMs.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BulkRestoreRequest {
+    pub group: String,
+    pub vms: Vec<BulkRestoreVm>,
+    /// The VMs are spread over these; empty: over all that fit.
+    pub hosts: Vec<String>,
+    /// Take the newest recovery points before this time; 0: the newest.
+    pub before_unix_ms: u64,
+    /// For all VMs. `point_id`, `vm` and `to_host` are ignored; a `*` in `name` stands for the VM's own name.
+    pub options: RestoreRequest,
+    /// Test restores: each VM is removed after the check, and the result is recorded.
+    pub test: bool,
+    /// A test restore does not start the VM.
+    pub disks_only: bool,
+}
+
+/// One VM. Omitted fields are as for all VMs.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BulkRestoreVm {
+    pub vm: String,
+    pub point_id: String,
+    pub host: String,
+    pub folder: String,
+    pub name: String,
+    pub switches: BTreeMap<String, String>,
+    pub disconnect: bool,
+    /// Lower numbers are restored first, VMs without one last.
+    pub order: Option<u32>,
+    /// Pause after the restores with lower numbers.
+    pub delay_ms: u64,
+}
+
+impl From<BulkRestoreRequest> for rpc::RestoresRequest {
+    fn from(request: BulkRestoreRequest) -> Self {
+        let BulkRestoreRequest { group, vms, hosts, before_unix_ms, options, test, disks_only } =
+            request;
+        let vms = vms.into_iter().map(|vm| rpc::WantedVm {
+            vm: vm.vm,
+            point_id: vm.point_id,
+            host: vm.host,
+            folder: vm.folder,
+            name: vm.name,
+            switches: switches(vm.switches),
+            disconnect: vm.disconnect,
+            order: vm.order,
+            delay_ms: vm.delay_ms,
+        });
+        Self {
+            group,
+            vms: vms.collect(),
+            hosts,
+            before_unix_ms,
+            options: Some(options.into()),
+            test,
+            disks_only,
+        }
+    }
+}
+
+view! {
+    BulkRestorePlan from |plan: rpc::RestoresPlan| {
+        restores: Vec<PlannedRestore>,
+        volumes: Vec<PlannedVolume>,
+    }
+}
+
+view! {
+    PlannedRestore from |restore: rpc::PlannedRestore| {
+        vm_name: String,
+        vm: String,
+        /// `restore`, `started`, `under way`, `there` or `blocked`.
+        state: String,
+        point: Option<RecoveryPoint>,
+        host: String,
+        name: String,
+        folder: String,
+        volume: String,
+        replaces: String,
+        disk_bytes: u64,
+        /// The most space that the disks take.
+        needed_bytes: u64,
+        order: Option<u32>,
+        delay_ms: u64,
+        /// They need a decision: the VM is not restored.
+        obstacles: Vec<String>,
+        remarks: Vec<String>,
+        job: Option<Job>,
+    }
+}
+
+view! {
+    PlannedVolume from |volume: rpc::PlannedVolume| {
+        /// The cluster, if its hosts share the volume.
+        host: String,
+        path: String,
+        free_bytes: u64,
+        needed_bytes: u64,
+        vms: u32,
+    }
+}
+
+view! {
+    BulkRestorePlanAnswer from |plan: rpc::RestoresPlan| {
+        plan: BulkRestorePlan = plan.into(),
+    }
+}
+
+view! {
+    StartedRestores from |plan: rpc::RestoresPlan| {
+        jobs: Vec<Job> = crate::list(plan.restores.iter().filter_map(|restore| restore.job.as_ref())),
+        plan: BulkRestorePlan = plan.into(),
+    }
+}
+
+/// The options of `outrider files restore --into-vm`.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FileRestoreRequest {
+    pub point: String,
+    /// For its newest recovery point, instead of `point`.
+    pub vm: String,
+    pub paths: Vec<String>,
+    /// From 1; 0: any.
+    pub disk: u32,
+    pub volume: String,
+    /// It gets a new folder with the files.
+    pub folder: String,
+}
+
+fn switches(map: BTreeMap<String, String>) -> Vec<rpc::SwitchChoice> {
+    map.into_iter().map(|(from, to)| rpc::SwitchChoice { from, to }).collect()
+}

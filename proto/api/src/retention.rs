@@ -1,0 +1,172 @@
+//! Retention of recovery points: deletion, holds, locks and policies.
+
+use outrider_proto::rpc;
+use outrider_settings::retention::{RetentionChanges, RetentionRule};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::points::RecoveryPoint;
+use crate::view::view;
+
+view! {
+    /// A recovery point with what decides about its expiry.
+    RetainedPoint from |point: rpc::KeptPoint| {
+        point: Option<RecoveryPoint>,
+        /// `kept`, `expires`, `deleted` or `being removed`.
+        state: String,
+        reasons: Vec<String>,
+        /// Empty without a hold.
+        held_by: String,
+        held_why: String,
+        /// 0 without a lock.
+        locked_until_unix_ms: u64,
+        deleted_by: String,
+        deleted_unix_ms: u64,
+        /// Until then it can be undeleted.
+        removed_after_unix_ms: u64,
+    }
+}
+
+view! {
+    RetainedPoints from |reply: rpc::KeptPoints| {
+        points: Vec<RetainedPoint>,
+        #[serde(flatten)]
+        effect: RetentionEffect = reply.effect.as_ref().into(),
+    }
+}
+
+view! {
+    LockedPoints from |reply: rpc::KeptPoints| {
+        points: Vec<RetainedPoint>,
+        /// Storage nodes that enforce the lock now.
+        enforced_by: Vec<String> = reply.storage_nodes.clone(),
+        /// They take it over when they are reachable again.
+        not_yet_enforced_by: Vec<String> = reply.lacking_nodes.clone(),
+        #[serde(flatten)]
+        effect: RetentionEffect = reply.effect.as_ref().into(),
+    }
+}
+
+/// What a change means for the retention of recovery points. The keys are absent if it has no effect
+/// on retention, or if the coordinators run an older release.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub struct RetentionEffect {
+    /// Points that expire now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expiring: Option<u64>,
+    /// Points that expire as soon as a backup of their VM succeeds again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expiring_later: Option<u64>,
+    /// Points that are kept until an operator accepts the policy of their VM's new group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_policy: Option<u64>,
+    /// A warning, if no state backup on the storage nodes contains the change yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_durable: Option<String>,
+}
+
+impl From<Option<&rpc::RetentionEffect>> for RetentionEffect {
+    fn from(effect: Option<&rpc::RetentionEffect>) -> Self {
+        let Some(effect) = effect else { return Self::default() };
+        let why = &effect.not_durable;
+        let warning = || {
+            format!(
+                "the change is in effect, but not yet durable on the storage nodes, so a recovery of the coordinators would lose \
+                 it: {why}. See `outrider status`"
+            )
+        };
+        Self {
+            expiring: Some(effect.expiring),
+            expiring_later: Some(effect.expiring_later),
+            former_policy: Some(effect.former_policy),
+            not_durable: (!why.is_empty()).then(warning),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PointIds {
+    pub point_ids: Vec<String>,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HoldRequest {
+    pub point_ids: Vec<String>,
+    /// Shown with the points.
+    #[serde(default)]
+    pub why: String,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeletePointsRequest {
+    pub point_ids: Vec<String>,
+    /// Shown with the points until they are removed.
+    #[serde(default)]
+    pub why: String,
+    /// Also the last good recovery point of a VM that exists.
+    #[serde(default)]
+    pub last: bool,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LockRequest {
+    pub point_ids: Vec<String>,
+    /// A lock can be extended, but never shortened.
+    pub until_unix_ms: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DeletedPointQuery {
+    /// Name or id; empty: all VMs.
+    pub vm: String,
+}
+
+/// Names a recovery point, a VM or a group; none: all recovery points.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RetentionPreviewRequest {
+    pub point_id: String,
+    pub vm: String,
+    pub group: String,
+    /// As if `group` had its retention policy with these changes.
+    pub keep: Option<RetentionChanges>,
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct RetentionPreview {
+    pub points: Vec<RetainedPoint>,
+    pub expiring: usize,
+}
+
+view! {
+    GroupRetention from |group: rpc::GroupRetention| {
+        group_id: String,
+        name: String = group.group_name.clone(),
+        keep: RetentionRule = group.rule.unwrap_or_default().into(),
+    }
+}
+
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct GroupRetentionList {
+    pub groups: Vec<GroupRetention>,
+}
+
+view! {
+    RetentionChange from |reply: rpc::GroupRetention| {
+        group: GroupRetention = reply.into(),
+        #[serde(flatten)]
+        effect: RetentionEffect = reply.effect.as_ref().into(),
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AcceptRetentionRequest {
+    /// Name or id; empty: all VMs of the group.
+    pub vm: String,
+}

@@ -1,0 +1,53 @@
+//! The text forms of ids and enumerations, in JSON and in tables.
+
+use outrider_proto::{model, rpc};
+
+/// `realm/guid`, followed by the role unless it is the primary.
+#[must_use]
+pub fn vm_key(vm: Option<&rpc::VmKey>) -> String {
+    vm.map(|v| model::vm_key("Vm", Some(v)).map_or_else(|_| v.guid.clone(), |k| k.to_string()))
+        .unwrap_or_default()
+}
+
+/// Empty if the kind is unknown.
+#[must_use]
+pub fn backup_kind(kind: rpc::BackupKind) -> &'static str {
+    match kind {
+        rpc::BackupKind::Unspecified => "",
+        rpc::BackupKind::Incremental => "incremental",
+        rpc::BackupKind::Full => "full",
+        rpc::BackupKind::ConsistencyCheck => "consistency check",
+    }
+}
+
+/// Empty if the state is unknown.
+#[must_use]
+pub fn cleanup_state(state: rpc::DutyState) -> &'static str {
+    match state {
+        rpc::DutyState::Unspecified => "",
+        rpc::DutyState::Recorded => "recorded",
+        rpc::DutyState::Created => "created",
+        rpc::DutyState::Converted => "converted",
+        rpc::DutyState::Done => "done",
+    }
+}
+
+/// A VM's condition in a table.
+#[must_use]
+pub fn condition(condition: &str) -> &str {
+    match condition {
+        "never-backed-up" => "never backed up",
+        "no-group" => "in no group",
+        "on-demand" => "only on demand",
+        "test-failed" => "test failed",
+        "disks-only" => "disks only",
+        "" => "unknown",
+        condition => condition,
+    }
+}
+
+/// For each disk of the VM that the recovery point lacks, why it could not be captured.
+#[must_use]
+pub fn missing_disks(point: &rpc::Point) -> Vec<String> {
+    point.omitted_disks().into_iter().map(|disk| disk.message).collect()
+}

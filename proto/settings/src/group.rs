@@ -1,0 +1,189 @@
+//! The settings of a protection group.
+
+use clap::Args;
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::policy::PolicyChanges;
+use crate::retention::RetentionChanges;
+use crate::schedule::ScheduleChanges;
+use crate::value::{millis, null_as_default, texts};
+
+/// A new protection group, or changes of one; omitted fields keep their values. An empty text empties
+/// a list of patterns.
+// The fields that clap skips are arguments of single commands.
+#[derive(Debug, Clone, Default, Args, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct GroupSettings {
+    /// For previews only: the group to change, by name or id; empty for a new one
+    #[arg(skip)]
+    pub group: String,
+    /// For previews only: how many days of runs to list
+    #[arg(skip)]
+    pub days: Option<u32>,
+    /// Name of the group
+    #[arg(skip)]
+    pub name: Option<String>,
+    /// Add a VM by name or id; may be given several times
+    #[arg(long = "vm", value_name = "VM")]
+    pub add_vms: Vec<String>,
+    /// Remove VMs that were added by name, or confirm that they have left the group
+    #[arg(skip)]
+    pub remove_vms: Vec<String>,
+    /// A pattern of names with * and ?; VMs created later are included
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub name_patterns: Option<Vec<String>>,
+    /// Only VMs on hosts with such a name; alone: all of them. A VM that moves to another host leaves the group
+    #[arg(long = "host", value_name = "PATTERN")]
+    pub host_patterns: Option<Vec<String>>,
+    /// Only VMs of clusters (or stand-alone hosts) with such a name; alone: all of them
+    #[arg(long = "cluster", value_name = "PATTERN")]
+    pub cluster_patterns: Option<Vec<String>>,
+    /// Only VMs with such a label, a word of their notes in Hyper-V like `backup=gold`; alone: all of them
+    #[arg(long = "label", alias = "notes", value_name = "PATTERN")]
+    pub label_patterns: Option<Vec<String>>,
+    /// Only VMs with a disk in such a folder or volume, like `C:\ClusterStorage\Volume1`; alone: all of them
+    #[arg(long = "folder", alias = "csv", value_name = "PATTERN")]
+    pub folder_patterns: Option<Vec<String>>,
+    /// Only VMs whose group (role) in the failover cluster has such a name; alone: all of them
+    #[arg(long = "cluster-group", value_name = "PATTERN")]
+    pub cluster_group_patterns: Option<Vec<String>>,
+    /// Exclude VMs with such a name, unless they are added by name
+    #[arg(long = "except", value_name = "PATTERN")]
+    pub except_patterns: Option<Vec<String>>,
+    /// Exclude VMs with such a label, unless they are added by name
+    #[arg(long = "except-label", value_name = "PATTERN")]
+    pub except_label_patterns: Option<Vec<String>>,
+    /// Take the added VMs out of other groups that list them by name
+    #[arg(long = "move")]
+    #[serde(rename = "move")]
+    pub take_vms: bool,
+    /// Priority among groups whose patterns match a VM: the lowest number wins, then the oldest group (0 unless given)
+    #[arg(long, value_name = "NUMBER")]
+    pub order: Option<u32>,
+    /// Free-form remarks
+    #[arg(long, value_name = "TEXT")]
+    pub remarks: Option<String>,
+    /// When the group runs
+    #[command(flatten)]
+    pub schedule: ScheduleChanges,
+    /// Apply `policy` to this VM alone, by name or id. Without `policy`, the VM gets the group's again
+    #[arg(skip)]
+    pub only_for: String,
+    /// How the VMs are backed up
+    #[command(flatten)]
+    #[serde(deserialize_with = "null_as_default")]
+    #[schema(value_type = Option<PolicyChanges>)]
+    pub policy: PolicyChanges,
+    /// The retention policy; `{}` keeps everything
+    #[arg(skip)]
+    pub keep: Option<RetentionChanges>,
+    /// Make each new recovery point immutable for this time, such as 30d; 0 for no lock
+    #[arg(long = "lock-for", value_parser = millis, value_name = "TIME")]
+    pub lock_for_ms: Option<u64>,
+    /// Encrypt the backups with keys of their own. A host then gets only the keys of the groups that it works for, but
+    /// the group shares no stored data with others, and changing this reads and stores everything again
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub own_keys: Option<bool>,
+}
+
+impl GroupSettings {
+    /// Whether a VM or a pattern that includes VMs is given.
+    #[must_use]
+    pub fn selects_vms(&self) -> bool {
+        let patterns = [
+            &self.name_patterns,
+            &self.host_patterns,
+            &self.cluster_patterns,
+            &self.label_patterns,
+            &self.folder_patterns,
+            &self.cluster_group_patterns,
+        ];
+        !self.add_vms.is_empty() || patterns.iter().any(|list| list.is_some())
+    }
+
+    /// The changes for the call `ChangeGroup`. `policy` is the one in effect now: the group's, or
+    /// that of the VM in `only_for`. Retention has a call of its own.
+    #[must_use]
+    pub fn into_changes(self, policy: Option<rpc::Policy>) -> rpc::GroupChanges {
+        let changes_policy = !self.policy.is_empty();
+        rpc::GroupChanges {
+            name: self.name,
+            add_vms: self.add_vms,
+            remove_vms: self.remove_vms,
+            name_patterns: texts(self.name_patterns),
+            host_patterns: texts(self.host_patterns),
+            realm_patterns: texts(self.cluster_patterns),
+            label_patterns: texts(self.label_patterns),
+            folder_patterns: texts(self.folder_patterns),
+            cluster_group_patterns: texts(self.cluster_group_patterns),
+            except_patterns: texts(self.except_patterns),
+            except_label_patterns: texts(self.except_label_patterns),
+            take: self.take_vms,
+            rank: self.order,
+            remarks: self.remarks,
+            policy_of_vm: self.only_for,
+            policy: changes_policy.then(|| self.policy.applied_to(policy.unwrap_or_default())),
+            lock_for_ms: self.lock_for_ms,
+            own_keys: self.own_keys,
+            ..self.schedule.into()
+        }
+    }
+}
+
+/// The backup policy of a member of the group: its own, or else the group's.
+#[must_use]
+pub fn policy_of_member(
+    group: rpc::Group,
+    is_member: impl Fn(&rpc::VmKey) -> bool,
+) -> Option<rpc::Policy> {
+    let own = group.own_policies.into_iter().find(|own| own.vm.as_ref().is_some_and(&is_member));
+    own.and_then(|own| own.policy).or(group.policy)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        settings: GroupSettings,
+    }
+
+    fn from_flags(flags: &str) -> GroupSettings {
+        Command::parse_from(std::iter::once("outrider").chain(flags.split(' '))).settings
+    }
+
+    #[test]
+    fn flags_and_json_keys_make_the_same_changes() {
+        let flags = "--vm web --cluster c* --move --hours sat --minimum file-system --no-quiesce=false --before dump \
+                     --checkpoints flat --checkpoint-space 1KiB --prove-every 2s --prove disks --lock-for 1m";
+        let json = r#"{"add_vms": ["web"], "cluster_patterns": ["c*"], "move": true, "schedule": {"hours": ["sat"]},
+            "policy": {"minimum": "file system", "no_quiesce": false, "before_command": "dump", "checkpoints": "flat",
+                       "checkpoint_space": 1024, "prove": {"every_ms": 2000, "how": "disks"}},
+            "lock_for_ms": 60000}"#;
+        let now = rpc::Policy { no_quiesce: true, truncate_logs: true, ..Default::default() };
+        let changes = from_flags(flags).into_changes(Some(now.clone()));
+        let settings: GroupSettings = serde_json::from_str(json).expect("valid settings");
+        assert_eq!(changes, settings.into_changes(Some(now)));
+
+        let policy = changes.policy.expect("a changed policy");
+        assert!(policy.truncate_logs, "omitted settings keep their values");
+        assert!(!policy.no_quiesce && policy.flat_checkpoints);
+        assert_eq!((changes.name_patterns, changes.lock_for_ms), (None, Some(60_000)));
+    }
+
+    #[test]
+    fn the_policy_is_not_sent_unless_it_changes() {
+        let now = Some(rpc::Policy::default());
+        assert_eq!(from_flags("--remarks new").into_changes(now.clone()).policy, None);
+        for json in [r#"{"policy": null}"#, r#"{"policy": {"prove": null}}"#] {
+            let settings: GroupSettings = serde_json::from_str(json).expect("valid settings");
+            assert_eq!(settings.into_changes(now.clone()).policy, None, "{json}");
+        }
+    }
+}

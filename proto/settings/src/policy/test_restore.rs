@@ -1,0 +1,68 @@
+//! Scheduled test restores of a group's VMs.
+
+use clap::Args;
+use outrider_proto::rpc;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::choices::TestRestoreMode;
+use crate::value::{millis, set};
+
+/// How often and where the VMs are restored as a test.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct TestRestorePolicy {
+    /// Longest time between two test restores of a VM.
+    pub every_ms: u64,
+    /// Empty: the host that each VM runs on.
+    pub host: String,
+    /// Empty: the host chooses the volume.
+    pub folder: String,
+    /// What is checked.
+    pub how: TestRestoreMode,
+}
+
+impl From<&rpc::ProofRule> for TestRestorePolicy {
+    fn from(rule: &rpc::ProofRule) -> Self {
+        let rpc::ProofRule { every_ms, host, folder, disks_only } = rule.clone();
+        Self { every_ms, host, folder, how: TestRestoreMode::from_disks_only(disks_only) }
+    }
+}
+
+/// Changes of the test restores; omitted fields keep their values.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TestRestoreChanges {
+    /// Run a test restore of each VM at least this often; 0 for never. The restored VM has no network and is removed after
+    /// the check
+    #[arg(long = "prove-every", value_parser = millis, value_name = "TIME")]
+    pub every_ms: Option<u64>,
+    /// Host for the test restores; '' for the one that each VM runs on
+    #[arg(long = "prove-on", value_name = "HOST")]
+    pub host: Option<String>,
+    /// Folder on that host for the test restores; '' to let the host choose the volume
+    #[arg(long = "prove-folder", value_name = "FOLDER")]
+    pub folder: Option<String>,
+    /// What a test restore checks: that the VM boots (the default), or only that its disks and its definition can be restored
+    #[arg(long = "prove", value_name = "WHAT")]
+    pub how: Option<TestRestoreMode>,
+}
+
+impl TestRestoreChanges {
+    /// Whether nothing is given.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(super) fn applied_to(self, rule: Option<rpc::ProofRule>) -> Option<rpc::ProofRule> {
+        if self.is_empty() {
+            return rule;
+        }
+        let mut rule = rule.unwrap_or_default();
+        set(&mut rule.every_ms, self.every_ms);
+        set(&mut rule.host, self.host);
+        set(&mut rule.folder, self.folder);
+        set(&mut rule.disks_only, self.how.map(|how| how == TestRestoreMode::Disks));
+        Some(rule)
+    }
+}

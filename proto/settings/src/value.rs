@@ -1,0 +1,44 @@
+//! Reads the values of settings, from the command line and from JSON.
+
+use bytesize::ByteSize;
+use outrider_proto::rpc;
+use serde::{Deserialize, Deserializer};
+
+/// A value of a flag that cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ValueError {
+    #[error("{0}; write for example 15m or 4h")]
+    Duration(#[from] humantime::DurationError),
+    #[error("{0:?} is not a size; write for example 512KiB or 20GiB")]
+    Size(String),
+}
+
+/// Parses `15m` or `1h 30m` into milliseconds.
+pub(crate) fn millis(text: &str) -> Result<u64, ValueError> {
+    Ok(u64::try_from(humantime::parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Parses `20GiB` into bytes.
+pub(crate) fn bytes(text: &str) -> Result<u64, ValueError> {
+    text.parse().map(|size: ByteSize| size.as_u64()).map_err(|_| ValueError::Size(text.to_owned()))
+}
+
+/// Reads `null` like an omitted key.
+pub(crate) fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Default + Deserialize<'de>,
+{
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Replaces the field if a value was given.
+pub(crate) fn set<T>(field: &mut T, value: Option<T>) {
+    if let Some(value) = value {
+        *field = value;
+    }
+}
+
+pub(crate) fn texts(list: Option<Vec<String>>) -> Option<rpc::Texts> {
+    list.map(|texts| rpc::Texts { texts })
+}
