@@ -9,7 +9,6 @@ pub(crate) mod enrolment;
 pub(crate) mod guard;
 mod members;
 pub mod operator;
-pub mod people;
 pub(crate) mod storage;
 pub mod wire;
 

@@ -60,7 +60,7 @@ pub mod schedule;
 pub mod scope;
 pub mod sizing;
 
-pub use api::operator::point_index::{Ambiguous, PointIndex, latest_point};
+pub use api::operator::points::index::{Ambiguous, PointIndex, latest_point};
 pub use config::Config;
 pub use folder::{FolderError, Owner};
 pub use keys::KeysError;

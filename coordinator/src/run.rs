@@ -34,7 +34,7 @@ use crate::api::agent::AgentService;
 use crate::api::enrolment::{CertificatesService, EnrolmentService};
 use crate::api::guard::guard;
 use crate::api::operator::OperatorService;
-use crate::api::people::PeopleService;
+use crate::api::operator::access::users::PeopleService;
 use crate::api::storage::StorageService;
 use crate::config::{Config, ConfigConflict};
 use crate::copies::{Copier, StorageAccess};

@@ -12,11 +12,12 @@ use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 
-use crate::certificate::Shown;
+use crate::ConsoleSetup;
 use crate::guest_files::GuestFiles;
-use crate::pass::PassingService;
-use crate::site::Site;
-use crate::{ConsoleSetup, listener};
+use crate::server::certificate::Shown;
+use crate::server::forward::PassingService;
+use crate::server::listener;
+use crate::server::site::Site;
 
 /// The console and the HTTP API, for [`outrider_coordinator::run`].
 pub struct ConsoleFrontend {

@@ -16,48 +16,26 @@
 //! | [`download`], [`csv`] | answers that browsers save |
 //! | [`pages`] | the console's files, which are embedded in the program |
 
-mod alerts;
-mod answer;
-mod call;
-mod certificate;
-mod csv;
-mod download;
-mod events;
-mod fabric;
-mod files;
+mod api;
+mod assets;
+mod auth;
+mod console;
 mod frontend;
-mod gate;
-mod groups;
 pub mod guest_files;
-mod jobs;
-mod listener;
-mod login;
-mod pages;
-mod pass;
-mod people;
-mod provider;
-mod report;
-mod restores;
-mod routes;
-mod second_factor;
-mod shared;
-mod site;
-mod statistics;
-mod tries;
-mod vms;
+mod http;
+mod server;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub use frontend::ConsoleFrontend;
 use outrider_coordinator::api::operator::OperatorService;
 use outrider_coordinator::config::{AlertsConfig, OpenIdConfig, ProxyConfig};
 use outrider_coordinator::leader::Leader;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_process::tasks::TaskSpawner;
 use outrider_state::State;
-
-pub use frontend::ConsoleFrontend;
-use site::Site;
+use server::site::Site;
 
 /// What the console needs of the configuration.
 pub(crate) struct ConsoleSetup {
@@ -71,17 +49,17 @@ pub(crate) struct ConsoleSetup {
 pub(crate) struct Console {
     leader: Arc<Leader>,
     operator: OperatorService,
-    tries: Mutex<tries::Tries>,
-    feed: events::Feed,
-    shared: shared::Shared,
-    growth: fabric::Growth,
+    tries: Mutex<auth::rate_limit::Tries>,
+    feed: api::events::Feed,
+    shared: console::cache::Shared,
+    growth: api::status::Growth,
     alerts: AlertsConfig,
     proxy: ProxyConfig,
-    files: files::Files,
+    files: api::files::Files,
     /// Seals second factors.
     kek: KeyEncryptionKey,
-    provider: Option<provider::Provider>,
-    line: pass::Line,
+    provider: Option<auth::provider::Provider>,
+    line: server::forward::Line,
     /// When a leader was last known, Unix milliseconds. This member's state is at least that
     /// recent.
     led_ms: AtomicU64,
@@ -91,7 +69,7 @@ pub(crate) struct Console {
 impl Console {
     fn new(
         leader: Arc<Leader>,
-        files: files::Files,
+        files: api::files::Files,
         setup: ConsoleSetup,
         tasks: TaskSpawner,
     ) -> Self {
@@ -101,17 +79,17 @@ impl Console {
             leader,
             operator,
             tries: Mutex::default(),
-            feed: events::Feed::default(),
-            shared: shared::Shared::default(),
-            growth: fabric::Growth::default(),
+            feed: api::events::Feed::default(),
+            shared: console::cache::Shared::default(),
+            growth: api::status::Growth::default(),
             alerts: setup.alerts,
             files,
             kek: setup.kek,
             provider: setup
                 .provider
-                .map(|config| provider::Provider::new(config, setup.proxy.clone())),
+                .map(|config| auth::provider::Provider::new(config, setup.proxy.clone())),
             proxy: setup.proxy,
-            line: pass::Line::default(),
+            line: server::forward::Line::default(),
             led_ms,
             tasks,
         }
@@ -121,12 +99,12 @@ impl Console {
         self.leader.member().clock().unix_millis()
     }
 
-    /// Reads the whole state, whatever the caller's scope. See [`call::Call::sight`].
+    /// Reads the whole state, whatever the caller's scope. See [`http::call::Call::sight`].
     fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.leader.member().replica().read(look)
     }
 
-    fn tries(&self) -> MutexGuard<'_, tries::Tries> {
+    fn tries(&self) -> MutexGuard<'_, auth::rate_limit::Tries> {
         self.tries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,37 +1,23 @@
 //! The gRPC service for operators. The command line, the console and scripts use it.
 
-mod access;
-mod approvals;
-mod effects;
+pub mod access;
 mod groups;
-mod hosts;
-mod imports;
+mod inventory;
 mod jobs;
-mod layout;
-mod layout_guard;
 mod names;
 mod offline;
-mod orphans;
-pub(crate) mod point_index;
+pub mod points;
 mod refusals;
-mod restore_files;
-mod restore_many;
-mod restore_plan;
 mod restores;
 mod retention;
-mod revocation;
-mod runs;
-mod schedules;
 mod sight;
+mod storage;
 pub use sight::Sight;
-mod tokens;
-mod verification;
 mod view;
-pub use view::job as job_view;
-mod watch;
-
 use std::sync::Arc;
 
+use access::join_tokens;
+use inventory::orphans;
 use names::NameError;
 use outrider_process::identity::{PeerName, Role};
 use outrider_process::tasks::TaskSpawner;
@@ -47,6 +33,7 @@ use outrider_state::{Change, Outcome, State, levels};
 use refusals::named;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+pub use view::job as job_view;
 
 use super::{departures, guard, members, wire};
 use crate::acting::{noted, scope};
@@ -128,7 +115,7 @@ impl OperatorService {
         let now = self.leader.member().clock().unix_millis();
         self.read(|state| {
             let token = state.enrolment.tokens.get(&hex::encode(public_key))?;
-            Some(tokens::view(public_key, token, now))
+            Some(join_tokens::view(public_key, token, now))
         })
         .ok_or_else(|| Status::unavailable("the token was just forgotten"))
     }
@@ -364,7 +351,7 @@ impl Operator for OperatorService {
         request: Request<rpc::CreateJoinTokenRequest>,
     ) -> Result<Response<rpc::JoinToken>, Status> {
         let peer = self.enter(&request).await?;
-        let new = tokens::parse(request.into_inner(), peer.name.clone())?;
+        let new = join_tokens::parse(request.into_inner(), peer.name.clone())?;
         let key = new.public_key;
         let (role, name, replace) = (new.role, new.name.clone(), new.replace);
         self.propose(Change::CreateToken(Box::new(new))).await?;
@@ -382,7 +369,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<rpc::ListJoinTokensReply>, Status> {
         self.enter(&request).await?;
         let now = self.leader.member().clock().unix_millis();
-        let tokens = self.read(|state| tokens::list(state, now));
+        let tokens = self.read(|state| join_tokens::list(state, now));
         Ok(Response::new(rpc::ListJoinTokensReply { tokens }))
     }
 
@@ -486,7 +473,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<rpc::JoinToken>, Status> {
         let peer = self.enter(&request).await?;
         let id = request.into_inner().token_id;
-        let public_key = self.read(|state| tokens::find(state, &id))?;
+        let public_key = self.read(|state| join_tokens::find(state, &id))?;
         self.propose(Change::RevokeToken { public_key, by: peer.name.clone() }).await?;
         let token = self.token(&public_key)?;
         tracing::info!(operator = peer.name, token = token.token_id, "a join token was revoked");

@@ -4,6 +4,8 @@
 //! another group, so that none changes its group unnoticed. A preview returns the result from the
 //! clone.
 
+mod schedules;
+
 use std::sync::Arc;
 
 use outrider_process::tasks::TaskSpawner;
@@ -20,11 +22,11 @@ use outrider_state::points::test_restores::ProofRule;
 use outrider_state::{Change, Command, Outcome, State, levels};
 use tonic::{Request, Response, Status};
 
+use super::groups::schedules::Wishes;
 use super::names::{self, NameError};
 use super::refusals::{named, refuse_replica};
-use super::retention::LONGEST_LOCK_MS;
-use super::schedules::{self, Wishes};
-use super::{OperatorService, effects, no_keys, view};
+use super::retention::{LONGEST_LOCK_MS, effects};
+use super::{OperatorService, no_keys, view};
 use crate::api::{refused, wire};
 use crate::leader::Leader;
 use crate::schedule::timing;

@@ -1,5 +1,8 @@
 //! Creates the jobs that operators ask for, and looks them up.
 
+pub(super) mod backups;
+mod watch;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +16,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::jobs::backups::Chosen;
 use super::refusals::{named, unknown_job};
-use super::runs::{self, Chosen};
-use super::{OperatorService, names, view, watch};
+use super::{OperatorService, names, view};
 use crate::api::guard::Shown;
 use crate::api::{STREAM_QUEUE, proposal, refused, wire};
 use crate::leader::backup;
@@ -39,7 +42,8 @@ impl OperatorService {
         let r = request.into_inner();
         let kind = wire::to_backup_kind(r.kind());
         let now = self.leader.member().clock().unix_millis();
-        let Chosen { vms, mut skipped } = self.read_copy(|state| runs::choose(state, &r, now))?;
+        let Chosen { vms, mut skipped } =
+            self.read_copy(|state| backups::choose(state, &r, now))?;
         let why = format!("asked for by {}", peer.name);
         let create = vms.into_iter().map(async |vm| {
             let (group, due, reading) = self.read(|state| {
@@ -73,7 +77,7 @@ impl OperatorService {
             return Err(error);
         }
         // A group's run continues with the VMs that can be backed up.
-        let skipped = self.read(|state| runs::skipped(state, skipped));
+        let skipped = self.read(|state| backups::skipped(state, skipped));
         Ok(Response::new(rpc::RunBackupReply { jobs, skipped }))
     }
 

@@ -1,5 +1,9 @@
 //! Parses an operator's request for a restore.
 
+mod bulk;
+mod files;
+pub(super) mod plan;
+
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::inventory::vms::Vm;

@@ -1,5 +1,7 @@
 //! Shows and changes the retention of recovery points, for operators.
 
+pub(super) mod effects;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::names::{self, NameError};
 use super::refusals::named;
-use super::{OperatorService, effects, view};
+use super::{OperatorService, view};
 use crate::leader::Leader;
 
 /// Longest duration of a lock, which cannot be undone.

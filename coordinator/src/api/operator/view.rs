@@ -353,7 +353,7 @@ pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
     let last = state.proofs.get(&point.vm).filter(|last| last.point == point.id);
     rpc::Point {
         proof: last.map(proof),
-        verified: super::verification::of_point(state, point),
+        verified: super::points::verification::of_point(state, point),
         missing_places: state.missing(&point.id),
         suspicion: state.suspicion(point).unwrap_or_default(),
         damage,

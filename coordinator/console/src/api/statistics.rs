@@ -1,0 +1,128 @@
+//! Numbers and volume of the backups of a VM, a group or the fabric: by day, by month, and ever.
+
+use std::collections::{BTreeMap, HashSet};
+
+use outrider_proto::ids::VmKey;
+use outrider_state::State;
+use outrider_state::jobs::statistics::{MONTHS, Tally, month_of};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::http::call::Call;
+use crate::http::error::{Answer, Failure, json_of};
+use crate::http::spreadsheet;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Number of days that are listed.
+const DAYS: u64 = 30;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Wanted {
+    vm: String,
+    group: String,
+}
+
+/// Days and months are those of UTC, the current one last.
+#[derive(Debug, PartialEq, Serialize)]
+struct Statistics {
+    /// Counts only the jobs that are still kept.
+    days: Vec<Period>,
+    months: Vec<Period>,
+    ever: Tally,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+struct Period {
+    /// `2026-12-24` or `2026-12`.
+    period: String,
+    #[serde(flatten)]
+    tally: Tally,
+}
+
+pub(crate) async fn statistics(call: Call) -> Answer {
+    let Wanted { vm, group } = call.query()?;
+    let sight = call.sight().await?;
+    let vms: Option<HashSet<VmKey>> = match (vm.as_str(), group.as_str()) {
+        ("", "") => None,
+        (vm, "") => Some([sight.vm(vm)?].into()),
+        ("", group) => Some(sight.state.members(sight.group(group)?).into_iter().collect()),
+        _ => return Err(Failure::bad("name a `vm` or a `group`, not both")),
+    };
+    let wanted = |vm: &VmKey| vms.as_ref().is_none_or(|vms| vms.contains(vm));
+    Ok(json_of(json!({ "statistics": count(&sight.state, wanted, call.console.now_ms()) })))
+}
+
+fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> Statistics {
+    let mut days: BTreeMap<u64, Tally> = BTreeMap::new();
+    for (at_ms, tally) in state.jobs.iter().filter(|job| wanted(&job.vm)).filter_map(Tally::of) {
+        *days.entry(at_ms / DAY_MS).or_default() += tally;
+    }
+    let (mut months, mut ever) = (BTreeMap::<u32, Tally>::new(), Tally::default());
+    for (day, tally) in &days {
+        *months.entry(month_of(day * DAY_MS)).or_default() += *tally;
+        ever += *tally;
+    }
+    for (_, removed) in state.tallies.iter().filter(|(vm, _)| wanted(vm)) {
+        for (month, tally) in &removed.months {
+            *months.entry(*month).or_default() += *tally;
+        }
+        ever += removed.ever;
+    }
+    let period = |period, tally: Option<&Tally>| Period {
+        period,
+        tally: tally.copied().unwrap_or_default(),
+    };
+    let day = |day| period(spreadsheet::day(day * DAY_MS), days.get(&day));
+    let month = |n: u32| period(format!("{}-{:02}", n / 12, n % 12 + 1), months.get(&n));
+    let (today, this_month) = (now_ms / DAY_MS, month_of(now_ms));
+    Statistics {
+        days: (today.saturating_sub(DAYS - 1)..=today).map(day).collect(),
+        months: (this_month - (MONTHS - 1)..=this_month).map(month).collect(),
+        ever,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::pruning::outdated;
+    use outrider_state::testing::World;
+    use outrider_state::{Change, levels};
+
+    use super::*;
+
+    #[test]
+    fn months_and_totals_outlast_the_jobs_and_a_restart() {
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: levels::TALLIES });
+        let (vm, other) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
+        // Every ten days from 11 January 1970 to 16 May 1971; every fifth backup fails.
+        for run in 1..=50 {
+            w.now = run * 10 * DAY_MS;
+            for vm in [&vm, &other] {
+                let (job, epoch) = w.leased(vm, "hv1");
+                if run % 5 != 0 {
+                    w.commit(job, epoch);
+                }
+                w.finish(job, epoch, true, None);
+            }
+        }
+        let before = count(&w.state, |key| *key == vm, w.now);
+        assert_eq!((before.ever.succeeded, before.ever.failed), (40, 10));
+        let last = |periods: &[Period]| {
+            periods.last().map(|p| (p.period.clone(), p.tally.succeeded, p.tally.failed))
+        };
+        assert_eq!(last(&before.days), Some(("1971-05-16".to_owned(), 0, 1)));
+        assert_eq!(last(&before.months), Some(("1971-05".to_owned(), 1, 1)));
+
+        let prune = outdated(&w.state, w.now - (DAYS - 1) * DAY_MS);
+        for _ in 0..2 {
+            w.apply(Change::Prune(Box::new(prune.clone())));
+        }
+        assert_eq!(w.state.jobs.iter().count(), 6);
+        assert_eq!(w.state.tallies[&vm].months.len(), MONTHS as usize);
+        let stored = serde_json::to_vec(&w.state).expect("JSON");
+        let state: State = serde_json::from_slice(&stored).expect("reads back");
+        assert_eq!(count(&state, |key| *key == vm, w.now), before);
+    }
+}

@@ -1,0 +1,5 @@
+//! Who is calling.
+
+pub(crate) mod provider;
+pub(crate) mod rate_limit;
+pub(crate) mod totp;

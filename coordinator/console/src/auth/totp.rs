@@ -1,0 +1,167 @@
+//! One-time codes of an authenticator app as a second factor (TOTP, RFC 6238).
+//!
+//! The coordinators keep the secret sealed with the fabric's key-encryption key, so that a stolen
+//! data folder does not give away the second factor, too.
+
+use outrider_process::secret::Secret;
+use outrider_process::secret::kek::{KekError, KeyEncryptionKey};
+use outrider_process::text::url_encoded;
+use qrcodegen::{QrCode, QrCodeEcc};
+use ring::hmac;
+
+/// Length of a secret, bytes: that of the hash (RFC 4226, section 4).
+const SECRET: usize = 20;
+/// Time for which a code is valid, seconds.
+const STEP: u64 = 30;
+/// Number of steps by which the clocks of a phone and the coordinator may differ.
+const SKEW: u64 = 1;
+const DIGITS: u32 = 6;
+const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+
+/// A new secret, in the Base32 form that apps take.
+pub(crate) fn new_secret() -> String {
+    let secret = Secret::<SECRET>::random();
+    // 20 bytes are 32 letters of 5 bits, without padding.
+    let letters = secret.expose().chunks(5).flat_map(|five| {
+        let bits = five.iter().fold(0u64, |bits, byte| bits << 8 | u64::from(*byte));
+        (0..8).rev().map(move |n| char::from(BASE32[(bits >> (5 * n) & 31) as usize]))
+    });
+    letters.collect()
+}
+
+/// The bytes of a secret. `None` if it is not one of [`new_secret`].
+fn bytes_of(secret: &str) -> Option<Vec<u8>> {
+    if secret.len() != SECRET * 8 / 5 {
+        return None;
+    }
+    let mut bytes = Vec::with_capacity(SECRET);
+    for eight in secret.as_bytes().chunks(8) {
+        let mut bits = 0u64;
+        for letter in eight {
+            let value = BASE32.iter().position(|known| known == letter)?;
+            bits = bits << 5 | value as u64;
+        }
+        bytes.extend_from_slice(&bits.to_be_bytes()[3..]);
+    }
+    Some(bytes)
+}
+
+/// The code of a step (RFC 4226, section 5.3).
+fn code(secret: &[u8], step: u64) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
+    let tag = hmac::sign(&key, &step.to_be_bytes());
+    let tag = tag.as_ref();
+    let from = usize::from(tag[tag.len() - 1] & 15);
+    let number = tag[from..from + 4].iter().fold(0u32, |n, byte| n << 8 | u32::from(*byte));
+    let number = (number & 0x7fff_ffff) % 10u32.pow(DIGITS);
+    format!("{number:0width$}", width = DIGITS as usize)
+}
+
+/// The step to which a code belongs, if it is valid now. Each step may be used once.
+pub(crate) fn step_of(secret: &str, sent: &str, now_ms: u64) -> Option<u64> {
+    let secret = bytes_of(secret)?;
+    let sent: String = sent.chars().filter(|c| !c.is_whitespace()).collect();
+    let now = now_ms / 1000 / STEP;
+    (now.saturating_sub(SKEW)..=now + SKEW).find(|step| code(&secret, *step) == sent)
+}
+
+/// The address that an authenticator app reads from a picture.
+pub(crate) fn address(secret: &str, user: &str) -> String {
+    let user = url_encoded(user);
+    format!("otpauth://totp/Outrider:{user}?secret={secret}&issuer=Outrider")
+}
+
+/// The rows of the picture (QR code) for a text: `1` is dark. `None` if the text is too long.
+pub(crate) fn picture(text: &str) -> Option<Vec<String>> {
+    let code = QrCode::encode_text(text, QrCodeEcc::Medium).ok()?;
+    let row = |y| (0..code.size()).map(|x| if code.get_module(x, y) { '1' } else { '0' }).collect();
+    Some((0..code.size()).map(row).collect())
+}
+
+fn context(user: &str) -> Vec<u8> {
+    format!("second factor of {user}").into_bytes()
+}
+
+/// Seals the secret of a user for the replicated state.
+pub(crate) fn seal(kek: &KeyEncryptionKey, user: &str, secret: &str) -> String {
+    hex::encode(kek.wrap(&context(user), secret.as_bytes()))
+}
+
+/// Opens a sealed secret.
+///
+/// # Errors
+/// [`KekError`]: it was sealed by another key, or for another user.
+pub(crate) fn open(kek: &KeyEncryptionKey, user: &str, sealed: &str) -> Result<String, KekError> {
+    let what = "the second factor of a user";
+    let sealed = hex::decode(sealed).unwrap_or_default();
+    let opened = kek.unwrap(what, &context(user), &sealed)?;
+    Ok(String::from_utf8_lossy(opened.expose()).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The test vectors of RFC 6238, appendix B, with the last six digits.
+    #[test]
+    fn codes_are_those_of_the_standard() {
+        let secret = b"12345678901234567890";
+        for (seconds, wanted) in [
+            (59, "287082"),
+            (1_111_111_109, "081804"),
+            (1_111_111_111, "050471"),
+            (1_234_567_890, "005924"),
+            (2_000_000_000, "279037"),
+            (20_000_000_000, "353130"),
+        ] {
+            assert_eq!(code(secret, seconds / STEP), wanted, "{seconds}");
+        }
+        let text = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ";
+        assert_eq!(bytes_of(text).as_deref(), Some(&secret[..]));
+    }
+
+    #[test]
+    fn a_code_fits_for_a_moment_around_its_time() {
+        let secret = new_secret();
+        let bytes = bytes_of(&secret).expect("our own form");
+        let (now_ms, step) = (3_000_000, 100);
+        let at = |step| step_of(&secret, &code(&bytes, step), now_ms);
+        assert_eq!((at(99), at(100), at(101)), (Some(99), Some(100), Some(101)));
+        assert_eq!((at(98), at(102)), (None, None));
+        let typed = code(&bytes, step);
+        assert_eq!(
+            step_of(&secret, &format!("{} {} ", &typed[..3], &typed[3..]), now_ms),
+            Some(step)
+        );
+        for wrong in ["", "12345", "abcdef", "１２３４５６"] {
+            assert_eq!(step_of(&secret, wrong, now_ms), None, "{wrong:?}");
+        }
+        for wrong in ["", "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJ1", "ééééééééééééééé", "short"]
+        {
+            assert_eq!(step_of(wrong, "287082", now_ms), None, "{wrong:?}");
+        }
+        assert_ne!(new_secret(), secret);
+    }
+
+    #[test]
+    fn a_secret_opens_only_for_its_user_and_with_the_key_of_its_fabric() {
+        let (kek, secret) = (KeyEncryptionKey::generate(), new_secret());
+        let sealed = seal(&kek, "ann", &secret);
+        assert!(!sealed.contains(&secret));
+        assert_eq!(open(&kek, "ann", &sealed).expect("hers"), secret);
+        assert!(open(&kek, "bob", &sealed).is_err());
+        assert!(open(&KeyEncryptionKey::generate(), "ann", &sealed).is_err());
+    }
+
+    #[test]
+    fn names_cannot_change_the_address_and_long_ones_fit_into_the_picture() {
+        let address = address("ABC", "Ann & Bö?secret=x");
+        assert_eq!(
+            address,
+            "otpauth://totp/Outrider:Ann%20%26%20B%C3%B6%3Fsecret%3Dx?secret=ABC&issuer=Outrider"
+        );
+        let longest = super::address(&new_secret(), &"界".repeat(100));
+        let rows = picture(&longest).expect("it fits");
+        assert!(rows.iter().all(|row| row.len() == rows.len()) && rows[0].starts_with("1111111"));
+    }
+}

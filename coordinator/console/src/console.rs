@@ -1,0 +1,3 @@
+//! What all calls share.
+
+pub(crate) mod cache;

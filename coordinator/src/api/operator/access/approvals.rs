@@ -1,0 +1,67 @@
+//! Lets two operators decide together about deletions, if the coordinators are set up for that.
+//!
+//! The second operator runs the same command as the first one.
+
+use outrider_proto::error_code;
+use outrider_proto::status::status;
+use outrider_state::retention::approvals::{Asked, PATIENCE_MS};
+use outrider_state::retention::{KeepingChange, moment};
+use outrider_state::{Change, Command, Outcome, State};
+use tonic::Status;
+
+use crate::api::operator::OperatorService;
+use crate::api::refused;
+
+impl OperatorService {
+    /// Allows `by` to do `what`, if another operator has asked for the same.
+    ///
+    /// # Errors
+    /// A second operator has to ask for it. The request is recorded.
+    pub(crate) async fn approved(&self, what: &str, by: &str) -> Result<(), Status> {
+        if !self.leader.settings().retention.second_approver {
+            return Ok(());
+        }
+        let now = self.now();
+        let asked = self.read(|state| state.keeping.approvals.waiting(what, now).cloned());
+        let first = match asked {
+            Some(first) if first.by != by => {
+                tracing::info!(operator = by, first = first.by, what, "a second operator agrees");
+                return Ok(());
+            }
+            Some(first) => first,
+            None => {
+                let (what, by) = (what.to_owned(), by.to_owned());
+                self.keep(KeepingChange::Ask { what, by: by.clone() }).await?;
+                Asked { by, at_ms: now }
+            }
+        };
+        let until = moment(first.at_ms.saturating_add(PATIENCE_MS));
+        Err(status(
+            &error_code::SECOND_OPERATOR,
+            format!(
+                "{} has asked for this; it is done when a second operator runs the same command before {until}",
+                first.by
+            ),
+        ))
+    }
+
+    /// The state as it would be after a change. Refuses what the state would refuse, before a second
+    /// operator is asked for.
+    pub(crate) fn check(&self, change: &KeepingChange) -> Result<State, Status> {
+        let change = Change::Keep(Box::new(change.clone()));
+        let mut state = self.read(State::clone);
+        match state.apply(Command { at_ms: self.now(), change }) {
+            Outcome::Refused(refusal) => Err(refused(&refusal)),
+            _ => Ok(state),
+        }
+    }
+
+    /// Ends the request after `what` was done.
+    pub(crate) async fn settled(&self, what: &str) -> Result<(), Status> {
+        let now = self.now();
+        if self.read(|state| state.keeping.approvals.waiting(what, now).is_none()) {
+            return Ok(());
+        }
+        self.keep(KeepingChange::Settle { what: what.to_owned() }).await
+    }
+}

@@ -1,0 +1,248 @@
+//! Revokes certificates of operators and coordinators, and the trust in hosts.
+
+use std::sync::Arc;
+
+use outrider_process::identity::{PeerName, Role};
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::error_code::{BAD_NAME, NOT_REVOKED};
+use outrider_proto::rpc;
+use outrider_proto::rpc::revocations_server::{Revocations, RevocationsServer};
+use outrider_proto::status::status;
+use outrider_raft::PeerView;
+use outrider_state::access::distrust::Distrust;
+use outrider_state::access::enrolment::member_key;
+use outrider_state::access::revocation::{Certificates, Revocation, Revoked};
+use outrider_state::{Change, Command, Outcome, State};
+use tonic::{Request, Response, Status};
+
+use crate::api::guard::Shown;
+use crate::api::operator::{OperatorService, no_keys};
+use crate::api::refused;
+use crate::leader::Leader;
+
+impl OperatorService {
+    pub(crate) fn revocations(leader: Arc<Leader>, tasks: TaskSpawner) -> RevocationsServer<Self> {
+        RevocationsServer::new(Self { leader, tasks })
+    }
+}
+
+#[tonic::async_trait]
+impl Revocations for OperatorService {
+    async fn revoke(
+        &self,
+        request: Request<rpc::RevokeRequest>,
+    ) -> Result<Response<rpc::RevokeReply>, Status> {
+        let by = self.enter(&request).await?.name;
+        let shown = Shown::by(&request);
+        let r = request.into_inner();
+        let certificates = parse(&r)?;
+        let last_action_unix_ms = self.read(|state| last_action(state, &certificates.member));
+        let change = if r.accept {
+            Revocation::Accept { certificates }
+        } else {
+            if !r.force {
+                not_own(&certificates, shown.as_ref())?;
+            }
+            if let Some(name) = certificates.member.strip_prefix("coordinator/") {
+                self.leader.member().look_at_all().await;
+                no_member(name, &self.leader.member().views())?;
+            }
+            Revocation::Revoke { certificates, by: by.clone() }
+        };
+        tracing::info!(operator = by, ?change, "asked to change what certificates are accepted");
+        self.propose(Change::Revocation(Box::new(change))).await?;
+        Ok(Response::new(rpc::RevokeReply { last_action_unix_ms }))
+    }
+
+    async fn list_revoked(
+        &self,
+        request: Request<rpc::ListRevokedRequest>,
+    ) -> Result<Response<rpc::ListRevokedReply>, Status> {
+        self.enter(&request).await?;
+        let revoked = self.read(|state| state.enrolment.revoked.iter().map(view).collect());
+        Ok(Response::new(rpc::ListRevokedReply { revoked }))
+    }
+
+    async fn distrust_host(
+        &self,
+        request: Request<rpc::DistrustHostRequest>,
+    ) -> Result<Response<rpc::DistrustHostReply>, Status> {
+        let by = self.enter(&request).await?.name;
+        let rpc::DistrustHostRequest { host, since_unix_ms: since_ms, dry_run } =
+            request.into_inner();
+        let at_ms = self.leader.member().clock().unix_millis();
+        if since_ms > at_ms {
+            return Err(Status::invalid_argument(
+                "this time is in the future; name the last time at which the host was surely safe",
+            ));
+        }
+        let ring = self.leader.keys().ok_or_else(no_keys)?;
+        let mut state = self.read(State::clone);
+        let keys = state.domains_in_use().into_iter().map(|old| (old, ring.new_domain())).collect();
+        let change =
+            Change::Distrust(Box::new(Distrust { host: host.clone(), since_ms, by, keys }));
+        if let Outcome::Refused(refusal) = state.apply(Command { at_ms, change: change.clone() }) {
+            return Err(refused(&refusal));
+        }
+        if !dry_run {
+            self.propose(change).await?;
+            self.leader.forget_host(&host).await;
+            tracing::warn!(host, since_ms, "a host is distrusted");
+        }
+        Ok(Response::new(consequences(&state, &host)))
+    }
+}
+
+/// What the distrust of a host means in this state.
+fn consequences(state: &State, host: &str) -> rpc::DistrustHostReply {
+    let incident = state.incidents.iter().rfind(|incident| incident.host == host);
+    let vms = incident.into_iter().flat_map(|incident| &incident.vms);
+    let outdated = state.bases.iter().filter(|(vm, base)| base.domain != state.domain_of(vm));
+    let sizes: Vec<u64> =
+        outdated.map(|(_, base)| base.binding.disks.iter().map(|disk| disk.size).sum()).collect();
+    rpc::DistrustHostReply {
+        suspect_points: state.points.values().filter_map(|point| state.incident_of(point)).count()
+            as u64,
+        vms: vms
+            .map(|key| state.vms.get(key).map_or_else(|| key.to_string(), |vm| vm.name.clone()))
+            .collect(),
+        full_backups: sizes.len() as u64,
+        disk_bytes: sizes.iter().sum(),
+    }
+}
+
+fn parse(r: &rpc::RevokeRequest) -> Result<Certificates, Status> {
+    let role = match r.role.parse() {
+        Ok(role @ (Role::Operator | Role::Coordinator)) => role,
+        Ok(Role::Node) => {
+            return Err(status(
+                &NOT_REVOKED,
+                "a host's certificate is revoked when the host leaves the fabric: `outrider host retire`, then `outrider host forget`",
+            ));
+        }
+        Ok(Role::Storage) => {
+            return Err(status(
+                &NOT_REVOKED,
+                "a storage node is refused when it was removed from the fabric: `outrider storage remove`",
+            ));
+        }
+        Err(()) => {
+            return Err(Status::invalid_argument(format!(
+                "{:?} is not a role: operator or coordinator",
+                r.role
+            )));
+        }
+    };
+    if !PeerName::is_valid_name(&r.name) {
+        let why = format!("{:?} cannot be the name in a certificate", r.name);
+        return Err(status(&BAD_NAME, why));
+    }
+    let key = match r.key.len() {
+        0 => None,
+        32 => Some(hex::encode(&r.key)),
+        found => {
+            let why = format!("a key's SHA-256 has 32 bytes, not {found}");
+            return Err(Status::invalid_argument(why));
+        }
+    };
+    Ok(Certificates { member: member_key(role, &r.name), key })
+}
+
+/// Keeps operators from locking themselves out by accident.
+fn not_own(certificates: &Certificates, shown: Option<&Shown>) -> Result<(), Status> {
+    match shown.filter(|shown| certificates.include(&shown.member, &shown.key)) {
+        Some(shown) => Err(status(
+            &NOT_REVOKED,
+            format!(
+                "you are using a certificate of {} now and would lose access; use another operator's identity, or add --force",
+                shown.member
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A member is removed first. Otherwise its vote would be lost, but still counted. `name`: that of
+/// the coordinator whose certificate is to be revoked.
+fn no_member(name: &str, views: &[PeerView]) -> Result<(), Status> {
+    for PeerView { id, facts, .. } in views.iter().filter(|view| view.member) {
+        let why = match facts {
+            Some(facts) if facts.name == name => format!("coordinator {name} is a member"),
+            Some(_) => continue,
+            None => format!("coordinator {id} does not answer and may be {name}"),
+        };
+        return Err(status(
+            &NOT_REVOKED,
+            format!("{why}; first run `outrider coordinator remove {id}`"),
+        ));
+    }
+    Ok(())
+}
+
+/// When the member last changed something. Shows the operator whether the name is spelled correctly.
+fn last_action(state: &State, member: &str) -> u64 {
+    let mut entries = state.audit.before(u64::MAX);
+    entries.find(|(_, entry)| entry.by == member).map_or(0, |(_, entry)| entry.at_ms)
+}
+
+fn view((entry, revoked): (&String, &Revoked)) -> rpc::RevokedCertificate {
+    let (role, name) = revoked.member.split_once('/').unwrap_or(("", &revoked.member));
+    let whole = *entry == revoked.member;
+    rpc::RevokedCertificate {
+        role: role.to_owned(),
+        name: name.to_owned(),
+        key: if whole { Vec::new() } else { hex::decode(entry).unwrap_or_default() },
+        at_unix_ms: revoked.at_ms,
+        by: revoked.by.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_raft::peers::Facts;
+
+    use super::*;
+
+    fn request(role: &str, name: &str, key: &[u8]) -> rpc::RevokeRequest {
+        let (role, name, key) = (role.to_owned(), name.to_owned(), key.to_vec());
+        rpc::RevokeRequest { role, name, key, ..rpc::RevokeRequest::default() }
+    }
+
+    #[test]
+    fn only_operators_and_coordinators_lose_certificates_here() {
+        let ann = parse(&request("operator", "ann", &[])).expect("good");
+        assert_eq!(ann, Certificates { member: "operator/ann".into(), key: None });
+        let key = parse(&request("coordinator", "c3", &[7; 32])).expect("good").key;
+        assert_eq!(key, Some("07".repeat(32)));
+        for (role, name, key, says) in [
+            ("node", "hv1", &[][..], "host retire"),
+            ("storage", "s1", &[], "storage remove"),
+            ("king", "x", &[], "not a role"),
+            ("operator", "", &[], "cannot be the name"),
+            ("operator", "ann", &[1, 2], "not 2"),
+        ] {
+            let refused = parse(&request(role, name, key)).expect_err(says);
+            assert!(refused.message().contains(says), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn the_certificate_in_use_and_those_of_members_are_protected() {
+        let shown = Shown { member: "operator/ann".into(), key: "k".into() };
+        let of = |member: &str| Certificates { member: member.into(), key: None };
+        assert!(not_own(&of("operator/ann"), Some(&shown)).is_err());
+        assert!(not_own(&of("operator/bob"), Some(&shown)).is_ok());
+        assert!(not_own(&of("operator/ann"), None).is_ok(), "a user of the console");
+
+        let facts = |name: &str| Some(Facts { name: name.into(), ..Facts::default() });
+        let mut views =
+            [PeerView { id: 3, member: true, facts: facts("c3"), ..PeerView::default() }];
+        let refused = no_member("c3", &views).expect_err("it votes");
+        assert!(refused.message().contains("coordinator remove 3"), "{refused:?}");
+        assert!(no_member("c4", &views).is_ok());
+        views[0].facts = None;
+        assert!(no_member("c4", &views).is_err(), "the silent member may be c4");
+        views[0].member = false;
+        assert!(no_member("c3", &views).is_ok(), "it was removed");
+    }
+}

@@ -1,0 +1,220 @@
+//! Manages users of the console, for operators and for administrators in the console.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use outrider_process::identity::Role;
+use outrider_proto::ids::GroupId;
+use outrider_proto::rpc::people_server::{People, PeopleServer};
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::caller;
+use outrider_state::access::users::{PeopleChange, User, UserRole};
+use outrider_state::{Change, Outcome, State};
+use tonic::{Request, Response, Status};
+
+use crate::api::guard;
+use crate::api::operator::group_named;
+use crate::leader::Leader;
+use crate::passwords;
+
+pub(crate) struct PeopleService {
+    leader: Arc<Leader>,
+}
+
+impl PeopleService {
+    pub(crate) fn server(leader: Arc<Leader>) -> PeopleServer<Self> {
+        PeopleServer::new(Self { leader })
+    }
+
+    /// The name of the operator, if this member provably leads.
+    async fn enter<T>(&self, request: &Request<T>) -> Result<String, Status> {
+        let peer = caller::require(request, Role::Operator)?;
+        crate::api::leading(&self.leader).await?;
+        guard::admit(self.leader.member().replica(), request)?;
+        Ok(peer.to_string())
+    }
+}
+
+#[tonic::async_trait]
+impl People for PeopleService {
+    async fn list_users(
+        &self,
+        request: Request<rpc::ListUsersRequest>,
+    ) -> Result<Response<rpc::ListUsersReply>, Status> {
+        self.enter(&request).await?;
+        Ok(Response::new(rpc::ListUsersReply { users: list(&self.leader) }))
+    }
+
+    async fn add_user(
+        &self,
+        request: Request<rpc::AddUserRequest>,
+    ) -> Result<Response<rpc::User>, Status> {
+        let by = self.enter(&request).await?;
+        add(&self.leader, request.into_inner(), by).await.map(Response::new)
+    }
+
+    async fn change_user(
+        &self,
+        request: Request<rpc::ChangeUserRequest>,
+    ) -> Result<Response<rpc::User>, Status> {
+        self.enter(&request).await?;
+        change(&self.leader, request.into_inner(), None).await.map(Response::new)
+    }
+
+    async fn remove_user(
+        &self,
+        request: Request<rpc::RemoveUserRequest>,
+    ) -> Result<Response<rpc::RemoveUserReply>, Status> {
+        self.enter(&request).await?;
+        remove(&self.leader, request.into_inner().name).await?;
+        Ok(Response::new(rpc::RemoveUserReply {}))
+    }
+}
+
+/// All users, ordered by name.
+pub fn list(leader: &Leader) -> Vec<rpc::User> {
+    let now = leader.member().clock().unix_millis();
+    let all = |state: &State| {
+        state.people.users.iter().map(|(name, user)| view(state, name, user, now)).collect()
+    };
+    leader.member().replica().read(all)
+}
+
+fn view(state: &State, name: &str, user: &User, now: u64) -> rpc::User {
+    let sessions = state.people.sessions.values();
+    let open = sessions.filter(|session| session.user == name && now < session.expires_ms).count();
+    rpc::User {
+        name: name.to_owned(),
+        role: user.role.to_string(),
+        created_unix_ms: user.created_ms,
+        created_by: user.created_by.clone(),
+        password_unix_ms: user.password_ms,
+        sessions: u32::try_from(open).unwrap_or(u32::MAX),
+        second_factor: user.second_factor.is_some(),
+        groups: group_names(state, &user.groups),
+        provider: user.subject.as_ref().map(|who| who.issuer.clone()).unwrap_or_default(),
+    }
+}
+
+/// Names of groups. A group that was deleted has only its id.
+pub fn group_names(state: &State, groups: &BTreeSet<GroupId>) -> Vec<String> {
+    let name = |id: &GroupId| {
+        state.groups.get(id).map_or_else(|| id.to_string(), |group| group.name.clone())
+    };
+    groups.iter().map(name).collect()
+}
+
+/// The groups to which a user or token of this role is to be confined.
+pub fn groups(
+    leader: &Leader,
+    names: &[String],
+    role: UserRole,
+) -> Result<BTreeSet<GroupId>, Status> {
+    if !names.is_empty() && role == UserRole::Admin {
+        let text = "an administrator manages all groups; give another role first, or name no group";
+        return Err(Status::invalid_argument(text));
+    }
+    let id = |name: &String| leader.member().replica().read(|state| group_named(state, name));
+    names.iter().map(id).collect()
+}
+
+/// Adds a user.
+pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<rpc::User, Status> {
+    let name = checked(&r.name)?;
+    let role = role(&r.role)?;
+    let password = passwords::hash(r.password).await?;
+    let add = PeopleChange::AddUser { name: name.clone(), role, password, by };
+    propose(leader, add).await?;
+    one(leader, &name)
+}
+
+/// Changes a user's role, password or groups, or removes the second factor. A new password ends all
+/// sessions except the one with the digest `keep`.
+pub async fn change(
+    leader: &Leader,
+    r: rpc::ChangeUserRequest,
+    keep: Option<String>,
+) -> Result<rpc::User, Status> {
+    let new_role = if r.role.is_empty() { None } else { Some(role(&r.role)?) };
+    let subject = |state: &State| state.people.users.get(&r.name)?.subject.clone();
+    let changes = new_role.is_some() || !r.password.is_empty();
+    let confines = r.all_groups || !r.groups.is_empty();
+    let role = |state: &State| state.people.users.get(&r.name).map(|user| user.role);
+    let role = new_role.or(leader.member().replica().read(role)).unwrap_or(UserRole::Viewer);
+    let groups = groups(leader, &r.groups, role)?;
+    if let Some(subject) = leader.member().replica().read(subject).filter(|_| changes) {
+        return Err(Status::failed_precondition(format!(
+            "{:?} comes from the identity provider {}, which decides about password and role; change them there, or `roles` in \
+             [console.openid]",
+            r.name, subject.issuer
+        )));
+    }
+    let password = match r.password {
+        password if password.is_empty() => None,
+        password => Some(passwords::hash(password).await?),
+    };
+    if !changes && !confines && !r.remove_second_factor {
+        return Err(Status::invalid_argument(
+            "nothing would change: name a new role or a new password",
+        ));
+    }
+    if changes {
+        let name = r.name.clone();
+        propose(leader, PeopleChange::ChangeUser { name, role: new_role, password, keep }).await?;
+    }
+    if confines {
+        propose(leader, PeopleChange::Confine { user: r.name.clone(), groups }).await?;
+    }
+    if r.remove_second_factor {
+        let remove = PeopleChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 };
+        propose(leader, remove).await?;
+    }
+    one(leader, &r.name)
+}
+
+/// Removes a user with all sessions.
+pub async fn remove(leader: &Leader, name: String) -> Result<(), Status> {
+    propose(leader, PeopleChange::RemoveUser { name }).await
+}
+
+/// Proposes a change of users, sessions or tokens.
+pub async fn propose(leader: &Leader, change: PeopleChange) -> Result<(), Status> {
+    match leader.propose(Change::People(Box::new(change))).await {
+        Ok(Outcome::Refused(refusal)) => Err(crate::api::refused(&refusal)),
+        Ok(_) => Ok(()),
+        Err(error) => Err(crate::api::proposal(leader, error)),
+    }
+}
+
+fn one(leader: &Leader, name: &str) -> Result<rpc::User, Status> {
+    let found = list(leader).into_iter().find(|user| user.name == name);
+    found.ok_or_else(|| Status::unavailable(format!("user {name:?} was just removed")))
+}
+
+/// Validates the name of a user or a token.
+pub fn checked(name: &str) -> Result<String, Status> {
+    let fits = !name.is_empty()
+        && name.trim() == name
+        && name.chars().count() <= 100
+        && !name.contains('/')
+        && !name.chars().any(char::is_control);
+    if fits {
+        return Ok(name.to_owned());
+    }
+    Err(status(
+        &error_code::BAD_NAME,
+        format!(
+            "{name:?} cannot be the name of a user or token: take 1 to 100 characters without `/`, control characters, and spaces \
+             at its ends"
+        ),
+    ))
+}
+
+/// Parses the name of a role.
+pub fn role(name: &str) -> Result<UserRole, Status> {
+    name.parse().map_err(|()| {
+        let all = UserRole::ALL.map(UserRole::as_str).join(", ");
+        Status::invalid_argument(format!("{name:?} is not a role; the roles are {all}"))
+    })
+}

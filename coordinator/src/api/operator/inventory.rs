@@ -1,0 +1,4 @@
+//! Hosts and their VMs.
+
+mod hosts;
+pub(super) mod orphans;

@@ -1,0 +1,63 @@
+//! Requests that involve the agent on a host.
+
+use outrider_proto::rpc;
+use outrider_state::Change;
+use tonic::{Request, Response, Status};
+
+use crate::api::departures;
+use crate::api::operator::names::NameError;
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names, view};
+
+impl OperatorService {
+    /// Has the VM's host start it.
+    pub(crate) async fn power_on(
+        &self,
+        request: Request<rpc::StartVmRequest>,
+    ) -> Result<Response<rpc::StartVmReply>, Status> {
+        self.enter(&request).await?;
+        let wanted = request.into_inner().vm;
+        let vm = self.read(|state| names::vm(state, &wanted)).map_err(named)?;
+        let found = self.read(|state| {
+            let found = state.vms.get(&vm)?;
+            Some((found.name.clone(), found.host.clone()?))
+        });
+        let (name, host) = found.ok_or_else(|| named(NameError::UnknownVm(wanted)))?;
+        self.note("start VM", &name).await?;
+        let started = self.leader.start_vm(&host, vm.guid).await;
+        let failed = |error| {
+            Status::failed_precondition(format!(
+                "VM {name:?} was not started on host {host}: {error}"
+            ))
+        };
+        started.map_err(failed)?;
+        Ok(Response::new(rpc::StartVmReply { name, host }))
+    }
+
+    /// Begins or cancels the removal of a host, and reports what the removal waits for.
+    pub(crate) async fn drain_host(
+        &self,
+        request: Request<rpc::RetireHostRequest>,
+    ) -> Result<Response<rpc::RetireHostReply>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let host = r.host;
+        if r.cancel {
+            self.propose(Change::KeepHost { host: host.clone() }).await?;
+            tracing::info!(operator = peer.name, host, "the removal of a host was cancelled");
+        } else {
+            self.propose(Change::RetireHost { host: host.clone(), by: peer.name.clone() }).await?;
+            tracing::info!(operator = peer.name, host, "a host is being removed from the fabric");
+        }
+        let (live, heard) = (self.leader.live(), self.leader.heard());
+        let (shown, mut waits) = self.read(|state| {
+            let shown = view::hosts(state, &live, &heard).into_iter().find(|h| h.name == host);
+            let waits = if r.cancel { Vec::new() } else { state.departure(&host).waits() };
+            (shown, waits)
+        });
+        if !r.cancel && waits.is_empty() {
+            waits = departures::litter(&self.leader, &host).await;
+        }
+        Ok(Response::new(rpc::RetireHostReply { host: shown, waits }))
+    }
+}

@@ -1,0 +1,164 @@
+//! Selects the VMs that an operator's request backs up, and explains why others are skipped.
+
+use std::collections::HashSet;
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_state::State;
+use outrider_state::jobs::{End, Stage};
+use tonic::Status;
+
+use crate::api::operator::names;
+use crate::api::operator::refusals::{named, refuse_replica, unworkable};
+use crate::schedule::TRAVELS_MS;
+use crate::schedule::timing::span;
+
+/// The result of a request.
+#[derive(Debug, Default)]
+pub(crate) struct Chosen {
+    pub(crate) vms: Vec<VmKey>,
+    /// Members of the group that cannot be backed up, each with the reason.
+    pub(crate) skipped: Vec<(VmKey, Status)>,
+}
+
+/// Selects the VMs of a request.
+///
+/// # Errors
+/// What is wrong with the request, or with the single VM that it names.
+pub(crate) fn choose(
+    state: &State,
+    request: &rpc::RunBackupRequest,
+    now_ms: u64,
+) -> Result<Chosen, Status> {
+    match (request.vm.as_str(), request.group.as_str()) {
+        (vm, "") if !vm.is_empty() => {
+            let key = names::vm_at_work(state, vm).map_err(named)?;
+            match refuse_replica(state, &key, vm).or_else(|| hindrance(state, &key, now_ms)) {
+                Some(error) => Err(error),
+                None => Ok(Chosen { vms: vec![key], skipped: Vec::new() }),
+            }
+        }
+        ("", group) if !group.is_empty() => {
+            let id = names::group(state, group).map_err(named)?;
+            let members = without_replaced(state, state.members(id));
+            if members.is_empty() {
+                return Err(status(
+                    &error_code::UNKNOWN_VM,
+                    format!(
+                        "protection group {group:?} holds no VM right now; list the VMs with `outrider vm list`"
+                    ),
+                ));
+            }
+            let wanted = members.into_iter().filter(|vm| !request.failed_only || failed(state, vm));
+            let mut chosen = Chosen::default();
+            for vm in wanted {
+                match hindrance(state, &vm, now_ms) {
+                    Some(error) => chosen.skipped.push((vm, error)),
+                    None => chosen.vms.push(vm),
+                }
+            }
+            if chosen.vms.is_empty() && chosen.skipped.is_empty() {
+                return Err(Status::failed_precondition(format!(
+                    "the last run of each VM of protection group {group:?} succeeded: there is nothing to repeat"
+                )));
+            }
+            Ok(chosen)
+        }
+        _ => Err(Status::invalid_argument("name either a VM or a protection group")),
+    }
+}
+
+/// Drops members that are gone if the group has a VM of the same name on a host, as after a restore
+/// under a new id. A run does not miss them.
+fn without_replaced(state: &State, mut members: Vec<VmKey>) -> Vec<VmKey> {
+    let vms = members.iter().filter_map(|key| state.vms.get(key));
+    let present: HashSet<&str> =
+        vms.filter(|vm| vm.gone_since_ms.is_none()).map(|vm| vm.name.as_str()).collect();
+    members.retain(|key| {
+        let gone = state.vms.get(key).filter(|vm| vm.gone_since_ms.is_some() && !state.is_off(vm));
+        gone.is_none_or(|vm| !present.contains(vm.name.as_str()))
+    });
+    members
+}
+
+/// Why a VM cannot be backed up now. If only its host is silent, the job waits instead.
+fn hindrance(state: &State, key: &VmKey, now_ms: u64) -> Option<Status> {
+    if let Some(error) = unworkable(state, key) {
+        return Some(error);
+    }
+    let vm = state.vms.get(key)?;
+    let passed = now_ms.saturating_sub(vm.gone_since_ms?);
+    if passed < TRAVELS_MS && !state.is_off(vm) {
+        return None;
+    }
+    let (name, passed) = (&vm.name, span(passed));
+    let sentence = if state.is_off(vm) {
+        format!(
+            "VM {name:?} is off (for {passed}); QEMU hosts back VMs up only while they run: start it first"
+        )
+    } else {
+        format!("VM {name:?} has been on no host for {passed}: start it or restore it first")
+    };
+    Some(status(&error_code::VM_NOT_THERE, sentence))
+}
+
+/// Whether the VM's last run failed.
+fn failed(state: &State, vm: &VmKey) -> bool {
+    let last = state.jobs.last_backup(vm);
+    last.is_some_and(|job| matches!(job.stage, Stage::Ended { end: End::Failed, .. }))
+}
+
+/// Converts skipped VMs for the reply.
+pub(crate) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<rpc::SkippedVm> {
+    let shown = skipped.into_iter().map(|(key, error)| rpc::SkippedVm {
+        name: state.vms.get(&key).map(|vm| vm.name.clone()).unwrap_or_default(),
+        vm: Some((&key).into()),
+        reason: outrider_proto::status::detail(&error)
+            .map_or_else(|| error.message().to_owned(), |detail| detail.message),
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn a_vm_that_is_off_is_skipped_with_the_reason_and_others_of_its_group_are_not() {
+        let mut w = World::new();
+        let (off, on) = (w.vm(1, "hv1"), w.vm(2, "hv2"));
+        w.state.hosts.get_mut("hv1").expect("a host").hypervisor = "qemu".into();
+        w.apply(Change::CreateGroup(Box::new(NewGroup {
+            id: outrider_proto::ids::GroupId::random(),
+            name: "all".into(),
+            vms: [].into(),
+            patterns: vec!["*".into()],
+            policy: Policy::default(),
+            created_ms: 1,
+        })));
+        w.apply(Change::VmGone { vm: off.clone() });
+        let choose = |vm: &str, group: &str, failed_only| {
+            let request = rpc::RunBackupRequest {
+                vm: vm.into(),
+                group: group.into(),
+                failed_only,
+                ..Default::default()
+            };
+            choose(&w.state, &request, w.now)
+        };
+        let error = choose("vm1", "", false).expect_err("it cannot be backed up");
+        assert!(
+            error.message().contains("is off") && error.message().contains("start it"),
+            "{error}"
+        );
+        let chosen = choose("", "all", false).expect("one of them can");
+        assert_eq!(chosen.vms, [on]);
+        assert_eq!(skipped(&w.state, chosen.skipped)[0].name, "vm1");
+        assert!(choose("", "all", true).is_err(), "none has failed");
+    }
+}

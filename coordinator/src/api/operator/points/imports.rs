@@ -1,0 +1,189 @@
+//! Lets an operator's machine import recovery points: hands out keys and a ticket, and commits on
+//! receipts.
+
+use std::sync::Arc;
+
+use outrider_process::causes::with_causes;
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::ids::{DomainId, LeaseEpoch, PointId, VmKey, WriterId};
+use outrider_proto::model::{FieldError, parse, required, vm_key};
+use outrider_proto::record::Record;
+use outrider_proto::rpc;
+use outrider_proto::rpc::imports_server::{Imports, ImportsServer};
+use outrider_proto::ticket::{Operations, Ticket};
+use outrider_state::points::Point;
+use outrider_state::points::imports::{ImportChange, OPEN_MS, job_of};
+use outrider_state::{Change, Outcome, Refusal, State};
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::{OperatorService, no_keys, view};
+use crate::api::{MAX_MESSAGE, refused, wire};
+use crate::commit::{claims, committed, judge, receipts_lacking, superseded};
+use crate::leader::{Leader, wire_layout};
+use crate::receipts::{Evidence, Lacking, verify};
+use crate::recovery::points::{RootKeys, from_records};
+
+impl OperatorService {
+    pub(crate) fn imports(leader: Arc<Leader>, tasks: TaskSpawner) -> ImportsServer<Self> {
+        ImportsServer::new(Self::new(leader, tasks)).max_decoding_message_size(MAX_MESSAGE)
+    }
+
+    /// Begins an attempt. Returns the id of the point in this fabric, and the attempt's epoch.
+    async fn attempt_import(&self, source: PointId) -> Result<(PointId, LeaseEpoch), Status> {
+        let begin = ImportChange::Begin { source, point: PointId::random() };
+        let outcome = self.propose(Change::Import(Box::new(begin))).await?;
+        match (self.read(|state| state.imports.get(&source).map(|import| import.point)), outcome) {
+            (Some(point), Outcome::Leased(epoch)) => Ok((point, epoch)),
+            _ => Err(Status::unavailable("another import of the point has just ended; try again")),
+        }
+    }
+
+    /// The point that the sealed records of a request describe.
+    fn imported(&self, r: &rpc::CommitImportRequest, source: &Source) -> Result<Point, Status> {
+        let ring = self.leader.keys().ok_or_else(no_keys)?;
+        let writer = WriterId::of(self.leader.settings().fabric, "import");
+        let keys = RootKeys::new(ring, self.read(|state| state.keys.clone()), writer);
+        let record = |bytes: &[u8]| Record::decode(bytes.to_vec().into()).map_err(invalid);
+        let reason = format!("imported from a folder, where it is recovery point {}", source.id);
+        let point = from_records(&keys, &record(&r.root)?, &record(&r.manifest)?, reason);
+        let mut point =
+            Point { kind: wire::to_backup_kind(source.kind), ..point.map_err(invalid)? };
+        point.pass_to(&source.vm);
+        Ok(point)
+    }
+}
+
+#[tonic::async_trait]
+impl Imports for OperatorService {
+    async fn begin_import(
+        &self,
+        request: Request<rpc::BeginImportRequest>,
+    ) -> Result<Response<rpc::ImportAccess>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let source = Source::parse(r.source.as_ref()).map_err(invalid)?;
+        let from: DomainId = parse("BeginImportRequest", "domain", &r.domain).map_err(invalid)?;
+        let ring = self.leader.keys().ok_or_else(no_keys)?;
+        let state = self.read(State::clone);
+        self.leader.secure_keys().await.map_err(|why| {
+            Status::unavailable(format!(
+                "the encryption keys are not on enough storage nodes yet: {why}"
+            ))
+        })?;
+        let source_keys = ring.domain(state.keys.as_ref(), Some(from)).ok();
+        if source_keys.is_none() && !r.has_keys {
+            return Err(Status::failed_precondition(
+                "this fabric does not have the keys of the point: add --kit with the recovery kit of the fabric that made the folder",
+            ));
+        }
+        let listed = source.listed(&state).map_err(|refusal| refused(&refusal))?;
+        let (domain, (point, epoch)) = match listed {
+            Some(point) => {
+                self.note("repair recovery point from a folder", &point.vm_name).await?;
+                (point.domain, (point.id, LeaseEpoch(0)))
+            }
+            None if source_keys.is_some() => (Some(from), self.attempt_import(source.id).await?),
+            // The keys of the VM's backups, so that these share data with the point.
+            None => (state.domain_of(&source.vm), self.attempt_import(source.id).await?),
+        };
+        let keys = ring.domain(state.keys.as_ref(), domain);
+        let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
+        let repair = Operations::PUT.and(Operations::HAVE);
+        let ticket = ring.sign(&Ticket {
+            operations: if listed.is_some() { repair } else { Operations::BACKUP },
+            fabric: self.leader.settings().fabric,
+            job: job_of(point),
+            vm: source.vm.guid,
+            domain: keys.domain,
+            lease_epoch: epoch,
+            not_after_unix_ms: self.leader.member().clock().unix_millis().saturating_add(OPEN_MS),
+            host: peer.name,
+        });
+        Ok(Response::new(rpc::ImportAccess {
+            point_id: point.to_string(),
+            job_id: job_of(point).to_string(),
+            lease_epoch: epoch.0,
+            ticket,
+            keys: Some(keys.as_ref().into()),
+            source_keys: source_keys.map(|open| open.keys.as_ref().into()),
+            layout: wire_layout(&self.leader.layout()),
+            listed: listed.map(|point| view::point(&state, point)),
+        }))
+    }
+
+    async fn commit_import(
+        &self,
+        request: Request<rpc::CommitImportRequest>,
+    ) -> Result<Response<rpc::CommitReply>, Status> {
+        self.enter(&request).await?;
+        let r = request.into_inner();
+        let source = Source::parse(r.source.as_ref()).map_err(invalid)?;
+        let id = parse("CommitImportRequest", "point_id", &r.point_id).map_err(invalid)?;
+        let epoch = LeaseEpoch(r.lease_epoch);
+        if let Some(outcome) = self.read(|state| state.import_settled(source.id, id, epoch)) {
+            return Ok(Response::new(reply(outcome)));
+        }
+        let point = self.imported(&r, &source)?;
+        let evidence = Evidence {
+            claims: claims(&self.leader, job_of(id), &r.windows).map_err(invalid)?,
+            point: point.id,
+            manifest: point.manifest,
+            roots: r.root_receipts,
+        };
+        let current = self.read(|state| state.storage.layout());
+        let layout = current.epoch;
+        let witnesses = match judge(move || verify(&evidence, &current)).await {
+            Ok(witnesses) => witnesses.into_iter().collect(),
+            Err(lacking) => return Ok(Response::new(receipts_lacking(&lacking))),
+        };
+        let (source, point) = (source.id, Box::new(point));
+        let commit = ImportChange::Commit { source, epoch, point, layout, witnesses };
+        Ok(Response::new(reply(self.propose(Change::Import(Box::new(commit))).await?)))
+    }
+}
+
+/// A recovery point as its folder lists it.
+struct Source {
+    id: PointId,
+    vm: VmKey,
+    taken_ms: u64,
+    kind: rpc::BackupKind,
+}
+
+impl Source {
+    fn parse(point: Option<&rpc::Point>) -> Result<Self, FieldError> {
+        let point = required("import", "source", point)?;
+        Ok(Self {
+            id: parse("Point", "point_id", &point.point_id)?,
+            vm: vm_key("Point", point.vm.as_ref())?,
+            taken_ms: point.taken_unix_ms,
+            kind: point.kind(),
+        })
+    }
+
+    /// The same state of the VM in the catalogue: the original, or an earlier import.
+    fn listed<'s>(&self, state: &'s State) -> Result<Option<&'s Point>, Refusal> {
+        let same = |point: &&Point| {
+            let of_vm = || point.vm == self.vm || *point.origin() == self.vm;
+            point.id == self.id || point.taken_ms == self.taken_ms && of_vm()
+        };
+        let mut deleted = state.keeping.deleted.values().map(|deleted| &deleted.point);
+        match (state.points.values().find(same), deleted.find(same)) {
+            (None, Some(deleted)) => Err(Refusal::PointDeleted(deleted.id)),
+            (listed, _) => Ok(listed),
+        }
+    }
+}
+
+fn reply(outcome: Outcome) -> rpc::CommitReply {
+    match outcome {
+        Outcome::Committed(point) => committed(point),
+        Outcome::Superseded(why) => superseded(why),
+        // A storage node restarted, or the layout changed, after the receipts were checked.
+        _ => receipts_lacking(&Lacking::Pgs(Vec::new())),
+    }
+}
+
+fn invalid(error: impl std::error::Error + 'static) -> Status {
+    Status::invalid_argument(with_causes(&error))
+}

@@ -1,0 +1,177 @@
+//! Selects among recovery points that are listed outside the coordinators' state, such as those of a
+//! folder, with the resolver that a fabric uses.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{ChunkId, JobId, PointId, VmIncarnation, VmKey};
+use outrider_proto::{model, rpc};
+use outrider_state::State;
+use outrider_state::facts::{BackupKind, Consistency, Stats};
+use outrider_state::points::{Point, order};
+
+use crate::api::operator::names;
+use crate::api::operator::names::NameError;
+
+/// Recovery points by VM and by id.
+#[derive(Debug)]
+pub struct PointIndex {
+    /// Has nothing but the names and the order of the points.
+    state: State,
+    points: BTreeMap<PointId, rpc::Point>,
+}
+
+/// A name or the beginning of an id fits several VMs or points. The text names them.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Ambiguous(String);
+
+impl PointIndex {
+    /// Indexes the points that have a valid id and VM.
+    pub fn new(listed: impl IntoIterator<Item = rpc::Point>) -> Self {
+        let mut index = Self { state: State::default(), points: BTreeMap::new() };
+        for point in listed {
+            let vm = model::vm_key("Point", point.vm.as_ref());
+            let (Ok(id), Ok(vm)) = (point.point_id.parse(), vm) else { continue };
+            index.state.points.insert(id, outline(id, vm, &point));
+            index.points.entry(id).or_insert(point);
+        }
+        index
+    }
+
+    /// The points in the order of their commits. If `vm` is not empty, those of all VMs that it may
+    /// refer to.
+    #[must_use]
+    pub fn list(&self, vm: &str) -> Vec<rpc::Point> {
+        let vms = names::vms_of_points(&self.state, vm);
+        let wanted = self.state.points.values().filter(|p| vm.is_empty() || vms.contains(&p.vm));
+        order::sorted(wanted).into_iter().map(|point| self.points[&point.id].clone()).collect()
+    }
+
+    /// A point by the beginning of its id, or the latest one of a VM if `id` is empty.
+    ///
+    /// # Errors
+    /// [`Ambiguous`].
+    pub fn find(&self, id: &str, vm: &str) -> Result<Option<&rpc::Point>, Ambiguous> {
+        let found = match id {
+            "" => names::point(&self.state, id, vm).map(|point| Some(point.id)),
+            // A folder holds few points, so any unique beginning will do.
+            id => names::begun_with("recovery point", id, 1, self.points.keys().copied()),
+        };
+        match found {
+            Ok(id) => Ok(id.and_then(|id| self.points.get(&id))),
+            Err(error @ NameError::Ambiguous { .. }) => Err(Ambiguous(error.to_string())),
+            Err(_) => Ok(None),
+        }
+    }
+}
+
+/// The point that "latest" means among those of one VM, as a coordinator lists them.
+#[must_use]
+pub fn latest_point(history: &[rpc::Point]) -> Option<&rpc::Point> {
+    order::preferred(history, |p| (p.missing_places, (!p.suspicion.is_empty()).then_some(())))
+}
+
+/// A point with the fields that select it.
+fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
+    Point {
+        id,
+        vm,
+        vm_name: point.vm_name.clone(),
+        taken_ms: point.taken_unix_ms,
+        committed_ms: point.committed_unix_ms,
+        number: point.commit_number,
+        job: JobId::from_bytes([0; 16]),
+        incarnation: VmIncarnation(0),
+        manifest: ChunkId::HOLE,
+        consistency: Consistency::Crash,
+        kind: BackupKind::Full,
+        stats: Stats::default(),
+        reasons: [].into(),
+        checkpoint: String::new(),
+        tracking_unproven: false,
+        disks: [].into(),
+        hosts: [].into(),
+        parent: None,
+        taken_of: None,
+        domain: None,
+        omitted: Vec::new(),
+        disks_only: String::new(),
+        group: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::testing::key;
+
+    use super::*;
+
+    fn point(vm: u8, name: &str, commit_number: u64, taken_unix_ms: u64) -> rpc::Point {
+        rpc::Point {
+            point_id: PointId::random().to_string(),
+            vm: Some((&key(vm)).into()),
+            vm_name: name.into(),
+            commit_number,
+            taken_unix_ms,
+            ..rpc::Point::default()
+        }
+    }
+
+    #[test]
+    fn the_latest_point_is_the_last_commit_whatever_the_clock_and_the_name_were() {
+        let points = [point(1, "web", 1, 10), point(1, "web", 2, 9_000), point(1, "www", 3, 30)];
+        let index = PointIndex::new(points.iter().rev().cloned());
+        for vm in ["web", "www", &key(1).to_string(), &key(1).guid.to_string().to_uppercase()] {
+            assert_eq!(index.find("", vm).expect("one VM"), Some(&points[2]), "{vm}");
+            assert_eq!(index.list(vm), points);
+        }
+        assert_eq!(index.find(&points[1].point_id[..7], "").expect("one"), Some(&points[1]));
+        assert_eq!(index.find("", "db").expect("none"), None);
+    }
+
+    #[test]
+    fn a_name_of_two_vms_is_refused_with_both_ids() {
+        let index = PointIndex::new([point(1, "web", 1, 1_000), point(2, "web", 2, 2_000)]);
+        let refused = index.find("", "web").expect_err("two VMs").to_string();
+        for part in [&key(1).to_string(), &key(2).to_string(), "1970-01-01T00:00:02Z"] {
+            assert!(refused.contains(part), "{refused}");
+        }
+        assert_eq!(index.list("web").len(), 2);
+    }
+
+    #[test]
+    fn restores_and_lists_pass_over_a_point_that_a_comparison_has_marked() {
+        use outrider_state::points::comparisons::{Finding, Mismatch};
+        use outrider_state::testing::World;
+        use outrider_state::{Change, Outcome};
+
+        let mut w = World::new();
+        w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
+        let vm = w.vm(1, "hv1");
+        let [sound, marked] = [(); 2].map(|()| {
+            let (job, epoch) = w.leased(&vm, "hv1");
+            let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("it commits") };
+            w.finish(job, epoch, true, None);
+            point
+        });
+        let mismatch = Mismatch { slot: "d".into(), offset: 7, matched_ms: 0 };
+        let finding = Finding { mismatch, point: PointId::random(), taken_ms: 0 };
+        // Once all are marked, the last one is the best there is.
+        for (mark, expected) in [(marked, sound), (sound, marked)] {
+            w.state.comparisons.marked.insert(mark, finding.clone());
+            let (state, name) = (&w.state, vm.to_string());
+            assert_eq!(names::point(state, "", &name).expect("a point").id, expected);
+            assert_eq!(state.latest_before(&vm, u64::MAX - 1).map(|p| p.id), Some(expected));
+            let listed = crate::api::operator::list_points(state, &name).expect("a VM");
+            assert_eq!(latest_point(&listed).expect("a point").point_id, expected.to_string());
+        }
+    }
+
+    #[test]
+    fn a_damaged_point_is_the_latest_only_if_all_are_damaged() {
+        let damaged = rpc::Point { missing_places: 1, ..point(1, "web", 2, 2) };
+        let history = [point(1, "web", 1, 1), damaged];
+        assert_eq!(latest_point(&history), Some(&history[0]));
+        assert_eq!(latest_point(&history[1..]), Some(&history[1]));
+    }
+}

@@ -1,0 +1,50 @@
+//! Gives an operator read access to a recovery point.
+
+use outrider_proto::rpc;
+use outrider_raft::ProposeError;
+use outrider_state::retention::KeepingChange;
+use outrider_state::{Change, Outcome};
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names, no_keys, view};
+use crate::api::{proposal, refused};
+use crate::keys::wrapped;
+use crate::leader::{operator_ticket, wire_layout};
+
+impl OperatorService {
+    /// Returns ticket, keys and layout, and records the access in the audit log.
+    pub(crate) async fn grant_access(
+        &self,
+        request: Request<rpc::ReadAccessRequest>,
+    ) -> Result<Response<rpc::ReadAccessReply>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let point =
+            self.read(|state| names::point(state, &r.point_id, "").cloned()).map_err(named)?;
+        let keys = self.leader.keys().ok_or_else(no_keys)?;
+        let now = self.leader.member().clock().unix_millis();
+        // The point must not be removed while it is being read. While some coordinators run a
+        // release without deletion, nothing is removed anyway.
+        let read_ms = self.leader.settings().retention.read_time.as_millis();
+        let until_ms = now.saturating_add(u64::try_from(read_ms).unwrap_or(u64::MAX));
+        let read = KeepingChange::Read { point: point.id, until_ms };
+        match self.leader.propose(Change::Keep(Box::new(read))).await {
+            Ok(Outcome::Refused(refusal)) => return Err(refused(&refusal)),
+            Ok(_) | Err(ProposeError::Behind(_)) => {}
+            Err(error) => return Err(proposal(&self.leader, error)),
+        }
+        let domain = self.read(|state| keys.domain(state.keys.as_ref(), point.domain));
+        let domain = domain.map_err(|error| Status::data_loss(error.to_string()))?;
+        let ticket = operator_ticket(self.leader.settings().fabric, keys, &point, &peer.name, now);
+        self.note("read recovery point", &point.vm_name).await?;
+        tracing::info!(operator = peer.name, point_id = %point.id, "read access given");
+        Ok(Response::new(rpc::ReadAccessReply {
+            point: Some(self.read(|state| view::point(state, &point))),
+            ticket,
+            keys: Some(domain.keys.as_ref().into()),
+            layout: wire_layout(&self.leader.layout()),
+            wrapped_keys: self.read(|state| wrapped(state.keys.as_ref(), point.domain)),
+        }))
+    }
+}

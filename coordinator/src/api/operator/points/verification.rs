@@ -1,0 +1,161 @@
+//! Records verifications of recovery points, and signs the report about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::rpc::verifications_server::{Verifications, VerificationsServer};
+use outrider_proto::{json as shown, rpc};
+use outrider_state::points::Point;
+use outrider_state::points::verification::{Check, Level};
+use outrider_state::{Change, State};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names, no_keys};
+use crate::leader::Leader;
+
+/// Longest reason of a failure that is stored, characters.
+const LONGEST_FAILURE: usize = 500;
+
+impl OperatorService {
+    pub(crate) fn verifications(
+        leader: Arc<Leader>,
+        tasks: TaskSpawner,
+    ) -> VerificationsServer<Self> {
+        VerificationsServer::new(Self::new(leader, tasks))
+    }
+}
+
+#[tonic::async_trait]
+impl Verifications for OperatorService {
+    async fn record_verification(
+        &self,
+        request: Request<rpc::RecordVerificationRequest>,
+    ) -> Result<Response<rpc::RecordVerificationReply>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let level = [Level::Presence, Level::Content].into_iter().find(|l| l.name() == r.level);
+        let level = level.ok_or_else(|| {
+            Status::invalid_argument("operators record the levels presence and content only")
+        })?;
+        let point = self.read(|state| names::point(state, &r.point_id, "").map(|point| point.id));
+        let check = Check {
+            at_ms: self.leader.member().clock().unix_millis(),
+            took_ms: r.took_ms,
+            by: peer.to_string(),
+            failure: r.failure.chars().take(LONGEST_FAILURE).collect(),
+        };
+        self.propose(Change::Verified { point: point.map_err(named)?, level, check }).await?;
+        Ok(Response::new(rpc::RecordVerificationReply {}))
+    }
+
+    async fn verification_report(
+        &self,
+        request: Request<rpc::VerificationReportRequest>,
+    ) -> Result<Response<rpc::SignedReport>, Status> {
+        self.enter(&request).await?;
+        let keys = self.leader.keys().ok_or_else(no_keys)?;
+        let state = self.read(State::clone);
+        let group = match request.get_ref().group.as_str() {
+            "" => None,
+            name => Some(names::group(&state, name).map_err(named)?),
+        };
+        // This takes long in a large fabric.
+        let made = tokio::task::spawn_blocking(move || report(&state, group)).await;
+        let mut report = made.map_err(|error| Status::internal(error.to_string()))?;
+        report["fabric"] = json!(self.leader.settings().fabric);
+        report["made_unix_ms"] = json!(self.leader.member().clock().unix_millis());
+        let (report, signature) = keys.sign_report(&report);
+        Ok(Response::new(rpc::SignedReport { report, signature, public_key: keys.ticket_public() }))
+    }
+}
+
+/// The last result of a point at each level.
+pub(crate) fn of_point(state: &State, point: &Point) -> Vec<rpc::Verification> {
+    let checks = state.verified.points.get(&point.id).into_iter().flatten();
+    checks.map(|(level, check)| wire(*level, check)).collect()
+}
+
+fn wire(level: Level, check: &Check) -> rpc::Verification {
+    rpc::Verification {
+        level: level.name().to_owned(),
+        unix_ms: check.at_ms,
+        took_ms: check.took_ms,
+        by: check.by.clone(),
+        failure: check.failure.clone(),
+    }
+}
+
+/// Measured times to restore a set of VMs.
+#[derive(Debug, Default, Serialize)]
+struct Times {
+    vms: u64,
+    /// VMs whose restore was measured. The others are not estimated.
+    measured: u64,
+    sum_ms: u64,
+    longest_ms: u64,
+}
+
+impl Times {
+    fn add(&mut self, restore: Option<&Check>) {
+        self.vms += 1;
+        if let Some(restore) = restore {
+            self.measured += 1;
+            self.sum_ms = self.sum_ms.saturating_add(restore.took_ms);
+            self.longest_ms = self.longest_ms.max(restore.took_ms);
+        }
+    }
+}
+
+/// Describes the VMs of a group, or all VMs that have a group or a recovery point.
+fn report(state: &State, only: Option<GroupId>) -> Value {
+    let with_points = state.points.values().map(|point| &point.vm);
+    let keys: BTreeSet<&VmKey> = state.vms.keys().chain(with_points).collect();
+    let (mut vms, mut total) = (Vec::new(), Times::default());
+    let mut groups: BTreeMap<&str, Times> = BTreeMap::new();
+    for key in keys {
+        let (id, group) = state.group_of(key).map(|(id, group)| (id, group.name.as_str())).unzip();
+        let history = state.history(key);
+        if only.is_some() && only != id || group.is_none() && history.is_empty() {
+            continue;
+        }
+        let restore = state.verified.restores.get(key);
+        total.add(restore);
+        if let Some(group) = group {
+            groups.entry(group).or_default().add(restore);
+        }
+        let newest = history.last();
+        let name = state.vms.get(key).map(|vm| &vm.name).or(newest.map(|point| &point.vm_name));
+        vms.push(json!({
+            "vm": key.to_string(), "name": name, "group": group, "points": history.len(),
+            "damaged_points": history.iter().filter(|point| state.missing(&point.id) > 0).count(),
+            "newest_point_id": newest.map(|point| point.id), "verified": last_checks(state, &history),
+            "restore_ms": restore.map(|check| check.took_ms), "restored_unix_ms": restore.map(|check| check.at_ms),
+        }));
+    }
+    vms.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    let only = only.and_then(|id| state.groups.get(&id)).map(|group| &group.name);
+    json!({ "format": 1, "group": only, "vms": vms, "groups": groups, "total": total })
+}
+
+/// For each level, the last result among these points.
+fn last_checks(state: &State, points: &[&Point]) -> BTreeMap<&'static str, Value> {
+    let mut all = Vec::new();
+    for point in points {
+        let checks = state.verified.points.get(&point.id).into_iter().flatten();
+        all.extend(checks.map(|(level, check)| (*level, check, *point)));
+    }
+    all.sort_by_key(|(_, check, _)| check.at_ms);
+    let mut last = BTreeMap::new();
+    for (level, check, point) in all {
+        let mut result = shown::verification(&wire(level, check));
+        result["point_id"] = json!(point.id);
+        result["taken_unix_ms"] = json!(point.taken_ms);
+        last.insert(level.name(), result);
+    }
+    last
+}

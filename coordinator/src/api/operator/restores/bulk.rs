@@ -1,0 +1,181 @@
+//! Restores many VMs at once, or tests whether they can be restored.
+
+mod chosen;
+mod namesakes;
+mod places;
+mod plan;
+
+use std::sync::Arc;
+
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
+use outrider_proto::ids::JobId;
+use outrider_proto::rpc::restores_server::{Restores, RestoresServer};
+use outrider_proto::{rpc, status};
+use outrider_state::State;
+use outrider_state::jobs::{NewJob, Turn, Work};
+use plan::{Plan, Planned, Step};
+use tokio::task::spawn_blocking;
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::OperatorService;
+use crate::leader::{Leader, Test, test_job};
+
+impl OperatorService {
+    pub(crate) fn restores(leader: Arc<Leader>, tasks: TaskSpawner) -> RestoresServer<Self> {
+        RestoresServer::new(Self { leader, tasks })
+    }
+
+    /// Asks the hosts for their free space, and plans.
+    async fn plan_many(&self, request: &rpc::RestoresRequest) -> Result<Plan, Status> {
+        // A large plan takes seconds, in which it must hold neither the state nor a worker thread.
+        let input = || (self.read(State::clone), self.leader.live(), request.clone());
+        let failed = |error| Status::internal(format!("planning the restores failed: {error}"));
+        let (state, live, wanted) = input();
+        let questions = spawn_blocking(move || plan::questions(&state, &live, &wanted));
+        let rooms = self.leader.rooms(questions.await.map_err(failed)??).await;
+        let now_ms = self.leader.member().clock().unix_millis();
+        let (state, live, wanted) = input();
+        let plan = spawn_blocking(move || plan::plan(&state, &live, &rooms, &wanted, now_ms));
+        plan.await.map_err(failed)?
+    }
+
+    /// Starts what the plan restores. A VM whose job is refused does not keep the others from being
+    /// restored.
+    async fn start(&self, request: &rpc::RestoresRequest, plan: &mut Plan) -> Result<(), Status> {
+        let mut turns = self.read(|state| Turns::of(state, plan));
+        for planned in &mut plan.vms {
+            if planned.step != Step::Restore {
+                continue;
+            }
+            let created = match self.read(|state| job(state, request, planned)) {
+                Ok(mut job) => {
+                    turns.place(&mut job, &planned.shown);
+                    self.create(job).await
+                }
+                Err(refused) => Err(refused),
+            };
+            match created {
+                Ok(job) => {
+                    "started".clone_into(&mut planned.shown.state);
+                    planned.shown.job = Some(job);
+                }
+                // The caller repeats the request at the next leader, which finds the jobs that were
+                // created.
+                Err(error) if leads_no_more(&error) => return Err(error),
+                Err(error) => {
+                    "blocked".clone_into(&mut planned.shown.state);
+                    planned.shown.obstacles.push(error.message().to_owned());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn with_jobs(&self, plan: Plan) -> rpc::RestoresPlan {
+        let with_job = |mut planned: Planned| {
+            if let Step::UnderWay(job) | Step::There(Some(job)) = planned.step {
+                planned.shown.job = self.job(job).ok();
+            }
+            planned.shown
+        };
+        rpc::RestoresPlan {
+            restores: plan.vms.into_iter().map(with_job).collect(),
+            volumes: plan.volumes,
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Restores for OperatorService {
+    async fn restore_files(
+        &self,
+        request: Request<rpc::RestoreFilesRequest>,
+    ) -> Result<Response<rpc::Job>, Status> {
+        self.enter(&request).await?;
+        let job = self.read(|state| super::files::job(state, request.into_inner()))?;
+        self.create(job).await.map(Response::new)
+    }
+
+    async fn plan_restores(
+        &self,
+        request: Request<rpc::RestoresRequest>,
+    ) -> Result<Response<rpc::RestoresPlan>, Status> {
+        self.enter(&request).await?;
+        let plan = self.plan_many(&request.into_inner()).await?;
+        Ok(Response::new(self.with_jobs(plan)))
+    }
+
+    async fn start_restores(
+        &self,
+        request: Request<rpc::RestoresRequest>,
+    ) -> Result<Response<rpc::RestoresPlan>, Status> {
+        self.enter(&request).await?;
+        let request = request.into_inner();
+        let mut plan = self.plan_many(&request).await?;
+        self.start(&request, &mut plan).await?;
+        Ok(Response::new(self.with_jobs(plan)))
+    }
+}
+
+fn leads_no_more(error: &Status) -> bool {
+    let code = status::detail(error).map(|detail| detail.code);
+    code.is_some_and(|code| code == NOT_LEADER.code || code == NO_LEADER.code)
+}
+
+/// The job that restores or tests a planned VM.
+fn job(state: &State, request: &rpc::RestoresRequest, planned: &Planned) -> Result<NewJob, Status> {
+    let mut job = super::job(state, planned.request.clone())?;
+    let Work::Restore(restore) = &mut job.work else { return Ok(job) };
+    if request.test {
+        let test = Test {
+            point: restore.point,
+            manifest: restore.manifest,
+            host: restore.host.clone(),
+            folder: restore.folder.clone(),
+            boot: !request.disks_only,
+        };
+        return Ok(test_job(job.vm, None, test));
+    }
+    if restore.folder.is_empty() {
+        restore.volume.clone_from(&planned.shown.volume);
+    }
+    Ok(job)
+}
+
+/// Puts the jobs of a plan into their order.
+struct Turns {
+    /// Whether any restore waits for another one.
+    ordered: bool,
+    /// The id that all jobs share, once it is known.
+    run: Option<JobId>,
+}
+
+impl Turns {
+    /// If an earlier call has created some of the jobs, the new ones join them.
+    fn of(state: &State, plan: &Plan) -> Self {
+        let earlier = plan.vms.iter().find_map(|planned| match planned.step {
+            Step::UnderWay(job) => match &state.jobs.get(job)?.work {
+                Work::Restore(restore) => restore.turn.as_ref().map(|turn| turn.run),
+                _ => None,
+            },
+            _ => None,
+        });
+        let mut orders: Vec<_> = plan.vms.iter().map(|planned| planned.shown.order).collect();
+        orders.sort_unstable();
+        orders.dedup();
+        Self { ordered: orders.len() > 1, run: earlier }
+    }
+
+    fn place(&mut self, job: &mut NewJob, planned: &rpc::PlannedRestore) {
+        if let Work::Restore(restore) = &mut job.work
+            && self.ordered
+        {
+            restore.turn = Some(Turn {
+                run: *self.run.get_or_insert(job.id),
+                order: planned.order.unwrap_or(u32::MAX),
+                delay_ms: planned.delay_ms,
+            });
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Parses a request to restore files into a running VM or onto a host.
+
+use outrider_proto::ids::JobId;
+use outrider_proto::rpc;
+use outrider_state::State;
+use outrider_state::jobs::{Files, NewJob, Restore, Work};
+use outrider_state::points::Point;
+use tonic::Status;
+
+use crate::api::operator::names;
+use crate::api::operator::names::NameError;
+use crate::api::operator::refusals::named;
+use crate::leader::new_job;
+
+/// Limit for all paths of a request together, bytes. They are stored with the job and in the audit log.
+const PATHS: usize = 16 << 10;
+
+pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, Status> {
+    let rpc::WantedFiles { paths, disk, volume } = r.files.unwrap_or_default();
+    let size: usize = paths.iter().chain([&r.folder, &volume]).map(|text| text.len() + 1).sum();
+    if paths.is_empty() || size > PATHS {
+        return Err(Status::invalid_argument(
+            "a restore needs at least one path, and at most 16 KiB of them; for many files, name their folder",
+        ));
+    }
+    let point = names::point(state, &r.point_id, &r.vm).map_err(named)?;
+    let into_vm = r.host.is_empty();
+    let host = if into_vm { host_of(state, point)? } else { r.host };
+    if !state.hosts.contains_key(&host) {
+        return Err(named(NameError::UnknownHost(host)));
+    }
+    let id = JobId::random();
+    let restore = Restore {
+        folder: own_folder(&r.folder, id)?,
+        files: Some(Files { paths, disk, volume, into_vm }),
+        ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
+    };
+    Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })
+}
+
+fn host_of(state: &State, point: &Point) -> Result<String, Status> {
+    let vm = state.vms.get(&point.vm).filter(|vm| vm.is_workable() && vm.state == "running");
+    vm.and_then(|vm| vm.host.clone()).ok_or_else(|| {
+        Status::failed_precondition(format!(
+            "VM {:?} is not running; start it, or restore the files to your own machine",
+            point.vm_name
+        ))
+    })
+}
+
+/// A folder for one job. The files are written with the rights of the system, so they must neither
+/// replace others nor land where the system would run them.
+fn own_folder(parent: &str, job: JobId) -> Result<String, Status> {
+    let separator = match parent.as_bytes() {
+        [b'/', ..] => '/',
+        [b'\\', b'\\', ..] | [_, b':', b'/' | b'\\', ..] => '\\',
+        _ => {
+            return Err(Status::invalid_argument(format!(
+                "folder {parent:?} is relative; write its whole path, such as C:\\Restored or /root"
+            )));
+        }
+    };
+    // The system would end the path at a NUL.
+    if parent.contains(char::is_control) {
+        return Err(Status::invalid_argument(format!(
+            "folder {parent:?} has control characters; remove them"
+        )));
+    }
+    Ok(format!(
+        "{}{separator}outrider-{:.8}",
+        parent.trim_end_matches(['/', separator]),
+        job.to_string()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_job_writes_into_a_folder_of_its_own() {
+        let folder = |parent| own_folder(parent, JobId::from_bytes([0xab; 16])).ok();
+        for (parent, own) in [
+            ("/", "/outrider-abababab"),
+            (r"C:\", r"C:\outrider-abababab"),
+            (r"\\nas\share", r"\\nas\share\outrider-abababab"),
+        ] {
+            assert_eq!(folder(parent).as_deref(), Some(own));
+        }
+        assert_eq!(["", "here", "C:", "/etc\0"].map(folder), [None, None, None, None]);
+    }
+}

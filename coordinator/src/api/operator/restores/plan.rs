@@ -1,0 +1,194 @@
+//! Describes what a restore would do, as far as the coordinators know. The host checks again before
+//! it writes anything.
+
+use std::sync::Arc;
+
+use outrider_process::shell::quote;
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::ids::VmKey;
+use outrider_proto::rpc;
+use outrider_proto::rpc::plans_server::{Plans, PlansServer};
+use outrider_state::State;
+use outrider_state::facts::Consistency;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{End, Job, Restore, Stage, Work};
+use outrider_state::points::Point;
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::{OperatorService, view};
+use crate::leader::Leader;
+use crate::schedule::Live;
+use crate::schedule::protection::flaws;
+
+/// Number of earlier restores that are used to estimate the duration.
+const LATEST: usize = 20;
+
+impl OperatorService {
+    pub(crate) fn plans(leader: Arc<Leader>, tasks: TaskSpawner) -> PlansServer<Self> {
+        PlansServer::new(Self { leader, tasks })
+    }
+}
+
+#[tonic::async_trait]
+impl Plans for OperatorService {
+    async fn plan_restore(
+        &self,
+        request: Request<rpc::RestoreRequest>,
+    ) -> Result<Response<rpc::RestorePlan>, Status> {
+        self.enter(&request).await?;
+        let live = self.leader.live();
+        self.read(|state| plan(state, &live, request.into_inner())).map(Response::new)
+    }
+}
+
+/// Validates the request like the restore itself, and describes the effect.
+pub(crate) fn plan(
+    state: &State,
+    live: &Live,
+    r: rpc::RestoreRequest,
+) -> Result<rpc::RestorePlan, Status> {
+    let job = super::job(state, r)?;
+    let Work::Restore(restore) = job.work else {
+        return Err(Status::internal("a restore is planned as another kind of job"));
+    };
+    let Some(point) = state.points.get(&restore.point) else {
+        return Err(Status::unavailable("the recovery point was just removed"));
+    };
+    let in_the_way = in_the_way(state, point, &restore);
+    let disk_bytes = size(point);
+    let mut all = flaws::obstacles(state, point, &live.storage_outage);
+    all.extend(obstacles(state, live, point, &restore, in_the_way));
+    Ok(rpc::RestorePlan {
+        point: Some(view::point(state, point)),
+        remarks: [flaws::warnings(state, point), remarks(point)].concat(),
+        replaces: in_the_way
+            .filter(|_| restore.overwrite)
+            .map(|(_, vm)| vm.name.clone())
+            .unwrap_or_default(),
+        expected_ms: rate(state)
+            .filter(|_| all.is_empty())
+            .map_or(0, |bytes_a_second| disk_bytes.saturating_mul(1000) / bytes_a_second.max(1)),
+        obstacles: all,
+        disk_bytes,
+        host: restore.host,
+        name: restore.name,
+        folder: restore.folder,
+    })
+}
+
+fn size(point: &Point) -> u64 {
+    point.disks.iter().map(|disk| disk.size_bytes).sum()
+}
+
+/// The VM on the target host that has the name or the place of the restored one.
+fn in_the_way<'s>(
+    state: &'s State,
+    point: &Point,
+    restore: &Restore,
+) -> Option<(&'s VmKey, &'s Vm)> {
+    let there = |host: &Option<String>| host.as_deref() == Some(&restore.host);
+    let there = state.vms.iter().filter(|(_, vm)| there(&vm.host) && vm.gone_since_ms.is_none());
+    let mut taken = there.filter(|(key, vm)| {
+        vm.name == restore.name || restore.keep_guid && key.guid == point.origin().guid
+    });
+    // The VM itself is what a restore replaces first.
+    let first = taken.next()?;
+    Some(taken.find(|(key, _)| key.guid == point.origin().guid).unwrap_or(first))
+}
+
+/// Why the restore would fail or wait.
+fn obstacles(
+    state: &State,
+    live: &Live,
+    point: &Point,
+    restore: &Restore,
+    in_the_way: Option<(&VmKey, &Vm)>,
+) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    let host = &restore.host;
+    if let Some((key, Vm { name, .. })) = in_the_way {
+        let is_other = key.guid != point.origin().guid && key.guid.to_string() != restore.replace;
+        if !restore.overwrite {
+            obstacles.push(format!(
+                "a VM named {name:?} is on host {host} already: choose another name, or restore in its place"
+            ));
+        } else if !crate::acting::scope().shows(state.group_of(key).map(|(group, _)| group)) {
+            obstacles.push(format!(
+                "VM {name:?} on host {host} is in none of your groups: choose another name or host"
+            ));
+        } else if is_other {
+            obstacles.push(format!(
+                "VM {name:?} on host {host} is another VM than that of the recovery point: choose another name, or replace it with \
+                 `--replace {}`", quote(key)
+            ));
+        }
+    }
+    if let Some(job) = state.jobs.active(&point.vm).filter(|_| restore.overwrite) {
+        let kind = job.work.name();
+        obstacles.push(format!("a {kind} of this VM is under way: wait for it, or cancel it"));
+    }
+    match state.hosts.get(host) {
+        Some(known) if known.leaving.is_some() => {
+            obstacles.push(format!("host {host} is leaving the fabric: choose another one"));
+        }
+        Some(known) if !known.up => {
+            obstacles.push(format!("host {host} is down: start it, or choose another one"));
+        }
+        _ if !live.attached.contains_key(host) => obstacles
+            .push(format!("the agent on host {host} is silent: start it, or choose another host")),
+        _ => {}
+    }
+    obstacles
+}
+
+/// Remarks about the point for the operator.
+fn remarks(point: &Point) -> Vec<String> {
+    let mut remarks = Vec::new();
+    match point.consistency {
+        Consistency::Crash => {
+            remarks
+                .push("The VM starts as after a power cut: the point is crash-consistent.".into());
+        }
+        Consistency::SavedState => {
+            remarks.push("The VM was saved while it ran, and resumes from there.".into());
+        }
+        Consistency::FileSystem | Consistency::Application | Consistency::Off => {}
+    }
+    if point.stats.excluded_bytes > 0 {
+        remarks.push("Page and swap files come back empty: the group leaves them out.".into());
+    }
+    if point.tracking_unproven {
+        remarks.push(
+            "The point was made after a crash of the host and has not been compared with all data yet."
+                .into(),
+        );
+    }
+    remarks
+}
+
+/// Bytes per second that the latest restores wrote.
+fn rate(state: &State) -> Option<u64> {
+    let restores = state.jobs.iter().filter_map(|job| Some((ended(job)?, job)));
+    let mut restores: Vec<_> = restores.collect();
+    restores.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
+    let (mut bytes, mut millis) = (0_u64, 0_u64);
+    for (at, job) in restores.into_iter().take(LATEST) {
+        let Work::Restore(restore) = &job.work else { continue };
+        let Some(point) = state.points.get(&restore.point) else { continue };
+        bytes += size(point);
+        millis += at.saturating_sub(job.attempts.last().map_or(at, |attempt| attempt.started_ms));
+    }
+    (millis > 0).then(|| bytes.saturating_mul(1000) / millis)
+}
+
+/// When a restore completed, Unix milliseconds. `None` if it did not.
+fn ended(job: &Job) -> Option<u64> {
+    match (&job.work, &job.stage) {
+        (Work::Restore(restore), Stage::Ended { at_ms, end: End::Completed })
+            if restore.files.is_none() =>
+        {
+            Some(*at_ms)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,4 @@
+//! Storage nodes and their layout.
+
+mod layout;
+mod layout_guard;

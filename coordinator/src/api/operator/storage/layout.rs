@@ -1,0 +1,312 @@
+//! Shows and changes the storage nodes and the layout, for operators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_process::shell::quote;
+use outrider_process::tasks::TaskSpawner;
+use outrider_proto::layout::Move;
+use outrider_proto::rpc;
+use outrider_proto::rpc::LayoutAction;
+use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutServer};
+use outrider_state::storage::Storage;
+use outrider_state::storage::desired_layout::LayoutChange;
+use outrider_state::{Change, Refusal, levels};
+use tonic::{Request, Response, Status};
+
+use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, names};
+use crate::layout::guard::{Shortfall, approval, check_copies, shortfall};
+use crate::layout::steps::{blocked, plan};
+use crate::leader::Leader;
+use crate::replica_count;
+
+/// How long an answer waits for the new plan, which the leader makes right after the request.
+const PLANNED: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_millis(20);
+
+impl OperatorService {
+    pub(crate) fn layout(leader: Arc<Leader>, tasks: TaskSpawner) -> StorageLayoutServer<Self> {
+        StorageLayoutServer::new(Self { leader, tasks })
+    }
+
+    fn layout_now(&self) -> rpc::LayoutReply {
+        let statuses = self.leader.storage_statuses();
+        let (storage, old) =
+            self.read(|state| (state.storage.clone(), state.members.level < levels::LAYOUT));
+        let mut reply = Shown { storage: &storage, statuses: &statuses, begun: true }.all();
+        if old {
+            reply.waits.push("some coordinators run an older release: upgrade them".to_owned());
+        }
+        reply
+    }
+}
+
+#[tonic::async_trait]
+impl StorageLayout for OperatorService {
+    async fn show_layout(
+        &self,
+        request: Request<rpc::ShowLayoutRequest>,
+    ) -> Result<Response<rpc::LayoutReply>, Status> {
+        self.enter(&request).await?;
+        Ok(Response::new(self.layout_now()))
+    }
+
+    async fn change_layout(
+        &self,
+        request: Request<rpc::ChangeLayoutRequest>,
+    ) -> Result<Response<rpc::LayoutReply>, Status> {
+        let peer = self.enter(&request).await?;
+        let r = request.into_inner();
+        let dry_run = r.dry_run;
+        let change = self.read(|state| read(r, &state.storage))?;
+        self.check_layout_change(&change).await?;
+        if dry_run {
+            let statuses = self.leader.storage_statuses();
+            let mut storage = self.read(|state| state.storage.clone());
+            storage.wish(change).map_err(|why| crate::api::refused(&Refusal::Layout(why)))?;
+            storage.layout = plan(&storage);
+            let shown = Shown { storage: &storage, statuses: &statuses, begun: false };
+            return Ok(Response::new(shown.all()));
+        }
+        tracing::info!(operator = peer.name, ?change, "the layout is to change");
+        let approval = self.read(|state| approval(&state.storage, &change));
+        if let Some(what) = &approval {
+            self.approved(what, &peer.name).await?;
+        }
+        self.propose(Change::Layout(Box::new(change))).await?;
+        if let Some(what) = &approval {
+            self.settled(what).await?;
+        }
+        self.leader.wake();
+        let until = tokio::time::Instant::now() + PLANNED;
+        let planned =
+            || self.read(|state| state.storage.layout.planned == state.storage.wishes.revision);
+        while !planned() && tokio::time::Instant::now() < until {
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(Response::new(self.layout_now()))
+    }
+
+    async fn count_copies(
+        &self,
+        request: Request<rpc::CountCopiesRequest>,
+    ) -> Result<Response<rpc::CountCopiesReply>, Status> {
+        self.enter(&request).await?;
+        let id = request.into_inner().point_id;
+        let manifest = self.read_copy(|state| names::point(state, &id, "").map(|p| p.manifest));
+        let counted = replica_count::now(&self.leader, manifest.map_err(named)?);
+        Box::pin(counted).await.map(Response::new)
+    }
+}
+
+fn read(r: rpc::ChangeLayoutRequest, storage: &Storage) -> Result<LayoutChange, Status> {
+    let small = |n: u32| u8::try_from(n).unwrap_or(u8::MAX);
+    Ok(match r.action() {
+        LayoutAction::Apply => {
+            let (copies, durable) = (small(r.copies), small(r.min_durable));
+            let copies = match (copies, durable) {
+                (0, 0) => None,
+                (0, durable) => Some((storage.copies().0, durable)),
+                (copies, 0) => Some((copies, copies / 2 + 1)),
+                both => Some(both),
+            };
+            LayoutChange::Apply { copies }
+        }
+        LayoutAction::Drain => LayoutChange::Drain { node: r.node, leaving: true },
+        LayoutAction::Keep => LayoutChange::Drain { node: r.node, leaving: false },
+        LayoutAction::Remove => {
+            LayoutChange::Remove { node: r.node, force: r.force, lose_data: r.lose_data }
+        }
+        LayoutAction::Replace => LayoutChange::Replace { node: r.node, by: r.other },
+        LayoutAction::SetCapacity if r.capacity_bytes == 0 => {
+            return Err(Status::invalid_argument("a capacity must be more than zero"));
+        }
+        LayoutAction::SetCapacity => {
+            LayoutChange::SetCapacity { node: r.node, bytes: r.capacity_bytes }
+        }
+        LayoutAction::SetZone if r.zone.trim().is_empty() => {
+            return Err(Status::invalid_argument("a zone must have a name"));
+        }
+        LayoutAction::SetZone => LayoutChange::SetZone { node: r.node, zone: r.zone },
+    })
+}
+
+struct Shown<'a> {
+    storage: &'a Storage,
+    statuses: &'a BTreeMap<String, Option<rpc::StorageStatus>>,
+    /// Whether the moves are running. Otherwise they are only planned.
+    begun: bool,
+}
+
+impl Shown<'_> {
+    fn all(&self) -> rpc::LayoutReply {
+        let layout = &self.storage.layout;
+        let nodes: Vec<rpc::StoragePlace> =
+            self.storage.nodes.keys().filter_map(|name| self.node(name)).collect();
+        let names = |places: &[u16]| {
+            places.iter().map(|place| layout.nodes[usize::from(*place)].clone()).collect()
+        };
+        let pgs = layout.pgs.iter().zip(0u32..).map(|(row, pg)| {
+            let m = layout.moves.iter().find(|m| u32::from(m.pg.0) == pg);
+            rpc::PgPlace {
+                pg,
+                nodes: names(row),
+                to: m.map(|m| names(&m.to)).unwrap_or_default(),
+                phase: match m {
+                    None => "stays",
+                    Some(m) if m.switched => "closing",
+                    Some(_) => "copying",
+                }
+                .to_owned(),
+            }
+        });
+        let shortfall = shortfall(self.storage, self.statuses);
+        rpc::LayoutReply {
+            unplanned: layout.planned != self.storage.wishes.revision,
+            unconfirmed_pgs: count(shortfall.unconfirmed),
+            lost_pgs: count(shortfall.lost),
+            epoch: layout.epoch.0,
+            copies: self.storage.copies().0.into(),
+            min_durable: self.storage.copies().1.into(),
+            pgs: pgs.collect(),
+            moving_pgs: count(layout.moves.len()),
+            left_bytes: nodes.iter().map(|node| node.left_bytes).sum(),
+            waits: if self.begun { self.waits(&shortfall) } else { Vec::new() },
+            nodes,
+        }
+    }
+
+    fn node(&self, name: &str) -> Option<rpc::StoragePlace> {
+        let storage = self.storage;
+        let (facts, wish) = (storage.facts(name)?, storage.wishes.of(name));
+        let groups = storage.groups_of(name);
+        let (standing, next) = match () {
+            () if wish.removing => ("leaving for good", String::new()),
+            () if wish.away => (
+                "away",
+                "its copies are made elsewhere; start it, and it gets its share again".to_owned(),
+            ),
+            () if wish.leaving && groups > 0 => ("draining", String::new()),
+            () if wish.leaving
+                && self.begun
+                && check_copies(storage, self.statuses, name, false).is_err() =>
+            {
+                (
+                    "drained",
+                    "keep it until the other storage nodes run and have confirmed their copies"
+                        .to_owned(),
+                )
+            }
+            () if wish.leaving => {
+                ("drained", format!("stop it and run `outrider storage remove {}`", quote(name)))
+            }
+            () if storage.takes_part(name) => ("keeps copies", String::new()),
+            () => ("new", "run `outrider storage layout apply` to give it its share".to_owned()),
+        };
+        let session = self.statuses.get(name);
+        let said = session.cloned().flatten().unwrap_or_default();
+        let place = storage.layout.place(name);
+        let (now, to_be) = place.map_or((0, 0), |place| self.counts(place));
+        Some(rpc::StoragePlace {
+            name: name.to_owned(),
+            standing: standing.to_owned(),
+            state: match session {
+                None => "offline".to_owned(),
+                Some(None) => "attached".to_owned(),
+                // A node that is not in the layout has nothing to catch up with.
+                Some(Some(status)) if place.is_none() && status.state == "catching up" => {
+                    "ready".to_owned()
+                }
+                Some(Some(status)) => status.state.clone(),
+            },
+            zone: facts.zone,
+            capacity_bytes: facts.capacity_bytes,
+            stored_bytes: said.stored_bytes,
+            free_bytes: said.free_bytes,
+            pgs: count(now),
+            pgs_to_be: count(to_be),
+            left_bytes: place.map_or(0, |place| self.left(place, &said)),
+            in_layout: place.is_some(),
+            next,
+        })
+    }
+
+    /// Number of PGs that a node keeps now, and after all moves.
+    fn counts(&self, place: u16) -> (usize, usize) {
+        let layout = &self.storage.layout;
+        let now = layout.pgs.iter().filter(|row| row.contains(&place)).count();
+        let change = |m: &Move| {
+            let keeps = layout.pgs[usize::from(m.pg.0)].contains(&place);
+            i64::from(m.to.contains(&place)) - i64::from(keeps)
+        };
+        let change: i64 = layout.moves.iter().map(change).sum();
+        (now, usize::try_from(i64::try_from(now).unwrap_or(0) + change).unwrap_or(0))
+    }
+
+    /// Estimated bytes that a node still has to fetch, assuming placement groups of similar size.
+    fn left(&self, place: u16, said: &rpc::StorageStatus) -> u64 {
+        let layout = &self.storage.layout;
+        let size = |m: &Move| {
+            let sources = &layout.pgs[usize::from(m.pg.0)];
+            let of = |source: &u16| {
+                let name = &layout.nodes[usize::from(*source)];
+                let stored = self.statuses.get(name)?.as_ref()?.stored_bytes;
+                Some(stored / u64::try_from(self.counts(*source).0.max(1)).unwrap_or(1))
+            };
+            sources.iter().filter_map(of).max().unwrap_or(0)
+        };
+        let comes = |m: &&Move| {
+            let keeps = layout.pgs[usize::from(m.pg.0)].contains(&place);
+            m.to.contains(&place) && !keeps
+        };
+        let all: u64 = layout.moves.iter().filter(comes).map(size).sum();
+        let done = said.layout.as_ref().map_or(0, |seen| seen.done_permille);
+        let left = if self.begun { 1000 - u64::from(done.min(1000)) } else { 1000 };
+        all / 1000 * left
+    }
+
+    /// What prevents the moves from finishing.
+    fn waits(&self, shortfall: &Shortfall) -> Vec<String> {
+        let layout = &self.storage.layout;
+        let mut waits = Vec::new();
+        if !shortfall.lacking.is_empty() {
+            let names: Vec<&str> = shortfall.lacking.iter().map(String::as_str).collect();
+            waits.push(format!(
+                "recovery points need records that {} cannot get: start the storage nodes that are down",
+                names.join(", ")
+            ));
+        }
+        if layout.moves.is_empty() {
+            return waits;
+        }
+        for (name, status) in layout.nodes.iter().map(|name| (name, self.statuses.get(name))) {
+            let takes = layout
+                .place(name)
+                .is_some_and(|place| layout.moves.iter().any(|m| m.to.contains(&place)));
+            match status {
+                None if takes => waits.push(format!("storage node {name} is not connected: start it")),
+                Some(Some(status)) if takes && status.layout.is_none() => waits.push(format!(
+                    "storage node {name} runs an older release that cannot take over copies: upgrade it"
+                )),
+                Some(Some(status)) if takes && status.state == "full" => waits.push(format!(
+                    "storage node {name} is full: give its data folder more space, or set its capacity lower with `outrider storage set-capacity`"
+                )),
+                _ => {}
+            }
+        }
+        let (groups, missing) = blocked(self.storage, self.statuses);
+        if groups > 0 {
+            waits.push(format!(
+                "{groups} placement groups cannot be copied before {} is back: start it",
+                missing.join(" or ")
+            ));
+        }
+        waits
+    }
+}
+
+fn count(n: usize) -> u32 {
+    u32::try_from(n).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,69 @@
+//! Gathers the facts that [`crate::layout::guard`] needs to judge a layout command.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use outrider_proto::error_code;
+use outrider_proto::status::status;
+use outrider_state::Refusal;
+use outrider_state::storage::Storage;
+use outrider_state::storage::desired_layout::LayoutChange;
+use tonic::Status;
+
+use crate::api::operator::OperatorService;
+use crate::api::refused;
+use crate::layout::guard::{Unsafe, approval, check_copies, check_locks, shortfall};
+use crate::recovery::nodes::Nodes;
+
+/// How long a removal waits for audits that are under way.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl OperatorService {
+    /// Refuses a change that would give up copies without proof, or copies of locked points.
+    pub(crate) async fn check_layout_change(&self, change: &LayoutChange) -> Result<(), Status> {
+        let gives_up_copies = self.read(|state| approval(&state.storage, change).is_some());
+        if gives_up_copies {
+            self.leader.locks_read_back().await;
+        }
+        let (storage, locked) =
+            self.read(|state| (state.storage.clone(), state.keeping.locks.len()));
+        let possible = storage.clone().wish(change.clone());
+        let refuse = |why: Unsafe| status(&error_code::LAYOUT_REFUSED, why.to_string());
+        // First, because the advice of the other refusals does not work while there are locks.
+        if locked > 0 && gives_up_copies {
+            let alive = self.alive(&storage).await;
+            let statuses = self.leader.storage_statuses();
+            check_locks(&storage, &statuses, change, locked, &alive).map_err(refuse)?;
+        }
+        possible.map_err(|why| refused(&Refusal::Layout(why)))?;
+        let LayoutChange::Remove { node, force, lose_data: false } = change else { return Ok(()) };
+        let deadline = tokio::time::Instant::now() + AUDIT_TIMEOUT;
+        loop {
+            let storage = self.read(|state| state.storage.clone());
+            let statuses = self.leader.storage_statuses();
+            let checked = check_copies(&storage, &statuses, node, *force);
+            let may_change = shortfall(&storage, &statuses).unconfirmed > 0;
+            if checked.is_ok() || !may_change || tokio::time::Instant::now() >= deadline {
+                return checked.map_err(refuse);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The storage nodes that run. One that is not attached may only have missed a change of leader,
+    /// so it is called at its own address.
+    async fn alive(&self, storage: &Storage) -> BTreeSet<String> {
+        let mut alive = BTreeSet::new();
+        if let Some(transport) = self.leader.transport.get() {
+            let attached = self.leader.storage_statuses();
+            let detached = storage.nodes.values().filter(|node| !attached.contains_key(&node.name));
+            let detached: Vec<_> = detached.cloned().collect();
+            let nodes = Nodes::connect(&**transport, &detached).await;
+            alive = nodes.names();
+            nodes.close();
+        }
+        alive.extend(self.leader.storage_statuses().into_keys());
+        alive
+    }
+}
