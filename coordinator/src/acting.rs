@@ -16,7 +16,7 @@ use outrider_state::access::users::{PeopleChange, PeopleRefusal};
 use outrider_state::change::Change;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::groups::change::GroupChange;
-use outrider_state::jobs::{NewJob, Work};
+use outrider_state::jobs::{NewJob, RestoreKind, Work};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -136,10 +136,17 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
         Work::Restore(restore) => {
             let point = state.points.get(&restore.point);
             let of = point.map_or_else(vm, |point| point.vm_name.clone());
-            if let Some(files) = restore.describe_files() {
-                return ("restore files".to_owned(), format!("{of}: {files}"));
-            }
-            let action = if restore.overwrite { "restore over" } else { "restore" };
+            let action = match &restore.kind {
+                RestoreKind::Files(files) => {
+                    return (
+                        "restore files".to_owned(),
+                        format!("{of}: {}", restore.describe_files(files)),
+                    );
+                }
+                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => {
+                    if restore.options.overwrite { "restore over" } else { "restore" }
+                }
+            };
             let object = if of == restore.name { of } else { format!("{of} as {}", restore.name) };
             (action.to_owned(), format!("{object} on {}", restore.host))
         }

@@ -23,7 +23,7 @@ use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Job, Stage, Work};
+use outrider_state::jobs::{Job, RestoreKind, Stage, Work};
 use queue::{Passed, Queue};
 use runs::Runs;
 
@@ -345,7 +345,7 @@ fn ready(
 pub(crate) fn lends_disks(state: &State, job: &Job) -> bool {
     let Work::Restore(restore) = &job.work else { return false };
     let on_host = |vm: &Vm| vm.host.as_ref() == Some(&restore.host) && vm.gone_since_ms.is_none();
-    restore.instant
+    restore.kind == RestoreKind::Instant
         && !job.has_ended()
         && !job.attempts.is_empty()
         && state.vms.values().any(|vm| vm.name == restore.name && on_host(vm))

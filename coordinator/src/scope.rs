@@ -55,8 +55,8 @@ impl Scope {
                     let mut replaced = state.vms.iter().filter(|(key, vm)| {
                         let is_there =
                             vm.gone_since_ms.is_none() && vm.host.as_ref() == Some(&restore.host);
-                        key.guid.to_string() == restore.replace
-                            || restore.overwrite && is_there && vm.name == restore.name
+                        key.guid.to_string() == restore.options.replace
+                            || restore.options.overwrite && is_there && vm.name == restore.name
                     });
                     self.covers_point(state, &restore.point)
                         && replaced.all(|(vm, _)| self.holds(state, vm))

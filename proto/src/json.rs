@@ -25,6 +25,19 @@ pub fn kind(kind: rpc::BackupKind) -> &'static str {
     }
 }
 
+/// Text form of a job's type; empty: unknown.
+fn job_type(job_type: rpc::JobType) -> &'static str {
+    match job_type {
+        rpc::JobType::Unspecified => "",
+        rpc::JobType::Backup => "backup",
+        rpc::JobType::Cleanup => "cleanup",
+        rpc::JobType::Restore => "restore",
+        rpc::JobType::InstantRecovery => "instant_recovery",
+        rpc::JobType::TestRestore => "test_restore",
+        rpc::JobType::FileRestore => "file_restore",
+    }
+}
+
 /// Text form of a consistency level; empty: unknown.
 pub fn consistency(consistency: rpc::Consistency) -> &'static str {
     match consistency {
@@ -84,7 +97,7 @@ pub fn job(j: &rpc::Job) -> Value {
         })
         .collect();
     json!({
-        "job_id": j.job_id, "kind": j.kind, "backup_kind": kind(j.backup_kind()), "vm": vm_key(j.vm.as_ref()),
+        "job_id": j.job_id, "type": job_type(j.job_type()), "kind": j.kind, "backup_kind": kind(j.backup_kind()), "vm": vm_key(j.vm.as_ref()),
         "vm_name": j.vm_name, "state": j.state, "phase": j.phase, "reason": j.reason, "host": j.host,
         "attempts": attempts, "stats": stats(j.stats.as_ref()), "total_bytes": j.total_bytes,
         "created_unix_ms": j.created_unix_ms, "ended_unix_ms": j.ended_unix_ms, "data_safe": j.data_safe,

@@ -2,7 +2,7 @@
 
 use outrider_proto::{json, rpc};
 use outrider_state::State;
-use outrider_state::jobs::{Stage, Work};
+use outrider_state::jobs::{Stage};
 use serde_json::json;
 
 use super::news::{Message, NAMED};
@@ -25,7 +25,7 @@ impl Alerts {
         let (outlook, state) =
             (self.leader.outlook(), self.leader.member().replica().read(State::clone));
         let ended = state.jobs.ended_since(&line.jobs).into_iter().filter(|job| {
-            matches!(&job.work, Work::Restore(restore) if restore.test.is_none())
+            job.work.kind().is_recovery()
                 && matches!(job.stage, Stage::Ended { at_ms, .. } if at_ms > since)
         });
         let ended: Vec<_> = ended.map(|job| job_view(&state, &outlook, job)).collect();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
 use outrider_raft::ProposeError;
-use outrider_state::jobs::{BootCheck, NewJob, Restore, Work};
+use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
 use outrider_state::points::test_restores::{TestRestore, test_vm_name};
 use outrider_state::{Change, levels};
 
@@ -64,10 +64,13 @@ pub(crate) fn test_job(vm: VmKey, group: Option<GroupId>, test: Test) -> NewJob 
     new_job(vm, group, |id| {
         Work::Restore(Box::new(Restore {
             folder: test.folder,
-            disconnect: true,
-            discard_saved_state: true,
-            boot_check: test.boot.then_some(check),
-            test: Some(TestRestore::default()),
+            kind: RestoreKind::Test(TestRestore::default()),
+            options: RestoreOptions {
+                disconnect: true,
+                discard_saved_state: true,
+                boot_check: test.boot.then_some(check),
+                ..RestoreOptions::default()
+            },
             ..Restore::copy(test.point, test.manifest, test.host, test_vm_name(id))
         }))
     })

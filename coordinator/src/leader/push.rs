@@ -9,7 +9,7 @@ use outrider_proto::rpc::job_lease::Work as WireWork;
 use outrider_proto::rpc::{self, storage_down};
 use outrider_state::State;
 use outrider_state::groups::Policy;
-use outrider_state::jobs::{Job, Lease, Restore, Work};
+use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
 
 use super::sessions::{Agent, Offered, Storage};
 use super::{Leader, LeaderTerm};
@@ -245,8 +245,8 @@ fn work(work: &Work, policy: &Policy) -> WireWork {
             read_bytes: READ_BYTES,
             ..(&policy.options).into()
         }),
-        Work::Restore(r) => match &r.files {
-            Some(files) => WireWork::RestoreFiles(rpc::FilesWork {
+        Work::Restore(r) => match (&r.kind, r.rollback.is_some()) {
+            (RestoreKind::Files(files), undo) => WireWork::RestoreFiles(rpc::FilesWork {
                 manifest_id: r.manifest.to_string(),
                 files: Some(rpc::WantedFiles {
                     paths: files.paths.clone(),
@@ -255,12 +255,12 @@ fn work(work: &Work, policy: &Policy) -> WireWork {
                 }),
                 folder: r.folder.clone(),
                 into_vm: files.into_vm,
-                undo: r.undo.is_some(),
+                undo,
             }),
-            None if r.test.is_some() => WireWork::TestRestore(restore(r)),
-            None if r.undo.is_some() && r.instant => WireWork::DiscardRestore(restore(r)),
-            None if r.undo.is_some() => WireWork::UndoRestore(restore(r)),
-            None => WireWork::Restore(restore(r)),
+            (RestoreKind::Test(_), _) => WireWork::TestRestore(restore(r)),
+            (RestoreKind::Instant, true) => WireWork::DiscardRestore(restore(r)),
+            (RestoreKind::Vm, true) => WireWork::UndoRestore(restore(r)),
+            (RestoreKind::Vm | RestoreKind::Instant, false) => WireWork::Restore(restore(r)),
         },
         Work::Cleanup { why } => WireWork::Cleanup(rpc::CleanupWork { why: why.clone() }),
     }
@@ -272,31 +272,32 @@ fn restore(r: &Restore) -> rpc::RestoreWork {
         manifest_id: r.manifest.to_string(),
         target_name: r.name.clone(),
         target_folder: r.folder.clone(),
-        keep_guid: r.keep_guid,
-        overwrite: r.overwrite,
-        power_on: r.power_on,
-        highly_available: r.highly_available,
+        keep_guid: r.options.keep_guid,
+        overwrite: r.options.overwrite,
+        power_on: r.options.power_on,
+        highly_available: r.options.highly_available,
         switches: r
+            .options
             .switches
             .iter()
             .map(|(from, to)| rpc::SwitchChoice { from: from.clone(), to: to.clone() })
             .collect(),
-        disconnect: r.disconnect,
-        discard_saved_state: r.discard_saved_state,
-        with_checkpoints: r.with_checkpoints,
-        checkpoint: r.checkpoint.clone(),
-        keep_replaced: r.keep_replaced,
-        boot_check: r.boot_check.as_ref().map(|check| rpc::BootCheck {
+        disconnect: r.options.disconnect,
+        discard_saved_state: r.options.discard_saved_state,
+        with_checkpoints: r.options.with_checkpoints,
+        checkpoint: r.options.checkpoint.clone(),
+        keep_replaced: r.options.keep_replaced,
+        boot_check: r.options.boot_check.as_ref().map(|check| rpc::BootCheck {
             patience_ms: check.patience_ms,
             text: check.text.clone(),
             screen: check.screen,
             port: check.port.clone(),
         }),
-        instant: r.instant,
-        replace: r.replace.clone(),
-        discard: r.test.is_some(),
+        instant: r.kind == RestoreKind::Instant,
+        replace: r.options.replace.clone(),
+        discard: matches!(r.kind, RestoreKind::Test(_)),
         discard_only: r.only_discards(),
-        volume: r.volume.clone(),
+        volume: r.options.volume.clone(),
     }
 }
 

@@ -45,7 +45,7 @@ impl<'s> Load<'s> {
     }
 
     pub(crate) fn add(&mut self, job: &Job, host: &str) {
-        if is_instant(job) {
+        if !job.work.kind().is_limited() {
             return;
         }
         self.fabric += 1;
@@ -81,7 +81,7 @@ impl<'s> Load<'s> {
         live: &Live,
         limits: &Limits,
     ) -> Result<(), Waits> {
-        if is_instant(job) {
+        if !job.work.kind().is_limited() {
             return Ok(());
         }
         if self.is_full(limits) {
@@ -128,12 +128,6 @@ fn holder<'s>(realm: &'s str, vm: &'s Vm) -> &'s str {
         (false, Some(host)) => host,
         _ => realm,
     }
-}
-
-/// Whether the job's VM runs from its recovery point. Such a job is outside of the limits: the VM stands
-/// still while the job waits, and the job may last for days.
-fn is_instant(job: &Job) -> bool {
-    matches!(&job.work, Work::Restore(restore) if restore.instant)
 }
 
 /// Whether the job starts a test VM, which needs memory that the host may not have twice.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use outrider_state::groups::{NewGroup, Policy, calendar};
+use outrider_state::jobs::RestoreKind;
 use outrider_state::jobs::cleanup::DutyState;
 use outrider_state::testing::{World, test_restore};
 use outrider_state::{Change, Command};
@@ -316,7 +317,8 @@ fn a_restore_is_not_given_up_while_its_vm_runs_from_the_recovery_point() {
     let limits = Limits { runs: 1, ..Limits::default() };
     let mut lends = |name: &str, instant| {
         let Work::Restore(mut restore) = test_restore(point, "hv1") else { unreachable!() };
-        (restore.test, restore.name, restore.instant) = (None, name.to_owned(), instant);
+        restore.kind = if instant { RestoreKind::Instant } else { RestoreKind::Vm };
+        restore.name = name.to_owned();
         let id = w.create(&vm, Work::Restore(restore)).expect("created");
         assert!(!lends_disks(&w.state, w.state.jobs.get(id).expect("there")), "not begun");
         let outrider_state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
@@ -340,7 +342,7 @@ fn vms_that_run_from_their_recovery_points_neither_wait_for_a_place_nor_take_one
     };
     w.finish(backup, epoch, true, None);
     let Work::Restore(mut restore) = test_restore(point, "hv1") else { unreachable!() };
-    (restore.test, restore.instant) = (None, true);
+    restore.kind = RestoreKind::Instant;
     for n in 2..6 {
         let vm = w.vm(n, "hv1");
         let created =

@@ -108,8 +108,24 @@ fn losses<T: Serialize + DeserializeOwned>(stored: &str) -> Vec<String> {
     };
     let written = serde_json::to_value(read).expect("stored types serialize");
     let mut found = Vec::new();
-    compare(&serde_json::from_str(stored).expect("JSON"), &written, "", &mut found);
+    let mut stored = serde_json::from_str(stored).expect("JSON");
+    keep_one_restore_kind(&mut stored);
+    compare(&stored, &written, "", &mut found);
     found
+}
+
+/// Samples set every field, but a restore has one kind. `jobs/restore/stored.rs` tests the others.
+fn keep_one_restore_kind(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            if ["files", "instant"].iter().all(|kind| fields.contains_key(*kind)) {
+                fields.retain(|name, _| name != "test" && name != "instant");
+            }
+            fields.values_mut().for_each(keep_one_restore_kind);
+        }
+        Value::Array(items) => items.iter_mut().for_each(keep_one_restore_kind),
+        _ => {}
+    }
 }
 
 fn compare(stored: &Value, written: &Value, path: &str, losses: &mut Vec<String>) {

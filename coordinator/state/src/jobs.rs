@@ -12,6 +12,7 @@ mod rollback;
 pub mod statistics;
 pub mod takeover;
 mod transitions;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +22,12 @@ use outrider_proto::ids::{
 };
 use queue::Lineup;
 use register::Register;
-pub use restore::{BootCheck, Files, Restore, Turn};
+pub use restore::{BootCheck, Files, Restore, RestoreKind, RestoreOptions, Turn};
 use serde::{Deserialize, Serialize};
+pub use work::{JobKind, Work};
 
 use crate::access::users::is_zero;
-use crate::facts::{BackupKind, Stats};
+use crate::facts::Stats;
 use crate::pruning::{ATTEMPTS, Pruned};
 
 /// All jobs.
@@ -127,17 +129,6 @@ pub struct NewJob {
     pub scheduled: bool,
 }
 
-/// The kind of a job.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Work {
-    /// Creates the recovery point `point`.
-    Backup { kind: BackupKind, why: String, point: PointId },
-    /// Writes the disks of a recovery point on `host`.
-    Restore(Box<Restore>),
-    /// Fulfils the VM's open duties.
-    Cleanup { why: String },
-}
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Stage {
     /// Waits to be leased to a host.
@@ -198,30 +189,6 @@ pub struct Report {
     pub restored_vm: Option<VmKey>,
     #[serde(default)]
     pub commands: Vec<CommandRun>,
-}
-
-impl Work {
-    /// `backup`, `restore` or `cleanup`.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Backup { .. } => "backup",
-            Self::Restore(_) => "restore",
-            Self::Cleanup { .. } => "cleanup",
-        }
-    }
-
-    /// Whether the job works on the VM itself. Such a job excludes others and moves with the VM.
-    pub fn follows_vm(&self) -> bool {
-        !matches!(self, Self::Restore(_))
-    }
-
-    /// Whether the job excludes other jobs on the VM.
-    pub fn occupies_vm(&self) -> bool {
-        match self {
-            Self::Restore(restore) => restore.overwrite,
-            Self::Backup { .. } | Self::Cleanup { .. } => true,
-        }
-    }
 }
 
 impl Job {

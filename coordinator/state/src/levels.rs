@@ -14,7 +14,7 @@
 use crate::Change;
 use crate::access::users::{PeopleChange, UserRole};
 use crate::groups::Policy;
-use crate::jobs::Work;
+use crate::jobs::{Restore, RestoreKind, Work};
 use crate::retention::KeepingChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
@@ -132,10 +132,8 @@ pub fn level_of(change: &Change) -> u32 {
         Change::CreateGroup(group) => of_policy(&group.policy),
         Change::EditGroup { policy, .. } => of_policy(policy),
         Change::CreateJob(job) => match &job.work {
-            Work::Restore(restore) if restore.files.is_some() => FILES,
-            Work::Restore(restore) if restore.test.is_some() => PROOFS,
-            Work::Restore(r) if r.boot_check.as_ref().is_some_and(|c| !c.port.is_empty()) => PORTS,
-            _ => 0,
+            Work::Restore(restore) => of_restore(restore),
+            Work::Backup { .. } | Work::Cleanup { .. } => 0,
         },
         // The log may hold a level only if all members understand it.
         Change::RaiseLevel { level } => (*level).max(1),
@@ -176,6 +174,18 @@ pub fn level_of(change: &Change) -> u32 {
         Change::InheritVm { .. } => INHERITING,
         Change::VmCopied { .. } => COPIES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
+    }
+}
+
+/// The level of a command that creates this restore.
+fn of_restore(restore: &Restore) -> u32 {
+    let waits_for_port =
+        restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
+    match restore.kind {
+        RestoreKind::Files(_) => FILES,
+        RestoreKind::Test(_) => PROOFS,
+        RestoreKind::Vm | RestoreKind::Instant if waits_for_port => PORTS,
+        RestoreKind::Vm | RestoreKind::Instant => 0,
     }
 }
 

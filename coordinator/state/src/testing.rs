@@ -13,7 +13,7 @@ use crate::groups::{NewGroup, Policy};
 use crate::inventory::hosts::Attached;
 use crate::inventory::vms::Sighting;
 use crate::jobs::cleanup::{DutyState, DutyStep, NewDuty};
-use crate::jobs::{BootCheck, NewJob, Report, Restore, Work};
+use crate::jobs::{BootCheck, NewJob, Report, Restore, RestoreKind, RestoreOptions, Work};
 use crate::points::Proposal;
 use crate::points::comparisons::{Comparison, Mismatch};
 use crate::points::test_restores::TestRestore;
@@ -287,10 +287,13 @@ pub fn backed_up(w: &mut World, n: u8, host: &str) -> (VmKey, PointId) {
 /// The work of a test restore.
 pub fn test_restore(point: PointId, host: &str) -> Work {
     Work::Restore(Box::new(Restore {
-        disconnect: true,
-        discard_saved_state: true,
-        boot_check: Some(BootCheck { patience_ms: 1, ..BootCheck::default() }),
-        test: Some(TestRestore::default()),
+        kind: RestoreKind::Test(TestRestore::default()),
+        options: RestoreOptions {
+            disconnect: true,
+            discard_saved_state: true,
+            boot_check: Some(BootCheck { patience_ms: 1, ..BootCheck::default() }),
+            ..RestoreOptions::default()
+        },
         ..Restore::copy(
             point,
             ChunkId([3; 32]),

@@ -7,7 +7,7 @@ pub(super) mod plan;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{BootCheck, NewJob, Restore, Work};
+use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
 use outrider_state::{State, levels};
 use tonic::Status;
 
@@ -57,12 +57,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
     }
     let name = if r.new_name.is_empty() { point.vm_name.clone() } else { r.new_name };
     let replace = replaced(state, &r.replace, &name, &host)?;
-    let restore = Restore {
-        point: point.id,
-        manifest: point.manifest,
-        host,
-        name,
-        folder: names::host_folder(r.target_folder)?,
+    let options = RestoreOptions {
         keep_guid: r.keep_guid,
         overwrite: r.overwrite || !replace.is_empty(),
         replace,
@@ -81,13 +76,13 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
             screen: check.screen,
             port: check.port,
         }),
-        instant: r.instant,
-        test: None,
         volume: String::new(),
-        turn: None,
-        undo: None,
-        files: None,
-        offer: None,
+    };
+    let restore = Restore {
+        kind: if r.instant { RestoreKind::Instant } else { RestoreKind::Vm },
+        folder: names::host_folder(r.target_folder)?,
+        options,
+        ..Restore::copy(point.id, point.manifest, host, name)
     };
     Ok(new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))))
 }
@@ -120,7 +115,7 @@ fn replaced(state: &State, id: &str, name: &str, host: &str) -> Result<String, S
 /// Whether the host removes already what a restore wrote. Cancelling it again would end the job at once.
 pub(super) fn is_undone(state: &State, job: JobId) -> bool {
     let work = state.jobs.get(job).map(|job| &job.work);
-    matches!(work, Some(Work::Restore(restore)) if restore.undo.is_some())
+    matches!(work, Some(Work::Restore(restore)) if restore.rollback.is_some())
 }
 
 /// Refuses to cancel a restore whose VM may run from the recovery point: it would lose its disks, so it
@@ -128,7 +123,7 @@ pub(super) fn is_undone(state: &State, job: JobId) -> bool {
 pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(), Status> {
     let Some(job) = state.jobs.get(job) else { return Ok(()) };
     match &job.work {
-        Work::Restore(restore) if restore.instant && discard => {
+        Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => {
             // Older members would end the job, and the VM would stay.
             match state.members.level >= levels::UNDONE {
                 true => Ok(()),
@@ -137,7 +132,9 @@ pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(),
                 )),
             }
         }
-        Work::Restore(restore) if restore.undo.is_none() && schedule::lends_disks(state, job) => {
+        Work::Restore(restore)
+            if restore.rollback.is_none() && schedule::lends_disks(state, job) =>
+        {
             Err(Status::failed_precondition(format!(
                 "VM {:?} on host {} runs from the recovery point until this job has written its disks: wait for that with \
                  `outrider instant finish {id}`, or remove the VM with all that it has written: `outrider instant discard {id}`",

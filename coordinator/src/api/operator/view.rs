@@ -8,7 +8,7 @@ use outrider_proto::{error_code, rpc};
 use outrider_raft::peers::PeerView;
 use outrider_state::State;
 use outrider_state::groups::Policy;
-use outrider_state::jobs::{End, Job, Stage, Work};
+use outrider_state::jobs::{End, Job, JobKind, RestoreKind, Stage, Work};
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::{Proof, ProofResult};
 
@@ -262,24 +262,27 @@ pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         Work::Restore(restore) => (restore.point.to_string(), rpc::BackupKind::Unspecified),
         Work::Cleanup { .. } => (String::new(), rpc::BackupKind::Unspecified),
     };
-    let (target_name, instant) = match &job.work {
-        Work::Restore(restore) if restore.files.is_some() => (restore.folder.clone(), false),
-        Work::Restore(restore) => (restore.name.clone(), restore.instant),
-        Work::Backup { .. } | Work::Cleanup { .. } => Default::default(),
+    let target_name = match &job.work {
+        Work::Restore(restore) => match restore.kind {
+            RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => restore.name.clone(),
+            RestoreKind::Files(_) => restore.folder.clone(),
+        },
+        Work::Backup { .. } | Work::Cleanup { .. } => String::new(),
     };
     let point = job.committed.and_then(|id| state.points.get(&id));
     let why = match &job.work {
         Work::Backup { why, .. } | Work::Cleanup { why } => why.clone(),
-        Work::Restore(restore) if restore.undo.is_some() && restore.files.is_none() => {
-            "a restore that was given up: its host removes what it wrote".to_owned()
-        }
-        Work::Restore(restore) if restore.test.is_some() && restore.only_discards() => {
-            "test restore: its VM is being removed".to_owned()
-        }
-        Work::Restore(restore) if restore.test.is_some() => {
-            "test restore: its VM is removed after the check".to_owned()
-        }
-        Work::Restore(restore) => restore.describe_files().unwrap_or_default(),
+        Work::Restore(restore) => match (&restore.kind, restore.only_discards()) {
+            (RestoreKind::Vm | RestoreKind::Instant, false) => String::new(),
+            (RestoreKind::Vm | RestoreKind::Instant, true) => {
+                "a restore that was given up: its host removes what it wrote".to_owned()
+            }
+            (RestoreKind::Test(_), false) => {
+                "test restore: its VM is removed after the check".to_owned()
+            }
+            (RestoreKind::Test(_), true) => "test restore: its VM is being removed".to_owned(),
+            (RestoreKind::Files(files), _) => restore.describe_files(files),
+        },
     };
     rpc::Job {
         why,
@@ -318,7 +321,19 @@ pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         phase,
         commands: job.commands.iter().map(wire::command).collect(),
         target_name,
-        instant,
+        instant: job.work.kind() == JobKind::InstantRecovery,
+        job_type: job_type(job.work.kind()).into(),
+    }
+}
+
+fn job_type(kind: JobKind) -> rpc::JobType {
+    match kind {
+        JobKind::Backup => rpc::JobType::Backup,
+        JobKind::Cleanup => rpc::JobType::Cleanup,
+        JobKind::Restore => rpc::JobType::Restore,
+        JobKind::InstantRecovery => rpc::JobType::InstantRecovery,
+        JobKind::TestRestore => rpc::JobType::TestRestore,
+        JobKind::FileRestore => rpc::JobType::FileRestore,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use outrider_proto::ids::ChunkId;
 use outrider_state::inventory::images::Image;
-use outrider_state::jobs::{Restore, Work};
+use outrider_state::jobs::{Restore, RestoreOptions, Work};
 
 use super::*;
 
@@ -175,7 +175,10 @@ fn f18_a_vm_that_is_restored_with_its_uuid_is_not_a_clone() {
     l.seen("hv2", with_images(&[30], "clone"));
     l.w.now += 1000;
     let copy = Restore::copy(point, ChunkId([3; 32]), "hv2".into(), "vm".into());
-    let restore = Restore { keep_guid: true, ..copy };
+    let restore = Restore {
+        options: RestoreOptions { keep_guid: true, ..RestoreOptions::default() },
+        ..copy
+    };
     let job = l.w.create(&key(1), Work::Restore(Box::new(restore))).expect("a job");
     l.w.lease(job, "hv2");
     l.hear(Event::Review);

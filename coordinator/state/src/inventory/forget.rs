@@ -96,7 +96,7 @@ impl State {
         let name = &self.vms.get(key)?.name;
         let restored = self.jobs.iter().filter(|job| job.vm == *key).filter_map(|job| {
             let Work::Restore(restore) = &job.work else { return None };
-            let replaces = restore.name == *name && restore.boot_check.is_none();
+            let replaces = restore.name == *name && restore.options.boot_check.is_none();
             Some((job.number, job.created_ms, job.restored_vm.clone().filter(|_| replaces)?))
         });
         let (_, _, restored) = restored.max()?;
@@ -139,13 +139,13 @@ mod tests {
 
     use super::*;
     use crate::Change;
-    use crate::jobs::{Report, Restore};
+    use crate::jobs::{Report, Restore, RestoreOptions};
     use crate::testing::World;
 
     /// Restores the VM's point under a name, as the VM `new`.
     fn restore(w: &mut World, vm: &VmKey, point: PointId, name: &str, new: &VmKey) {
         let work = Work::Restore(Box::new(Restore {
-            power_on: true,
+            options: RestoreOptions { power_on: true, ..RestoreOptions::default() },
             ..Restore::copy(point, ChunkId([3; 32]), "hv1".to_owned(), name.into())
         }));
         let job = w.create(vm, work).expect("created");
@@ -217,7 +217,7 @@ mod tests {
             w.finish(job, epoch, true, None);
             w.apply(Change::SourcesClosed { job, epoch });
             let restore = Restore {
-                overwrite: true,
+                options: RestoreOptions { overwrite: true, ..RestoreOptions::default() },
                 ..Restore::copy(point, ChunkId([3; 32]), "hv1".into(), "vm1".into())
             };
             let job = w.create(&old, Work::Restore(Box::new(restore))).expect("created");

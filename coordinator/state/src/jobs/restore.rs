@@ -1,5 +1,7 @@
 //! The parameters of a restore.
 
+mod stored;
+
 use outrider_proto::ids::{ChunkId, JobId, PointId};
 use serde::{Deserialize, Serialize};
 
@@ -7,58 +9,60 @@ use super::End;
 use super::takeover::Offer;
 use crate::points::test_restores::TestRestore;
 
-/// Parameters of a restore.
+/// Parameters of a job that reads a recovery point onto a host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "stored::StoredRestore", into = "stored::StoredRestore")]
 pub struct Restore {
+    pub kind: RestoreKind,
     pub point: PointId,
     pub manifest: ChunkId,
     pub host: String,
+    /// Name of the VM that is created, or that receives the files.
     pub name: String,
+    /// Empty: the host chooses one.
     pub folder: String,
+    pub options: RestoreOptions,
+    /// Set if the restore waits for others that were started together with it.
+    pub turn: Option<Turn>,
+    /// Set once the restore is abandoned: how the job ends when its host has removed what it wrote.
+    pub rollback: Option<End>,
+    /// Set once a host has reported whether another one may continue the restore.
+    pub offer: Option<Offer>,
+}
+
+/// What a restore produces.
+#[derive(Debug, Clone, PartialEq)]
+pub enum RestoreKind {
+    /// A VM, registered when its disks are complete.
+    Vm,
+    /// A VM that runs from the recovery point while its disks are written.
+    Instant,
+    /// A VM that is removed after the check.
+    Test(TestRestore),
+    /// Files of the guest, in [`Restore::folder`].
+    Files(Files),
+}
+
+/// How a restored VM is set up. The default is a copy beside the original, which is not started.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RestoreOptions {
     pub keep_guid: bool,
     pub overwrite: bool,
     pub power_on: bool,
     pub highly_available: bool,
     /// Virtual switches of the point, and the switches of the target host that replace them.
-    #[serde(default)]
     pub switches: Vec<(String, String)>,
-    #[serde(default)]
     pub disconnect: bool,
-    #[serde(default)]
     pub discard_saved_state: bool,
-    #[serde(default)]
     pub with_checkpoints: bool,
     /// The checkpoint of the point to restore. Empty: the point itself.
-    #[serde(default)]
     pub checkpoint: String,
-    #[serde(default)]
     pub keep_replaced: bool,
     /// GUID of the VM that may be replaced although it is another one than that of the point.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub replace: String,
-    #[serde(default)]
     pub boot_check: Option<BootCheck>,
-    /// Whether the VM runs from the point while its disks are written.
-    #[serde(default)]
-    pub instant: bool,
-    /// Set if the restore is a test: its VM is removed after the check.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub test: Option<TestRestore>,
     /// The volume on which the host makes a folder. Empty: the host chooses it.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub volume: String,
-    /// Set if the restore waits for others that were started together with it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub turn: Option<Turn>,
-    /// Set once the restore is given up: how the job ends when its host has removed what it wrote.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub undo: Option<End>,
-    /// Set if only files are restored, into `folder`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files: Option<Files>,
-    /// Set once a host has said whether another one may continue the restore.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub offer: Option<Offer>,
 }
 
 /// The place of a restore among those that were started together.
@@ -70,38 +74,6 @@ pub struct Turn {
     pub order: u32,
     /// Pause after that, milliseconds.
     pub delay_ms: u64,
-}
-
-impl Restore {
-    /// A copy beside the original, which is neither started nor connected to anything else.
-    pub fn copy(point: PointId, manifest: ChunkId, host: String, name: String) -> Self {
-        Self {
-            point,
-            manifest,
-            host,
-            name,
-            folder: String::new(),
-            keep_guid: false,
-            overwrite: false,
-            power_on: false,
-            highly_available: false,
-            switches: Vec::new(),
-            disconnect: false,
-            discard_saved_state: false,
-            with_checkpoints: false,
-            checkpoint: String::new(),
-            keep_replaced: false,
-            replace: String::new(),
-            boot_check: None,
-            instant: false,
-            test: None,
-            volume: String::new(),
-            turn: None,
-            undo: None,
-            files: None,
-            offer: None,
-        }
-    }
 }
 
 /// How to check whether a restored VM boots.
@@ -125,13 +97,46 @@ pub struct Files {
 }
 
 impl Restore {
-    /// Which files go where. `None` if a VM is restored.
-    pub fn describe_files(&self) -> Option<String> {
-        let files = self.files.as_ref()?;
+    /// A copy of the VM with default options.
+    pub fn copy(point: PointId, manifest: ChunkId, host: String, name: String) -> Self {
+        Self {
+            kind: RestoreKind::Vm,
+            point,
+            manifest,
+            host,
+            name,
+            folder: String::new(),
+            options: RestoreOptions::default(),
+            turn: None,
+            rollback: None,
+            offer: None,
+        }
+    }
+
+    /// Whether the job has nothing left to do but to remove its test VM, or what it wrote before it
+    /// was abandoned.
+    pub fn only_discards(&self) -> bool {
+        self.rollback.is_some()
+            || match &self.kind {
+                RestoreKind::Test(test) => test.ends.is_some(),
+                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Files(_) => false,
+            }
+    }
+
+    /// Whether the job leaves a VM on its host when it succeeds.
+    pub fn leaves_vm(&self) -> bool {
+        match self.kind {
+            RestoreKind::Vm | RestoreKind::Instant => self.rollback.is_none(),
+            RestoreKind::Test(_) | RestoreKind::Files(_) => false,
+        }
+    }
+
+    /// Which files go where.
+    pub fn describe_files(&self, files: &Files) -> String {
         let place = match files.into_vm {
             true => format!("in VM {:?}", self.name),
             false => format!("on host {}", self.host),
         };
-        Some(format!("{} to {} {place}", files.paths.join(", "), self.folder))
+        format!("{} to {} {place}", files.paths.join(", "), self.folder)
     }
 }

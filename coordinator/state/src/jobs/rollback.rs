@@ -4,7 +4,7 @@
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::model::legacy::LEASE_LOST_PREFIX;
 
-use super::{End, Job, Report, Work};
+use super::{End, Job, Report, RestoreKind, Work};
 use crate::points::test_restores::removal_pause_ms;
 use crate::{Outcome, Refusal, State, levels};
 
@@ -12,7 +12,7 @@ impl Job {
     /// How the job ends once its host has removed what the restore wrote.
     fn undone_as(&self) -> Option<End> {
         match &self.work {
-            Work::Restore(restore) => restore.undo,
+            Work::Restore(restore) => restore.rollback,
             Work::Backup { .. } | Work::Cleanup { .. } => None,
         }
     }
@@ -39,13 +39,13 @@ impl State {
         let job = self.jobs.get_mut(id)?;
         let ends = job.undone_as()?;
         if let Work::Restore(restore) = &job.work {
-            let replaced = match restore.overwrite {
+            let replaced = match restore.options.overwrite {
                 true => "; look whether the VM that it was to replace runs",
                 false => "",
             };
-            job.warnings.push(match restore.describe_files() {
-                Some(files) => format!("the restore of {files} may be incomplete; look into that folder"),
-                None => format!(
+            job.warnings.push(match &restore.kind {
+                RestoreKind::Files(files) => format!("the restore of {} may be incomplete; look into that folder", restore.describe_files(files)),
+                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Test(_) => format!(
                 "what the restore wrote on host {} may still be there: look for a folder with a file `outrider-restore.json`, \
                  and remove it if no VM uses it{replaced}",
                 restore.host
@@ -75,7 +75,7 @@ impl State {
     pub(super) fn undo_restore(&mut self, id: JobId, ends: End, word: &str, now: u64) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         if let Work::Restore(restore) = &mut job.work {
-            restore.undo = Some(ends);
+            restore.rollback = Some(ends);
         }
         job.host_clean = false;
         job.failures = 0;

@@ -9,7 +9,7 @@ use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use serde::{Deserialize, Serialize};
 
 use super::verification::Level;
-use crate::jobs::{End, Job, Report, Restore, Work};
+use crate::jobs::{End, Job, JobKind, Report, Restore, RestoreKind, Work};
 use crate::{Outcome, Refusal, State};
 
 /// Names of the VMs of test restores begin with this, followed by the start of the job's id.
@@ -82,30 +82,23 @@ pub fn is_test_vm(name: &str) -> bool {
     name.strip_prefix(TEST_VM).is_some_and(|id| id.len() == DIGITS && id.bytes().all(digit))
 }
 
-impl Restore {
-    /// Whether the job has nothing left to do but to remove its test VM, or what it wrote before it
-    /// was given up.
-    pub fn only_discards(&self) -> bool {
-        self.undo.is_some() || self.test.as_ref().is_some_and(|test| test.ends.is_some())
-    }
-}
-
 impl Job {
     /// The parameters, if the job is a test restore.
     pub fn test_restore(&self) -> Option<&Restore> {
         match &self.work {
-            Work::Restore(restore) if restore.test.is_some() => Some(restore),
+            Work::Restore(restore) if self.work.kind() == JobKind::TestRestore => Some(restore),
             _ => None,
         }
     }
 
     fn ends_as(&self) -> Option<End> {
-        self.test_restore()?.test.as_ref()?.ends
+        let RestoreKind::Test(test) = &self.test_restore()?.kind else { return None };
+        test.ends
     }
 
     fn end_once_discarded(&mut self, end: End) {
         if let Work::Restore(restore) = &mut self.work {
-            restore.test = Some(TestRestore { ends: Some(end) });
+            restore.kind = RestoreKind::Test(TestRestore { ends: Some(end) });
         }
     }
 }
@@ -140,8 +133,11 @@ impl State {
                     return Outcome::Done;
                 }
                 if let Some(restore) = job.test_restore().filter(|_| !good) {
-                    let level =
-                        if restore.boot_check.is_some() { Level::Boot } else { Level::Restore };
+                    let level = if restore.options.boot_check.is_some() {
+                        Level::Boot
+                    } else {
+                        Level::Restore
+                    };
                     let (point, failure) =
                         (restore.point, format!("the test restore failed: {why}"));
                     self.note_job_check(id, point, level, failure, now);
@@ -190,9 +186,9 @@ impl State {
     /// would have to undo: it gets no more work.
     pub(crate) fn end_discards_on(&mut self, host: &str, now: u64) {
         let end_of = |job: &Job| match &job.work {
-            Work::Restore(restore) if restore.host == host => match &restore.test {
-                Some(test) => Some(test.ends.unwrap_or(End::Cancelled)),
-                None => restore.undo,
+            Work::Restore(restore) if restore.host == host => match &restore.kind {
+                RestoreKind::Test(test) => Some(test.ends.unwrap_or(End::Cancelled)),
+                RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Files(_) => restore.rollback,
             },
             _ => None,
         };
@@ -218,7 +214,7 @@ impl State {
             point: restore.point,
             began_ms: job.attempts.first().map_or(now, |attempt| attempt.started_ms),
             ended_ms: now,
-            boot: restore.boot_check.is_some(),
+            boot: restore.options.boot_check.is_some(),
             result,
             proven_ms,
         };

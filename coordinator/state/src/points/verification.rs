@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::{Report, Work};
+use crate::jobs::{Report, RestoreKind, Work};
 use crate::{Outcome, Refusal, State, levels};
 
 /// What a verification looks at.
@@ -97,15 +97,17 @@ impl State {
         let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
         // These read only a part of the point.
-        let partial = restore.overwrite
-            || restore.instant
-            || !restore.checkpoint.is_empty()
-            || restore.files.is_some();
+        let partial = match restore.kind {
+            RestoreKind::Vm | RestoreKind::Test(_) => {
+                restore.options.overwrite || !restore.options.checkpoint.is_empty()
+            }
+            RestoreKind::Instant | RestoreKind::Files(_) => true,
+        };
         if partial || restore.only_discards() || !report.data_safe {
             return;
         }
         let good = report.error_code.is_empty();
-        let (point, booted) = (restore.point, good && restore.boot_check.is_some());
+        let (point, booted) = (restore.point, good && restore.options.boot_check.is_some());
         // A later attempt skips what earlier ones wrote.
         let timed = (good && job.attempts.len() == 1).then(|| job.vm.clone());
         let check = self.note_job_check(id, point, Level::Restore, String::new(), now);

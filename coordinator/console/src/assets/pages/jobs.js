@@ -19,12 +19,10 @@ function cancelButton(job) {
   return isOpen(job) && may(needed) ? action(t("cancel"), () => cancel(job)) : null;
 }
 
-const FILES_NOT_RESTORED = "OUT-N-0026";
-
 /** Does again what failed: a backup at once, a restore after a look at its plan. */
 function again(job) {
   if (isOpen(job) || !["failed", "cancelled"].includes(job.state)) return null;
-  if (job.kind === "restore") return (job.error_code === FILES_NOT_RESTORED ? filesLink : restoreLink)(job.vm, job.point_id);
+  if (job.kind === "restore") return (job.type === "file_restore" ? filesLink : restoreLink)(job.vm, job.point_id);
   return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
 }
 

@@ -138,7 +138,7 @@ fn job(state: &State, request: &rpc::RestoresRequest, planned: &Planned) -> Resu
         return Ok(test_job(job.vm, None, test));
     }
     if restore.folder.is_empty() {
-        restore.volume.clone_from(&planned.shown.volume);
+        restore.options.volume.clone_from(&planned.shown.volume);
     }
     Ok(job)
 }

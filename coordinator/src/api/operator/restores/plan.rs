@@ -62,7 +62,7 @@ pub(crate) fn plan(
         point: Some(view::point(state, point)),
         remarks: [flaws::warnings(state, point), remarks(point)].concat(),
         replaces: in_the_way
-            .filter(|_| restore.overwrite)
+            .filter(|_| restore.options.overwrite)
             .map(|(_, vm)| vm.name.clone())
             .unwrap_or_default(),
         expected_ms: rate(state)
@@ -89,7 +89,7 @@ fn in_the_way<'s>(
     let there = |host: &Option<String>| host.as_deref() == Some(&restore.host);
     let there = state.vms.iter().filter(|(_, vm)| there(&vm.host) && vm.gone_since_ms.is_none());
     let mut taken = there.filter(|(key, vm)| {
-        vm.name == restore.name || restore.keep_guid && key.guid == point.origin().guid
+        vm.name == restore.name || restore.options.keep_guid && key.guid == point.origin().guid
     });
     // The VM itself is what a restore replaces first.
     let first = taken.next()?;
@@ -107,8 +107,9 @@ fn obstacles(
     let mut obstacles = Vec::new();
     let host = &restore.host;
     if let Some((key, Vm { name, .. })) = in_the_way {
-        let is_other = key.guid != point.origin().guid && key.guid.to_string() != restore.replace;
-        if !restore.overwrite {
+        let is_other =
+            key.guid != point.origin().guid && key.guid.to_string() != restore.options.replace;
+        if !restore.options.overwrite {
             obstacles.push(format!(
                 "a VM named {name:?} is on host {host} already: choose another name, or restore in its place"
             ));
@@ -123,7 +124,7 @@ fn obstacles(
             ));
         }
     }
-    if let Some(job) = state.jobs.active(&point.vm).filter(|_| restore.overwrite) {
+    if let Some(job) = state.jobs.active(&point.vm).filter(|_| restore.options.overwrite) {
         let kind = job.work.name();
         obstacles.push(format!("a {kind} of this VM is under way: wait for it, or cancel it"));
     }
@@ -183,11 +184,9 @@ fn rate(state: &State) -> Option<u64> {
 
 /// When a restore completed, Unix milliseconds. `None` if it did not.
 fn ended(job: &Job) -> Option<u64> {
-    match (&job.work, &job.stage) {
-        (Work::Restore(restore), Stage::Ended { at_ms, end: End::Completed })
-            if restore.files.is_none() =>
-        {
-            Some(*at_ms)
+    match job.stage {
+        Stage::Ended { at_ms, end: End::Completed } if job.work.kind().writes_disks() => {
+            Some(at_ms)
         }
         _ => None,
     }

@@ -349,11 +349,7 @@ fn done(
 /// The parameters of a job that restores a VM for good.
 fn restore_of(job: &Job) -> Option<&Restore> {
     match &job.work {
-        Work::Restore(restore)
-            if restore.test.is_none() && restore.undo.is_none() && restore.files.is_none() =>
-        {
-            Some(restore)
-        }
+        Work::Restore(restore) if restore.leaves_vm() => Some(restore),
         _ => None,
     }
 }

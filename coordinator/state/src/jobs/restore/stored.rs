@@ -1,0 +1,162 @@
+//! The format of a restore in the log and in snapshots. It is flat, and marks the kind by optional
+//! fields, so that members of every release read it.
+
+use outrider_proto::ids::{ChunkId, PointId};
+use serde::{Deserialize, Serialize};
+
+use super::{BootCheck, Files, Restore, RestoreKind, RestoreOptions, Turn};
+use crate::jobs::End;
+use crate::jobs::takeover::Offer;
+use crate::points::test_restores::TestRestore;
+
+/// At most one of `instant`, `test` and `files` is set.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredRestore {
+    point: PointId,
+    manifest: ChunkId,
+    host: String,
+    name: String,
+    folder: String,
+    keep_guid: bool,
+    overwrite: bool,
+    power_on: bool,
+    highly_available: bool,
+    #[serde(default)]
+    switches: Vec<(String, String)>,
+    #[serde(default)]
+    disconnect: bool,
+    #[serde(default)]
+    discard_saved_state: bool,
+    #[serde(default)]
+    with_checkpoints: bool,
+    #[serde(default)]
+    checkpoint: String,
+    #[serde(default)]
+    keep_replaced: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    replace: String,
+    #[serde(default)]
+    boot_check: Option<BootCheck>,
+    #[serde(default)]
+    instant: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    test: Option<TestRestore>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    volume: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    turn: Option<Turn>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    undo: Option<End>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    files: Option<Files>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    offer: Option<Offer>,
+}
+
+impl From<StoredRestore> for Restore {
+    fn from(stored: StoredRestore) -> Self {
+        let kind = match (stored.files, stored.test, stored.instant) {
+            (Some(files), ..) => RestoreKind::Files(files),
+            (None, Some(test), _) => RestoreKind::Test(test),
+            (None, None, true) => RestoreKind::Instant,
+            (None, None, false) => RestoreKind::Vm,
+        };
+        let options = RestoreOptions {
+            keep_guid: stored.keep_guid,
+            overwrite: stored.overwrite,
+            power_on: stored.power_on,
+            highly_available: stored.highly_available,
+            switches: stored.switches,
+            disconnect: stored.disconnect,
+            discard_saved_state: stored.discard_saved_state,
+            with_checkpoints: stored.with_checkpoints,
+            checkpoint: stored.checkpoint,
+            keep_replaced: stored.keep_replaced,
+            replace: stored.replace,
+            boot_check: stored.boot_check,
+            volume: stored.volume,
+        };
+        Self {
+            kind,
+            options,
+            rollback: stored.undo,
+            point: stored.point,
+            manifest: stored.manifest,
+            host: stored.host,
+            name: stored.name,
+            folder: stored.folder,
+            turn: stored.turn,
+            offer: stored.offer,
+        }
+    }
+}
+
+impl From<Restore> for StoredRestore {
+    fn from(restore: Restore) -> Self {
+        let Restore { kind, options, rollback, point, manifest, host, name, folder, turn, offer } =
+            restore;
+        let (files, test, instant) = match kind {
+            RestoreKind::Files(files) => (Some(files), None, false),
+            RestoreKind::Test(test) => (None, Some(test), false),
+            RestoreKind::Instant => (None, None, true),
+            RestoreKind::Vm => (None, None, false),
+        };
+        Self {
+            point,
+            manifest,
+            host,
+            name,
+            folder,
+            turn,
+            offer,
+            files,
+            test,
+            instant,
+            undo: rollback,
+            keep_guid: options.keep_guid,
+            overwrite: options.overwrite,
+            power_on: options.power_on,
+            highly_available: options.highly_available,
+            switches: options.switches,
+            disconnect: options.disconnect,
+            discard_saved_state: options.discard_saved_state,
+            with_checkpoints: options.with_checkpoints,
+            checkpoint: options.checkpoint,
+            keep_replaced: options.keep_replaced,
+            replace: options.replace,
+            boot_check: options.boot_check,
+            volume: options.volume,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The golden files cannot show this: their samples set all three fields at once.
+    #[test]
+    fn each_kind_keeps_its_stored_form() {
+        let plain = Restore::copy(PointId::random(), ChunkId([3; 32]), "hv1".into(), "vm".into());
+        let files = Files { paths: vec!["/a".into()], disk: 1, volume: "C".into(), into_vm: true };
+        let test = TestRestore { ends: Some(End::Failed) };
+        for (kind, field, value) in [
+            (RestoreKind::Vm, "instant", json!(false)),
+            (RestoreKind::Instant, "instant", json!(true)),
+            (RestoreKind::Test(test), "test", json!({"ends": "Failed"})),
+            (
+                RestoreKind::Files(files),
+                "files",
+                json!({"paths": ["/a"], "disk": 1, "volume": "C", "into_vm": true}),
+            ),
+        ] {
+            let mut stored = serde_json::to_value(&plain).expect("JSON");
+            stored[field] = value;
+            let restore = Restore { kind, ..plain.clone() };
+            assert_eq!(serde_json::to_value(&restore).expect("JSON"), stored);
+            assert_eq!(serde_json::from_value::<Restore>(stored).expect("a restore"), restore);
+        }
+    }
+}

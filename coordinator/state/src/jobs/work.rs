@@ -1,0 +1,103 @@
+//! The kinds of job, and the rules that depend on the kind.
+//!
+//! Code that treats kinds differently matches on [`Work`], [`RestoreKind`] or [`JobKind`] without a
+//! wildcard, so that the compiler lists every place that a new kind needs.
+
+use outrider_proto::ids::PointId;
+use serde::{Deserialize, Serialize};
+
+use super::{Restore, RestoreKind};
+use crate::facts::BackupKind;
+
+/// What a job does, with its parameters.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Work {
+    /// Creates the recovery point `point`.
+    Backup { kind: BackupKind, why: String, point: PointId },
+    /// Reads a recovery point onto a host.
+    Restore(Box<Restore>),
+    /// Carries out the VM's open cleanup tasks.
+    Cleanup { why: String },
+}
+
+/// The kind of a job, without its parameters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobKind {
+    Backup,
+    Cleanup,
+    Restore,
+    InstantRecovery,
+    TestRestore,
+    FileRestore,
+}
+
+impl Work {
+    pub fn kind(&self) -> JobKind {
+        match self {
+            Self::Backup { .. } => JobKind::Backup,
+            Self::Cleanup { .. } => JobKind::Cleanup,
+            Self::Restore(restore) => match restore.kind {
+                RestoreKind::Vm => JobKind::Restore,
+                RestoreKind::Instant => JobKind::InstantRecovery,
+                RestoreKind::Test(_) => JobKind::TestRestore,
+                RestoreKind::Files(_) => JobKind::FileRestore,
+            },
+        }
+    }
+
+    /// `backup`, `restore` or `cleanup`: the value of `kind` in the API and in metrics.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Backup { .. } => "backup",
+            Self::Restore(_) => "restore",
+            Self::Cleanup { .. } => "cleanup",
+        }
+    }
+
+    /// Whether the job works on the VM itself. Such a job excludes others and moves with the VM.
+    pub fn follows_vm(&self) -> bool {
+        match self {
+            Self::Backup { .. } | Self::Cleanup { .. } => true,
+            Self::Restore(_) => false,
+        }
+    }
+
+    /// Whether the job excludes other jobs on the VM.
+    pub fn occupies_vm(&self) -> bool {
+        match self {
+            Self::Backup { .. } | Self::Cleanup { .. } => true,
+            Self::Restore(restore) => restore.options.overwrite,
+        }
+    }
+}
+
+impl JobKind {
+    /// Whether the job waits for a free slot on its host and in the fabric. A VM in instant recovery
+    /// stands still while its job waits, and the job may last for days.
+    pub fn is_limited(self) -> bool {
+        match self {
+            Self::Backup
+            | Self::Cleanup
+            | Self::Restore
+            | Self::TestRestore
+            | Self::FileRestore => true,
+            Self::InstantRecovery => false,
+        }
+    }
+
+    /// Whether the job writes all disks of a VM, so that its duration predicts that of a restore.
+    pub fn writes_disks(self) -> bool {
+        match self {
+            Self::Restore | Self::InstantRecovery | Self::TestRestore => true,
+            Self::Backup | Self::Cleanup | Self::FileRestore => false,
+        }
+    }
+
+    /// Whether the job is a restore whose result an operator waits for.
+    pub fn is_recovery(self) -> bool {
+        match self {
+            Self::Restore | Self::InstantRecovery | Self::FileRestore => true,
+            Self::Backup | Self::Cleanup | Self::TestRestore => false,
+        }
+    }
+}
