@@ -4,6 +4,7 @@
 mod advice;
 mod audit;
 pub(crate) mod backup;
+mod config;
 pub(crate) mod connect;
 pub(crate) mod coordinator;
 mod disk;
@@ -11,6 +12,7 @@ mod disk;
 mod docs;
 mod doctor;
 mod export;
+mod fabric;
 pub(crate) mod files;
 mod group;
 mod history;
@@ -22,6 +24,7 @@ pub(crate) mod node;
 mod point;
 mod recover;
 mod restore;
+mod shell;
 mod status;
 mod storage;
 mod token;
@@ -39,11 +42,11 @@ pub(crate) use outrider_proto::json as view;
 pub(crate) use outrider_terminal::duration;
 
 pub(crate) use self::storage::StorageCommand;
+use crate::bench;
 #[cfg(feature = "demo")]
 use crate::demo;
 use crate::report::Failure;
-use crate::roles::{CoordinatorArgs, NodeArgs, StorageArgs};
-use crate::{bench, fabric, setup};
+use crate::roles::{CoordinatorArgs, NodeArgs, StorageArgs, up};
 
 /// The result of a command: its exit code, or the failure to report.
 pub(crate) type Done = Result<ExitCode, Failure>;
@@ -65,8 +68,15 @@ enum Command {
     /// Show the main job on this machine: protect, follow a migration, survive kills, restore
     #[cfg(feature = "demo")]
     Demo(Box<demo::Options>),
-    #[command(flatten)]
-    Setup(setup::Command),
+    /// Run everything on this machine in one process: coordinator, storage and node agent
+    Up(up::UpArgs),
+    /// Print, explain and check configuration files
+    #[command(subcommand)]
+    Config(config::Command),
+    /// Print a completion script for a shell
+    Completions(shell::Completions),
+    /// Write man pages
+    Manual(shell::Manual),
     /// Show the health of the fabric
     Status(status::Options),
     /// Hypervisor hosts
@@ -144,7 +154,10 @@ impl Cli {
         match self.command {
             #[cfg(feature = "demo")]
             Command::Demo(options) => demo::run(*options, json).await,
-            Command::Setup(command) => setup::run(command, json).await,
+            Command::Up(options) => Box::pin(up::run(options)).await,
+            Command::Config(command) => config::run(command, json),
+            Command::Completions(options) => shell::completions(&options),
+            Command::Manual(options) => shell::manual(&options),
             Command::Status(options) => status::run(&options, json).await,
             Command::Host(command) => host::run(command, json).await,
             Command::Vm(command) => vm::run(command, json).await,

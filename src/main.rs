@@ -3,13 +3,8 @@
 //! | module | idea |
 //! | --- | --- |
 //! | [`cli`] | the command line, noun then verb |
-//! | [`config`] | the description of every key of the configuration files |
 //! | [`roles`] | starts a process from a configuration file |
-//! | [`fabric`] | a new fabric on disk: authority, key-encryption key, identities |
 //! | [`portable`] | recovery points in a folder, such as one on a removable disk |
-//! | [`setup`] | commands for setting Outrider up |
-//! | [`up`] | a whole fabric in one process |
-//! | [`install`] | the node agent as a service of its machine |
 //! | [`demo`] | backup, migration and restore, step by step with real processes |
 //! | [`mod@bench`] | measures each stage of the pipeline |
 //! | [`report`] | codes and remedies for the errors of libraries |
@@ -19,16 +14,11 @@ extern crate outrider_terminal;
 
 mod bench;
 mod cli;
-mod config;
 #[cfg(feature = "demo")]
 mod demo;
-mod fabric;
-mod install;
 mod portable;
 mod report;
 mod roles;
-mod setup;
-mod up;
 
 use std::process::ExitCode;
 

@@ -4,9 +4,13 @@ use std::error::Error;
 
 use outrider_client::ApiError;
 use outrider_disk::DiskError;
+use outrider_install::InstallError;
 use outrider_node::restore::RestoreError;
+use outrider_process::join::JoinError;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::rpc;
+use outrider_setup::SetupError;
+use outrider_setup::config::LoadError;
 pub(crate) use outrider_terminal::{CommandError as Failure, Exit, INTERRUPTED};
 
 /// The last section of `outrider --help`.
@@ -24,6 +28,18 @@ pub(crate) fn classify(report: Failure, error: &(dyn Error + 'static)) -> Failur
     if error.downcast_ref::<RestoreError>().is_some_and(RestoreError::lacks_data) {
         return report.with_bare_code(error_code::CHUNK_LOST.code);
     }
+    if let Some(error) = error.downcast_ref::<LoadError>() {
+        return report.hint(error.hint());
+    }
+    if let Some(error) = error.downcast_ref::<SetupError>() {
+        return classify_setup(report, error);
+    }
+    if let Some(error) = error.downcast_ref::<JoinError>() {
+        return classify_join(report, error);
+    }
+    if let Some(error) = error.downcast_ref::<InstallError>() {
+        return classify_install(report, error);
+    }
     match error.downcast_ref::<ApiError>() {
         Some(ApiError::Transport(status)) => status.clone().into(),
         Some(ApiError::Refused { hint, code, .. }) => {
@@ -32,6 +48,35 @@ pub(crate) fn classify(report: Failure, error: &(dyn Error + 'static)) -> Failur
         }
         Some(ApiError::Malformed(_)) | None => report,
     }
+}
+
+fn classify_setup(report: Failure, error: &SetupError) -> Failure {
+    let exit = match error {
+        error if error.is_refusal() => Exit::Refused,
+        error if error.is_invalid_argument() => Exit::Usage,
+        _ => Exit::Failed,
+    };
+    error.hint().into_iter().fold(report.with_exit(exit), Failure::hint)
+}
+
+fn classify_join(report: Failure, error: &JoinError) -> Failure {
+    match error {
+        JoinError::Refused { code: Some(code), .. } => report.with_code(code),
+        error if outrider_setup::join::is_refusal(error) => report.with_exit(Exit::Refused),
+        _ => report,
+    }
+}
+
+fn classify_install(report: Failure, error: &InstallError) -> Failure {
+    let exit = match error {
+        InstallError::Setup(error) => return classify_setup(report, error),
+        InstallError::Join(error) => return classify_join(report, error),
+        InstallError::RootOnWindows => Exit::Usage,
+        InstallError::NotConnected { .. } => Exit::Unfinished,
+        error if error.is_refusal() => Exit::Refused,
+        _ => Exit::Failed,
+    };
+    error.hint().into_iter().fold(report.with_exit(exit), Failure::hint)
 }
 
 /// The code of a disk error; `None` if the message alone explains what to do.

@@ -10,6 +10,7 @@ mod parent;
 pub(crate) mod presence;
 #[cfg(windows)]
 pub(crate) mod service;
+pub(crate) mod up;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -26,8 +27,8 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::Done;
-use crate::config::{Role, load};
 use crate::report::Failure;
+use outrider_setup::config::{ProcessRole, load};
 
 /// How a process of the fabric is started.
 #[derive(Debug, Clone, Args)]
@@ -94,7 +95,7 @@ pub(crate) struct Who {
 }
 
 pub(crate) async fn coordinator(args: RoleArgs) -> Done {
-    let config: outrider_coordinator::Config = load(Role::Coordinator, &args.config)?;
+    let config: outrider_coordinator::Config = load(ProcessRole::Coordinator, &args.config)?;
     let who = Who {
         role: "coordinator",
         name: config.name.clone(),
@@ -107,7 +108,7 @@ pub(crate) async fn coordinator(args: RoleArgs) -> Done {
 }
 
 pub(crate) async fn storage(args: RoleArgs) -> Done {
-    let config: outrider_storage::Config = load(Role::Storage, &args.config)?;
+    let config: outrider_storage::Config = load(ProcessRole::Storage, &args.config)?;
     let who = Who {
         role: "storage",
         name: config.name.clone(),
@@ -124,7 +125,7 @@ pub(crate) async fn node(args: RoleArgs) -> Done {
 
 /// Runs a node agent that the caller can also stop.
 pub(crate) async fn node_with(args: RoleArgs, service: ServiceHandle) -> Done {
-    let config: outrider_node::Config = load(Role::Node, &args.config)?;
+    let config: outrider_node::Config = load(ProcessRole::Node, &args.config)?;
     let who = Who {
         role: "node",
         name: config.name.clone(),

@@ -31,10 +31,10 @@ use super::distribution::Distribution;
 use super::measure::{self, Measure};
 use super::memory;
 use crate::cli::Done;
-use crate::fabric::Fabric;
 use crate::operator::Operator;
 use crate::output::bytes;
 use crate::report::Failure;
+use outrider_setup::fabric::FabricDir;
 
 /// Targets for deciding on a change, and for taking over after a leader's death.
 const DECISION: Duration = Duration::from_millis(200);
@@ -104,7 +104,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let count: u64 = args.members.parse()?;
     let disk = disk_alone(scratch.path())?;
 
-    let fabric = Fabric::create(&scratch.path().join("fabric"))?;
+    let fabric = FabricDir::create(&scratch.path().join("fabric"))?;
     let rtt = Duration::from_millis(args.rtt);
     let mut members = Members::start(scratch.path(), &fabric, count, rtt, args.hosts).await?;
     let identity = |role, name: &str| -> Result<Arc<Identity>, Failure> {

@@ -21,8 +21,8 @@ use outrider_storage_client::{ClientRole, JobAccess, JobStore, Limits, StoreClie
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use tokio::sync::watch;
 
-use crate::fabric::Fabric;
 use crate::report::Failure;
+use outrider_setup::fabric::FabricDir;
 
 /// Maximum number of bytes that a client sends before they are confirmed.
 pub(super) const IN_FLIGHT: usize = 32 << 20;
@@ -39,7 +39,7 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) fn create(dir: &Path) -> Result<Self, Failure> {
-        let fabric = Fabric::create(&dir.join("fabric"))?;
+        let fabric = FabricDir::create(&dir.join("fabric"))?;
         let identity = |role, name| -> Result<Identity, Failure> {
             Ok(Identity::load(&fabric.issue(role, name, Duration::from_secs(86_400))?)?)
         };

@@ -90,7 +90,7 @@ fn every_advised_command_exists() {
     }
     let top = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = vec![top.join("README.md")];
-    for folder in ["src", "coordinator/src", "node/src", "storage/src", "proto", "docs"] {
+    for folder in ["src", "coordinator", "node", "storage", "proto", "tools", "docs"] {
         files(&top.join(folder), &mut found);
     }
     let mut flaws = Vec::new();

@@ -8,37 +8,64 @@ use outrider_process::config::{folder_of, substitute, variable};
 use outrider_process::identity::{Identity, Role as PeerRole};
 use outrider_process::secret::kek::load_kek;
 use outrider_process::text;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::Done;
-use crate::config::{Fallback, Fault, Role, examine, load, sections};
 use crate::output;
 use crate::report::Failure;
+use outrider_setup::config::{self, ConfigProblem, KeyDefault, ProcessRole, load, sections};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Print a configuration file with every key, to start from
     Example {
         /// The process that the file is for
-        role: Role,
+        role: ProcessRole,
     },
     /// List every key with its default and meaning, or with the values of a file
     Show {
         /// The process that the keys are for
-        role: Role,
+        role: ProcessRole,
         /// Show the values of this file
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Check configuration files without starting anything; lists all faults with their lines. Exits with 1 if there are any
+    /// Check configuration files without starting anything; lists all problems with their lines. Exits with 1 if there are any
     Check {
         /// The files
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         /// The process that the files are for; found by the file's name or keys by default
         #[arg(long)]
-        role: Option<Role>,
+        role: Option<ProcessRole>,
     },
+}
+
+#[derive(Serialize)]
+struct ShowOutput {
+    role: &'static str,
+    keys: Vec<KeyOutput>,
+}
+
+#[derive(Serialize)]
+struct KeyOutput {
+    section: String,
+    key: String,
+    value: Option<String>,
+    default: String,
+    meaning: String,
+}
+
+#[derive(Serialize)]
+struct CheckOutput<'a> {
+    files: Vec<CheckedFile<'a>>,
+}
+
+#[derive(Serialize)]
+struct CheckedFile<'a> {
+    file: &'a Path,
+    role: &'static str,
+    faults: Vec<ConfigProblem>,
 }
 
 pub(super) fn run(command: Command, json: bool) -> Done {
@@ -56,7 +83,7 @@ pub(super) fn run(command: Command, json: bool) -> Done {
     }
 }
 
-fn show(role: Role, file: Option<&Path>, json: bool) -> Done {
+fn show(role: ProcessRole, file: Option<&Path>, json: bool) -> Done {
     let values = match file {
         None => toml::Table::new(),
         Some(path) => {
@@ -76,15 +103,18 @@ fn show(role: Role, file: Option<&Path>, json: bool) -> Done {
             };
             let value = found.map(ToString::to_string);
             let default = match key.default {
-                Fallback::Required => "required".to_owned(),
-                Fallback::Shown => key.value,
-                Fallback::Text(text) => text,
+                KeyDefault::Required => "required".to_owned(),
+                KeyDefault::Shown => key.value,
+                KeyDefault::Text(text) => text,
             };
             if json {
-                all.push(json!({
-                    "section": section.name, "key": key.name, "value": value, "default": default,
-                    "meaning": key.meaning,
-                }));
+                all.push(KeyOutput {
+                    section: section.name.clone(),
+                    key: key.name,
+                    value,
+                    default,
+                    meaning: key.meaning,
+                });
             } else {
                 rows.push([
                     key.name,
@@ -108,54 +138,52 @@ fn show(role: Role, file: Option<&Path>, json: bool) -> Done {
         }
     }
     if json {
-        output::json(&json!({ "ok": true, "role": role.as_str(), "keys": all }));
+        output::result(true, &ShowOutput { role: role.as_str(), keys: all });
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn check(files: &[PathBuf], role: Option<Role>, json: bool) -> Done {
+fn check(files: &[PathBuf], role: Option<ProcessRole>, json: bool) -> Done {
     let mut checked = Vec::new();
     for path in files {
         let text = text::read(path)
             .map_err(|e| Failure::from(e).during(format!("cannot read {}", path.display())))?;
-        let role = role.unwrap_or_else(|| Role::of_file(path, &text));
-        let mut faults = examine(role, path, &text);
+        let role = role.unwrap_or_else(|| ProcessRole::of_file(path, &text));
+        let mut faults = match role {
+            ProcessRole::Coordinator => {
+                config::check::<outrider_coordinator::Config>(role, path, &text)
+            }
+            ProcessRole::Storage => config::check::<outrider_storage::Config>(role, path, &text),
+            ProcessRole::Node => config::check::<outrider_node::Config>(role, path, &text),
+        };
         if faults.is_empty() {
-            faults = surroundings(role, path)?;
+            faults = check_environment(role, path)?;
         }
-        checked.push((path, role, faults));
+        checked.push(CheckedFile { file: path, role: role.as_str(), faults });
     }
-    let good = checked.iter().all(|(_, _, faults)| faults.is_empty());
+    let good = checked.iter().all(|file| file.faults.is_empty());
     if json {
-        let files: Vec<_> = checked
-            .iter()
-            .map(|(path, role, faults)| {
-                let faults: Vec<_> =
-                    faults.iter().map(|f| json!({ "line": f.line, "message": f.what })).collect();
-                json!({ "file": path, "role": role.as_str(), "faults": faults })
-            })
-            .collect();
-        output::json(&json!({ "ok": good, "files": files }));
+        output::result(good, &CheckOutput { files: checked });
     } else {
-        for (path, role, faults) in &checked {
+        for CheckedFile { file: path, role, faults } in &checked {
             for fault in faults {
                 println!("{}", fault.located(path));
             }
             if faults.is_empty() {
-                println!("{}: good, for outrider {}", path.display(), role.as_str());
+                println!("{}: good, for outrider {role}", path.display());
             }
         }
     }
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Faults that a process would otherwise find only at its start: contradictions, and files that do
+/// Problems that a process would otherwise find only at its start: contradictions, and files that do
 /// not fit.
-fn surroundings(role: Role, path: &Path) -> Result<Vec<Fault>, Failure> {
+fn check_environment(role: ProcessRole, path: &Path) -> Result<Vec<ConfigProblem>, Failure> {
     let mut faults = Vec::new();
-    let mut add = |what: String| faults.push(Fault { line: None, what });
+    let mut add = |message: String| faults.push(ConfigProblem { line: None, message });
     let (peer, name, fabric, identity_dir) = match role {
-        Role::Coordinator => {
+        ProcessRole::Coordinator => {
             let config: outrider_coordinator::Config = load(role, path)?;
             if let Err(conflict) = config.validate() {
                 add(conflict.to_string());
@@ -165,11 +193,11 @@ fn surroundings(role: Role, path: &Path) -> Result<Vec<Fault>, Failure> {
             }
             (PeerRole::Coordinator, config.name, config.fabric.to_string(), config.identity_dir)
         }
-        Role::Storage => {
+        ProcessRole::Storage => {
             let config: outrider_storage::Config = load(role, path)?;
             (PeerRole::Storage, config.name, config.fabric.to_string(), config.identity_dir)
         }
-        Role::Node => {
+        ProcessRole::Node => {
             let config: outrider_node::Config = load(role, path)?;
             (PeerRole::Node, config.name, config.fabric, config.identity_dir)
         }

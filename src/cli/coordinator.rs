@@ -11,9 +11,9 @@ use super::Done;
 use super::connect::Connection;
 use super::doctor::{self, Doctor};
 use super::recover::{self, ForceNew, Recover};
-use crate::config::Role;
 use crate::output;
 use crate::report::Failure;
+use outrider_setup::config::ProcessRole;
 
 /// Polling interval while a new coordinator catches up.
 const LOOK: Duration = Duration::from_millis(500);
@@ -79,7 +79,9 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> Done {
         CoordinatorCommand::List(connection) => list(&connection, json).await,
         CoordinatorCommand::Add(args) => add(args, json).await,
         CoordinatorCommand::TestAlerts(args) => test_alerts(&args, json).await,
-        CoordinatorCommand::Doctor(options) => doctor::run(Role::Coordinator, options, json).await,
+        CoordinatorCommand::Doctor(options) => {
+            doctor::run(ProcessRole::Coordinator, options, json).await
+        }
         CoordinatorCommand::Recover(args) => Box::pin(recover::recover(args, json)).await,
         CoordinatorCommand::ForceNew(args) => Box::pin(recover::force_new(args, json)).await,
         CoordinatorCommand::Remove(args) => {

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use outrider_process::doctor::{Finding, Verdict};
-use serde_json::json;
+use serde::Serialize;
 
 use super::Done;
-use crate::config::{Role, load_as_service};
 use crate::output;
 use crate::report::Failure;
+use outrider_setup::config::{ProcessRole, load_as_service};
 
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
@@ -20,18 +20,33 @@ pub(crate) struct Doctor {
     config: Option<PathBuf>,
 }
 
+#[derive(Serialize)]
+struct DoctorOutput<'a> {
+    findings: Vec<FindingOutput<'a>>,
+}
+
+#[derive(Serialize)]
+struct FindingOutput<'a> {
+    area: &'a str,
+    what: &'a str,
+    verdict: &'static str,
+    detail: &'a str,
+}
+
 /// Checks everything that a process of this role needs, and prints the findings.
-pub(super) async fn run(role: Role, options: Doctor, json: bool) -> Done {
+pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> Done {
     let file = match options.config {
         Some(file) => file,
         None => installed(role)?,
     };
     let findings = match role {
-        Role::Coordinator => {
+        ProcessRole::Coordinator => {
             outrider_coordinator::doctor::examine(&load_as_service(role, &file)?).await
         }
-        Role::Storage => outrider_storage::doctor::examine(&load_as_service(role, &file)?).await,
-        Role::Node => {
+        ProcessRole::Storage => {
+            outrider_storage::doctor::examine(&load_as_service(role, &file)?).await
+        }
+        ProcessRole::Node => {
             outrider_node::doctor::examine(
                 &load_as_service(role, &file)?,
                 &outrider_backends::BuiltIn,
@@ -39,15 +54,15 @@ pub(super) async fn run(role: Role, options: Doctor, json: bool) -> Done {
             .await
         }
     };
-    Ok(tell(role, &findings, json))
+    Ok(print_findings(role, &findings, json))
 }
 
 /// The configuration file of the service that is installed on this machine.
-fn installed(role: Role) -> Result<PathBuf, Failure> {
+fn installed(role: ProcessRole) -> Result<PathBuf, Failure> {
     let packaged = role.packaged();
     let mut places = vec![packaged.clone()];
-    if role == Role::Node {
-        places.push(crate::install::machine(None)?.places().config.clone());
+    if role == ProcessRole::Node {
+        places.push(outrider_install::config_path()?);
     }
     places.into_iter().find(|file| file.exists()).ok_or_else(|| {
         Failure::usage(format!(
@@ -59,11 +74,11 @@ fn installed(role: Role) -> Result<PathBuf, Failure> {
     })
 }
 
-fn tell(role: Role, findings: &[Finding], json: bool) -> ExitCode {
+fn print_findings(role: ProcessRole, findings: &[Finding], json: bool) -> ExitCode {
     let (word, work) = match role {
-        Role::Node => ("stops backups", "backups"),
-        Role::Coordinator => ("stops it", "this coordinator"),
-        Role::Storage => ("stops it", "this storage node"),
+        ProcessRole::Node => ("stops backups", "backups"),
+        ProcessRole::Coordinator => ("stops it", "this coordinator"),
+        ProcessRole::Storage => ("stops it", "this storage node"),
     };
     let verdict = |finding: &Finding| match finding.verdict {
         Verdict::Good => "good",
@@ -74,9 +89,14 @@ fn tell(role: Role, findings: &[Finding], json: bool) -> ExitCode {
     if json {
         let list: Vec<_> = findings
             .iter()
-            .map(|f| json!({ "area": f.area, "what": f.what, "verdict": verdict(f), "detail": f.detail }))
+            .map(|f| FindingOutput {
+                area: f.area,
+                what: &f.what,
+                verdict: verdict(f),
+                detail: &f.detail,
+            })
             .collect();
-        output::json(&json!({ "ok": stops == 0, "findings": list }));
+        output::result(stops == 0, &DoctorOutput { findings: list });
     } else {
         let rows = findings
             .iter()

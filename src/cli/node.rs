@@ -1,35 +1,39 @@
 //! `outrider node`: runs an agent, and manages the service that runs it.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use outrider_install::{InstallOptions, ServiceStatus, UninstallOptions};
+use outrider_process::identity::Identity;
+use serde::Serialize;
 
 use super::doctor::{self, Doctor};
 use super::{Done, duration};
-use crate::config::Role;
-use crate::install;
+use crate::output;
+use outrider_setup::config::ProcessRole;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Make this machine a host of a fabric: joins, and runs the agent as a service. Again: upgrades it
-    Install(Install),
+    /// Join this machine to a fabric, and run the agent as a service; upgrades an installed agent
+    Install(InstallArgs),
     /// Remove the agent from this machine
-    Uninstall(Uninstall),
+    Uninstall(UninstallArgs),
     /// Start the installed agent
     Start,
     /// Stop the installed agent
     Stop,
-    /// How the installed agent is; exits with 1 when it is not connected
+    /// Show the status of the installed agent; exits with 1 when it is not connected
     Status {
         /// An image of a Linux machine instead of this one
         #[arg(long, value_name = "DIR")]
         root: Option<PathBuf>,
     },
-    /// Compare this host with what backups need of it; changes nothing. Exits with 1 when something would stop backups
+    /// Check this host against the requirements of backups; changes nothing. Exits with 1 when something would stop backups
     Doctor(Doctor),
-    /// What the service manager of Windows runs
+    /// The entry point for the Windows service manager
     #[cfg(windows)]
     #[command(hide = true)]
     Service {
@@ -39,7 +43,7 @@ pub(crate) enum NodeCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Install {
+pub(crate) struct InstallArgs {
     /// The token that `outrider fabric token create --role node` printed; @FILE reads it from a file. Not needed again once
     /// this machine has joined
     #[arg(long, env = "OUTRIDER_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
@@ -47,7 +51,7 @@ pub(crate) struct Install {
     /// Name of the host; this machine's host name by default
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// The failover cluster; found by itself on Windows, the host's own name where there is none
+    /// The failover cluster; detected on Windows, the host's own name where there is none
     #[arg(long, value_name = "NAME")]
     realm: Option<String>,
     /// The hypervisor, if it is not the usual one of this system
@@ -65,7 +69,7 @@ pub(crate) struct Install {
     /// How long to wait until the agent is connected; exits with 4 if it is not
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     connect: Duration,
-    /// Say nothing unless something fails
+    /// Print errors only
     #[arg(long)]
     quiet: bool,
     /// Only show what would be done
@@ -77,7 +81,7 @@ pub(crate) struct Install {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Uninstall {
+pub(crate) struct UninstallArgs {
     /// Keep certificate, keys and configuration, for an installation that follows
     #[arg(long)]
     keep_identity: bool,
@@ -91,7 +95,7 @@ pub(crate) struct Uninstall {
     /// How long to wait for jobs on this host, and for its cleaning
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
-    /// Say nothing unless something fails
+    /// Print errors only
     #[arg(long)]
     quiet: bool,
     /// Remove it from an image of a Linux machine
@@ -101,38 +105,159 @@ pub(crate) struct Uninstall {
 
 pub(crate) async fn run(command: NodeCommand, json: bool) -> Done {
     match command {
-        NodeCommand::Install(i) => {
-            let options = install::Install {
-                join: i.join,
-                name: i.name,
-                realm: i.realm,
-                hypervisor: i.hypervisor,
-                metrics: i.metrics,
-                settings: i.settings,
-                root: i.root,
-                wait: i.wait,
-                connect: i.connect,
-                quiet: i.quiet,
-                dry_run: i.dry_run,
-            };
-            install::install(options, json).await
-        }
-        NodeCommand::Uninstall(u) => {
-            let options = install::Uninstall {
-                keep_identity: u.keep_identity,
-                clean: u.clean,
-                force: u.force,
-                root: u.root,
-                wait: u.wait,
-                quiet: u.quiet,
-            };
-            install::uninstall(options, json).await
-        }
-        NodeCommand::Start => install::steer(true, json).await,
-        NodeCommand::Stop => install::steer(false, json).await,
-        NodeCommand::Status { root } => install::status(root, json),
-        NodeCommand::Doctor(options) => doctor::run(Role::Node, options, json).await,
+        NodeCommand::Install(args) => install(args, json).await,
+        NodeCommand::Uninstall(args) => uninstall(args, json).await,
+        NodeCommand::Start => Ok(print_service(outrider_install::start().await?, json)),
+        NodeCommand::Stop => Ok(print_service(outrider_install::stop().await?, json)),
+        NodeCommand::Status { root } => status(root, json),
+        NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
         #[cfg(windows)]
         NodeCommand::Service { config } => crate::roles::service::dispatch(config).await,
     }
+}
+
+/// Prints progress on standard error.
+fn progress(quiet: bool) -> impl Fn(&str) + Copy {
+    move |line| {
+        if !quiet {
+            eprintln!("{line}");
+        }
+    }
+}
+
+async fn install(args: InstallArgs, json: bool) -> Done {
+    let InstallArgs {
+        join,
+        name,
+        realm,
+        hypervisor,
+        metrics,
+        settings,
+        wait,
+        connect,
+        quiet,
+        dry_run,
+        root,
+    } = args;
+    let options =
+        InstallOptions { join, name, realm, hypervisor, metrics, settings, root, wait, connect };
+    if dry_run {
+        let plan = outrider_install::dry_run(&options)?;
+        match json {
+            true => output::result(true, &plan),
+            false => plan.steps.iter().for_each(|step| println!("{step}")),
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let progress = progress(quiet);
+    let report = Box::pin(outrider_install::install(&options, progress)).await?;
+    if json {
+        output::result(true, &report);
+        return Ok(ExitCode::SUCCESS);
+    }
+    report.changed.iter().for_each(|step| progress(step));
+    let state = match report.connected {
+        true => "is installed, runs, and is connected",
+        false => "is installed; its service starts with the machine",
+    };
+    progress(&format!("node/{} {state}", report.name));
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn uninstall(args: UninstallArgs, json: bool) -> Done {
+    let UninstallArgs { keep_identity, clean, force, wait, quiet, root } = args;
+    let options = UninstallOptions { keep_identity, clean, force, root, wait };
+    let progress = progress(quiet);
+    let report = outrider_install::uninstall(&options, progress).await?;
+    if json {
+        output::result(true, &report);
+        return Ok(ExitCode::SUCCESS);
+    }
+    for line in &report.left {
+        progress(&format!("left behind: {line}"));
+    }
+    if report.vms_without_base > 0 {
+        let vms = report.vms_without_base;
+        progress(&format!("the next backup of {vms} VM(s) that run here reads everything"));
+    }
+    if report.removed.is_empty() {
+        progress("nothing of an agent is installed here");
+    }
+    for line in &report.removed {
+        progress(&format!("removed: {line}"));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[derive(Serialize)]
+struct ServiceOutput {
+    service: &'static str,
+}
+
+fn print_service(status: ServiceStatus, json: bool) -> ExitCode {
+    if json {
+        output::result(true, &ServiceOutput { service: status.as_str() });
+    }
+    ExitCode::SUCCESS
+}
+
+#[derive(Serialize)]
+struct StatusOutput<'a> {
+    service: &'static str,
+    connected: bool,
+    agent: Option<AgentOutput<'a>>,
+    config: &'a Path,
+    certificate_ends_unix: Option<i64>,
+}
+
+#[derive(Serialize)]
+struct AgentOutput<'a> {
+    version: &'a str,
+    jobs: i64,
+    reason: &'a str,
+    pid: u32,
+}
+
+/// Fails when the agent is not connected, so that scripts can wait for it.
+fn status(root: Option<PathBuf>, json: bool) -> Done {
+    let agent = outrider_install::inspect(root)?;
+    let connected = agent.live_status().is_some_and(|status| status.connected);
+    let exit = if connected { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    if json {
+        let status = StatusOutput {
+            service: agent.service.as_str(),
+            connected,
+            agent: agent.last_status.as_ref().map(|s| AgentOutput {
+                version: &s.version,
+                jobs: s.jobs,
+                reason: &s.reason,
+                pid: s.pid,
+            }),
+            config: &agent.config,
+            certificate_ends_unix: agent.identity.as_ref().map(Identity::not_after_unix).ok(),
+        };
+        output::result(connected, &status);
+        return Ok(exit);
+    }
+    println!("service      {}", agent.service.as_str());
+    match agent.live_status() {
+        Some(status) => {
+            match status.connected {
+                true => println!("coordinator  connected"),
+                false => println!("coordinator  not connected: {}", status.reason),
+            }
+            println!("jobs         {}", status.jobs);
+            println!("release      {}", status.version);
+        }
+        None => println!("coordinator  not connected: the agent does not run"),
+    }
+    match &agent.identity {
+        Ok(identity) => {
+            let expiry = u64::try_from(identity.not_after_unix()).unwrap_or(0) * 1000;
+            println!("identity     {}, until {}", identity.peer(), output::time(expiry));
+        }
+        Err(error) => println!("identity     {error}"),
+    }
+    println!("config       {}", agent.config.display());
+    Ok(exit)
 }

@@ -13,10 +13,10 @@ use outrider_process::shell::quote;
 use serde_json::json;
 
 use super::Done;
-use crate::config::{self, load_as_service};
-use crate::fabric::address;
+use super::fabric::address;
 use crate::output;
 use crate::report::Failure;
+use outrider_setup::config::{self, load_as_service};
 
 /// Validity of an identity that is issued for one recovery.
 const VALID: Duration = Duration::from_secs(24 * 3600);
@@ -68,7 +68,7 @@ pub(super) async fn search(
 
 pub(crate) async fn recover(args: Recover, json: bool) -> Done {
     let kit = RecoveryKit::load(&args.kit)?;
-    let config: Config = load_as_service(config::Role::Coordinator, &args.config)?;
+    let config: Config = load_as_service(config::ProcessRole::Coordinator, &args.config)?;
     let guest = Guest::new(&kit, Role::Coordinator, &config.name)?;
     recovery::check(&config, &kit, &guest.identity).await.map_err(refusal)?;
     let found = Box::pin(search(&kit, &args.storage, &guest.identity)).await?;
@@ -110,7 +110,7 @@ pub(crate) async fn recover(args: Recover, json: bool) -> Done {
 }
 
 pub(crate) async fn force_new(args: ForceNew, json: bool) -> Done {
-    let config: Config = load_as_service(config::Role::Coordinator, &args.config)?;
+    let config: Config = load_as_service(config::ProcessRole::Coordinator, &args.config)?;
     let forced = recovery::force_new(&config).await.map_err(refusal)?;
     if json {
         output::json(&json!({
@@ -137,7 +137,9 @@ pub(crate) async fn force_new(args: ForceNew, json: bool) -> Done {
 /// Prints the next steps for the operator.
 fn next(config: &Path, members: usize) {
     eprintln!("\nnext:");
-    if std::path::absolute(config).is_ok_and(|file| file == config::Role::Coordinator.packaged()) {
+    if std::path::absolute(config)
+        .is_ok_and(|file| file == config::ProcessRole::Coordinator.packaged())
+    {
         eprintln!("1. start this coordinator: systemctl start outrider-coordinator");
     } else {
         eprintln!(

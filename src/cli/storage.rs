@@ -17,7 +17,7 @@ use clap::Subcommand;
 use super::Done;
 use super::connect::Connection;
 use super::doctor::{self, Doctor};
-use crate::config::Role;
+use outrider_setup::config::ProcessRole;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StorageCommand {
@@ -80,6 +80,6 @@ pub(super) async fn run(command: StorageCommand, json: bool) -> Done {
         StorageCommand::Stats(args) => stats::run(&args, json).await,
         StorageCommand::Fsck(args) => fsck::run(&args, json),
         StorageCommand::Probe(connection) => probe::run(&connection, json).await,
-        StorageCommand::Doctor(options) => doctor::run(Role::Storage, options, json).await,
+        StorageCommand::Doctor(options) => doctor::run(ProcessRole::Storage, options, json).await,
     }
 }

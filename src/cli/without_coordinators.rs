@@ -9,8 +9,8 @@ use outrider_process::identity::Role;
 use outrider_process::kit::RecoveryKit;
 use outrider_proto::rpc;
 
+use super::fabric::address;
 use super::recover::{Guest, search};
-use crate::fabric::address;
 use crate::portable::Portable;
 use crate::report::{Failure, announce};
 use crate::roles::Reading;

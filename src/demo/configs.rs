@@ -13,8 +13,8 @@ use serde::Serialize;
 use toml::{Table, Value, toml};
 
 use super::processes::Spec;
-use crate::fabric::Fabric;
 use crate::report::Failure;
+use outrider_setup::fabric::FabricDir;
 
 /// Hosts of the simulated cluster.
 pub(super) const HOSTS: [&str; 3] = ["hv-1", "hv-2", "hv-3"];
@@ -114,7 +114,7 @@ impl Hosts {
 
 /// Creates the fabric and writes a configuration file for every process below `dir`.
 pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Failure> {
-    let fabric = Fabric::create(&dir.join("fabric"))?;
+    let fabric = FabricDir::create(&dir.join("fabric"))?;
     let unused = || outrider_process::ports::unused([127, 0, 0, 1].into());
     let mut watch = Vec::new();
     let conf = dir.join("conf");

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use outrider_install::SERVICE_NAME;
 use outrider_process::telemetry::event_log;
 use outrider_process::telemetry::host_events::{FAILED, Kind};
 use tokio::sync::oneshot;
@@ -25,16 +26,15 @@ use windows_service::{define_windows_service, service_dispatcher};
 
 use super::{RoleArgs, ServiceHandle};
 use crate::cli::Done;
-use crate::install::scm::NAME;
 use crate::report::Failure;
 
 /// Interval between progress reports during a long start or stop.
-const STEP: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the service manager waits for the next report.
-const HINT: Duration = Duration::from_secs(20);
+const WAIT_HINT: Duration = Duration::from_secs(20);
 /// After this time the agent is reported as running even without a hypervisor. It continues to look
 /// for one.
-const STARTING: Duration = Duration::from_secs(20);
+const MAX_START_TIME: Duration = Duration::from_secs(20);
 /// Error code for a process that was started from a console, not by the service manager.
 const NOT_A_SERVICE: i32 = 1063;
 
@@ -46,7 +46,8 @@ define_windows_service!(entry, main);
 /// Hands this process to the service manager. Returns when the service has stopped.
 pub(crate) async fn dispatch(config: PathBuf) -> Done {
     let _ = START.set((config, tokio::runtime::Handle::current()));
-    let served = tokio::task::spawn_blocking(|| service_dispatcher::start(NAME, entry)).await?;
+    let served =
+        tokio::task::spawn_blocking(|| service_dispatcher::start(SERVICE_NAME, entry)).await?;
     served.map_err(|error| match &error {
         windows_service::Error::Winapi(io) if io.raw_os_error() == Some(NOT_A_SERVICE) => {
             Failure::usage("only the service manager can run this")
@@ -69,13 +70,13 @@ fn main(_: Vec<OsString>) {
         ServiceControl::Interrogate => ServiceControlHandlerResult::NoError,
         _ => ServiceControlHandlerResult::NotImplemented,
     };
-    let Ok(handle) = service_control_handler::register(NAME, handler) else {
+    let Ok(handle) = service_control_handler::register(SERVICE_NAME, handler) else {
         event_log::report(Kind::Error, FAILED, "the service manager took no control handler");
         return;
     };
-    let reports = Reports { handle };
-    reports.say(ServiceState::StartPending, 1, 0);
-    let ended = runtime.block_on(run(config.clone(), token, &reports));
+    let reporter = StatusReporter { handle };
+    reporter.report(ServiceState::StartPending, 1, 0);
+    let ended = runtime.block_on(run(config.clone(), token, &reporter));
     let code = match ended {
         Ok(_) => 0,
         Err(failure) => {
@@ -83,46 +84,46 @@ fn main(_: Vec<OsString>) {
             failure.exit() as u32
         }
     };
-    reports.say(ServiceState::Stopped, 0, code);
+    reporter.report(ServiceState::Stopped, 0, code);
 }
 
-async fn run(config: PathBuf, token: CancellationToken, reports: &Reports) -> Done {
+async fn run(config: PathBuf, token: CancellationToken, reporter: &StatusReporter) -> Done {
     let args = RoleArgs { config, ready_file: None, log_file: None, until_stdin_closes: false };
     let (ready, mut is_ready) = oneshot::channel();
     let service = ServiceHandle { token: token.clone(), ready: Some(ready) };
     let agent = super::node_with(args, service);
     tokio::pin!(agent);
-    let mut step = tokio::time::interval(STEP);
-    let up = tokio::time::sleep(STARTING);
+    let mut step = tokio::time::interval(REPORT_INTERVAL);
+    let up = tokio::time::sleep(MAX_START_TIME);
     tokio::pin!(up);
     let (mut running, mut checkpoint) = (false, 1);
     loop {
-        let leaving = token.is_cancelled();
+        let stopping = token.is_cancelled();
         tokio::select! {
             ended = &mut agent => return ended,
-            _ = &mut is_ready, if !running && !leaving => running = true,
-            () = &mut up, if !running && !leaving => running = true,
-            () = token.cancelled(), if !leaving => checkpoint = 0,
+            _ = &mut is_ready, if !running && !stopping => running = true,
+            () = &mut up, if !running && !stopping => running = true,
+            () = token.cancelled(), if !stopping => checkpoint = 0,
             _ = step.tick() => {}
         }
         checkpoint += 1;
         if token.is_cancelled() {
-            reports.say(ServiceState::StopPending, checkpoint, 0);
+            reporter.report(ServiceState::StopPending, checkpoint, 0);
         } else if running {
-            reports.say(ServiceState::Running, 0, 0);
+            reporter.report(ServiceState::Running, 0, 0);
         } else {
-            reports.say(ServiceState::StartPending, checkpoint, 0);
+            reporter.report(ServiceState::StartPending, checkpoint, 0);
         }
     }
 }
 
-/// Reports the service's state to the service manager.
-struct Reports {
+/// StatusReporter the service's state to the service manager.
+struct StatusReporter {
     handle: ServiceStatusHandle,
 }
 
-impl Reports {
-    fn say(&self, state: ServiceState, checkpoint: u32, code: u32) {
+impl StatusReporter {
+    fn report(&self, state: ServiceState, checkpoint: u32, code: u32) {
         let controls_accepted = if state == ServiceState::Running {
             ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN
         } else {
@@ -140,7 +141,7 @@ impl Reports {
             controls_accepted,
             exit_code,
             checkpoint: if pending { checkpoint } else { 0 },
-            wait_hint: if pending { HINT } else { Duration::ZERO },
+            wait_hint: if pending { WAIT_HINT } else { Duration::ZERO },
             process_id: None,
         });
     }

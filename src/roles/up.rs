@@ -16,26 +16,26 @@ use futures::stream::FuturesUnordered;
 use outrider_console::ConsoleFrontend;
 use outrider_process::ports::Ready;
 use outrider_process::telemetry::LogConfig;
+use outrider_setup::config::{ProcessRole, load};
+use outrider_setup::join::host_name;
+use outrider_setup::member::{MemberSpec, member};
+use outrider_setup::site::{FirstStart, LocalSite, SiteOptions, check_storage_dirs, prepare};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::Done;
-use crate::config::{Role, load};
-use crate::fabric::join::host_name;
-use crate::fabric::member::{Member, member};
-use crate::fabric::site::{FirstStart, Site, Wanted, prepare};
 use crate::report::Failure;
 use crate::roles::{OfConsole, RoleArgs, Who, serve};
 
 #[derive(Debug, Args)]
-pub(crate) struct Up {
+pub(crate) struct UpArgs {
     /// Folder for everything: keys, configuration, and backups. The first start makes it
     #[arg(long)]
     dir: PathBuf,
-    /// Keep backups here instead; several folders on several disks hold up to three copies of everything
+    /// Keep backups here instead; several folders on several disks hold up to three replicas of everything
     #[arg(long = "storage-dir", value_name = "DIR")]
     storage: Vec<PathBuf>,
-    /// Address of this machine for hosts and storage nodes that join later, with or without a port; found by itself by default
+    /// Address of this machine for hosts and storage nodes that join later, with or without a port; detected by default
     #[arg(long, value_name = "ADDRESS")]
     address: Option<String>,
     /// Name of this host, as its hypervisor knows it; the host name by default
@@ -52,21 +52,27 @@ pub(crate) struct Up {
     until_stdin_closes: bool,
 }
 
-pub(crate) async fn run(options: Up) -> Done {
+pub(crate) async fn run(options: UpArgs) -> Done {
     let host = match options.name {
         Some(name) => name,
         None => host_name()?,
     };
     let address = match &options.address {
-        Some(text) => member(&format!("{host}={text}")).map_err(Failure::usage)?,
+        Some(text) => {
+            member(&format!("{host}={text}")).map_err(|e| Failure::usage(e.to_string()))?
+        }
         None => {
             let own = outrider_process::network::own_address();
-            Member { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
+            MemberSpec { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
         }
     };
-    let wanted =
-        Wanted { dir: &options.dir, storage: &options.storage, host: &host, address: &address };
-    let (site, first_start) = prepare(&wanted)?;
+    let site_options = SiteOptions {
+        dir: &options.dir,
+        storage: &options.storage,
+        host: &host,
+        address: &address,
+    };
+    let (site, first_start) = prepare(&site_options)?;
     let first_start = Cell::new(first_start);
     let who = Who { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
     let args = RoleArgs {
@@ -81,14 +87,16 @@ pub(crate) async fn run(options: Up) -> Done {
         addresses.into_iter().fold(ready, |ready, (name, address)| ready.with(&name, address))
     };
     let served = async {
-        let members = Members::load(&site)?;
+        let members = MemberConfigs::load(&site)?;
+        let in_use: Vec<_> = members.storage.iter().map(|config| config.data_dir.clone()).collect();
+        check_storage_dirs(&options.storage, &in_use)?;
         Box::pin(serve(args, who, |ready, token| members.run(ready, token), announce)).await
     };
     served.await.inspect_err(|_| first_start.take().into_iter().for_each(FirstStart::failed))
 }
 
 /// Prints the next steps for the operator.
-fn greet(site: &Site, is_new: bool) {
+fn greet(site: &LocalSite, is_new: bool) {
     eprintln!(
         "Outrider runs. To use it from a shell:\n\n  export OUTRIDER_CONFIG={}",
         site.operator.display()
@@ -101,7 +109,7 @@ fn greet(site: &Site, is_new: bool) {
 }
 
 /// The configurations of the members that run here.
-struct Members {
+struct MemberConfigs {
     coordinator: Option<outrider_coordinator::Config>,
     storage: Vec<outrider_storage::Config>,
     node: Option<outrider_node::Config>,
@@ -109,13 +117,14 @@ struct Members {
 
 /// Addresses that members listen on, by name.
 type Addresses = BTreeMap<String, SocketAddr>;
-type Running = Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
+type RunningMember = Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
 
-impl Members {
-    fn load(site: &Site) -> Result<Self, Failure> {
-        let coordinator = site.coordinator.as_deref().map(|path| load(Role::Coordinator, path));
-        let storage = site.storage.iter().map(|path| load(Role::Storage, path));
-        let node = site.node.as_deref().map(|path| load(Role::Node, path));
+impl MemberConfigs {
+    fn load(site: &LocalSite) -> Result<Self, Failure> {
+        let coordinator =
+            site.coordinator.as_deref().map(|path| load(ProcessRole::Coordinator, path));
+        let storage = site.storage.iter().map(|path| load(ProcessRole::Storage, path));
+        let node = site.node.as_deref().map(|path| load(ProcessRole::Node, path));
         Ok(Self {
             coordinator: coordinator.transpose()?,
             storage: storage.collect::<Result<_, _>>()?,
@@ -125,7 +134,7 @@ impl Members {
 
     /// Starts the members and returns them in the order in which they stop: the agent needs the
     /// others to close its jobs.
-    fn start(self, started: &mpsc::Sender<Addresses>) -> Vec<(CancellationToken, Running)> {
+    fn start(self, started: &mpsc::Sender<Addresses>) -> Vec<(CancellationToken, RunningMember)> {
         let mut members = Vec::new();
         if let Some(config) = self.node {
             let run =
@@ -162,17 +171,17 @@ impl Members {
             running.push(async move { (place, member.await) });
         }
         let (mut ready, mut addresses, mut waiting) = (Some(ready), Addresses::new(), stops.len());
-        let (mut result, mut leaving) = (Ok(()), false);
+        let (mut result, mut stopping) = (Ok(()), false);
         loop {
-            if leaving && let Some(next) = stops.iter().flatten().next() {
+            if stopping && let Some(next) = stops.iter().flatten().next() {
                 next.cancel();
             }
             tokio::select! {
-                () = token.cancelled(), if !leaving => leaving = true,
+                () = token.cancelled(), if !stopping => stopping = true,
                 Some(more) = starting.recv() => {
                     addresses.extend(more);
                     waiting -= 1;
-                    if waiting == 0 && !leaving && let Some(ready) = ready.take() {
+                    if waiting == 0 && !stopping && let Some(ready) = ready.take() {
                         // The receiver may be gone.
                         let _ = ready.send(std::mem::take(&mut addresses));
                     }
@@ -181,7 +190,7 @@ impl Members {
                     None => return result,
                     Some((place, ended)) => {
                         stops[place] = None;
-                        leaving = true;
+                        stopping = true;
                         result = result.and(ended);
                     }
                 },
@@ -196,7 +205,7 @@ fn start<R, E, Fut>(
     run: impl FnOnce(oneshot::Sender<R>, CancellationToken) -> Fut + 'static,
     started: &mpsc::Sender<Addresses>,
     addresses: impl FnOnce(R) -> Addresses + 'static,
-) -> (CancellationToken, Running)
+) -> (CancellationToken, RunningMember)
 where
     R: 'static,
     E: Into<Failure>,

@@ -4,11 +4,13 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use super::places::Places;
+use outrider_setup::config::quoted;
+
+use crate::paths::InstallPaths;
 
 /// Properties of the host that go into its configuration.
 #[derive(Debug, Clone)]
-pub(crate) struct Host<'a> {
+pub(crate) struct HostSettings<'a> {
     pub(crate) name: &'a str,
     pub(crate) fabric: &'a str,
     pub(crate) realm: &'a str,
@@ -20,9 +22,9 @@ pub(crate) struct Host<'a> {
 }
 
 /// The text of `node.toml`.
-pub(crate) fn text(places: &Places, host: &Host<'_>) -> String {
-    let path = |path: &std::path::Path| quoted(&path.display().to_string());
-    let coordinators: Vec<_> = host.coordinators.iter().map(|c| quoted(c)).collect();
+pub(crate) fn text(paths: &InstallPaths, host: &HostSettings<'_>) -> String {
+    let path = |path: &std::path::Path| quoted(path.display());
+    let coordinators: Vec<_> = host.coordinators.iter().map(quoted).collect();
     let mut out = String::from(
         "# Written by `outrider node install`, and never overwritten by it: change what you like, then start the service again.\n",
     );
@@ -35,17 +37,17 @@ pub(crate) fn text(places: &Places, host: &Host<'_>) -> String {
     );
     let _ = writeln!(out, "coordinators = [{}]", coordinators.join(", "));
     let _ = writeln!(out, "hypervisor = {}", quoted(host.hypervisor));
-    let _ = writeln!(out, "identity_dir = {}", path(&places.identity));
-    let _ = writeln!(out, "scratch_dir = {}", path(&places.scratch));
-    let _ = writeln!(out, "status_file = {}", path(&places.status));
+    let _ = writeln!(out, "identity_dir = {}", path(&paths.identity));
+    let _ = writeln!(out, "scratch_dir = {}", path(&paths.scratch));
+    let _ = writeln!(out, "status_file = {}", path(&paths.status));
     if let Some(metrics) = host.metrics {
-        let _ = writeln!(out, "observability = {}", quoted(&metrics.to_string()));
+        let _ = writeln!(out, "observability = {}", quoted(metrics));
     }
     // Tables must follow all plain keys.
     let own_log = host.more.lines().any(|line| line.trim_start().starts_with("[log]"));
     let (keys, tables) = split(host.more);
     out.push_str(keys);
-    if let Some(log) = places.log.as_ref().filter(|_| !own_log) {
+    if let Some(log) = paths.log.as_ref().filter(|_| !own_log) {
         let _ = writeln!(out, "\n[log]\nfile = {}", path(log));
     }
     out.push_str(tables);
@@ -66,11 +68,6 @@ fn split(more: &str) -> (&str, &str) {
     more.split_at(at)
 }
 
-/// A text as a basic TOML string.
-fn quoted(text: &str) -> String {
-    toml::Value::String(text.to_owned()).to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -79,12 +76,12 @@ mod tests {
 
     #[test]
     fn what_is_written_can_be_read() {
-        for places in [
-            Places::linux(Path::new("/")),
-            Places::windows(Path::new(r"C:\Program Files"), Path::new(r"C:\ProgramData")),
+        for paths in [
+            InstallPaths::linux(Path::new("/")),
+            InstallPaths::windows(Path::new(r"C:\Program Files"), Path::new(r"C:\ProgramData")),
         ] {
             let coordinators = ["10.0.0.1:9801".to_owned(), "[fd00::1]:9801".to_owned()];
-            let host = Host {
+            let host = HostSettings {
                 name: "호스트 \"1\"",
                 fabric: "0191f2f4-0000-7000-8000-000000000000",
                 realm: "cluster\\1",
@@ -93,7 +90,7 @@ mod tests {
                 metrics: Some("[::]:9803".parse().expect("an address")),
                 more: "# mine\n[limits]\nread_size = \"1 MiB\"\n[lab]\naddress = \"127.0.0.1:1\"\n",
             };
-            let text = text(&places, &host);
+            let text = text(&paths, &host);
             let read = outrider_process::config::parse::<outrider_node::Config>(
                 Path::new("node.toml"),
                 &text,
@@ -102,10 +99,10 @@ mod tests {
             let config = read.unwrap_or_else(|e| panic!("{e}\n{text}"));
             assert_eq!(config.name, host.name);
             assert_eq!(config.realm, host.realm);
-            assert_eq!(config.identity_dir, places.identity);
-            assert_eq!(config.status_file.as_ref(), Some(&places.status));
+            assert_eq!(config.identity_dir, paths.identity);
+            assert_eq!(config.status_file.as_ref(), Some(&paths.status));
             assert_eq!(config.limits.read_size.0, 1 << 20);
-            assert_eq!(config.log.file, places.log);
+            assert_eq!(config.log.file, paths.log);
         }
     }
 }

@@ -1,165 +1,154 @@
-//! `outrider node install` and its counterparts: install the agent as a service of this machine,
-//! and remove it again.
-//!
-//! | file | idea |
-//! | --- | --- |
-//! | `places` | paths of all files and folders |
-//! | `plan` | the steps of an installation, as data |
-//! | `config_file` | the configuration file, written once |
-//! | `machine` | the operating system as a trait; files |
-//! | `systemd`, `scm` | Linux and Windows |
-//! | `upgrade` | waits until no job runs (O9) |
-//! | `leave` | removes everything of Outrider from the hypervisor (O9) |
-//!
-//! Installing again upgrades the agent: the identity and the configuration stay, the program is
-//! replaced.
-
-mod config_file;
-mod leave;
-pub(crate) mod machine;
-mod places;
-mod plan;
-#[cfg(windows)]
-pub(crate) mod scm;
-#[cfg(unix)]
-mod systemd;
-mod upgrade;
+//! Installs the agent. Installing again upgrades it: the identity and the configuration stay, the
+//! program is replaced.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use outrider_node::status::Status;
 use outrider_process::identity::token::JoinToken;
 use outrider_process::identity::{Identity, IdentityError, Role};
+use outrider_process::join::{JoinError, join};
 use outrider_proto::ids::FabricId;
-use serde_json::{Value, json};
+use outrider_setup::config::ProcessRole;
+use outrider_setup::join::{host_name, is_refusal, read_token};
+use serde::Serialize;
 
-use crate::cli::Done;
-use crate::fabric::join::{enrol, host_name, read_token};
-use crate::output;
-use crate::report::{Exit, Failure};
+use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
+use crate::plan::{self, InstallStep, Installation};
+use crate::service::{POLL_INTERVAL, stop_service};
+use crate::{InstallError, config_file, running_jobs};
 
-use machine::{Applied, Machine, Service};
-use plan::{Step, Wanted};
+/// Timeout for reaching a coordinator that accepts the join token.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the service may take to start or stop.
-const SERVICE: Duration = Duration::from_secs(120);
-/// Polling interval for the state of a service. Not every system notifies about changes.
-const LOOK: Duration = Duration::from_millis(200);
-
-/// Options of `node install`.
+/// What to install, and how long to wait.
 #[derive(Debug)]
-pub(crate) struct Install {
-    pub(crate) join: Option<String>,
-    pub(crate) name: Option<String>,
-    pub(crate) realm: Option<String>,
-    pub(crate) hypervisor: Option<String>,
-    pub(crate) metrics: Option<SocketAddr>,
-    pub(crate) settings: Option<PathBuf>,
-    pub(crate) root: Option<PathBuf>,
-    pub(crate) wait: Duration,
-    pub(crate) connect: Duration,
-    pub(crate) quiet: bool,
-    pub(crate) dry_run: bool,
+pub struct InstallOptions {
+    /// A join token, or `@FILE`. A machine that has an identity needs none.
+    pub join: Option<String>,
+    /// Name of the host; by default that in the token, or the machine's.
+    pub name: Option<String>,
+    /// The realm; by default the failover cluster, or the host's name.
+    pub realm: Option<String>,
+    /// The hypervisor; by default the usual one of the operating system.
+    pub hypervisor: Option<String>,
+    /// Address for metrics and health.
+    pub metrics: Option<SocketAddr>,
+    /// A TOML file with more settings.
+    pub settings: Option<PathBuf>,
+    /// Root folder of a Linux image; `None` means this machine.
+    pub root: Option<PathBuf>,
+    /// Timeout for the jobs of an agent that is to be replaced.
+    pub wait: Duration,
+    /// Timeout for the new agent to connect.
+    pub connect: Duration,
 }
 
-/// The machine that this process runs on, or the image below `root`.
-pub(crate) fn machine(root: Option<PathBuf>) -> Result<Box<dyn Machine>, Failure> {
-    #[cfg(unix)]
-    return Ok(Box::new(systemd::Linux::new(root)));
-    #[cfg(windows)]
-    return match root {
-        Some(_) => Err(Failure::usage("--root is for images of Linux machines")),
-        None => Ok(Box::new(scm::Windows::new()?)),
-    };
+/// A finished installation.
+#[derive(Debug, Serialize)]
+pub struct InstallReport {
+    /// Name of the host.
+    pub name: String,
+    /// The fabric's id.
+    pub fabric: String,
+    /// The steps that changed the machine.
+    pub changed: Vec<String>,
+    /// False for an image, whose service has not started.
+    pub connected: bool,
+    /// The configuration file.
+    pub config: PathBuf,
+    /// Folder of the certificate and keys.
+    pub identity_dir: PathBuf,
+    /// When the certificate expires, in Unix seconds.
+    pub not_after_unix: i64,
+}
+
+/// What an installation would do.
+#[derive(Debug, Serialize)]
+pub struct InstallPlan {
+    /// Its steps.
+    pub steps: Vec<String>,
+    /// The present status of the service.
+    pub service: &'static str,
 }
 
 /// Installs the agent, or upgrades an existing installation.
-pub(crate) async fn install(options: Install, json: bool) -> Done {
-    let machine = machine(options.root.clone())?;
-    let places = machine.places().clone();
-    let say = |text: &str| {
-        if !options.quiet {
-            eprintln!("{text}");
-        }
-    };
-    if options.dry_run {
-        return dry_run(&*machine, &options, json);
-    }
+pub async fn install(
+    options: &InstallOptions,
+    progress: impl Fn(&str),
+) -> Result<InstallReport, InstallError> {
+    let machine = machine::open(options.root.clone())?;
+    let paths = machine.paths().clone();
     machine.check_rights()?;
-    let more = rehearse(&*machine, &options)?;
-    let entry = entry(&options, &places.identity)?;
+    let more = check_config(&*machine, options)?;
+    let source = identity_source(options, &paths.identity)?;
     let program = std::env::current_exe()
-        .map_err(|e| Failure::from(e).during("cannot determine the path of this program"))?;
+        .map_err(InstallError::system("determine the path of this program"))?;
     let before = machine.service()?;
-    let newer = machine::differs(&program, &places.program)?;
-    let was_stopped = newer && matches!(before, Service::Running | Service::Changing);
+    let newer = machine::differs(&program, &paths.program)?;
+    let was_stopped = newer && matches!(before, ServiceStatus::Running | ServiceStatus::Changing);
     if was_stopped {
-        upgrade::wait_for_jobs(&places.status, options.wait, say).await?;
+        running_jobs::wait_for_jobs(&paths.status, options.wait, &progress).await?;
         stop_service(&*machine).await?;
-        say("the old agent has stopped");
+        progress("the old agent has stopped");
     }
     let installing = async {
         let mut changed = Vec::new();
         let mut made = Vec::new();
-        for step in plan::folders(&places) {
-            let applied = machine.apply(&step)?;
-            note(&mut changed, &step, applied);
-            if applied == Applied::Changed {
+        for step in plan::folders(&paths) {
+            let outcome = machine.apply(&step)?;
+            changed.extend(outcome.describe(&step));
+            if outcome == StepOutcome::Changed {
                 made.push(step);
             }
         }
-        let (identity, coordinators) = match enter(entry, &places.identity).await {
-            Ok(entered) => entered,
+        let (identity, coordinators) = match obtain_identity(source, &paths.identity).await {
+            Ok(obtained) => obtained,
             Err(failure) => {
                 // After any other failure the coordinators may already have registered the new keys.
                 // The next attempt needs them.
-                if failure.exit() == Exit::Refused {
-                    leave_no_trace(&*machine, &made, &places.identity)?;
+                if is_refusal(&failure) {
+                    undo_folders(&*machine, &made, &paths.identity)?;
                 }
-                return Err(failure);
+                return Err(failure.into());
             }
         };
         let peer = identity.peer().clone();
         let config =
-            configuration(&*machine, &options, (&peer.name, &peer.fabric), &coordinators, &more);
-        let wanted =
-            Wanted { program, config, metrics: options.metrics, windows: machine.is_windows() };
-        for step in plan::steps(&places, &wanted) {
-            note(&mut changed, &step, machine.apply(&step)?);
+            configuration(&*machine, options, (&peer.name, &peer.fabric), &coordinators, &more);
+        let installation = Installation {
+            program,
+            config,
+            metrics: options.metrics,
+            windows: machine.is_windows(),
+        };
+        for step in plan::steps(&paths, &installation) {
+            changed.extend(machine.apply(&step)?.describe(&step));
         }
         let started = machine.service()?;
-        if started != Service::Running {
+        if started != ServiceStatus::Running {
             machine.start()?;
         }
-        let status = match started {
-            Service::Unknown => None,
-            _ => Some(connected(&*machine, &places.status, options.connect).await?),
-        };
-        if json {
-            output::json(&json!({
-                "ok": true, "name": peer.name, "fabric": peer.fabric, "changed": changed,
-                "connected": status.is_some(), "config": places.config, "identity_dir": places.identity,
-                "not_after_unix": identity.not_after_unix(),
-            }));
-        } else {
-            for line in &changed {
-                say(line);
-            }
-            match status {
-                Some(_) => say(&format!("{peer} is installed, runs, and is connected")),
-                None => say(&format!("{peer} is installed; its service starts with the machine")),
-            }
+        let connected = started != ServiceStatus::Unknown;
+        if connected {
+            wait_until_connected(&*machine, &paths.status, options.connect).await?;
         }
-        Ok::<ExitCode, Failure>(ExitCode::SUCCESS)
+        Ok::<_, InstallError>(InstallReport {
+            name: peer.name,
+            fabric: peer.fabric,
+            changed,
+            connected,
+            config: paths.config.clone(),
+            identity_dir: paths.identity.clone(),
+            not_after_unix: identity.not_after_unix(),
+        })
     };
     let installed = Box::pin(installing).await;
-    if installed.is_err() && was_stopped && machine.service()? == Service::Stopped {
-        // The program on disk is whole, be it the old or the new one.
+    if installed.is_err() && was_stopped && machine.service()? == ServiceStatus::Stopped {
+        // The program on disk is intact, be it the old or the new one.
         machine.start()?;
-        say("the agent runs again");
+        progress("the agent runs again");
     }
     installed
 }
@@ -167,15 +156,15 @@ pub(crate) async fn install(options: Install, json: bool) -> Done {
 /// The text of a new `node.toml`.
 fn configuration(
     machine: &dyn Machine,
-    options: &Install,
+    options: &InstallOptions,
     (name, fabric): (&str, &str),
     coordinators: &[String],
     more: &str,
 ) -> String {
     let realm = options.realm.clone().or_else(|| machine.cluster());
     config_file::text(
-        &machine.places_inside(),
-        &config_file::Host {
+        &machine.paths_inside(),
+        &config_file::HostSettings {
             name,
             fabric,
             realm: realm.as_deref().unwrap_or(name),
@@ -189,21 +178,22 @@ fn configuration(
 
 /// Fails, before anything is changed, if the service could not start with this configuration.
 /// Returns the operator's settings.
-fn rehearse(machine: &dyn Machine, options: &Install) -> Result<String, Failure> {
-    let unchanged =
-        |failure: Failure| failure.during("the agent could not start; nothing was changed");
+fn check_config(machine: &dyn Machine, options: &InstallOptions) -> Result<String, InstallError> {
+    fn unchanged(error: impl std::error::Error + Send + Sync + 'static) -> InstallError {
+        InstallError::InvalidConfig(Box::new(error))
+    }
     let more = match &options.settings {
-        Some(path) => outrider_process::text::read(path).map_err(|e| {
-            unchanged(Failure::from(e).during(format!("cannot read {}", path.display())))
-        })?,
+        Some(path) => outrider_process::text::read(path)
+            .map_err(InstallError::file("read", path))
+            .map_err(unchanged)?,
         None => String::new(),
     };
-    let file = &machine.places().config;
+    let file = &machine.paths().config;
     if file.exists() {
         // An existing configuration is kept.
         let config: outrider_node::Config =
-            crate::config::load(crate::config::Role::Node, file).map_err(unchanged)?;
-        config.validate().map_err(|e| unchanged(e.into()))?;
+            outrider_setup::config::load(ProcessRole::Node, file).map_err(unchanged)?;
+        config.validate().map_err(unchanged)?;
         return Ok(more);
     }
     // The fabric and addresses of the token are not known before this machine has joined. Any valid
@@ -211,44 +201,34 @@ fn rehearse(machine: &dyn Machine, options: &Install) -> Result<String, Failure>
     let (fabric, coordinators) = (FabricId::random().to_string(), ["127.0.0.1:1".to_owned()]);
     let text = configuration(machine, options, ("host", &fabric), &coordinators, &more);
     outrider_process::config::parse::<outrider_node::Config>(file, &text, |_| None)
-        .map_err(|e| unchanged(e.into()))?
+        .map_err(unchanged)?
         .validate()
-        .map_err(|e| unchanged(e.into()))?;
+        .map_err(unchanged)?;
     Ok(more)
 }
 
-fn note(changed: &mut Vec<String>, step: &Step, applied: Applied) {
-    if applied == Applied::Changed {
-        changed.push(step.describe());
-    }
-}
-
 /// How this machine gets its identity as a host.
-enum Entry {
+enum IdentitySource {
     /// The machine already has an identity. The addresses of the coordinators come from a token, if
     /// one is given.
-    Member(Box<Identity>, Vec<String>),
+    Existing(Box<Identity>, Vec<String>),
     /// The machine joins with a token, under this name.
     Token(Box<JoinToken>, String),
 }
 
 /// Fails, before anything is changed, if the machine cannot get an identity.
-fn entry(options: &Install, dir: &Path) -> Result<Entry, Failure> {
+fn identity_source(options: &InstallOptions, dir: &Path) -> Result<IdentitySource, InstallError> {
     let loaded = Identity::load(dir);
     match (&options.join, loaded) {
         (_, Ok(identity)) if identity.peer().role == Role::Node => {
             let token = options.join.as_deref().and_then(|t| read_token(t).ok());
             let coordinators = token.map(|t| t.coordinators).unwrap_or_default();
-            Ok(Entry::Member(Box::new(identity), coordinators))
+            Ok(IdentitySource::Existing(Box::new(identity), coordinators))
         }
         (Some(text), loaded) => {
             let token = read_token(text)?;
             if token.role != Role::Node {
-                return Err(Failure::refused(format!(
-                    "this token makes a {} of a machine, not a host",
-                    token.role
-                ))
-                .hint("Make one with `outrider fabric token create --role node`."));
+                return Err(InstallError::WrongTokenRole(token.role));
             }
             // A machine keeps its name, even if its certificate has expired.
             let old = match loaded {
@@ -259,34 +239,38 @@ fn entry(options: &Install, dir: &Path) -> Result<Entry, Failure> {
                 Some(name) => name,
                 None => host_name()?,
             };
-            Ok(Entry::Token(Box::new(token), name))
+            Ok(IdentitySource::Token(Box::new(token), name))
         }
-        (None, Ok(identity)) => Err(Failure::refused(format!(
-            "{} holds the identity of {}, which is not a host",
-            dir.display(),
-            identity.peer()
-        ))),
-        (None, Err(error)) => Err(Failure::from(error)
-            .during("this machine has no identity yet")
-            .hint("Give it a token with --join; `outrider fabric token create --role node` makes one.")),
+        (None, Ok(identity)) => Err(InstallError::NotAHost {
+            dir: dir.to_owned(),
+            peer: Box::new(identity.peer().clone()),
+        }),
+        (None, Err(error)) => Err(InstallError::NoIdentity(error)),
     }
 }
 
 /// Returns the identity and the addresses of the coordinators.
-async fn enter(entry: Entry, dir: &Path) -> Result<(Identity, Vec<String>), Failure> {
-    match entry {
-        Entry::Member(identity, coordinators) => Ok((*identity, coordinators)),
-        Entry::Token(token, name) => {
-            let joined = enrol(&token, &name, dir, Duration::from_secs(60)).await?;
+async fn obtain_identity(
+    source: IdentitySource,
+    dir: &Path,
+) -> Result<(Identity, Vec<String>), JoinError> {
+    match source {
+        IdentitySource::Existing(identity, coordinators) => Ok((*identity, coordinators)),
+        IdentitySource::Token(token, name) => {
+            let joined = join(&token, &name, dir, JOIN_TIMEOUT).await?;
             Ok((joined.identity, joined.coordinators))
         }
     }
 }
 
 /// Undoes the changes that were made for a machine that was refused.
-fn leave_no_trace(machine: &dyn Machine, made: &[Step], identity: &Path) -> Result<(), Failure> {
+fn undo_folders(
+    machine: &dyn Machine,
+    made: &[InstallStep],
+    identity: &Path,
+) -> Result<(), InstallError> {
     for step in made.iter().rev() {
-        if matches!(step, Step::Folder { path, .. } if path == identity) {
+        if matches!(step, InstallStep::Folder { path, .. } if path == identity) {
             machine::remove_folder(identity)?;
         } else {
             machine.undo(step)?;
@@ -295,257 +279,44 @@ fn leave_no_trace(machine: &dyn Machine, made: &[Step], identity: &Path) -> Resu
     Ok(())
 }
 
-fn dry_run(machine: &dyn Machine, options: &Install, json: bool) -> Done {
-    let places = machine.places();
-    let wanted = Wanted {
+/// Lists the steps of an installation, and changes nothing.
+pub fn dry_run(options: &InstallOptions) -> Result<InstallPlan, InstallError> {
+    let machine = machine::open(options.root.clone())?;
+    let paths = machine.paths();
+    let installation = Installation {
         program: std::env::current_exe().unwrap_or_default(),
         config: String::new(),
         metrics: options.metrics,
         windows: machine.is_windows(),
     };
-    let steps: Vec<String> = plan::folders(places)
+    let steps: Vec<String> = plan::folders(paths)
         .iter()
-        .chain(&plan::steps(places, &wanted))
-        .map(Step::describe)
+        .chain(&plan::steps(paths, &installation))
+        .map(InstallStep::describe)
         .collect();
-    if json {
-        output::json(
-            &json!({ "ok": true, "steps": steps, "service": machine.service()?.as_str() }),
-        );
-    } else {
-        for step in steps {
-            println!("{step}");
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(InstallPlan { steps, service: machine.service()?.as_str() })
 }
 
 /// Waits until the agent reports that it is connected to the coordinators.
-async fn connected(
+async fn wait_until_connected(
     machine: &dyn Machine,
     file: &Path,
-    patience: Duration,
-) -> Result<Status, Failure> {
-    let until = tokio::time::Instant::now() + patience;
+    timeout: Duration,
+) -> Result<(), InstallError> {
+    let until = tokio::time::Instant::now() + timeout;
     loop {
         let status = Status::read(file).filter(|s| !s.ended);
-        if let Some(status) = status.clone().filter(|s| s.connected) {
-            return Ok(status);
-        }
-        if tokio::time::Instant::now() >= until {
-            let service = machine.service()?.as_str();
-            let why = match status {
-                Some(status) => status.reason,
-                None => format!("the service is {service} and has not said anything"),
-            };
-            return Err(Failure::unfinished(format!(
-                "installed, but not connected to the coordinators after {}",
-                humantime::format_duration(patience)
-            ))
-            .because(why)
-            .hint("`outrider node status` shows the progress; the service keeps trying."));
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-}
-
-async fn stop_service(machine: &dyn Machine) -> Result<(), Failure> {
-    machine.stop()?;
-    settle(machine, "stop", |s| matches!(s, Service::Stopped | Service::Absent | Service::Unknown))
-        .await
-}
-
-async fn settle(
-    machine: &dyn Machine,
-    what: &str,
-    there: impl Fn(Service) -> bool,
-) -> Result<(), Failure> {
-    let until = tokio::time::Instant::now() + SERVICE;
-    loop {
-        let now = machine.service()?;
-        if there(now) {
+        if status.as_ref().is_some_and(|s| s.connected) {
             return Ok(());
         }
         if tokio::time::Instant::now() >= until {
-            return Err(Failure::new(format!(
-                "the service did not {what}: it is {}",
-                now.as_str()
-            )));
+            let service = machine.service()?.as_str();
+            let reason = match status {
+                Some(status) => status.reason,
+                None => format!("the service is {service} and has not reported a status"),
+            };
+            return Err(InstallError::NotConnected { timeout, reason });
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Options of `node uninstall`.
-#[derive(Debug)]
-pub(crate) struct Uninstall {
-    pub(crate) keep_identity: bool,
-    /// Removes what Outrider left at the hypervisor, and removes the host from the fabric.
-    pub(crate) clean: bool,
-    /// Continues if the cleanup is impossible.
-    pub(crate) force: bool,
-    pub(crate) root: Option<PathBuf>,
-    pub(crate) wait: Duration,
-    pub(crate) quiet: bool,
-}
-
-/// Removes everything that the installation created.
-pub(crate) async fn uninstall(options: Uninstall, json: bool) -> Done {
-    let machine = machine(options.root.clone())?;
-    let places = machine.places().clone();
-    let say = |text: &str| {
-        if !options.quiet {
-            eprintln!("{text}");
-        }
-    };
-    machine.check_rights()?;
-    let mut left = Vec::new();
-    let mut farewell = None;
-    if options.clean {
-        if machine.service()? == Service::Stopped && !options.force {
-            return Err(Failure::refused("the agent does not run, and only it can clean up here")
-                .hint("Start it with `outrider node start`, or remove it without cleaning by --force."));
-        }
-        match leave::clean(&places, options.wait, say).await {
-            Ok(leaving) => farewell = Some(leaving),
-            Err(failure) if options.force => say(&format!("not cleaned: {failure}")),
-            Err(failure) => return Err(failure),
-        }
-    }
-    if matches!(machine.service()?, Service::Running | Service::Changing) {
-        upgrade::wait_for_jobs(&places.status, options.wait, say).await?;
-        stop_service(&*machine).await?;
-    }
-    let voided = farewell.as_ref().map_or(0, |leaving| leaving.voided);
-    match &farewell {
-        Some(leaving) => leaving.forget().await?,
-        None if options.clean => left = leave::left_behind(&places.config).await,
-        None => {}
-    }
-    let mut removed = Vec::new();
-    let wanted = Wanted {
-        program: PathBuf::new(),
-        config: String::new(),
-        // Any port: this also removes the firewall rule of an earlier installation.
-        metrics: Some(SocketAddr::from(([0, 0, 0, 0], 1))),
-        windows: machine.is_windows(),
-    };
-    for step in plan::steps(&places, &wanted).iter().rev() {
-        if options.keep_identity && matches!(step, Step::Config { .. }) {
-            continue;
-        }
-        note(&mut removed, step, machine.undo(step)?);
-    }
-    let kept = |path: &Path| options.keep_identity && path == places.identity;
-    for folder in [&places.identity, &places.scratch] {
-        if !kept(folder) && machine::remove_folder(folder)? == Applied::Changed {
-            removed.push(format!("folder {}", folder.display()));
-        }
-    }
-    if options.keep_identity {
-        machine::remove_file(&places.status)?;
-        if let Some(log) = &places.log {
-            machine::remove_file(log)?;
-        }
-    } else if machine::remove_folder(&places.state)? == Applied::Changed {
-        removed.push(format!("folder {}", places.state.display()));
-    }
-    for folder in [&places.config_dir, &places.program_dir] {
-        if machine::remove_if_empty(folder) == Applied::Changed {
-            removed.push(format!("folder {}", folder.display()));
-        }
-    }
-    if json {
-        output::json(&json!({
-            "ok": true, "removed": removed, "clean": farewell.is_some(), "left": left,
-            "vms_without_base": voided,
-        }));
-        return Ok(ExitCode::SUCCESS);
-    }
-    for line in &left {
-        say(&format!("left behind: {line}"));
-    }
-    if voided > 0 {
-        say(&format!("the next backup of {voided} VM(s) that run here reads everything"));
-    }
-    if removed.is_empty() {
-        say("nothing of an agent is installed here");
-    }
-    for line in &removed {
-        say(&format!("removed: {line}"));
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Starts or stops the service, and waits until it has started or stopped.
-pub(crate) async fn steer(start: bool, json: bool) -> Done {
-    let machine = machine(None)?;
-    if machine.service()? == Service::Absent {
-        return Err(not_installed());
-    }
-    machine.check_rights()?;
-    if start {
-        if machine.service()? != Service::Running {
-            machine.start()?;
-        }
-        settle(&*machine, "start", |s| s == Service::Running).await?;
-    } else {
-        stop_service(&*machine).await?;
-    }
-    if json {
-        output::json(&json!({ "ok": true, "service": machine.service()?.as_str() }));
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn not_installed() -> Failure {
-    Failure::refused("no agent is installed on this machine")
-        .hint("Install it with `outrider node install --join TOKEN`.")
-}
-
-/// Shows the state of this machine's agent. Fails when the agent is not connected, so that scripts
-/// can wait for it.
-pub(crate) fn status(root: Option<PathBuf>, json: bool) -> Done {
-    let machine = machine(root)?;
-    let places = machine.places();
-    let service = machine.service()?;
-    if service == Service::Absent {
-        return Err(not_installed());
-    }
-    let said = Status::read(&places.status);
-    let alive = service != Service::Stopped && said.as_ref().is_some_and(|s| !s.ended);
-    let connected = alive && said.as_ref().is_some_and(|s| s.connected);
-    let identity = Identity::load(&places.identity);
-    let ends = identity.as_ref().map(Identity::not_after_unix).ok();
-    if json {
-        let said = said.as_ref().map(
-            |s| json!({ "version": s.version, "jobs": s.jobs, "reason": s.reason, "pid": s.pid }),
-        );
-        output::json(&json!({
-            "ok": connected, "service": service.as_str(), "connected": connected,
-            "agent": said.unwrap_or(Value::Null), "config": places.config,
-            "certificate_ends_unix": ends,
-        }));
-    } else {
-        println!("service      {}", service.as_str());
-        match (&said, alive) {
-            (Some(s), true) if s.connected => println!("coordinator  connected"),
-            (Some(s), true) => println!("coordinator  not connected: {}", s.reason),
-            _ => println!("coordinator  not connected: the agent does not run"),
-        }
-        if let Some(s) = said.as_ref().filter(|_| alive) {
-            println!("jobs         {}", s.jobs);
-            println!("release      {}", s.version);
-        }
-        match (&identity, ends) {
-            (Ok(identity), Some(ends)) => {
-                let ends = u64::try_from(ends).unwrap_or(0) * 1000;
-                println!("identity     {}, until {}", identity.peer(), output::time(ends));
-            }
-            (Err(error), _) => println!("identity     {error}"),
-            (Ok(_), None) => {}
-        }
-        println!("config       {}", places.config.display());
-    }
-    Ok(if connected { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// Paths of an installed agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Places {
+pub(crate) struct InstallPaths {
     /// Folder of the program; only Outrider uses it.
     pub(crate) program_dir: PathBuf,
     /// The program.
@@ -25,7 +25,7 @@ pub(crate) struct Places {
     pub(crate) log: Option<PathBuf>,
 }
 
-impl Places {
+impl InstallPaths {
     /// Paths below `root` according to the Linux file system hierarchy.
     #[cfg_attr(windows, allow(dead_code))]
     pub(crate) fn linux(root: &Path) -> Self {

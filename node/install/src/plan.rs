@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::places::Places;
+use crate::paths::InstallPaths;
 
 /// One change to a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum InstallStep {
     /// A folder. A private one is accessible only to the system and its administrators.
     Folder { path: PathBuf, private: bool },
     /// A copy of the program.
@@ -22,7 +22,7 @@ pub(crate) enum Step {
     Service { program: PathBuf, config: PathBuf },
 }
 
-impl Step {
+impl InstallStep {
     /// Describes the step for the operator, also for `--dry-run`.
     pub(crate) fn describe(&self) -> String {
         match self {
@@ -45,7 +45,7 @@ impl Step {
 
 /// What to install.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct Installation {
     /// The program that is running now.
     pub(crate) program: PathBuf,
     /// Text of the configuration.
@@ -57,31 +57,34 @@ pub(crate) struct Wanted {
 
 /// The folders. They come first, because access must be restricted before secrets are written into
 /// them.
-pub(crate) fn folders(places: &Places) -> Vec<Step> {
-    let private = |path: &PathBuf| Step::Folder { path: path.clone(), private: true };
+pub(crate) fn folders(paths: &InstallPaths) -> Vec<InstallStep> {
+    let private = |path: &PathBuf| InstallStep::Folder { path: path.clone(), private: true };
     vec![
-        Step::Folder { path: places.program_dir.clone(), private: false },
-        private(&places.config_dir),
-        private(&places.state),
-        private(&places.identity),
-        private(&places.scratch),
+        InstallStep::Folder { path: paths.program_dir.clone(), private: false },
+        private(&paths.config_dir),
+        private(&paths.state),
+        private(&paths.identity),
+        private(&paths.scratch),
     ]
 }
 
 /// The remaining steps, for a machine that has an identity.
-pub(crate) fn steps(places: &Places, wanted: &Wanted) -> Vec<Step> {
+pub(crate) fn steps(paths: &InstallPaths, installation: &Installation) -> Vec<InstallStep> {
     let mut steps = vec![
-        Step::Program { from: wanted.program.clone(), to: places.program.clone() },
-        Step::Config { path: places.config.clone(), content: wanted.config.clone() },
+        InstallStep::Program { from: installation.program.clone(), to: paths.program.clone() },
+        InstallStep::Config { path: paths.config.clone(), content: installation.config.clone() },
     ];
-    if wanted.windows {
-        steps.push(Step::EventSource);
-        let reachable = wanted.metrics.filter(|at| !at.ip().is_loopback() && at.port() != 0);
+    if installation.windows {
+        steps.push(InstallStep::EventSource);
+        let reachable = installation.metrics.filter(|at| !at.ip().is_loopback() && at.port() != 0);
         if let Some(at) = reachable {
-            steps.push(Step::Firewall { port: at.port(), program: places.program.clone() });
+            steps.push(InstallStep::Firewall { port: at.port(), program: paths.program.clone() });
         }
     }
-    steps.push(Step::Service { program: places.program.clone(), config: places.config.clone() });
+    steps.push(InstallStep::Service {
+        program: paths.program.clone(),
+        config: paths.config.clone(),
+    });
     steps
 }
 
@@ -91,8 +94,8 @@ mod tests {
 
     use super::*;
 
-    fn wanted(metrics: Option<&str>, windows: bool) -> Wanted {
-        Wanted {
+    fn installation(metrics: Option<&str>, windows: bool) -> Installation {
+        Installation {
             program: "/tmp/outrider".into(),
             config: String::new(),
             metrics: metrics.map(|m| m.parse().expect("an address")),
@@ -102,15 +105,16 @@ mod tests {
 
     #[test]
     fn nothing_secret_is_written_before_its_folder_is_closed() {
-        let places = Places::windows(Path::new("P"), Path::new("D"));
-        let folders = folders(&places);
-        for path in [&places.identity, &places.state, &places.scratch] {
-            let private = Step::Folder { path: path.clone(), private: true };
+        let paths = InstallPaths::windows(Path::new("P"), Path::new("D"));
+        let folders = folders(&paths);
+        for path in [&paths.identity, &paths.state, &paths.scratch] {
+            let private = InstallStep::Folder { path: path.clone(), private: true };
             assert!(folders.contains(&private), "{}", path.display());
         }
         // Outer folders first: an inner folder inherits their permissions.
         for pair in folders.windows(2) {
-            if let [Step::Folder { path: a, .. }, Step::Folder { path: b, .. }] = pair {
+            if let [InstallStep::Folder { path: a, .. }, InstallStep::Folder { path: b, .. }] = pair
+            {
                 assert!(!a.starts_with(b), "{} comes after {}", a.display(), b.display());
             }
         }
@@ -118,10 +122,10 @@ mod tests {
 
     #[test]
     fn the_firewall_is_opened_only_for_what_others_can_reach() {
-        let places = Places::windows(Path::new("P"), Path::new("D"));
+        let paths = InstallPaths::windows(Path::new("P"), Path::new("D"));
         let opens = |metrics| {
-            let steps = steps(&places, &wanted(metrics, true));
-            steps.iter().any(|s| matches!(s, Step::Firewall { .. }))
+            let steps = steps(&paths, &installation(metrics, true));
+            steps.iter().any(|s| matches!(s, InstallStep::Firewall { .. }))
         };
         assert!(!opens(None));
         assert!(!opens(Some("127.0.0.1:9803")));
@@ -132,10 +136,10 @@ mod tests {
     #[test]
     fn the_service_comes_last_and_only_windows_has_an_event_source() {
         for windows in [true, false] {
-            let places = Places::linux(Path::new("/"));
-            let steps = steps(&places, &wanted(None, windows));
-            assert!(matches!(steps.last(), Some(Step::Service { .. })));
-            assert_eq!(steps.contains(&Step::EventSource), windows);
+            let paths = InstallPaths::linux(Path::new("/"));
+            let steps = steps(&paths, &installation(None, windows));
+            assert!(matches!(steps.last(), Some(InstallStep::Service { .. })));
+            assert_eq!(steps.contains(&InstallStep::EventSource), windows);
         }
     }
 }

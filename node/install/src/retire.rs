@@ -1,4 +1,4 @@
-//! Removes a host from the fabric (O9). Before the agent is removed, the coordinators have it
+//! Removes a host from the fabric. Before the agent is removed, the coordinators have it
 //! remove what Outrider left at the hypervisor. Only they know which items those are, and whether
 //! another host still works on them. Without the coordinators nothing is removed.
 
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_node::Config;
+use outrider_process::causes::with_causes;
 use outrider_process::config::load;
 use outrider_process::identity::Identity;
 use outrider_process::leader::LeaderClient;
@@ -18,98 +19,88 @@ use outrider_proto::{error_code, status};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::places::Places;
-use crate::report::Failure;
+use crate::InstallError;
+use crate::paths::InstallPaths;
 
 /// How long a call searches for the leading coordinator.
-const PATIENCE: Duration = Duration::from_secs(15);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Polling interval for the progress of the cleanup.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A host that is leaving the fabric.
-pub(super) struct Farewell {
+pub(crate) struct HostRetirement {
     leader: LeaderClient,
     /// The coordinators have already forgotten this host, in an earlier attempt.
-    gone: bool,
+    forgotten: bool,
     /// Number of VMs whose next backup must read everything.
-    pub(super) voided: u32,
+    pub(crate) vms_without_base: u32,
 }
 
 /// Has everything of Outrider removed from the hypervisor, and waits for that. The agent itself
 /// stays unchanged.
 ///
 /// # Errors
-/// Refused: the coordinators are unreachable, or the cleanup took longer than `patience`. The host
+/// Refused: the coordinators are unreachable, or the cleanup took longer than `timeout`. The host
 /// then stays in the fabric.
-pub(super) async fn clean(
-    places: &Places,
-    patience: Duration,
-    say: impl Fn(&str),
-) -> Result<Farewell, Failure> {
-    let identity = Identity::load(&places.identity).map_err(|e| {
-        Failure::from(e).during("the coordinators cannot be asked what is to be removed")
-    })?;
-    let config: Config = load(&places.config)?;
+pub(crate) async fn clean(
+    paths: &InstallPaths,
+    timeout: Duration,
+    progress: impl Fn(&str),
+) -> Result<HostRetirement, InstallError> {
+    let identity = Identity::load(&paths.identity).map_err(InstallError::IdentityUnusable)?;
+    let config: Config = load(&paths.config)?;
     let network = Network::new(config.network.clone());
     let leader = LeaderClient::new(config.coordinators, Arc::new(identity)).over(network);
-    let mut farewell = Farewell { leader, gone: false, voided: 0 };
-    let mut reply = match farewell.ask(RetireStep::Begin).await {
+    let mut retirement = HostRetirement { leader, forgotten: false, vms_without_base: 0 };
+    let mut reply = match retirement.call(RetireStep::Begin).await {
         Ok(reply) => reply,
-        Err(failure) if is(&failure, &error_code::REVOKED) => {
-            farewell.gone = true;
-            return Ok(farewell);
+        Err(failure) if has_code(&failure, &error_code::REVOKED) => {
+            retirement.forgotten = true;
+            return Ok(retirement);
         }
-        Err(failure) if is(&failure, &error_code::UNKNOWN_HOST) => {
-            say("the coordinators do not know this host: Outrider left nothing on it");
-            farewell.gone = true;
-            return Ok(farewell);
+        Err(failure) if has_code(&failure, &error_code::UNKNOWN_HOST) => {
+            progress("the coordinators do not know this host: Outrider left nothing on it");
+            retirement.forgotten = true;
+            return Ok(retirement);
         }
-        Err(failure) => return Err(unreachable(&failure)),
+        Err(failure) => return Err(InstallError::CoordinatorsUnreachable(failure)),
     };
-    let until = Instant::now() + patience;
+    let until = Instant::now() + timeout;
     let mut reported = Vec::new();
     while !reply.waits.is_empty() {
         if reply.waits != reported {
-            reply.waits.iter().for_each(|wait| say(wait));
+            reply.waits.iter().for_each(|wait| progress(wait));
             reported.clone_from(&reply.waits);
         }
         if Instant::now() >= until {
             // The host must stay in the fabric. Otherwise its VMs would silently get no more
             // backups.
-            let kept = farewell.ask(RetireStep::Cancel).await;
-            let mut failure = Failure::refused(format!(
-                "this host is not clean after {}; the agent was left as it is",
-                humantime::format_duration(patience)
-            ))
-            .because(reply.waits.join("; "))
-            .hint("See to what is named, or give more time with --wait. --force removes the agent and leaves the rest behind.");
-            if let Err(e) = kept {
-                failure = failure.during(format!(
-                    "and the coordinators still hold it for leaving ({}); `outrider host retire --cancel` keeps it",
-                    e.message()
-                ));
-            }
-            return Err(failure);
+            let cancel_failure = retirement.call(RetireStep::Cancel).await.err();
+            return Err(InstallError::CleanupTimeout {
+                timeout,
+                pending: reply.waits,
+                cancel_failure,
+            });
         }
-        tokio::time::sleep(LOOK).await;
-        match farewell.ask(RetireStep::Look).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match retirement.call(RetireStep::Look).await {
             Ok(look) => reply = look,
             // The leader may be changing: retry.
             Err(failure) if Instant::now() < until => {
                 reported = vec![failure.message().to_owned()];
                 reply.waits.clone_from(&reported);
             }
-            Err(failure) => return Err(unreachable(&failure)),
+            Err(failure) => return Err(InstallError::CoordinatorsUnreachable(failure)),
         }
     }
-    farewell.voided = reply.voided;
-    Ok(farewell)
+    retirement.vms_without_base = reply.voided;
+    Ok(retirement)
 }
 
-impl Farewell {
-    async fn ask(&self, step: RetireStep) -> Result<RetireReply, Status> {
+impl HostRetirement {
+    async fn call(&self, step: RetireStep) -> Result<RetireReply, Status> {
         self.leader
-            .call(PATIENCE, |channel| async move {
+            .call(LEADER_TIMEOUT, |channel| async move {
                 let request = RetireRequest { step: step.into() };
                 Ok(AgentClient::new(channel).retire(request).await?.into_inner())
             })
@@ -120,27 +111,25 @@ impl Farewell {
     ///
     /// # Errors
     /// Refused, or there is no leader: retry.
-    pub(super) async fn forget(&self) -> Result<(), Failure> {
-        if self.gone {
+    pub(crate) async fn forget(&self) -> Result<(), InstallError> {
+        if self.forgotten {
             return Ok(());
         }
-        match self.ask(RetireStep::Forget).await {
+        match self.call(RetireStep::Forget).await {
             Ok(_) => Ok(()),
             // An earlier attempt succeeded, but its reply was lost.
-            Err(failure) if is(&failure, &error_code::REVOKED) => Ok(()),
-            Err(failure) => Err(Failure::from(failure)
-                .during("the host is clean, and the coordinators did not forget it")
-                .hint("Run the same command again, or `outrider host forget` as an operator.")),
+            Err(failure) if has_code(&failure, &error_code::REVOKED) => Ok(()),
+            Err(failure) => Err(InstallError::NotForgotten(failure)),
         }
     }
 }
 
 /// Lists what stays behind when the agent is removed without the coordinators' help.
-pub(super) async fn left_behind(config: &Path) -> Vec<String> {
+pub(crate) async fn left_behind(config: &Path) -> Vec<String> {
     let mut left = Vec::new();
     let config = match load::<Config>(config) {
         Ok(config) => config,
-        Err(e) => return vec![format!("cannot determine what is left: {}", Failure::from(e))],
+        Err(e) => return vec![format!("cannot determine what is left: {}", with_causes(&e))],
     };
     let name = config.name.clone();
     match outrider_node::agent::look(&config, &outrider_backends::BuiltIn).await {
@@ -164,15 +153,6 @@ pub(super) async fn left_behind(config: &Path) -> Vec<String> {
     left
 }
 
-fn unreachable(failure: &Status) -> Failure {
-    Failure::refused("the coordinators cannot be asked, so nothing was removed: only they know which reference points are Outrider's")
-        .because(failure.message())
-        .hint(
-            "Start the coordinators, or look at the network between. --force removes the agent and leaves Outrider's checkpoints in the \
-             hypervisor behind.",
-        )
-}
-
-fn is(failure: &Status, code: &error_code::ErrorCode) -> bool {
+fn has_code(failure: &Status, code: &error_code::ErrorCode) -> bool {
     status::detail(failure).is_some_and(|detail| detail.code == code.code)
 }

@@ -1,5 +1,5 @@
 //! An agent is not stopped while a job runs. Otherwise its checkpoint would stay longer than
-//! necessary (O9).
+//! necessary.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,17 +7,17 @@ use std::time::Duration;
 use outrider_node::status::Status;
 use tokio::time::Instant;
 
-use crate::report::Failure;
+use crate::InstallError;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until no job runs, or refuses the upgrade.
-pub(super) async fn wait_for_jobs(
+pub(crate) async fn wait_for_jobs(
     file: &Path,
-    patience: Duration,
-    say: impl Fn(&str),
-) -> Result<(), Failure> {
-    let until = Instant::now() + patience;
+    timeout: Duration,
+    progress: impl Fn(&str),
+) -> Result<(), InstallError> {
+    let until = Instant::now() + timeout;
     let mut reported = false;
     loop {
         let jobs = Status::read(file).filter(|s| !s.ended).map_or(0, |s| s.jobs);
@@ -25,18 +25,13 @@ pub(super) async fn wait_for_jobs(
             return Ok(());
         }
         if Instant::now() >= until {
-            return Err(Failure::refused(format!(
-                "{jobs} job(s) run on this host; nothing was changed"
-            ))
-            .hint(
-                "Wait for them (`outrider job list`), cancel them, or give more time with --wait.",
-            ));
+            return Err(InstallError::JobsRunning(jobs));
         }
         if !reported {
             reported = true;
-            say(&format!("waiting for {jobs} job(s) on this host to end"));
+            progress(&format!("waiting for {jobs} job(s) on this host to end"));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -60,10 +55,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_at_work_is_waited_for_or_left_alone() {
+    async fn an_agent_with_running_jobs_is_waited_for_or_left_alone() {
         let dir = tempfile::tempdir().expect("a folder");
         let file = dir.path().join("status.json");
-        let wait = |patience| wait_for_jobs(&file, patience, |_| ());
+        let wait = |timeout| wait_for_jobs(&file, timeout, |_| ());
         wait(Duration::ZERO).await.expect("no agent has ever run");
         write(&file, 2, false);
         let refused = wait(Duration::ZERO).await.expect_err("at work");

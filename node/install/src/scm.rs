@@ -14,23 +14,24 @@ use windows_service::service::{
 };
 use windows_service::service_manager::{ServiceManager, ServiceManagerAccess};
 
-use super::machine::{self, Applied, Machine, Service};
-use super::places::Places;
-use super::plan::Step;
-use crate::report::Failure;
+use crate::InstallError;
+use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
+use crate::paths::InstallPaths;
+use crate::plan::InstallStep;
 
-pub(crate) const NAME: &str = "OutriderNode";
+/// Name of the agent's service.
+pub const SERVICE_NAME: &str = "OutriderNode";
 const DISPLAY: &str = "Outrider node agent";
 const DESCRIPTION: &str =
     "Backs up the virtual machines of this host for an Outrider fabric, and restores them.";
 /// Name of the firewall rule.
-const RULE: &str = "Outrider node metrics";
+const FIREWALL_RULE: &str = "Outrider node metrics";
 /// Delays in seconds before the service is restarted. The last one repeats.
-const RESTARTS: [u64; 3] = [5, 30, 120];
+const RESTART_DELAYS: [u64; 3] = [5, 30, 120];
 /// After this time without a failure, the delays start again from the first.
-const RESET: Duration = Duration::from_secs(24 * 3600);
+const FAILURE_RESET_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// Time that jobs get to close their files before the machine shuts down.
-const PRESHUTDOWN: Duration = Duration::from_secs(60);
+const PRESHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Full access for the system account. The id works in every language of Windows.
 const SYSTEM: &str = "*S-1-5-18:(OI)(CI)F";
 const ADMINISTRATORS: &str = "*S-1-5-32-544:(OI)(CI)F";
@@ -43,26 +44,21 @@ const MARKED_FOR_DELETE: i32 = 1072;
 
 /// This machine.
 pub(crate) struct Windows {
-    places: Places,
+    paths: InstallPaths,
     system: PathBuf,
 }
 
 impl Windows {
-    pub(crate) fn new() -> Result<Self, Failure> {
-        let folder = |variable: &str| {
-            std::env::var_os(variable).map(PathBuf::from).filter(|p| p.is_absolute()).ok_or_else(
-                || {
-                    Failure::new(format!(
-                        "%{variable}% is not a folder; this Windows is set up in an unusual way"
-                    ))
-                },
-            )
+    pub(crate) fn new() -> Result<Self, InstallError> {
+        let folder = |variable: &'static str| {
+            let path = std::env::var_os(variable).map(PathBuf::from);
+            path.filter(|path| path.is_absolute()).ok_or(InstallError::NoSystemFolder(variable))
         };
-        let places = Places::windows(&folder("ProgramFiles")?, &folder("ProgramData")?);
-        Ok(Self { places, system: folder("SystemRoot")?.join("System32") })
+        let paths = InstallPaths::windows(&folder("ProgramFiles")?, &folder("ProgramData")?);
+        Ok(Self { paths, system: folder("SystemRoot")?.join("System32") })
     }
 
-    fn run(&self, program: &str, args: &[&str]) -> Result<String, Failure> {
+    fn run(&self, program: &str, args: &[&str]) -> Result<String, InstallError> {
         // The full path ensures that a program in the current folder is never run with
         // administrator rights.
         let program = self.system.join(program);
@@ -70,7 +66,7 @@ impl Windows {
     }
 
     /// Restricts a folder to the system and administrators. New files in it inherit that.
-    fn close(&self, path: &Path) -> Result<(), Failure> {
+    fn restrict_access(&self, path: &Path) -> Result<(), InstallError> {
         let path = path.display().to_string();
         self.run("icacls.exe", &[&path, "/setowner", "*S-1-5-32-544", "/T", "/C", "/Q"])?;
         let grant = "/grant:r";
@@ -86,22 +82,22 @@ impl Windows {
     }
 }
 
-fn manager(access: ServiceManagerAccess) -> Result<ServiceManager, Failure> {
+fn manager(access: ServiceManagerAccess) -> Result<ServiceManager, InstallError> {
     ServiceManager::local_computer(None::<&str>, access)
         .map_err(|e| failed("open the service manager", e))
 }
 
 /// The service, if it is installed.
-fn open(access: ServiceAccess) -> Result<Option<Handle>, Failure> {
-    match manager(ServiceManagerAccess::CONNECT)?.open_service(NAME, access) {
+fn open(access: ServiceAccess) -> Result<Option<Handle>, InstallError> {
+    match manager(ServiceManagerAccess::CONNECT)?.open_service(SERVICE_NAME, access) {
         Ok(service) => Ok(Some(service)),
         Err(error) if code(&error) == Some(NO_SUCH_SERVICE) => Ok(None),
         Err(error) => Err(failed("open the service", error)),
     }
 }
 
-fn installed(access: ServiceAccess) -> Result<Handle, Failure> {
-    open(access)?.ok_or_else(|| Failure::refused(format!("the service {NAME} is not installed")))
+fn installed(access: ServiceAccess) -> Result<Handle, InstallError> {
+    open(access)?.ok_or(InstallError::NotInstalled)
 }
 
 fn code(error: &Error) -> Option<i32> {
@@ -111,12 +107,11 @@ fn code(error: &Error) -> Option<i32> {
     }
 }
 
-fn failed(doing: &str, error: Error) -> Failure {
+fn failed(action: &'static str, error: Error) -> InstallError {
     if code(&error) == Some(ACCESS_DENIED) {
-        return Failure::refused(format!("only an administrator may {doing}; nothing was changed"))
-            .hint("Run it in a console that was opened with \"Run as administrator\".");
+        return InstallError::NotAdministrator { action };
     }
-    Failure::from(error).during(format!("cannot {doing}"))
+    InstallError::System { action, source: Box::new(error) }
 }
 
 fn info(program: &Path, config: &Path) -> ServiceInfo {
@@ -124,7 +119,7 @@ fn info(program: &Path, config: &Path) -> ServiceInfo {
     let mut launch_arguments = arguments.to_vec();
     launch_arguments.push(config.as_os_str().to_owned());
     ServiceInfo {
-        name: NAME.into(),
+        name: SERVICE_NAME.into(),
         display_name: DISPLAY.into(),
         service_type: ServiceType::OWN_PROCESS,
         start_type: ServiceStartType::AutoStart,
@@ -138,26 +133,24 @@ fn info(program: &Path, config: &Path) -> ServiceInfo {
     }
 }
 
-fn create(program: &Path, config: &Path) -> Result<Applied, Failure> {
+fn create(program: &Path, config: &Path) -> Result<StepOutcome, InstallError> {
     let access = ServiceAccess::QUERY_STATUS | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START;
     let info = info(program, config);
-    let (service, applied) = match open(access)? {
+    let (service, outcome) = match open(access)? {
         Some(service) => {
             service.change_config(&info).map_err(|e| failed("change the service", e))?;
-            (service, Applied::Unchanged)
+            (service, StepOutcome::Unchanged)
         }
         None => {
             let manager =
                 manager(ServiceManagerAccess::CONNECT | ServiceManagerAccess::CREATE_SERVICE)?;
             let created = manager.create_service(&info, access).map_err(|error| {
                 if code(&error) == Some(MARKED_FOR_DELETE) {
-                    return Failure::refused("the old service is still being removed").hint(
-                        "Close the Services console and other programs that use it, then try again.",
-                    );
+                    return InstallError::ServiceMarkedForDeletion;
                 }
                 failed("create the service", error)
             })?;
-            (created, Applied::Changed)
+            (created, StepOutcome::Changed)
         }
     };
     let action = |seconds| ServiceAction {
@@ -165,13 +158,13 @@ fn create(program: &Path, config: &Path) -> Result<Applied, Failure> {
         delay: Duration::from_secs(seconds),
     };
     let failures = ServiceFailureActions {
-        reset_period: ServiceFailureResetPeriod::After(RESET),
+        reset_period: ServiceFailureResetPeriod::After(FAILURE_RESET_PERIOD),
         reboot_msg: None,
         command: None,
-        actions: Some(RESTARTS.map(action).to_vec()),
+        actions: Some(RESTART_DELAYS.map(action).to_vec()),
     };
     // The agent works without each of these settings, so a system that lacks one is accepted.
-    let wishes = [
+    let settings = [
         ("a description", service.set_description(DESCRIPTION)),
         ("a delayed start", service.set_delayed_auto_start(true)),
         ("to be started again", service.update_failure_actions(failures)),
@@ -183,26 +176,26 @@ fn create(program: &Path, config: &Path) -> Result<Applied, Failure> {
             "an identifier of its own",
             service.set_config_service_sid_info(ServiceSidType::Unrestricted),
         ),
-        ("time before a shutdown", service.set_preshutdown_timeout(PRESHUTDOWN)),
+        ("time before a shutdown", service.set_preshutdown_timeout(PRESHUTDOWN_TIMEOUT)),
     ];
-    for (what, wish) in wishes {
-        if let Err(error) = wish {
+    for (what, result) in settings {
+        if let Err(error) = result {
             eprintln!("warning: the service was not given {what}: {error}");
         }
     }
-    Ok(applied)
+    Ok(outcome)
 }
 
 impl Machine for Windows {
-    fn places(&self) -> &Places {
-        &self.places
+    fn paths(&self) -> &InstallPaths {
+        &self.paths
     }
 
-    fn places_inside(&self) -> Places {
-        self.places.clone()
+    fn paths_inside(&self) -> InstallPaths {
+        self.paths.clone()
     }
 
-    fn check_rights(&self) -> Result<(), Failure> {
+    fn check_rights(&self) -> Result<(), InstallError> {
         manager(ServiceManagerAccess::CONNECT | ServiceManagerAccess::CREATE_SERVICE).map(drop)
     }
 
@@ -220,19 +213,19 @@ impl Machine for Windows {
         true
     }
 
-    fn service(&self) -> Result<Service, Failure> {
+    fn service(&self) -> Result<ServiceStatus, InstallError> {
         let Some(service) = open(ServiceAccess::QUERY_STATUS)? else {
-            return Ok(Service::Absent);
+            return Ok(ServiceStatus::Absent);
         };
-        let status = service.query_status().map_err(|e| failed("ask for the service", e))?;
+        let status = service.query_status().map_err(|e| failed("query the service", e))?;
         Ok(match status.current_state {
-            ServiceState::Running => Service::Running,
-            ServiceState::Stopped => Service::Stopped,
-            _ => Service::Changing,
+            ServiceState::Running => ServiceStatus::Running,
+            ServiceState::Stopped => ServiceStatus::Stopped,
+            _ => ServiceStatus::Changing,
         })
     }
 
-    fn start(&self) -> Result<(), Failure> {
+    fn start(&self) -> Result<(), InstallError> {
         match installed(ServiceAccess::START)?.start::<&str>(&[]) {
             Err(error) if code(&error) != Some(ALREADY_RUNNING) => {
                 Err(failed("start the service", error))
@@ -241,7 +234,7 @@ impl Machine for Windows {
         }
     }
 
-    fn stop(&self) -> Result<(), Failure> {
+    fn stop(&self) -> Result<(), InstallError> {
         match installed(ServiceAccess::STOP)?.stop() {
             Err(error) if code(&error) != Some(NOT_ACTIVE) => {
                 Err(failed("stop the service", error))
@@ -250,91 +243,94 @@ impl Machine for Windows {
         }
     }
 
-    fn apply(&self, step: &Step) -> Result<Applied, Failure> {
+    fn apply(&self, step: &InstallStep) -> Result<StepOutcome, InstallError> {
         match step {
-            Step::Folder { path, private } => {
-                let applied = machine::folder(path)?;
+            InstallStep::Folder { path, private } => {
+                let outcome = machine::folder(path)?;
                 // The other folders are inside this one and inherit its permissions.
-                if *private && *path == self.places.config_dir {
-                    self.close(path)?;
+                if *private && *path == self.paths.config_dir {
+                    self.restrict_access(path)?;
                 }
-                Ok(applied)
+                Ok(outcome)
             }
-            Step::Program { from, to } => machine::program(from, to),
-            Step::Config { path, content } => machine::config(path, content),
-            Step::EventSource => {
-                let known = LOCAL_MACHINE.open(Self::event_source()).is_ok();
-                let key = LOCAL_MACHINE.create(Self::event_source())?;
-                key.set_expand_string(
-                    "EventMessageFile",
-                    r"%SystemRoot%\System32\EventCreate.exe",
-                )?;
-                key.set_u32("TypesSupported", 7)?;
-                Ok(if known { Applied::Unchanged } else { Applied::Changed })
+            InstallStep::Program { from, to } => machine::program(from, to),
+            InstallStep::Config { path, content } => machine::config(path, content),
+            InstallStep::EventSource => {
+                let existed = LOCAL_MACHINE.open(Self::event_source()).is_ok();
+                let registered = LOCAL_MACHINE.create(Self::event_source()).and_then(|key| {
+                    key.set_expand_string(
+                        "EventMessageFile",
+                        r"%SystemRoot%\System32\EventCreate.exe",
+                    )?;
+                    key.set_u32("TypesSupported", 7)
+                });
+                registered.map_err(InstallError::system("register the event log source"))?;
+                Ok(if existed { StepOutcome::Unchanged } else { StepOutcome::Changed })
             }
-            Step::Firewall { port, program } => {
+            InstallStep::Firewall { port, program } => {
                 self.undo(step)?;
                 let rule = [
                     "advfirewall",
                     "firewall",
                     "add",
                     "rule",
-                    &format!("name={RULE}"),
+                    &format!("name={FIREWALL_RULE}"),
                     "dir=in",
                     "action=allow",
                     "protocol=TCP",
                     &format!("localport={port}"),
                     &format!("program={}", program.display()),
                 ];
-                self.run("netsh.exe", &rule).map(|_| Applied::Changed)
+                self.run("netsh.exe", &rule).map(|_| StepOutcome::Changed)
             }
-            Step::Service { program, config } => create(program, config),
+            InstallStep::Service { program, config } => create(program, config),
         }
     }
 
-    fn undo(&self, step: &Step) -> Result<Applied, Failure> {
+    fn undo(&self, step: &InstallStep) -> Result<StepOutcome, InstallError> {
         match step {
-            Step::Service { .. } => match open(ServiceAccess::DELETE)? {
+            InstallStep::Service { .. } => match open(ServiceAccess::DELETE)? {
                 Some(service) => {
                     service.delete().map_err(|e| failed("remove the service", e))?;
-                    Ok(Applied::Changed)
+                    Ok(StepOutcome::Changed)
                 }
-                None => Ok(Applied::Unchanged),
+                None => Ok(StepOutcome::Unchanged),
             },
-            Step::EventSource => {
+            InstallStep::EventSource => {
                 if LOCAL_MACHINE.open(Self::event_source()).is_err() {
-                    return Ok(Applied::Unchanged);
+                    return Ok(StepOutcome::Unchanged);
                 }
-                LOCAL_MACHINE.remove_tree(Self::event_source())?;
-                Ok(Applied::Changed)
+                LOCAL_MACHINE
+                    .remove_tree(Self::event_source())
+                    .map_err(InstallError::system("remove the event log source"))?;
+                Ok(StepOutcome::Changed)
             }
-            Step::Firewall { .. } => {
-                let name = format!("name={RULE}");
+            InstallStep::Firewall { .. } => {
+                let name = format!("name={FIREWALL_RULE}");
                 let args = ["advfirewall", "firewall", "delete", "rule", name.as_str()];
                 // The command fails if the rule does not exist.
                 Ok(if self.run("netsh.exe", &args).is_ok() {
-                    Applied::Changed
+                    StepOutcome::Changed
                 } else {
-                    Applied::Unchanged
+                    StepOutcome::Unchanged
                 })
             }
-            Step::Config { path, .. } => machine::remove_file(path),
-            Step::Program { to, .. } => self.remove_program(to),
-            Step::Folder { path, .. } => Ok(machine::remove_if_empty(path)),
+            InstallStep::Config { path, .. } => machine::remove_file(path),
+            InstallStep::Program { to, .. } => self.remove_program(to),
+            InstallStep::Folder { path, .. } => Ok(machine::remove_if_empty(path)),
         }
     }
 
-    fn remove_program(&self, path: &Path) -> Result<Applied, Failure> {
+    fn remove_program(&self, path: &Path) -> Result<StepOutcome, InstallError> {
         let running = std::env::current_exe().ok();
         let same =
             running.and_then(|r| std::fs::canonicalize(r).ok()) == std::fs::canonicalize(path).ok();
         if same && path.exists() {
             // A running program cannot be removed. A helper process removes it shortly after this
             // one exits.
-            self_replace::self_delete_outside_path(&self.places.program_dir).map_err(|e| {
-                Failure::from(e).during(format!("cannot remove {}", path.display()))
-            })?;
-            return Ok(Applied::Changed);
+            self_replace::self_delete_outside_path(&self.paths.program_dir)
+                .map_err(InstallError::file("remove", path))?;
+            return Ok(StepOutcome::Changed);
         }
         machine::remove_file(path)
     }

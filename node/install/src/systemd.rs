@@ -2,24 +2,24 @@
 
 use std::path::{Path, PathBuf};
 
-use super::machine::{self, Applied, Machine, Service};
-use super::places::Places;
-use super::plan::Step;
-use crate::report::Failure;
+use crate::InstallError;
+use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
+use crate::paths::InstallPaths;
+use crate::plan::InstallStep;
 
 const UNIT: &str = "outrider-node.service";
 
 /// This machine, or an image of one below another root folder. In an image the service is enabled
 /// but not started.
 pub(crate) struct Linux {
-    places: Places,
+    paths: InstallPaths,
     root: PathBuf,
 }
 
 impl Linux {
     pub(crate) fn new(root: Option<PathBuf>) -> Self {
         let root = root.unwrap_or_else(|| PathBuf::from("/"));
-        Self { places: Places::linux(&root), root }
+        Self { paths: InstallPaths::linux(&root), root }
     }
 
     fn is_live(&self) -> bool {
@@ -35,7 +35,7 @@ impl Linux {
         self.root.join("etc/systemd/system/multi-user.target.wants").join(UNIT)
     }
 
-    fn systemctl(&self, args: &[&str]) -> Result<String, Failure> {
+    fn systemctl(&self, args: &[&str]) -> Result<String, InstallError> {
         machine::run("systemctl", args)
     }
 }
@@ -92,29 +92,24 @@ pub(crate) fn unit(program: &Path, config: &Path) -> String {
 }
 
 impl Machine for Linux {
-    fn places(&self) -> &Places {
-        &self.places
+    fn paths(&self) -> &InstallPaths {
+        &self.paths
     }
 
-    fn places_inside(&self) -> Places {
-        Places::linux(Path::new("/"))
+    fn paths_inside(&self) -> InstallPaths {
+        InstallPaths::linux(Path::new("/"))
     }
 
-    fn check_rights(&self) -> Result<(), Failure> {
+    fn check_rights(&self) -> Result<(), InstallError> {
         if !self.is_live() {
             return Ok(());
         }
         if !rustix::process::geteuid().is_root() {
-            let what = "only root can install or remove a service; nothing was changed";
-            return Err(Failure::refused(what).hint("Run it again with sudo."));
+            return Err(InstallError::NotRoot);
         }
         // The check of sd_booted(3).
         if !Path::new("/run/systemd/system").is_dir() {
-            let what = "systemd does not run on this machine; nothing was changed";
-            return Err(Failure::refused(what).hint(
-                "Join with `outrider fabric join TOKEN --dir DIR`, and have your service manager run `outrider node --config FILE`; \
-                 `outrider config example node` prints such a file.",
-            ));
+            return Err(InstallError::NoSystemd);
         }
         Ok(())
     }
@@ -131,56 +126,58 @@ impl Machine for Linux {
         false
     }
 
-    fn service(&self) -> Result<Service, Failure> {
+    fn service(&self) -> Result<ServiceStatus, InstallError> {
         if !self.unit_file().exists() {
-            return Ok(Service::Absent);
+            return Ok(ServiceStatus::Absent);
         }
         if !self.is_live() {
-            return Ok(Service::Unknown);
+            return Ok(ServiceStatus::Unknown);
         }
         // For a stopped service the command fails, and prints the state to standard output.
         let output = std::process::Command::new("systemctl")
             .args(["is-active", UNIT])
             .output()
-            .map_err(|e| Failure::from(e).during("cannot run systemctl"))?;
+            .map_err(InstallError::system("run systemctl"))?;
         Ok(match String::from_utf8_lossy(&output.stdout).trim() {
-            "active" => Service::Running,
-            "activating" | "deactivating" | "reloading" => Service::Changing,
-            _ => Service::Stopped,
+            "active" => ServiceStatus::Running,
+            "activating" | "deactivating" | "reloading" => ServiceStatus::Changing,
+            _ => ServiceStatus::Stopped,
         })
     }
 
-    fn start(&self) -> Result<(), Failure> {
+    fn start(&self) -> Result<(), InstallError> {
         if self.is_live() { self.systemctl(&["start", UNIT]).map(drop) } else { Ok(()) }
     }
 
-    fn stop(&self) -> Result<(), Failure> {
+    fn stop(&self) -> Result<(), InstallError> {
         if self.is_live() { self.systemctl(&["stop", UNIT]).map(drop) } else { Ok(()) }
     }
 
-    fn apply(&self, step: &Step) -> Result<Applied, Failure> {
+    fn apply(&self, step: &InstallStep) -> Result<StepOutcome, InstallError> {
         use std::os::unix::fs::PermissionsExt;
         match step {
-            Step::Folder { path, private } => {
-                let applied = machine::folder(path)?;
+            InstallStep::Folder { path, private } => {
+                let outcome = machine::folder(path)?;
                 if *private {
-                    let only_us = std::fs::Permissions::from_mode(0o700);
+                    let owner_only = std::fs::Permissions::from_mode(0o700);
                     // The configuration folder may hold files of other roles. Those restrict access
                     // to their own files.
-                    if *path != self.places.config_dir {
-                        std::fs::set_permissions(path, only_us)?;
+                    if *path != self.paths.config_dir {
+                        std::fs::set_permissions(path, owner_only)
+                            .map_err(InstallError::file("restrict access to", path))?;
                     }
                 }
-                Ok(applied)
+                Ok(outcome)
             }
-            Step::Program { from, to } => {
-                let applied = machine::program(from, to)?;
-                std::fs::set_permissions(to, std::fs::Permissions::from_mode(0o755))?;
-                Ok(applied)
+            InstallStep::Program { from, to } => {
+                let outcome = machine::program(from, to)?;
+                std::fs::set_permissions(to, std::fs::Permissions::from_mode(0o755))
+                    .map_err(InstallError::file("set the permissions of", to))?;
+                Ok(outcome)
             }
-            Step::Config { path, content } => machine::config(path, content),
-            Step::Service { .. } => {
-                let inside = self.places_inside();
+            InstallStep::Config { path, content } => machine::config(path, content),
+            InstallStep::Service { .. } => {
+                let inside = self.paths_inside();
                 let text = unit(&inside.program, &inside.config);
                 let file = self.unit_file();
                 let same = std::fs::read_to_string(&file).is_ok_and(|found| found == text);
@@ -196,35 +193,36 @@ impl Machine for Linux {
                     std::os::unix::fs::symlink(
                         Path::new("/etc/systemd/system").join(UNIT),
                         self.link(),
-                    )?;
+                    )
+                    .map_err(InstallError::file("create", &self.link()))?;
                 }
-                Ok(if same { Applied::Unchanged } else { Applied::Changed })
+                Ok(if same { StepOutcome::Unchanged } else { StepOutcome::Changed })
             }
-            Step::EventSource | Step::Firewall { .. } => Ok(Applied::Unchanged),
+            InstallStep::EventSource | InstallStep::Firewall { .. } => Ok(StepOutcome::Unchanged),
         }
     }
 
-    fn undo(&self, step: &Step) -> Result<Applied, Failure> {
+    fn undo(&self, step: &InstallStep) -> Result<StepOutcome, InstallError> {
         match step {
-            Step::Service { .. } => {
+            InstallStep::Service { .. } => {
                 if self.unit_file().exists() && self.is_live() {
                     self.systemctl(&["disable", "--quiet", UNIT])?;
                 }
                 machine::remove_file(&self.link())?;
                 let removed = machine::remove_file(&self.unit_file())?;
-                if removed == Applied::Changed && self.is_live() {
+                if removed == StepOutcome::Changed && self.is_live() {
                     self.systemctl(&["daemon-reload"])?;
                 }
                 Ok(removed)
             }
-            Step::Config { path, .. } => machine::remove_file(path),
-            Step::Program { to, .. } => self.remove_program(to),
-            Step::Folder { path, .. } => Ok(machine::remove_if_empty(path)),
-            Step::EventSource | Step::Firewall { .. } => Ok(Applied::Unchanged),
+            InstallStep::Config { path, .. } => machine::remove_file(path),
+            InstallStep::Program { to, .. } => self.remove_program(to),
+            InstallStep::Folder { path, .. } => Ok(machine::remove_if_empty(path)),
+            InstallStep::EventSource | InstallStep::Firewall { .. } => Ok(StepOutcome::Unchanged),
         }
     }
 
-    fn remove_program(&self, path: &Path) -> Result<Applied, Failure> {
+    fn remove_program(&self, path: &Path) -> Result<StepOutcome, InstallError> {
         machine::remove_file(path)
     }
 }
@@ -254,9 +252,9 @@ mod tests {
         let verified =
             std::process::Command::new("systemd-analyze").arg("verify").arg(&file).output();
         let output = verified.expect("systemd-analyze runs");
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         // Other broken units of this machine do not matter here.
-        let ours: Vec<&str> = said.lines().filter(|line| line.contains("outrider")).collect();
+        let ours: Vec<&str> = stderr.lines().filter(|line| line.contains("outrider")).collect();
         assert!(ours.is_empty(), "{ours:?}");
     }
 }

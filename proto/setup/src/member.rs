@@ -5,21 +5,27 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// A member with its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Member {
-    pub(crate) name: String,
+pub struct MemberSpec {
+    /// Name in its certificate.
+    pub name: String,
     /// Host name or IP address; `None` means this machine.
-    pub(crate) host: Option<String>,
-    pub(crate) port: Option<u16>,
+    pub host: Option<String>,
+    /// `None` means the first free default port.
+    pub port: Option<u16>,
 }
 
+/// The text after `=` is not an address.
+#[derive(Debug, thiserror::Error)]
+#[error("expected NAME=ADDRESS, for example c1=10.0.0.11 or c1=backup1.example.org:9801")]
+pub struct InvalidMemberAddress;
+
 /// Parses `NAME` or `NAME=HOST[:PORT]`.
-pub(crate) fn member(text: &str) -> Result<Member, String> {
+pub fn member(text: &str) -> Result<MemberSpec, InvalidMemberAddress> {
     let Some((name, address)) = text.rsplit_once('=').filter(|(name, _)| !name.is_empty()) else {
-        return Ok(Member { name: text.to_owned(), host: None, port: None });
+        return Ok(MemberSpec { name: text.to_owned(), host: None, port: None });
     };
-    let (host, port) = host_and_port(address)
-        .ok_or("expected NAME=ADDRESS, for example c1=10.0.0.11 or c1=backup1.example.org:9801")?;
-    Ok(Member { name: name.to_owned(), host: Some(host), port })
+    let (host, port) = host_and_port(address).ok_or(InvalidMemberAddress)?;
+    Ok(MemberSpec { name: name.to_owned(), host: Some(host), port })
 }
 
 fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
@@ -38,15 +44,15 @@ fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
     (!host.is_empty() && host.chars().all(good)).then(|| (host.to_owned(), port))
 }
 
-impl Member {
+impl MemberSpec {
     /// "host:port" under which others reach the member.
-    pub(crate) fn address(&self, port: u16) -> String {
+    pub fn address(&self, port: u16) -> String {
         self.listen_or(port).unwrap_or_else(|host| format!("{host}:{port}"))
     }
 
     /// The address that the member listens on: its own IP address, or all addresses if `host` is a
     /// name.
-    pub(crate) fn listen(&self, port: u16) -> String {
+    pub fn listen(&self, port: u16) -> String {
         self.listen_or(port).unwrap_or_else(|_| format!("0.0.0.0:{port}"))
     }
 

@@ -8,7 +8,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// The folders that an operation is about to make or fill.
 #[derive(Debug, Default)]
-pub(super) struct Rollback {
+pub(crate) struct Rollback {
     /// Folders that were missing or empty, so that all their content is new.
     filled: Vec<PathBuf>,
     /// Folders that were missing.
@@ -17,7 +17,7 @@ pub(super) struct Rollback {
 
 impl Rollback {
     /// Call this before `folder` is made. A rollback removes it only if it is empty by then.
-    pub(super) fn creates(&mut self, folder: &Path) {
+    pub(crate) fn creates(&mut self, folder: &Path) {
         let is_missing = |path: &&Path| {
             let found = path.symlink_metadata();
             found.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
@@ -27,7 +27,7 @@ impl Rollback {
 
     /// Call this before anything is written into `folder`. A rollback leaves it alone unless it is
     /// missing or empty now.
-    pub(super) fn fills(&mut self, folder: &Path) {
+    pub(crate) fn fills(&mut self, folder: &Path) {
         if is_vacant(folder) {
             self.creates(folder);
             self.filled.push(folder.to_owned());
@@ -35,12 +35,12 @@ impl Rollback {
     }
 
     /// Removes what was made. What cannot be removed stays: the caller has a failure to report.
-    pub(super) fn run(self) {
+    pub(crate) fn run(self) {
         self.empty_folders();
         self.remove_empty_folders();
     }
 
-    pub(super) fn empty_folders(&self) {
+    pub(crate) fn empty_folders(&self) {
         let folders = self.filled.iter().filter_map(|folder| std::fs::read_dir(folder).ok());
         for entry in folders.flatten().flatten().filter(|e| e.file_name() != LOST_AND_FOUND) {
             let _ = match entry.file_type() {
@@ -50,7 +50,7 @@ impl Rollback {
         }
     }
 
-    pub(super) fn remove_empty_folders(mut self) {
+    pub(crate) fn remove_empty_folders(mut self) {
         self.created.sort_by_key(|folder| std::cmp::Reverse(folder.components().count()));
         for folder in self.created {
             let _ = std::fs::remove_dir(folder);
@@ -59,7 +59,7 @@ impl Rollback {
 }
 
 /// Whether a folder is known to be missing or empty.
-pub(super) fn is_vacant(folder: &Path) -> bool {
+pub(crate) fn is_vacant(folder: &Path) -> bool {
     match std::fs::read_dir(folder) {
         Ok(mut entries) => entries.all(|e| e.is_ok_and(|e| e.file_name() == LOST_AND_FOUND)),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,

@@ -15,8 +15,8 @@ use toml::{Table, Value};
 
 use super::DAY;
 use super::relay::relay;
-use crate::fabric::Fabric;
 use crate::report::Failure;
+use outrider_setup::fabric::FabricDir;
 
 /// Timeout for a coordinator to start serving, and to stop.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ impl Members {
     /// all serve requests.
     pub(super) async fn start(
         dir: &Path,
-        fabric: &Fabric,
+        fabric: &FabricDir,
         count: u64,
         rtt: Duration,
         hosts: u32,

@@ -4,19 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_process::fs;
-use outrider_process::kit::{RecoveryKit, today};
-use outrider_process::secret::kek::load_kek;
-use serde_json::json;
+use outrider_setup::fabric::FabricDir;
+use serde::Serialize;
 
-use super::{Fabric, FabricCa};
 use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::output;
-use crate::report::Failure;
-
-/// Name of the kit in the fabric's folder.
-pub(super) const FILE: &str = "recovery-kit.txt";
 
 #[derive(Debug, Args)]
 pub(crate) struct Kit {
@@ -34,28 +27,15 @@ pub(crate) struct Kit {
     connection: Connection,
 }
 
-impl Fabric {
-    /// Writes the recovery kit to a file that only its owner can read, and returns its path.
-    pub(super) fn write_kit(
-        &self,
-        storage: Vec<String>,
-        to: Option<&Path>,
-    ) -> Result<PathBuf, Failure> {
-        let kit = RecoveryKit {
-            fabric: self.id().parse()?,
-            kek: load_kek(&self.kek_file())?,
-            authority: FabricCa::load(&self.dir.join("ca"))?,
-            storage,
-            made: today(),
-        };
-        let path = to.map_or_else(|| self.dir.join(FILE), Path::to_owned);
-        fs::write_private(&path, kit.to_text()?.expose())?;
-        Ok(path)
-    }
+#[derive(Serialize)]
+struct KitOutput<'a> {
+    fabric: &'a str,
+    recovery_kit: &'a Path,
+    storage: &'a [String],
 }
 
 pub(super) async fn run(kit: Kit, json: bool) -> Done {
-    let fabric = Fabric::open(&kit.dir)?;
+    let fabric = FabricDir::open(&kit.dir)?;
     let mut storage = kit.storage;
     if storage.is_empty()
         && let Ok(operator) = kit.connection.open()
@@ -66,15 +46,16 @@ pub(super) async fn run(kit: Kit, json: bool) -> Done {
                 storage = nodes.filter_map(|node| node.addresses.into_iter().next()).collect();
             }
             Err(status) => {
-                eprintln!("the fabric was not asked for its storage nodes: {}", status.message());
+                eprintln!("cannot ask the fabric for its storage nodes: {}", status.message());
             }
         }
     }
     let addresses = storage.clone();
     let path = fabric.write_kit(storage, kit.to.as_deref())?;
     if json {
-        output::json(
-            &json!({ "ok": true, "fabric": fabric.id(), "recovery_kit": path, "storage": addresses }),
+        output::result(
+            true,
+            &KitOutput { fabric: fabric.id(), recovery_kit: &path, storage: &addresses },
         );
     } else {
         println!("{}", path.display());

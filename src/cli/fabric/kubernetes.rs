@@ -15,12 +15,11 @@ use std::time::Duration;
 use clap::Args;
 use outrider_process::fs;
 use outrider_process::identity::Role;
+use outrider_setup::fabric::{ENROLMENT, FabricDir, KIT_FILE, MemberAddresses, MemberSettings};
+use outrider_setup::member::{MemberSpec, member};
 use serde_json::json;
 
 use self::api::{Api, Files};
-use super::files::{Own, Places};
-use super::member::{Member, member};
-use super::{ENROLMENT, Fabric, kit};
 use crate::cli::Done;
 use crate::output;
 use crate::report::Failure;
@@ -50,10 +49,10 @@ pub(crate) struct Kubernetes {
     /// A coordinator's pod, with the address that others reach it under. Its identity is the Secret of that name. May be given
     /// several times
     #[arg(long = "coordinator", value_name = "NAME=ADDRESS", value_parser = member, required = true)]
-    coordinators: Vec<Member>,
+    coordinators: Vec<MemberSpec>,
     /// A storage node's pod, in the same way; the address may be left out
     #[arg(long = "storage", value_name = "NAME[=ADDRESS]", value_parser = member)]
-    storage: Vec<Member>,
+    storage: Vec<MemberSpec>,
     /// Address of the Kubernetes API, such as http://127.0.0.1:8001 of `kubectl proxy`; inside a pod it is known
     #[arg(long, value_name = "URL")]
     api: Option<String>,
@@ -81,7 +80,7 @@ fn places_of_files() -> [(&'static str, PathBuf); 9] {
     [
         ("fabric-id", "fabric-id".into()),
         (KEK, KEK.into()),
-        (kit::FILE, kit::FILE.into()),
+        (KIT_FILE, KIT_FILE.into()),
         ("ca.pem", ca.join("ca.pem")),
         ("ca.key", ca.join("ca.key")),
         ("enrol.pem", enrolment.join("enrol.pem")),
@@ -142,11 +141,11 @@ impl Kubernetes {
     /// Makes a fabric in a folder.
     fn create(&self, dir: &Path) -> Result<(), Failure> {
         let addressed = self.storage.iter().filter(|pod| pod.host.is_some());
-        let mut places = Places::default();
+        let mut places = MemberAddresses::default();
         for pod in addressed {
             places.add(Role::Storage, pod);
         }
-        Fabric::create(dir)?.write_kit(places.storage(), None)?;
+        FabricDir::create(dir)?.write_kit(places.storage(), None)?;
         Ok(())
     }
 
@@ -165,14 +164,15 @@ impl Kubernetes {
             ))
             .hint(format!("Run `outrider fabric issue` where you keep the fabric's folder, and make Secret {name} of the new identity.")));
         }
-        let fabric = Fabric::open(dir)?;
+        let fabric = FabricDir::open(dir)?;
         let identity = fabric.issue(role, member, VALID)?;
         if role == Role::Operator {
-            let mut places = Places::default();
+            let mut places = MemberAddresses::default();
             for pod in &self.coordinators {
                 places.add(Role::Coordinator, pod);
             }
-            let own = Own { role, name: member, id: 0, listen: "", realm: None, more: &[] };
+            let own =
+                MemberSettings { role, name: member, id: 0, listen: "", realm: None, more: &[] };
             fabric.write_config(&places, &own, &identity)?;
         }
         let mut files = Files::new();

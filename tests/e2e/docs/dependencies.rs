@@ -100,6 +100,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-lab", &["outrider-disk", "outrider-wmi", "outrider-process"]),
     ("outrider-qemulab", &["outrider-prerequisites"]),
     ("outrider-prerequisites", &[]),
+    (
+        "outrider-install",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-setup",
+            "outrider-node",
+            "outrider-backends",
+        ],
+    ),
+    ("outrider-setup", &["outrider-proto", "outrider-process"]),
     ("outrider-client", &["outrider-proto", "outrider-process"]),
     ("outrider-terminal", &["outrider-proto"]),
 ];

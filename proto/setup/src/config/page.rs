@@ -5,27 +5,27 @@ use std::path::Path;
 
 use outrider_process::config::{ConfigError, substitute};
 
-use super::reference::Key;
-use super::{Fallback, Role, sections};
+use super::reference::KeyDescription;
+use super::{KeyDefault, ProcessRole, sections};
 
 /// How to add a key.
-const REMEDY: &str = "describe it in src/config/reference as the others are, then run OUTRIDER_DOCS=write cargo test -p outrider config";
+const REMEDY: &str = "describe it in proto/setup/src/config/reference as the others are, then run OUTRIDER_DOCS=write cargo test -p outrider-setup config";
 
 fn page() -> String {
     let mut page = String::from(
-        "# Configuration files\n\nGenerated from `src/config/reference`; a test fails when it is out of date.\n\n\
+        "# Configuration files\n\nGenerated from `proto/setup/src/config/reference`; a test fails when it is out of date.\n\n\
          Each process reads one TOML file. `outrider fabric init` writes a ready one for every member, and these commands help with it:\n\n\
          ```sh\n\
          outrider config example storage         # a file with every key, to start from\n\
-         outrider config check storage.toml      # all faults of a file, with their lines; starts nothing\n\
+         outrider config check storage.toml      # all problems of a file, with their lines; starts nothing\n\
          outrider config show storage            # every key with its default\n\
          ```\n\n\
          Sizes are written as `\"64 MiB\"`, times as `\"30s\"`, `\"5m\"` or `\"2h 30m\"`. A key that does not exist is refused. \
          `${NAME}` in a value is replaced by the environment variable `NAME`. Two variables have a value without the environment: \
          `OUTRIDER_CONFIG_DIR` is the folder of the file, and `OUTRIDER_DATA_DIR` is the folder `data` in it. Other relative paths \
-         start at the working directory of the process. A process reads its file when it starts. A file has at most 4 MiB, and `config check` reports its first 100 faults.\n",
+         start at the working directory of the process. A process reads its file when it starts. A file has at most 4 MiB, and `config check` reports its first 100 problems.\n",
     );
-    for role in Role::ALL {
+    for role in ProcessRole::ALL {
         let _ = write!(page, "\n## {}\n", role.file_name());
         for section in sections(role.reference()) {
             if !section.name.is_empty() {
@@ -40,25 +40,25 @@ fn page() -> String {
     page
 }
 
-fn default(key: &Key) -> String {
+fn default(key: &KeyDescription) -> String {
     match &key.default {
-        Fallback::Required => "required".to_owned(),
-        Fallback::Shown => format!("`{}`", key.value),
-        Fallback::Text(text) => text.clone(),
+        KeyDefault::Required => "required".to_owned(),
+        KeyDefault::Shown => format!("`{}`", key.value),
+        KeyDefault::Text(text) => text.clone(),
     }
 }
 
-fn meaning(key: &Key) -> String {
+fn meaning(key: &KeyDescription) -> String {
     let meaning = key.meaning.replace('|', "\\|");
     match key.default {
-        Fallback::Shown => meaning,
+        KeyDefault::Shown => meaning,
         _ => format!("{meaning} Example: `{}`", key.value),
     }
 }
 
 #[test]
 fn the_page_of_keys_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     let page = page();
     if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
         std::fs::write(&path, &page).expect("docs folder is writable");
@@ -66,20 +66,20 @@ fn the_page_of_keys_is_up_to_date() {
     let found = std::fs::read_to_string(&path).expect("docs/configuration.md is in the repository");
     assert_eq!(
         found, page,
-        "docs/configuration.md is out of date: OUTRIDER_DOCS=write cargo test -p outrider config"
+        "docs/configuration.md is out of date: OUTRIDER_DOCS=write cargo test -p outrider-setup config"
     );
 }
 
 /// The description with its variables replaced, as a process reads it.
-fn example(role: Role) -> String {
+fn example(role: ProcessRole) -> String {
     let folder = |_: &str| Some("/x".to_owned());
     substitute(Path::new("x"), role.reference(), folder).expect("all variables have a value")
 }
 
 /// The keys that a role accepts in a section, or `None` if the section is not a struct. The parser
 /// lists them when it meets an unknown key.
-fn known(role: Role, header: &str) -> Option<Vec<String>> {
-    match role.parse(Path::new("x"), &format!("{header}\nno_such_key = 1\n")) {
+fn known(role: ProcessRole, header: &str) -> Option<Vec<String>> {
+    match parse(role, &format!("{header}\nno_such_key = 1\n")) {
         Err(ConfigError::UnknownKey { key, known, .. }) if key.ends_with("no_such_key") => {
             Some(known)
         }
@@ -92,7 +92,7 @@ const ALIASES: [&str; 1] = ["traces"];
 
 #[test]
 fn every_key_is_described() {
-    for role in Role::ALL {
+    for role in ProcessRole::ALL {
         let described = sections(role.reference());
         let keys = |section: &str| -> Vec<&str> {
             let section = described.iter().find(|s| s.name == section);
@@ -133,23 +133,27 @@ fn every_key_is_described() {
 }
 
 /// The configuration that a process reads from a text, in a form that can be compared.
-fn read(role: Role, text: &str) -> String {
-    fn debug<T: serde::de::DeserializeOwned + std::fmt::Debug>(text: &str) -> String {
-        match outrider_process::config::parse::<T>(Path::new("x"), text, |_| None) {
-            Ok(config) => format!("{config:?}"),
-            Err(error) => panic!("{error}\n{text}"),
-        }
+fn parse(role: ProcessRole, text: &str) -> Result<String, ConfigError> {
+    fn debug<T: serde::de::DeserializeOwned + std::fmt::Debug>(
+        text: &str,
+    ) -> Result<String, ConfigError> {
+        let config = outrider_process::config::parse::<T>(Path::new("x"), text, |_| None)?;
+        Ok(format!("{config:?}"))
     }
     match role {
-        Role::Coordinator => debug::<outrider_coordinator::Config>(text),
-        Role::Storage => debug::<outrider_storage::Config>(text),
-        Role::Node => debug::<outrider_node::Config>(text),
+        ProcessRole::Coordinator => debug::<outrider_coordinator::Config>(text),
+        ProcessRole::Storage => debug::<outrider_storage::Config>(text),
+        ProcessRole::Node => debug::<outrider_node::Config>(text),
     }
+}
+
+fn read(role: ProcessRole, text: &str) -> String {
+    parse(role, text).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
 #[test]
 fn every_default_is_the_real_one_and_every_example_works() {
-    for role in Role::ALL {
+    for role in ProcessRole::ALL {
         let example = example(role);
         let plain = read(role, &example);
         for section in sections(&example) {
@@ -169,7 +173,7 @@ fn every_default_is_the_real_one_and_every_example_works() {
                 );
                 continue;
             }
-            for key in section.keys.iter().filter(|key| key.default != Fallback::Required) {
+            for key in section.keys.iter().filter(|key| key.default != KeyDefault::Required) {
                 let path = match section.name.as_str() {
                     "" => key.name.clone(),
                     section => format!("{section}.{}", key.name),
@@ -177,7 +181,7 @@ fn every_default_is_the_real_one_and_every_example_works() {
                 let set =
                     read(role, &super::reference::fill(&example, &[(&path, key.value.clone())]));
                 let same = set == plain;
-                let shown = key.default == Fallback::Shown;
+                let shown = key.default == KeyDefault::Shown;
                 assert!(
                     same || !shown,
                     "{}: the default of {path} is not {}",

@@ -1,4 +1,4 @@
-//! Finds all faults of a configuration file at once, each with its line.
+//! Finds all problems of a configuration file at once, each with its line.
 //!
 //! A parser stops at its first error. So each setting is tested alone, in a file that is otherwise
 //! valid.
@@ -6,83 +6,90 @@
 use std::ops::Range;
 use std::path::Path;
 
-use outrider_process::config::{ConfigError, folder_of, substitute, variable};
+use outrider_process::config::{ConfigError, folder_of, parse, substitute, variable};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
-use super::Role;
-use super::reference::{self, Key};
+use super::ProcessRole;
+use super::reference::{self, KeyDescription};
 
-/// Maximum number of faults that are reported. Finding the line of each takes a pass over the file.
-const MAX_FAULTS: usize = 100;
+/// Maximum number of problems that are reported. Finding the line of each takes a pass over the file.
+const MAX_PROBLEMS: usize = 100;
 
 /// Something wrong in a file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ConfigProblem {
     /// Counted from 1. `None` if something is missing, or if settings contradict each other.
-    pub(crate) line: Option<usize>,
-    pub(crate) what: String,
+    pub line: Option<usize>,
+    /// What is wrong, and how to correct it.
+    pub message: String,
 }
 
-impl Fault {
-    /// The fault, preceded by its file and line.
-    pub(crate) fn located(&self, path: &Path) -> String {
+impl ConfigProblem {
+    /// The problem, preceded by its file and line.
+    pub fn located(&self, path: &Path) -> String {
         match self.line {
-            Some(line) => format!("{}:{line}: {}", path.display(), self.what),
-            None => format!("{}: {}", path.display(), self.what),
+            Some(line) => format!("{}:{line}: {}", path.display(), self.message),
+            None => format!("{}: {}", path.display(), self.message),
         }
     }
 }
 
-/// The faults that keep a process of this role from reading the file.
-pub(crate) fn examine(role: Role, path: &Path, text: &str) -> Vec<Fault> {
-    let mut faults = search(role, path, text);
-    if faults.len() > MAX_FAULTS {
-        faults.truncate(MAX_FAULTS);
-        let what = format!("it has more than {MAX_FAULTS} faults; the others are not shown");
-        faults.push(Fault { line: None, what });
+/// The problems that keep a process of this role from reading the file as `T`.
+pub fn check<T: DeserializeOwned>(
+    role: ProcessRole,
+    path: &Path,
+    text: &str,
+) -> Vec<ConfigProblem> {
+    let mut problems = search::<T>(role, path, text);
+    if problems.len() > MAX_PROBLEMS {
+        problems.truncate(MAX_PROBLEMS);
+        let message = format!("it has more than {MAX_PROBLEMS} problems; the others are not shown");
+        problems.push(ConfigProblem { line: None, message });
     }
-    faults
+    problems
 }
 
-fn search(role: Role, path: &Path, text: &str) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    let text = replaced(path, text, &mut faults);
+fn search<T: DeserializeOwned>(role: ProcessRole, path: &Path, text: &str) -> Vec<ConfigProblem> {
+    let mut problems = Vec::new();
+    let text = replaced(path, text, &mut problems);
     let (document, errors) = DeTable::parse_recoverable(&text);
     if !errors.is_empty() {
-        faults.extend(errors.iter().take(MAX_FAULTS + 1).map(|error| syntax(&text, error)));
-        return faults;
+        problems.extend(errors.iter().take(MAX_PROBLEMS + 1).map(|error| syntax(&text, error)));
+        return problems;
     }
-    let Ok(table) = toml::from_str::<Table>(&text) else { return faults };
+    let Ok(table) = toml::from_str::<Table>(&text) else { return problems };
     let reference = Reference::of(role);
     for key in reference.required() {
         if !table.contains_key(&key.name) {
-            let what = format!(
+            let message = format!(
                 "{} is missing. {} Example: {} = {}",
                 key.name, key.meaning, key.name, key.value
             );
-            faults.push(Fault { line: None, what });
+            problems.push(ConfigProblem { line: None, message });
         }
     }
     for part in parts(&table, document.get_ref(), &reference.good) {
-        if faults.len() > MAX_FAULTS {
+        if problems.len() > MAX_PROBLEMS {
             break;
         }
-        if let Err(error) = role.parse(path, &reference.with(&part)) {
-            faults.push(explained(&text, &part, &reference, error));
+        if let Err(error) = parse::<T>(path, &reference.with(&part), |_| None) {
+            problems.push(explained(&text, &part, &reference, error));
         }
     }
-    if faults.is_empty()
-        && let Err(error) = role.parse(path, &text)
+    if problems.is_empty()
+        && let Err(error) = parse::<T>(path, &text, |_| None)
     {
-        faults.push(Fault { line: None, what: error.to_string() });
+        problems.push(ConfigProblem { line: None, message: error.to_string() });
     }
-    faults.sort_by_key(|fault| fault.line);
-    faults
+    problems.sort_by_key(|problem| problem.line);
+    problems
 }
 
 /// Replaces variables line by line, so that each missing one is reported.
-fn replaced(path: &Path, text: &str, faults: &mut Vec<Fault>) -> String {
+fn replaced(path: &Path, text: &str, problems: &mut Vec<ConfigProblem>) -> String {
     let folder = folder_of(path);
     let mut out = String::with_capacity(text.len());
     for (line, content) in (1..).zip(text.split_inclusive('\n')) {
@@ -90,10 +97,10 @@ fn replaced(path: &Path, text: &str, faults: &mut Vec<Fault>) -> String {
             Ok(content) => out.push_str(&content),
             Err(error) => {
                 if let ConfigError::Variable { variable, .. } = error {
-                    let what = format!(
+                    let message = format!(
                         "the environment variable {variable} is not set; set it or remove ${{{variable}}}"
                     );
-                    faults.push(Fault { line: Some(line), what });
+                    problems.push(ConfigProblem { line: Some(line), message });
                 }
                 out.push_str(content);
             }
@@ -102,14 +109,14 @@ fn replaced(path: &Path, text: &str, faults: &mut Vec<Fault>) -> String {
     out
 }
 
-fn syntax(text: &str, error: &toml::de::Error) -> Fault {
+fn syntax(text: &str, error: &toml::de::Error) -> ConfigProblem {
     let line = error.span().map(|span| line_at(text, &span));
-    let mut what = error.message().replace('\n', " ");
-    if what.contains("escape") {
-        what.push_str("; write Windows paths in single quotes: 'C:\\Backup'");
+    let mut message = error.message().replace('\n', " ");
+    if message.contains("escape") {
+        message.push_str("; write Windows paths in single quotes: 'C:\\Backup'");
     }
-    what.extend(line.map(|line| outrider_process::config::invisible_cause(text, line)));
-    Fault { line, what }
+    message.extend(line.map(|line| outrider_process::config::invisible_cause(text, line)));
+    ConfigProblem { line, message }
 }
 
 fn line_at(text: &str, span: &Range<usize>) -> usize {
@@ -119,31 +126,31 @@ fn line_at(text: &str, span: &Range<usize>) -> usize {
 
 /// The description of a role's keys, and a valid file with only the required ones.
 struct Reference {
-    sections: Vec<reference::Section>,
+    sections: Vec<reference::SectionDescription>,
     good: Table,
 }
 
 impl Reference {
-    fn of(role: Role) -> Self {
+    fn of(role: ProcessRole) -> Self {
         let folder = |_: &str| Some("/".to_owned());
         let text = substitute(Path::new(""), role.reference(), folder).unwrap_or_default();
         let good = toml::from_str(&text).unwrap_or_default();
         Self { sections: reference::sections(role.reference()), good }
     }
 
-    fn required(&self) -> impl Iterator<Item = &Key> {
+    fn required(&self) -> impl Iterator<Item = &KeyDescription> {
         let top = self.sections.first().into_iter().flat_map(|section| &section.keys);
-        top.filter(|key| key.default == reference::Fallback::Required)
+        top.filter(|key| key.default == reference::KeyDefault::Required)
     }
 
-    fn key(&self, name: &str) -> Option<&Key> {
+    fn key(&self, name: &str) -> Option<&KeyDescription> {
         let (section, name) = name.rsplit_once('.').unwrap_or(("", name));
         let section = self.sections.iter().find(|s| s.name == section)?;
         section.keys.iter().find(|key| key.name == name)
     }
 
     /// The valid file with one part of another file.
-    fn with(&self, part: &Part<'_>) -> String {
+    fn with(&self, part: &Fragment<'_>) -> String {
         let mut table = self.good.clone();
         match part.path.as_slice() {
             [section, key] => {
@@ -161,7 +168,7 @@ impl Reference {
 }
 
 /// A part of a file that can be checked alone.
-struct Part<'a> {
+struct Fragment<'a> {
     path: Vec<String>,
     value: Value,
     span: Range<usize>,
@@ -170,7 +177,7 @@ struct Part<'a> {
 
 /// Splits a file into plain keys, keys of sections that can stand alone, and elements of lists of
 /// tables.
-fn parts<'a>(table: &Table, document: &'a DeTable<'a>, good: &Table) -> Vec<Part<'a>> {
+fn parts<'a>(table: &Table, document: &'a DeTable<'a>, good: &Table) -> Vec<Fragment<'a>> {
     let mut parts = Vec::new();
     for (key, inside) in document {
         let name = key.get_ref().to_string();
@@ -197,10 +204,10 @@ fn elements<'a>(
     span: Range<usize>,
     value: &Value,
     inside: &'a Spanned<DeValue<'a>>,
-) -> Vec<Part<'a>> {
+) -> Vec<Fragment<'a>> {
     match (value, inside.get_ref()) {
         (Value::Array(values), DeValue::Array(elements)) if values.iter().any(Value::is_table) => {
-            let part = |(value, element): (&Value, &'a Spanned<DeValue<'a>>)| Part {
+            let part = |(value, element): (&Value, &'a Spanned<DeValue<'a>>)| Fragment {
                 path: path.clone(),
                 value: Value::Array(vec![value.clone()]),
                 span: element.span(),
@@ -208,7 +215,7 @@ fn elements<'a>(
             };
             values.iter().zip(elements.iter()).map(part).collect()
         }
-        (value, inside) => vec![Part { path, value: value.clone(), span, inside }],
+        (value, inside) => vec![Fragment { path, value: value.clone(), span, inside }],
     }
 }
 
@@ -222,9 +229,14 @@ fn find(name: &str, value: &DeValue<'_>) -> Option<Range<usize>> {
     }
 }
 
-/// Converts a parser's error into a fault at its place in the real file.
-fn explained(text: &str, part: &Part<'_>, reference: &Reference, error: ConfigError) -> Fault {
-    let (key, mut what) = match &error {
+/// Converts a parser's error into a problem at its place in the real file.
+fn explained(
+    text: &str,
+    part: &Fragment<'_>,
+    reference: &Reference,
+    error: ConfigError,
+) -> ConfigProblem {
+    let (key, mut message) = match &error {
         ConfigError::UnknownKey { path, line, key, .. } => {
             let place = format!("{}:{line}: ", path.display());
             (key.clone(), error.to_string().replacen(&place, "", 1))
@@ -235,12 +247,12 @@ fn explained(text: &str, part: &Part<'_>, reference: &Reference, error: ConfigEr
     let last = key.rsplit('.').next().unwrap_or_default();
     let span = find(last, part.inside).unwrap_or_else(|| part.span.clone());
     if matches!(error, ConfigError::Value { .. })
-        && !what.contains("write for example")
+        && !message.contains("write for example")
         && let Some(known) = reference.key(&part.path.join("."))
     {
-        what.push_str(&format!("; write for example {} = {}", known.name, known.value));
+        message.push_str(&format!("; write for example {} = {}", known.name, known.value));
     }
-    Fault { line: Some(line_at(text, &span)), what }
+    ConfigProblem { line: Some(line_at(text, &span)), message }
 }
 
 #[cfg(test)]
@@ -248,26 +260,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_faulty_element_of_a_list_in_a_section_has_its_line() {
-        let text = Role::Node.file("", &[]).replace(
+    fn each_invalid_element_of_a_list_in_a_section_has_its_line() {
+        let text = ProcessRole::Node.file("", &[]).replace(
             "[bandwidth]",
             "[bandwidth]\nlimit = 20\nwindows = [\n  { hours = \"sat\", limit = \"0 B\" },\n  { hours = \"someday\", limit = \"0 B\" },\n\
              \x20 { hours = \"sun\", limit = \"5 MB\" },\n]",
         );
         let section = text.lines().position(|line| line == "[bandwidth]").expect("a section") + 1;
-        let found = examine(Role::Node, Path::new("node.toml"), &text);
-        let lines: Vec<_> = found.iter().map(|fault| fault.line.map(|l| l - section)).collect();
+        let found =
+            check::<outrider_node::Config>(ProcessRole::Node, Path::new("node.toml"), &text);
+        let lines: Vec<_> = found.iter().map(|problem| problem.line.map(|l| l - section)).collect();
         assert_eq!(lines, [Some(1), Some(4), Some(5)], "{found:?}");
-        assert!(found[1].what.contains("\"someday\" is not a day of the week"), "{found:?}");
+        assert!(found[1].message.contains("\"someday\" is not a day of the week"), "{found:?}");
     }
 
     #[test]
-    fn only_the_first_faults_of_a_file_are_looked_for() {
+    fn only_the_first_problems_of_a_file_are_looked_for() {
         for line in ["unknown_N = 1\n", "key_N = = \n"] {
             let text: String = (0..5_000).map(|n| line.replace('N', &n.to_string())).collect();
-            let faults = examine(Role::Storage, Path::new("storage.toml"), &text);
-            assert_eq!(faults.len(), MAX_FAULTS + 1);
-            assert!(faults[MAX_FAULTS].what.contains("more than 100"), "{:?}", faults.last());
+            let problems = check::<outrider_storage::Config>(
+                ProcessRole::Storage,
+                Path::new("storage.toml"),
+                &text,
+            );
+            assert_eq!(problems.len(), MAX_PROBLEMS + 1);
+            assert!(
+                problems[MAX_PROBLEMS].message.contains("more than 100"),
+                "{:?}",
+                problems.last()
+            );
         }
     }
 }

@@ -7,24 +7,31 @@
 
 /// A table of a configuration file; the first one has no name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Section {
-    pub(crate) name: String,
-    pub(crate) meaning: String,
-    pub(crate) keys: Vec<Key>,
+pub struct SectionDescription {
+    /// Name in the header.
+    pub name: String,
+    /// What the table configures.
+    pub meaning: String,
+    /// Its keys, in the order of the description.
+    pub keys: Vec<KeyDescription>,
 }
 
+/// A key of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Key {
-    pub(crate) name: String,
+pub struct KeyDescription {
+    /// Name within its table.
+    pub name: String,
     /// The default or an example, written as in TOML.
-    pub(crate) value: String,
-    pub(crate) default: Fallback,
-    pub(crate) meaning: String,
+    pub value: String,
+    /// What applies without the key.
+    pub default: KeyDefault,
+    /// What the key configures.
+    pub meaning: String,
 }
 
 /// What applies when the key is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fallback {
+pub enum KeyDefault {
     /// The key is required.
     Required,
     /// The value in the description is the default.
@@ -62,8 +69,8 @@ fn line(text: &str) -> Line<'_> {
 }
 
 /// Parses a description.
-pub(crate) fn sections(reference: &str) -> Vec<Section> {
-    let mut sections = vec![Section::default()];
+pub fn sections(reference: &str) -> Vec<SectionDescription> {
+    let mut sections = vec![SectionDescription::default()];
     let mut comment = String::new();
     for text in reference.lines() {
         match line(text) {
@@ -74,14 +81,19 @@ pub(crate) fn sections(reference: &str) -> Vec<Section> {
                 }
                 comment.push_str(text);
             }
-            Line::Section { name } => sections.push(Section {
+            Line::Section { name } => sections.push(SectionDescription {
                 name: name.to_owned(),
                 meaning: std::mem::take(&mut comment),
                 keys: Vec::new(),
             }),
             Line::Key { name, value, optional } => {
                 let (meaning, default) = split(&std::mem::take(&mut comment), optional);
-                let key = Key { name: name.to_owned(), value: value.to_owned(), default, meaning };
+                let key = KeyDescription {
+                    name: name.to_owned(),
+                    value: value.to_owned(),
+                    default,
+                    meaning,
+                };
                 sections.last_mut().expect("there is always one").keys.push(key);
             }
         }
@@ -90,17 +102,17 @@ pub(crate) fn sections(reference: &str) -> Vec<Section> {
 }
 
 /// Splits the default off the end of a comment.
-fn split(comment: &str, optional: bool) -> (String, Fallback) {
+fn split(comment: &str, optional: bool) -> (String, KeyDefault) {
     if let Some(meaning) = comment.strip_suffix(" Required.") {
-        return (meaning.to_owned(), Fallback::Required);
+        return (meaning.to_owned(), KeyDefault::Required);
     }
     match comment.split_once(" Default: ") {
         Some((meaning, default)) => {
             let default = default.trim_end_matches('.').to_owned();
-            (meaning.to_owned(), Fallback::Text(default))
+            (meaning.to_owned(), KeyDefault::Text(default))
         }
-        None if optional => (comment.to_owned(), Fallback::Shown),
-        None => (comment.to_owned(), Fallback::Required),
+        None if optional => (comment.to_owned(), KeyDefault::Shown),
+        None => (comment.to_owned(), KeyDefault::Required),
     }
 }
 
@@ -130,7 +142,7 @@ pub(super) fn fill(reference: &str, values: &[(&str, String)]) -> String {
 }
 
 /// A text as a TOML string.
-pub(crate) fn quoted(text: impl std::fmt::Display) -> String {
+pub fn quoted(text: impl std::fmt::Display) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
@@ -147,11 +159,11 @@ mod tests {
         let [top, times] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!(
             (top.keys[0].meaning.as_str(), &top.keys[0].default),
-            ("Its name.", &Fallback::Required)
+            ("Its name.", &KeyDefault::Required)
         );
-        assert_eq!(top.keys[1].default, Fallback::Text("none".to_owned()));
+        assert_eq!(top.keys[1].default, KeyDefault::Text("none".to_owned()));
         assert_eq!((times.name.as_str(), times.meaning.as_str()), ("times", "How long."));
-        assert_eq!(times.keys[0].default, Fallback::Shown);
+        assert_eq!(times.keys[0].default, KeyDefault::Shown);
     }
 
     #[test]

@@ -1,0 +1,35 @@
+//! Installs, upgrades and removes the node agent as a service of its machine.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `install`, `uninstall`, `service` | the operations |
+//! | `paths` | all files and folders of an installed agent |
+//! | `plan` | the steps of an installation, as data |
+//! | `config_file` | the configuration file, written once |
+//! | `machine` | the operating system as a trait; files |
+//! | `systemd`, `scm` | Linux and Windows |
+//! | `running_jobs` | waits until no job runs |
+//! | `retire` | removes Outrider's checkpoints from the hypervisor, and the host from the fabric |
+
+mod config_file;
+mod error;
+mod install;
+mod machine;
+mod paths;
+mod plan;
+mod retire;
+mod running_jobs;
+#[cfg(windows)]
+mod scm;
+mod service;
+#[cfg(unix)]
+mod systemd;
+mod uninstall;
+
+pub use error::InstallError;
+pub use install::{InstallOptions, InstallPlan, InstallReport, dry_run, install};
+pub use machine::ServiceStatus;
+#[cfg(windows)]
+pub use scm::SERVICE_NAME;
+pub use service::{InstalledAgent, config_path, inspect, start, stop};
+pub use uninstall::{UninstallOptions, UninstallReport, uninstall};

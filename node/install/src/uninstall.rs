@@ -1,0 +1,109 @@
+//! Removes the agent from a machine.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use outrider_process::causes::with_causes;
+use serde::Serialize;
+
+use crate::machine::{self, ServiceStatus, StepOutcome};
+use crate::plan::{self, InstallStep, Installation};
+use crate::service::stop_service;
+use crate::{InstallError, retire, running_jobs};
+
+/// What to remove.
+#[derive(Debug)]
+pub struct UninstallOptions {
+    /// Keeps certificate, keys and configuration.
+    pub keep_identity: bool,
+    /// Removes what Outrider left at the hypervisor, and removes the host from the fabric.
+    pub clean: bool,
+    /// Continues if the cleanup is impossible.
+    pub force: bool,
+    /// Root folder of a Linux image; `None` means this machine.
+    pub root: Option<PathBuf>,
+    /// Timeout for running jobs, and for the cleanup.
+    pub wait: Duration,
+}
+
+/// A finished removal.
+#[derive(Debug, Serialize)]
+pub struct UninstallReport {
+    /// What was removed from the machine.
+    pub removed: Vec<String>,
+    /// Whether the hypervisor was cleaned up and the host has left the fabric.
+    pub clean: bool,
+    /// What stays behind after a cleanup that failed.
+    pub left: Vec<String>,
+    /// Number of VMs whose next backup must read everything.
+    pub vms_without_base: u32,
+}
+
+/// Removes everything that the installation created.
+pub async fn uninstall(
+    options: &UninstallOptions,
+    progress: impl Fn(&str),
+) -> Result<UninstallReport, InstallError> {
+    let machine = machine::open(options.root.clone())?;
+    let paths = machine.paths().clone();
+    machine.check_rights()?;
+    let mut left = Vec::new();
+    let mut retirement = None;
+    if options.clean {
+        if machine.service()? == ServiceStatus::Stopped && !options.force {
+            return Err(InstallError::AgentNotRunning);
+        }
+        match retire::clean(&paths, options.wait, &progress).await {
+            Ok(begun) => retirement = Some(begun),
+            Err(failure) if options.force => {
+                progress(&format!("not cleaned: {}", with_causes(&failure)))
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if matches!(machine.service()?, ServiceStatus::Running | ServiceStatus::Changing) {
+        running_jobs::wait_for_jobs(&paths.status, options.wait, &progress).await?;
+        stop_service(&*machine).await?;
+    }
+    let vms_without_base = retirement.as_ref().map_or(0, |retirement| retirement.vms_without_base);
+    match &retirement {
+        Some(retirement) => retirement.forget().await?,
+        None if options.clean => left = retire::left_behind(&paths.config).await,
+        None => {}
+    }
+    let mut removed = Vec::new();
+    let installation = Installation {
+        program: PathBuf::new(),
+        config: String::new(),
+        // Any port: this also removes the firewall rule of an earlier installation.
+        metrics: Some(SocketAddr::from(([0, 0, 0, 0], 1))),
+        windows: machine.is_windows(),
+    };
+    for step in plan::steps(&paths, &installation).iter().rev() {
+        if options.keep_identity && matches!(step, InstallStep::Config { .. }) {
+            continue;
+        }
+        removed.extend(machine.undo(step)?.describe(step));
+    }
+    let kept = |path: &Path| options.keep_identity && path == paths.identity;
+    for folder in [&paths.identity, &paths.scratch] {
+        if !kept(folder) && machine::remove_folder(folder)? == StepOutcome::Changed {
+            removed.push(format!("folder {}", folder.display()));
+        }
+    }
+    if options.keep_identity {
+        machine::remove_file(&paths.status)?;
+        if let Some(log) = &paths.log {
+            machine::remove_file(log)?;
+        }
+    } else if machine::remove_folder(&paths.state)? == StepOutcome::Changed {
+        removed.push(format!("folder {}", paths.state.display()));
+    }
+    for folder in [&paths.config_dir, &paths.program_dir] {
+        if machine::remove_if_empty(folder) == StepOutcome::Changed {
+            removed.push(format!("folder {}", folder.display()));
+        }
+    }
+    Ok(UninstallReport { removed, clean: retirement.is_some(), left, vms_without_base })
+}
