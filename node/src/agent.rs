@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::Hypervisor;
-use outrider_hypervisor::leftovers::VmLeftovers;
+use outrider_hypervisor::orphans::VmLeftovers;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::generation::Generation;
 use outrider_process::identity::{Identity, Role};
@@ -174,7 +174,7 @@ pub async fn look(config: &Config, backends: &dyn Backends) -> Result<Vec<VmLeft
     let tasks = TaskGroup::new("look");
     let looked = async {
         let hypervisor = backends.connect(config, fabric, &tasks).await?;
-        hypervisor.leftovers().await.map_err(|e| NodeError::Leftovers(e.to_string()))
+        hypervisor.artifacts().await.map_err(|e| NodeError::Leftovers(e.to_string()))
     };
     let found = match tokio::time::timeout(LOOK, looked).await {
         Ok(found) => found,

@@ -57,11 +57,12 @@ use tokio::time::Instant;
 pub use base::{BaseDecision, BasePlan, DiskFacts, plan_base};
 pub(crate) use hooks::after_cancelling;
 
+use outrider_hypervisor::{Checkpoint, HypervisorError};
+
 use self::cleanup::Recorded;
 use crate::job::{JobContext, JobError, Outcome};
 use crate::journal::{Adopted, Journal};
 use crate::pipeline::Stats;
-use outrider_hypervisor::{Checkpoint, HypervisorError};
 
 /// How many checkpoints may be lost during an attempt before it gives up.
 const STARTS: u32 = 3;

@@ -13,6 +13,10 @@ use tokio::sync::watch;
 
 pub use error::JobError;
 
+use outrider_hypervisor::Hypervisor;
+use outrider_hypervisor::config::JobTimes;
+use outrider_hypervisor::lease::Lease;
+
 use crate::commands::{CommandReports, Table};
 use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
@@ -20,9 +24,6 @@ use crate::metrics::NodeMetrics;
 use crate::pipeline::{Bounds, Pool, StatsSnapshot};
 use crate::source::Sources;
 use crate::store::ChunkStore;
-use outrider_hypervisor::Hypervisor;
-use outrider_hypervisor::config::JobTimes;
-use outrider_hypervisor::lease::Lease;
 
 /// Everything that a job works with.
 #[derive(Clone)]

@@ -58,9 +58,10 @@ pub use tree::TreeRoot;
 pub use tree_reader::TreeReader;
 pub(crate) use tree_reader::fetch_page;
 
+use outrider_hypervisor::lease::{Lease, LeaseLost};
+
 use crate::journal::{JournalError, JournalWriter};
 use crate::store::{ChunkStore, StoreError};
-use outrider_hypervisor::lease::{Lease, LeaseLost};
 
 /// An error that stopped a pipeline.
 #[derive(Debug, thiserror::Error)]

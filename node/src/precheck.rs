@@ -7,10 +7,10 @@
 
 pub(crate) mod replica;
 
-use std::path::Path;
-
+use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::facts::{Access, Format, Release, UserSnapshots};
-use outrider_hypervisor::{Checkpoint, DiskSeen, FILLING, VmState};
+use outrider_hypervisor::paths::server_of;
+use outrider_hypervisor::{Checkpoint, DiskSeen, VmState};
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
 
@@ -22,8 +22,6 @@ const CHURN_DIVISOR: u64 = 20;
 /// ClusterFunctionalLevel of a cluster whose nodes all run Server 2016 or later, after its level
 /// was raised.
 const LEVEL_2016: u32 = 9;
-/// Longest path that Windows' own tools handle, in UTF-16 units.
-const LONGEST_PATH: usize = 259;
 
 /// Why no checkpoint can be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,47 +127,6 @@ pub fn untracked(state: &VmState) -> Option<String> {
     })
 }
 
-/// Why Hyper-V cannot use this folder or file as the target of a restore (J9); `None` if it can.
-#[must_use]
-pub fn target_path(path: &Path) -> Option<String> {
-    let text = path.display().to_string();
-    if let Some(server) = server_of(&text)
-        && server.parse::<std::net::IpAddr>().is_ok()
-    {
-        return Some(format!(
-            "{text:?} names its file server by address: Hyper-V reaches a share by its server's name only; write \
-             \\\\server\\share\\folder"
-        ));
-    }
-    // Windows counts in UTF-16 units.
-    let length = text.encode_utf16().count();
-    (length > LONGEST_PATH).then(|| {
-        format!(
-            "{text:?} has {length} characters, Hyper-V's tools handle {LONGEST_PATH}: restore to a shorter folder \
-             (--folder)"
-        )
-    })
-}
-
-/// Requirements for a file server that a VM is restored to. Violations appear only when the VM
-/// starts (J9).
-#[must_use]
-pub fn target_remark(folder: &Path) -> Option<String> {
-    let text = folder.display().to_string();
-    server_of(&text).map(|server| {
-        format!(
-            "the VM lies on the file server {server:?}: the computer accounts of all hosts that may run it, and of their \
-             cluster, need full control of {text:?}, in the share's rights as in the folder's"
-        )
-    })
-}
-
-/// The server of a UNC path.
-fn server_of(path: &str) -> Option<&str> {
-    let rest = path.strip_prefix(r"\\?\UNC\").or_else(|| path.strip_prefix(r"\\"))?;
-    rest.split('\\').next().filter(|s| !s.is_empty() && *s != "?" && *s != ".")
-}
-
 fn waits(code: ErrorCode, sentence: String) -> Option<Obstacle> {
     Some(Obstacle { code, sentence, passes: true })
 }
@@ -231,13 +188,13 @@ fn movement(state: &VmState) -> Option<Obstacle> {
             ),
         );
     }
-    if state.is_migrating() {
+    if state.operation == VmOperation::Migrating {
         return waits(
             error_code::VM_BUSY,
             format!("VM {vm:?} is being migrated; the run continues at its new host"),
         );
     }
-    if state.is_moving_storage() {
+    if state.operation == VmOperation::MovingStorage {
         return waits(
             error_code::VM_BUSY,
             format!("the storage of VM {vm:?} is being moved; the run continues after it"),
@@ -276,21 +233,23 @@ fn foreign(state: &VmState, foreign: &[Checkpoint]) -> Option<Obstacle> {
     )
 }
 
-/// OperationalStatus reports a request in progress (facts, section 1.1).
+/// The hypervisor reports a request in progress.
 fn busy(state: &VmState) -> Option<Obstacle> {
-    if !state.is_busy() {
+    if !state.busy {
         return None;
     }
     let what = match state.operation {
-        32768 => "a checkpoint of it is being made",
-        32769 => "a checkpoint is being applied to it",
-        32770 => "a checkpoint of it is being deleted",
-        32772 => "its disks are being merged",
-        32773 => "it is being exported",
-        32776 => "another backup of it is running",
-        32777 => "its settings are being changed",
-        32781 => "its compatibility is being checked",
-        FILLING => "its disks are being copied from the recovery point that it was restored from",
+        VmOperation::CreatingCheckpoint => "a checkpoint of it is being made",
+        VmOperation::ApplyingCheckpoint => "a checkpoint is being applied to it",
+        VmOperation::DeletingCheckpoint => "a checkpoint of it is being deleted",
+        VmOperation::Merging => "its disks are being merged",
+        VmOperation::Exporting => "it is being exported",
+        VmOperation::BackingUp => "another backup of it is running",
+        VmOperation::Modifying => "its settings are being changed",
+        VmOperation::CheckingCompatibility => "its compatibility is being checked",
+        VmOperation::Hydrating => {
+            "its disks are being copied from the recovery point that it was restored from"
+        }
         _ => "the hypervisor is busy with it",
     };
     waits(
@@ -409,7 +368,7 @@ fn remarks(state: &VmState) -> Vec<String> {
              start a restored copy"
         ));
     }
-    if state.is_critical() {
+    if state.operation == VmOperation::Critical {
         out.push(format!(
             "Hyper-V calls VM {vm:?} critical (its storage or worker process fails); check the VM on its host"
         ));

@@ -17,6 +17,7 @@
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
 //! | `written` | removes the files that a restore wrote, and no others |
 //! | `swap` | replaces a VM so that one of the two always exists |
+//! | `planned_vms` | what an interrupted definition of a VM left |
 //! | `private_folder` | folders on the host for what was read from a guest |
 //! | `progress_file` | the progress of a restore, for a later attempt after a crash |
 
@@ -31,6 +32,7 @@ mod files;
 pub(crate) mod guest_files;
 mod instant;
 mod plan;
+mod planned_vms;
 mod private_folder;
 mod progress_file;
 mod steps;
@@ -43,7 +45,7 @@ mod written;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::{Inventory, paths};
+use outrider_hypervisor::{CheckpointTrees, Hypervisor, Inventory, paths};
 use outrider_proto::ids::{ChunkId, VmGuid, VmKey, VmRole};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::parse;
@@ -57,7 +59,6 @@ pub use outrider_hypervisor::ImageKind;
 
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::{Pool, PoolError, Stats};
-use crate::precheck;
 use crate::store::ChunkStore;
 
 /// Folders of a restored VM.
@@ -199,16 +200,17 @@ async fn restore_vm(
     context.phase("planning");
     let facts = context.hypervisor.host_facts().await?;
     warnings.extend(plan::check(&manifest, work, &facts, &context.host)?);
-    boot::refuse_in_vain(context.hypervisor.as_ref(), work)?;
-    instant::refuse_in_vain(context.hypervisor.as_ref(), &manifest, work)?;
-    let hyperv = context.hypervisor.kind() == "hyperv";
-    let speaks_against = |path: &Path| hyperv.then(|| precheck::target_path(path)).flatten();
-    if let Some(why) = speaks_against(Path::new(&work.target_folder)) {
+    boot::check_supported(context.hypervisor.as_ref(), work)?;
+    instant::check_supported(context.hypervisor.as_ref(), &manifest, work)?;
+    if work.with_checkpoints && !manifest.tree.checkpoints.is_empty() {
+        checkpoint_trees(context.hypervisor.as_ref())?;
+    }
+    if let Some(why) = context.hypervisor.path_obstacle(Path::new(&work.target_folder)) {
         return Err(JobError::Unfit(why).into());
     }
     let roots = context.hypervisor.storage_roots().await?;
     if message.attempt > 1 {
-        forget_planned(context, &manifest, work, &roots).await?;
+        remove_planned(context, &manifest, work, &roots).await?;
     }
     let inventory = context.hypervisor.inventory().await?;
     if work.keep_guid {
@@ -221,10 +223,10 @@ async fn restore_vm(
         blocking(choose).await??
     };
     let files = target.files(&manifest, work, |disk| steps::extension(context, work, disk));
-    if let Some(why) = files.iter().find_map(|file| speaks_against(file)) {
+    if let Some(why) = files.iter().find_map(|file| context.hypervisor.path_obstacle(file)) {
         return Err(JobError::Unfit(why).into());
     }
-    warnings.extend(hyperv.then(|| precheck::target_remark(&target.folder)).flatten());
+    warnings.extend(context.hypervisor.folder_warning(&target.folder));
     if work.keep_guid || target.replaces == Some(manifest.vm.guid) {
         // Existing change tracking of these disks does not record what is written now.
         context
@@ -238,8 +240,8 @@ async fn restore_vm(
             .await?;
     }
     let mut restore = steps::Restore::new(context, reader, &manifest, target, work);
-    restore.on_shared_volume =
-        hyperv && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
+    restore.on_shared_volume = context.hypervisor.capabilities().shared_storage
+        && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
     let made = restore.run().await;
     if let Err(error) = &made
         && !work.discard
@@ -256,9 +258,17 @@ async fn restore_vm(
     })
 }
 
+fn checkpoint_trees(hypervisor: &dyn Hypervisor) -> Result<&dyn CheckpointTrees, JobError> {
+    hypervisor.checkpoint_trees().ok_or_else(|| {
+        JobError::Unfit(
+            "this host's hypervisor cannot restore checkpoints: restore the VM without them".into(),
+        )
+    })
+}
+
 /// Removes the planned VM that an attempt left when its agent died. It has the name of the VM that
 /// is to be restored, and would be in its way.
-async fn forget_planned(
+async fn remove_planned(
     context: &JobContext,
     manifest: &Manifest,
     work: &rpc::RestoreWork,
@@ -272,7 +282,7 @@ async fn forget_planned(
     let begun = blocking(move || target::begun(&work, &name, &roots, job)).await??;
     if let Some((folder, _)) = begun {
         context.lease.wait_to_mutate().await?;
-        context.hypervisor.forget_planned(&context.lease, &folder).await?;
+        planned_vms::remove(context, &folder).await?;
     }
     Ok(())
 }
@@ -286,7 +296,8 @@ async fn not_elsewhere(
 ) -> Result<(), JobError> {
     let guid = manifest.vm.guid;
     let here = inventory.vms.iter().any(|vm| vm.guid == guid && vm.realized);
-    match context.hypervisor.owner_of(guid).await? {
+    let Some(cluster) = context.hypervisor.cluster() else { return Ok(()) };
+    match cluster.owner_of(guid).await? {
         Some(owner) if !here && !owner.eq_ignore_ascii_case(&context.host) => {
             Err(JobError::TargetTaken(format!(
                 "VM {:?} ({guid}) runs on host {owner}: restore it there, or with a new GUID here",

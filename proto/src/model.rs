@@ -3,6 +3,7 @@
 //!
 //! Messages that are only displayed, such as lists for operators, have no counterpart.
 
+mod capabilities;
 pub mod legacy;
 mod omitted;
 
@@ -16,6 +17,7 @@ use crate::layout::{Layout, Move, Source, StorageNode};
 use crate::rpc;
 use crate::seal::{DomainKeys, Key32};
 
+pub use capabilities::Capabilities;
 pub use omitted::{OmittedDisk, disks_only};
 
 /// Phase of a restore whose VM runs from the recovery point.

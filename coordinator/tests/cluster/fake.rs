@@ -83,6 +83,7 @@ impl Agent {
             boot_id,
             host_started_unix_ms: 0,
             renews_tickets: true,
+            capabilities: None,
         });
         up.send(rpc::AgentUp { what: Some(hello) }).await.expect("the stream is open");
         let down = client.attach(ReceiverStream::new(messages)).await?.into_inner();

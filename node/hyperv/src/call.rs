@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use outrider_hypervisor::error::{HypervisorError, Retry, codes, meaning};
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_process::backoff::Backoff;
 use outrider_wmi::{NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
 use tokio::time::Instant;
 
 use super::HyperV;
+use crate::codes;
+use crate::error::{ProviderError, Refusal, meaning};
 
 /// Return values of methods.
 const DONE: u32 = 0;
@@ -175,12 +177,12 @@ impl HyperV {
             }
             code => {
                 let (reason, remedy) = meaning(code, "");
-                Err(HypervisorError::Refused {
+                Err(HypervisorError::from(Refusal {
                     doing: call.doing.clone(),
                     code,
                     reason: reason.to_owned(),
                     remedy,
-                })
+                }))
             }
         }
     }
@@ -216,7 +218,7 @@ impl HyperV {
                 let reported = reason_of(&object);
                 let (meant, remedy) = meaning(code, &reported);
                 let errors = self.job_errors(job).await;
-                return Err(HypervisorError::Refused {
+                return Err(HypervisorError::from(Refusal {
                     doing: doing.to_owned(),
                     code,
                     reason: match errors.is_empty() {
@@ -225,7 +227,7 @@ impl HyperV {
                         true => reported,
                     },
                     remedy,
-                });
+                }));
             }
             if Instant::now() >= until {
                 return Err(HypervisorError::TooLong {
@@ -292,5 +294,5 @@ fn reason_of(job: &Object) -> String {
 }
 
 pub(super) fn provider(doing: &str) -> impl FnOnce(WmiError) -> HypervisorError + '_ {
-    move |source| HypervisorError::Provider { doing: doing.to_owned(), source }
+    move |source| ProviderError { doing: doing.to_owned(), source }.into()
 }

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
+use crate::codes::{self, Next};
 use outrider_disk::{ByteRange, RangeSet};
-use outrider_hypervisor::error::codes::{self, Next};
-use outrider_hypervisor::error::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_wmi::{Object, Value};
 
 use super::HyperV;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
 

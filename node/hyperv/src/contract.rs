@@ -337,9 +337,9 @@ mod tests {
     /// `docs/hyperv-errors.md`, in the same way.
     #[test]
     fn the_document_of_codes_is_up_to_date() {
-        use outrider_hypervisor::error::codes::{ALL, Origin};
+        use crate::codes::{ALL, Origin};
         let mut page = String::from(
-            "# Codes of Hyper-V, guests, cluster and WMI\n\nGenerated from `node/hypervisor/src/error/codes.rs`; a test fails \
+            "# Codes of Hyper-V, guests, cluster and WMI\n\nGenerated from `node/hyperv/src/codes.rs`; a test fails \
              when it is out of date. Outrider's own codes are in [errors](errors.md). A job that failed says 32768 and names \
              the cause in its text only: a code that stands there is looked up here, too.\n",
         );

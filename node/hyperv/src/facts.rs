@@ -6,8 +6,9 @@
 
 use std::collections::HashMap;
 
+use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::VmState;
-use outrider_hypervisor::error::HypervisorError;
 use outrider_hypervisor::facts::{
     Group, Guest, GuestKind, Host, Node, ReplicaSide, Replication, ReplicationHealth,
     ReplicationState, Service, UserSnapshots, VmFacts,
@@ -41,6 +42,28 @@ const UNMONITORED: u64 = 256;
 /// OfflineAction: save.
 const SAVE: u64 = 1;
 
+/// First OperationalStatus of a VM that is busy with a request.
+const IN_SERVICE: u64 = 11;
+
+/// Converts the second OperationalStatus of a VM.
+fn operation_of(status: u64) -> VmOperation {
+    match status {
+        32768 => VmOperation::CreatingCheckpoint,
+        32769 => VmOperation::ApplyingCheckpoint,
+        32770 => VmOperation::DeletingCheckpoint,
+        32772 => VmOperation::Merging,
+        32773 => VmOperation::Exporting,
+        // On the source, and on the target.
+        32774 | 32780 => VmOperation::Migrating,
+        32776 => VmOperation::BackingUp,
+        32777 => VmOperation::Modifying,
+        32778 | 32779 => VmOperation::MovingStorage,
+        32781 => VmOperation::CheckingCompatibility,
+        32782 | 32795 => VmOperation::Critical,
+        _ => VmOperation::None,
+    }
+}
+
 /// Replications by VM; a VM without any has no entry.
 pub(super) type Replications = HashMap<VmGuid, Vec<Replication>>;
 
@@ -62,13 +85,13 @@ impl HyperV {
         if seen.clustered {
             facts.group = self.group_facts(vm).await?;
         }
-        let mut status = (status(0), status(1));
+        let (mut busy, mut operation) = (status(0) == IN_SERVICE, operation_of(status(1)));
         if let Some(settings) = self.active_settings(vm).await? {
             configured(&mut seen, &settings);
             let parts = self.components(&settings).await?;
             seen.disks = self.disks(&parts, false).await;
             if super::lending::is_lent(&settings, &seen.disks).await {
-                status = (11, outrider_hypervisor::FILLING);
+                (busy, operation) = (true, VmOperation::Hydrating);
             }
             facts.scsi = Some(super::disks::has_scsi(&parts));
             facts.user_snapshots = UserSnapshots::of(settings.u64("UserSnapshotType"));
@@ -78,8 +101,7 @@ impl HyperV {
             facts.checkpoints_beside_disks = beside(&settings, &seen.disks);
         }
         let volumes = self.volumes_of(&seen.disks).await?;
-        let (health, operation) = status;
-        Ok(VmState { vm: seen, health, operation, facts, volumes })
+        Ok(VmState { vm: seen, busy, operation, facts, volumes })
     }
 
     /// Queries a class that some hosts lack.

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use outrider_hypervisor::error::{HypervisorError, Retry, meaning};
 use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
@@ -18,6 +18,7 @@ use super::HyperV;
 use super::call::provider;
 use super::cluster::{VM_RESOURCE, owner_of};
 use super::wql::{self, literal};
+use crate::error::{Refusal, meaning};
 
 const GROUP: &str = "MSCluster_ResourceGroup";
 const CONFIGURATION_RESOURCE: &str = "Virtual Machine Configuration";
@@ -255,12 +256,12 @@ impl HyperV {
                 (answer, code) => {
                     let reported = answer.err().map(|e| e.to_string());
                     let (meant, remedy) = meaning(code, reported.as_deref().unwrap_or_default());
-                    HypervisorError::Refused {
+                    HypervisorError::from(Refusal {
                         doing: doing.to_owned(),
                         code,
                         reason: reported.unwrap_or_else(|| meant.to_owned()),
                         remedy,
-                    }
+                    })
                 }
             };
             let pause: Duration = backoff.next_wait();
@@ -363,11 +364,13 @@ mod tests {
     #[test]
     fn a_busy_cluster_is_distinguished_from_its_words() {
         assert_eq!(win32_in("group is locked (0x80071748)"), Some(5960));
-        let refused = |code| HypervisorError::Refused {
-            doing: String::new(),
-            code,
-            reason: String::new(),
-            remedy: "",
+        let refused = |code| {
+            HypervisorError::from(Refusal {
+                doing: String::new(),
+                code,
+                reason: String::new(),
+                remedy: "",
+            })
         };
         for busy in [5023, 5908, 5944, 5949, 5959, 5960, 5962] {
             assert_eq!(refused(busy).retry(), Retry::Later, "{busy}");

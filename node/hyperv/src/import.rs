@@ -6,9 +6,9 @@ mod slots;
 
 use std::path::Path;
 
-use outrider_hypervisor::error::{HypervisorError, Retry};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Defined, NewVm, Power, VmSeen};
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{NS_VIRTUALIZATION, Object, Value};
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::facts::ReplicaSide;
 use outrider_hypervisor::notes as notes_of;
 use outrider_hypervisor::{Inventory, Power, ReplicaRole, VmSeen};
@@ -14,6 +14,7 @@ use super::HyperV;
 use super::cluster::ClusterView;
 use super::facts::Replications;
 use super::wql::{self, PLANNED, REALIZED, RESOURCE, SETTINGS, STORAGE, SYSTEM, literal};
+use crate::error::ProviderError;
 
 impl HyperV {
     pub(super) async fn full_inventory(&self) -> Result<Inventory, HypervisorError> {
@@ -120,7 +121,12 @@ impl HyperV {
     ) -> Result<Vec<Object>, HypervisorError> {
         const ASSOCIATION: &str = "Msvm_VirtualSystemSettingDataComponent";
         match self.associated("list the disks of a VM", &settings.path, ASSOCIATION, "").await {
-            Err(HypervisorError::Provider { source: WmiError::NotFound { .. }, .. }) => {
+            Err(e)
+                if matches!(
+                    e.backend(),
+                    Some(ProviderError { source: WmiError::NotFound { .. }, .. })
+                ) =>
+            {
                 Ok(Vec::new())
             }
             parts => parts,

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::is_outrider_name;
-use outrider_hypervisor::leftovers::{
+use outrider_hypervisor::orphans::{
     CheckpointKind, FoundChain, FoundCheckpoint, FoundPoint, VmLeftovers,
 };
 use outrider_proto::ids::VmGuid;

@@ -101,15 +101,20 @@ fn address(job: JobId) -> SocketAddr {
 
 #[async_trait]
 impl Lending for HyperV {
-    fn lent_extension(&self, disk: &DiskManifest) -> &'static str {
+    fn resumes_saved_state(&self) -> bool {
+        // The VM starts with other disks than those of its saved state.
+        false
+    }
+
+    fn export_extension(&self, disk: &DiskManifest) -> &'static str {
         image_extension(disk)
     }
 
-    fn loan_files(&self, images: &[PathBuf]) -> Vec<PathBuf> {
+    fn export_files(&self, images: &[PathBuf]) -> Vec<PathBuf> {
         images.iter().map(|image| map_of(image)).chain([RECORD.into()]).collect()
     }
 
-    async fn lend(
+    async fn export(
         &self,
         lease: &Lease,
         folder: &Path,
@@ -118,7 +123,7 @@ impl Lending for HyperV {
         lease.may_mutate()?;
         if disks.iter().any(|disk| disk.create.is_some()) {
             // An earlier attempt may have connected with another secret.
-            self.end_loan(lease).await?;
+            self.end_export(lease).await?;
         }
         let (job, mut loans) = (lease.job(), self.loans.0.lock().await);
         match loans.get(&job) {
@@ -161,7 +166,7 @@ impl Lending for HyperV {
         Ok(())
     }
 
-    async fn fill(
+    async fn hydrate(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -183,7 +188,7 @@ impl Lending for HyperV {
         }
     }
 
-    async fn end_loan(&self, lease: &Lease) -> Result<(), HypervisorError> {
+    async fn end_export(&self, lease: &Lease) -> Result<(), HypervisorError> {
         // The initiator logs out first, so that it does not try to reconnect.
         let disconnected = self.disconnect(lease).await;
         let lent = self.loans.0.lock().await.remove(&lease.job());

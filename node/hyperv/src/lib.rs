@@ -25,8 +25,10 @@ mod attached;
 mod call;
 mod changes;
 mod cluster;
+pub mod codes;
 pub mod contract;
 mod disks;
+mod error;
 mod facts;
 mod group;
 mod guest_files;
@@ -43,6 +45,7 @@ mod replace;
 mod screen;
 mod search;
 mod snapshot;
+mod target_path;
 mod user_checkpoints;
 mod volumes;
 mod watch;
@@ -52,18 +55,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_disk::{DiskError, RangeSet};
+use outrider_disk::{DiskError, DiskWriter, RangeSet, ReadDisk};
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, Found, FrozenDisk,
-    FrozenSource, HostFacts, HostView, HypervisorError, Inventory, Lifecycle, NewVm, Power,
-    ReferencePoint, SetAside, UserCheckpoints, VmState,
+    BootCheck, BootTest, Booting, Capture, Change, Checkpoint, CheckpointRequest, CheckpointTrees,
+    Defined, DiskSeen, FailoverCluster, Found, FrozenDisk, FrozenSource, GuestFileCopy, HostFacts,
+    HostView, Hypervisor, HypervisorError, Inventory, Lending, Lifecycle, NewDisk, NewVm,
+    PlannedVms, Power, ReferencePoint, SavedState, SetAside, UserCheckpoints, VmState,
+    image_extension, new_child, new_image,
 };
 use outrider_process::network::Subnet;
 use outrider_proto::ids::VmGuid;
-use outrider_proto::manifest::{Machine, Security};
+use outrider_proto::manifest::{DiskManifest, Machine, Security};
+use outrider_proto::model::Capabilities;
 use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
@@ -105,10 +111,48 @@ impl HyperV {
     }
 }
 
+impl Hypervisor for HyperV {
+    fn instant_recovery(&self) -> Option<&dyn Lending> {
+        Some(self)
+    }
+
+    fn boot_test(&self) -> Option<&dyn BootTest> {
+        Some(self)
+    }
+
+    fn guest_file_copy(&self) -> Option<&dyn GuestFileCopy> {
+        Some(self)
+    }
+
+    fn checkpoint_trees(&self) -> Option<&dyn CheckpointTrees> {
+        Some(self)
+    }
+
+    fn saved_state(&self) -> Option<&dyn SavedState> {
+        Some(self)
+    }
+
+    fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        Some(self)
+    }
+
+    fn cluster(&self) -> Option<&dyn FailoverCluster> {
+        Some(self)
+    }
+}
+
 #[async_trait]
 impl HostView for HyperV {
-    fn kind(&self) -> &'static str {
+    fn name(&self) -> &'static str {
         "hyperv"
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            lists_stopped_vms: true,
+            shared_storage: true,
+            restores: vec![self.name().into()],
+        }
     }
 
     fn files(&self) -> Arc<dyn HostFiles> {
@@ -123,22 +167,14 @@ impl HostView for HyperV {
         watch::start(self.clone()).await
     }
 
-    async fn search(&self, vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError> {
-        self.found_of(vms).await
-    }
-
-    async fn leftovers(
+    async fn artifacts(
         &self,
-    ) -> Result<Vec<outrider_hypervisor::leftovers::VmLeftovers>, HypervisorError> {
+    ) -> Result<Vec<outrider_hypervisor::orphans::VmLeftovers>, HypervisorError> {
         self.all_leftovers().await
     }
 
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
         self.vm_state(vm).await
-    }
-
-    async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
-        self.networks_of_cluster().await
     }
 
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
@@ -151,10 +187,6 @@ impl HostView for HyperV {
 
     async fn host_facts(&self) -> Result<HostFacts, HypervisorError> {
         self.facts_of_host().await
-    }
-
-    async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
-        self.cluster_owner(vm).await
     }
 }
 
@@ -241,33 +273,46 @@ impl Capture for HyperV {
         self.remove_reference_point(lease, vm, point).await
     }
 
-    async fn user_checkpoints(
-        &self,
-        vm: VmGuid,
-        at: &Checkpoint,
-    ) -> Result<UserCheckpoints, HypervisorError> {
-        self.tree_at(vm, at).await
-    }
-
-    async fn security(&self, checkpoint: &Checkpoint) -> Result<Option<Security>, HypervisorError> {
-        self.security_of(checkpoint).await
-    }
-
     async fn machine(&self, checkpoint: &Checkpoint) -> Result<Machine, HypervisorError> {
         self.machine_at(checkpoint).await
-    }
-
-    async fn save_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.save(lease, vm).await
-    }
-
-    async fn resume_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.resume(lease, vm).await
     }
 }
 
 #[async_trait]
 impl Lifecycle for HyperV {
+    fn path_obstacle(&self, path: &Path) -> Option<String> {
+        target_path::obstacle(path)
+    }
+
+    fn folder_warning(&self, folder: &Path) -> Option<String> {
+        target_path::warning(folder)
+    }
+
+    fn create_disk(
+        &self,
+        path: &Path,
+        disk: &DiskManifest,
+        keep_disk_id: bool,
+    ) -> Result<Box<dyn NewDisk>, DiskError> {
+        new_image(path, disk, keep_disk_id)
+    }
+
+    fn continue_disk(&self, path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
+        Ok(Some(Box::new(DiskWriter::open(path)?)))
+    }
+
+    fn open_old_disk(&self, disk: &DiskSeen) -> Option<Box<dyn ReadDisk>> {
+        outrider_disk::open_disk(&disk.path).ok()
+    }
+
+    fn disk_extension(&self, disk: &DiskManifest) -> &'static str {
+        image_extension(disk)
+    }
+
+    fn is_definition(&self, file: &Path) -> bool {
+        file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
+    }
+
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<Defined, HypervisorError> {
         self.import_vm(lease, new).await
     }
@@ -276,28 +321,7 @@ impl Lifecycle for HyperV {
         self.rehearse(lease, new).await
     }
 
-    async fn finish_vm(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        new: &NewVm,
-    ) -> Result<Vec<String>, HypervisorError> {
-        self.finish(lease, vm, new).await
-    }
-
-    async fn forget_planned(&self, lease: &Lease, folder: &Path) -> Result<(), HypervisorError> {
-        self.forget_planned_in(lease, folder).await
-    }
-
-    async fn made_in(&self, folder: &Path) -> Result<Option<VmGuid>, HypervisorError> {
-        self.real_vm_in(folder).await
-    }
-
-    async fn config_of(&self, vm: VmGuid) -> Result<Vec<PathBuf>, HypervisorError> {
-        self.files_of_vm(vm).await
-    }
-
-    async fn set_aside(
+    async fn prepare_replacement(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -318,6 +342,95 @@ impl Lifecycle for HyperV {
         self.request_state(lease, vm, import::RUN, "start").await
     }
 
+    async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.request_state(lease, vm, import::TURN_OFF, "turn off").await
+    }
+
+    async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.destroy_system(lease, vm).await
+    }
+
+    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        match self.power(vm).await {
+            Ok(Power::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
+            Ok(_) => self.stop_vm(lease, vm).await?,
+            Err(e) => return Err(e),
+        }
+        self.remove_vm(lease, vm).await
+    }
+}
+
+#[async_trait]
+impl FailoverCluster for HyperV {
+    async fn search(&self, vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError> {
+        self.found_of(vms).await
+    }
+
+    async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
+        self.networks_of_cluster().await
+    }
+
+    async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
+        self.cluster_owner(vm).await
+    }
+}
+
+#[async_trait]
+impl CheckpointTrees for HyperV {
+    async fn user_checkpoints(
+        &self,
+        vm: VmGuid,
+        at: &Checkpoint,
+    ) -> Result<UserCheckpoints, HypervisorError> {
+        self.tree_at(vm, at).await
+    }
+
+    async fn security(&self, checkpoint: &Checkpoint) -> Result<Option<Security>, HypervisorError> {
+        self.security_of(checkpoint).await
+    }
+
+    fn create_child(&self, path: &Path, parent: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
+        new_child(path, parent)
+    }
+}
+
+#[async_trait]
+impl SavedState for HyperV {
+    async fn save_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.save(lease, vm).await
+    }
+
+    async fn resume_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.resume(lease, vm).await
+    }
+}
+
+#[async_trait]
+impl PlannedVms for HyperV {
+    async fn finish_vm(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        self.finish(lease, vm, new).await
+    }
+
+    async fn remove_planned(&self, lease: &Lease, folder: &Path) -> Result<(), HypervisorError> {
+        self.forget_planned_in(lease, folder).await
+    }
+
+    async fn realized_in(&self, folder: &Path) -> Result<Option<VmGuid>, HypervisorError> {
+        self.real_vm_in(folder).await
+    }
+
+    async fn config_files_of(&self, vm: VmGuid) -> Result<Vec<PathBuf>, HypervisorError> {
+        self.files_of_vm(vm).await
+    }
+}
+
+#[async_trait]
+impl BootTest for HyperV {
     fn boot_obstacle(&self, check: &BootCheck) -> Option<&'static str> {
         heartbeat::obstacle(check)
     }
@@ -332,7 +445,7 @@ impl Lifecycle for HyperV {
         self.wait_for_heartbeat(lease, vm, check).await
     }
 
-    async fn keep_screen(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
+    async fn save_screenshot(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
         let failed = |error: &dyn std::error::Error| {
             tracing::warn!(%vm, %error, "no picture of the VM's screen is kept");
         };
@@ -341,7 +454,10 @@ impl Lifecycle for HyperV {
         tokio::fs::write(&path, picture).await.map_err(|error| failed(&error)).ok()?;
         Some(path)
     }
+}
 
+#[async_trait]
+impl GuestFileCopy for HyperV {
     async fn guest_copy_obstacle(
         &self,
         vm: VmGuid,
@@ -360,22 +476,5 @@ impl Lifecycle for HyperV {
         folder: &str,
     ) -> Result<(), HypervisorError> {
         self.copy_file(lease, vm, file, folder).await
-    }
-
-    async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.request_state(lease, vm, import::TURN_OFF, "turn off").await
-    }
-
-    async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.destroy_system(lease, vm).await
-    }
-
-    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        match self.power(vm).await {
-            Ok(Power::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
-            Ok(_) => self.stop_vm(lease, vm).await?,
-            Err(e) => return Err(e),
-        }
-        self.remove_vm(lease, vm).await
     }
 }

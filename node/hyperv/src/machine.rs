@@ -6,7 +6,7 @@
 //! Msvm_SettingsDefineCapabilities, each with a Version. This is known from other programs' code,
 //! and was never seen on a real host.
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::{Checkpoint, HostFacts};
 use outrider_proto::manifest::{Guardian, Image, Machine, Nic, Security, Switch};
 use outrider_wmi::{NS_HGS, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};

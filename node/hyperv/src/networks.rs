@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_process::network::Subnet;
 use outrider_wmi::{Object, Value};
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::Power;
-use outrider_hypervisor::error::HypervisorError;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
@@ -16,6 +16,7 @@ use super::HyperV;
 use super::group::RESOURCE_WAIT;
 use super::import::RUN;
 use super::wql;
+use crate::error::Refusal;
 
 /// RequestedState: save.
 const SAVE: u32 = 6;
@@ -30,7 +31,7 @@ impl HyperV {
         };
         let action = resource.object("PrivateProperties").and_then(|p| p.u64("OfflineAction"));
         if action != Some(1) {
-            return Err(HypervisorError::Refused {
+            return Err(HypervisorError::from(Refusal {
                 doing: format!("save VM {vm} through its cluster resource"),
                 code: 5955,
                 reason: format!(
@@ -38,7 +39,7 @@ impl HyperV {
                     action.map_or("none".to_owned(), |a| a.to_string())
                 ),
                 remedy: "set the resource's cluster-controlled offline action to Save",
-            });
+            }));
         }
         self.cluster_call(lease, vm, &resource, "TakeOffline", "save").await?;
         self.until(vm, Power::Saved, "save").await

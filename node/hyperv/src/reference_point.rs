@@ -1,8 +1,8 @@
 //! Reference points: lists, creates and removes them.
 
-use outrider_hypervisor::error::{HypervisorError, Retry};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, ReferencePoint};
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
 

@@ -4,7 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskAside, Power, SetAside, VmState};
 use outrider_process::backoff::Backoff;
@@ -130,7 +131,7 @@ impl HyperV {
         loop {
             lease.may_mutate()?;
             let state = self.vm_state(vm).await?;
-            if !state.is_merging() && !state.is_busy() {
+            if state.operation != VmOperation::Merging && !state.busy {
                 return Ok(state);
             }
             let pause = backoff.next_wait();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use outrider_hypervisor::Found;
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 

@@ -7,9 +7,9 @@
 
 use std::path::PathBuf;
 
-use outrider_hypervisor::error::{HypervisorError, Retry};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, CheckpointRequest, FrozenDisk};
+use outrider_hypervisor::{HypervisorError, Retry};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_wmi::{NS_VIRTUALIZATION, Object, Value, WmiError};
 
@@ -346,7 +346,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_file_that_is_not_there_is_absent() {
-        use outrider_hypervisor::error::Retry;
+        use outrider_hypervisor::Retry;
         let dir = tempfile::tempdir().expect("a folder");
         let of = |root: &std::path::Path| {
             Object::new(SETTINGS, "s")

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::history::CheckpointHistory;
 use outrider_hypervisor::{Checkpoint, UserCheckpoint, UserCheckpoints};
 use outrider_proto::ids::{CheckpointId, VmGuid};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use outrider_hypervisor::DiskSeen;
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::facts::{Access, Format, Volume, bytes_taken};
 use outrider_hypervisor::paths::is_within;
 

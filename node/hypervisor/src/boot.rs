@@ -1,13 +1,41 @@
 //! Checks whether a restored VM boots. A VM counts as booted only after a positive sign.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use async_trait::async_trait;
+use outrider_proto::ids::VmGuid;
 use outrider_proto::model::GuestPort;
 
+use crate::HypervisorError;
+use crate::lease::Lease;
+
 /// Maximum number of console lines in a report.
-#[cfg(unix)]
 pub const CONSOLE_LINES: usize = 12;
+
+/// Starts a VM and reports whether it boots.
+#[async_trait]
+pub trait BootTest: Send + Sync {
+    /// Why [`Self::boot_vm`] cannot do this check for any VM. Called before a restore writes
+    /// anything.
+    fn boot_obstacle(&self, check: &BootCheck) -> Option<&'static str>;
+
+    /// Starts a VM and watches it until it has booted, it ends, or the check times out. The VM then
+    /// stays as it is, whatever the result.
+    ///
+    /// # Errors
+    /// The VM could not be started or queried. A VM that does not boot is not an error.
+    async fn boot_vm(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        check: &BootCheck,
+    ) -> Result<Booting, HypervisorError>;
+
+    /// Stores a picture of a running VM's screen as `stem` plus the extension of its format, and
+    /// returns that path. `None` if there is no picture; the log has the reason.
+    async fn save_screenshot(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf>;
+}
 
 /// How a boot is checked.
 #[derive(Debug, Clone, PartialEq, Eq)]

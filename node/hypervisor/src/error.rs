@@ -1,13 +1,10 @@
 //! Errors of a hypervisor, and whether a retry makes sense.
 
-pub mod codes;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::WmiError;
 
 use crate::lease::LeaseLost;
 
@@ -28,10 +25,14 @@ pub trait BackendError: std::error::Error + Send + Sync + 'static {
     fn retry(&self) -> Retry;
 
     /// Whether the VM is not on this host, or its process ended during the call.
-    fn is_absent(&self) -> bool;
+    fn is_absent(&self) -> bool {
+        false
+    }
 
     /// Whether the guest (not the host) failed to quiesce.
-    fn is_guest_failure(&self) -> bool;
+    fn is_guest_failure(&self) -> bool {
+        false
+    }
 }
 
 impl<E: BackendError> From<E> for HypervisorError {
@@ -43,14 +44,6 @@ impl<E: BackendError> From<E> for HypervisorError {
 /// A refusal or failure of the hypervisor.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum HypervisorError {
-    /// The provider did not answer.
-    #[error("could not {doing}: {source}")]
-    Provider {
-        /// The requested action.
-        doing: String,
-        /// The transport's error.
-        source: WmiError,
-    },
     /// A method refused, or its job failed.
     #[error("the hypervisor refused to {doing}: {reason} (code {code}); {remedy}")]
     Refused {
@@ -62,6 +55,18 @@ pub enum HypervisorError {
         reason: String,
         /// What the operator can do.
         remedy: &'static str,
+        /// Whether and how to retry.
+        retry: Retry,
+        /// Whether the guest (not the host) failed to quiesce.
+        guest_failure: bool,
+    },
+    /// The hypervisor lacks a feature.
+    #[error("this host's hypervisor cannot {doing}; {remedy}")]
+    Unsupported {
+        /// The requested action.
+        doing: String,
+        /// What the operator can do.
+        remedy: &'static str,
     },
     /// A job disappeared before its end was seen.
     #[error("the hypervisor lost track of its own job to {doing}; its outcome is unknown")]
@@ -70,7 +75,9 @@ pub enum HypervisorError {
         doing: String,
     },
     /// A job exceeded its timeout.
-    #[error("the hypervisor did not finish to {doing} within {waited:?}; check the VM on its host")]
+    #[error(
+        "timed out after {waited:?} waiting for the hypervisor to {doing}; check the VM on its host"
+    )]
     TooLong {
         /// The requested action.
         doing: String,
@@ -93,7 +100,7 @@ pub enum HypervisorError {
     },
     /// The path of one file cannot be passed to the hypervisor; other files may succeed.
     #[error(
-        "Hyper-V would take a part of its path for an environment variable; restore it to your own machine"
+        "the hypervisor would expand a part of its path as an environment variable; restore it to your own machine"
     )]
     GuestPath,
     /// Another recovery checkpoint was made first; a VM can have only one at a time.
@@ -127,7 +134,7 @@ pub enum HypervisorError {
         reason: String,
     },
     /// The provider's answer lacks required data.
-    #[error("the hypervisor's answer to {doing} makes no sense: {detail}")]
+    #[error("could not {doing}: unexpected response from the hypervisor: {detail}")]
     Odd {
         /// The requested action.
         doing: String,
@@ -135,7 +142,7 @@ pub enum HypervisorError {
         detail: String,
     },
     /// It is unknown whether a file of a VM exists.
-    #[error("cannot determine whether {} exists: {reason}; see that its volume is online", path.display())]
+    #[error("cannot determine whether {} exists: {reason}; check that its volume is online", path.display())]
     File {
         /// The file.
         path: PathBuf,
@@ -143,7 +150,7 @@ pub enum HypervisorError {
         reason: String,
     },
     /// The disks of a VM that runs from its recovery point cannot be served, copied or attached.
-    #[error("cannot lend the disks of the recovery point: {reason}")]
+    #[error("cannot export the disks of the recovery point: {reason}")]
     Loan {
         /// The reason, and what to do.
         reason: String,
@@ -163,18 +170,22 @@ pub enum HypervisorError {
 }
 
 impl HypervisorError {
-    /// Whether and how to retry (facts, section 1.11).
+    /// The backend's own error, if this is one of type `E`.
+    #[must_use]
+    pub fn backend<E: BackendError>(&self) -> Option<&E> {
+        let Self::Backend(error) = self else { return None };
+        (&**error as &dyn std::error::Error).downcast_ref()
+    }
+
+    /// Whether and how to retry.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            Self::Provider { source, .. } if source.is_transient() => Retry::Inspect,
             Self::OutcomeUnknown { .. } => Retry::Inspect,
             Self::Backend(e) => e.retry(),
             Self::Occupied { .. } | Self::File { .. } | Self::Loan { .. } => Retry::Later,
             Self::Nameless { source, .. } => source.retry(),
-            Self::Refused { code, reason, .. } => {
-                codes::of(*code, reason).map_or(Retry::No, |known| known.next.retry())
-            }
+            Self::Refused { retry, .. } => *retry,
             _ => Retry::No,
         }
     }
@@ -206,21 +217,9 @@ impl HypervisorError {
     #[must_use]
     pub fn is_guest_failure(&self) -> bool {
         match self {
-            Self::Refused { code, reason, .. } => {
-                codes::of(*code, reason).is_some_and(|known| known.next == codes::Next::OtherWay)
-            }
+            Self::Refused { guest_failure, .. } => *guest_failure,
             Self::Backend(e) => e.is_guest_failure(),
             _ => false,
         }
     }
-}
-
-/// The meaning of a code of a Hyper-V method or job, and what the operator can do. `text` is the
-/// job's own message.
-#[must_use]
-pub fn meaning(code: u32, text: &str) -> (&'static str, &'static str) {
-    codes::of(code, text)
-        .map_or(("unknown reason", "look at the host's Hyper-V-VMMS event log"), |known| {
-            (known.meaning, known.remedy)
-        })
 }

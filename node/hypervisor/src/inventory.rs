@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_process::network::Subnet;
 use outrider_proto::ids::{DiskId, VmGuid};
+use outrider_proto::model::Capabilities;
 use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
 
 use super::facts::{Format, VmFacts, Volume};
 use super::history::ImageFile;
-use super::leftovers::VmLeftovers;
+use super::orphans::VmLeftovers;
 use super::{HostFacts, HypervisorError};
 
 /// The power state of a VM.
@@ -149,7 +149,7 @@ pub struct DiskSeen {
     pub disk_id: Option<DiskId>,
     /// Size in bytes; 0 when unknown.
     pub size: u64,
-    /// Stable last part of the settings' InstanceID.
+    /// Where the disk is attached; stable while the VM is defined.
     pub slot: String,
     /// Path of the file, or of the device for a pass-through disk.
     pub path: String,
@@ -190,72 +190,62 @@ pub enum Change {
     Lost,
 }
 
-/// The operation of a VM whose disks are being copied from a recovery point. Hyper-V has no such
-/// number.
-pub const FILLING: u64 = 1;
+/// What the hypervisor is doing with a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum VmOperation {
+    /// Nothing, or something without a name here.
+    #[default]
+    None,
+    /// A checkpoint is being created.
+    CreatingCheckpoint,
+    /// A checkpoint is being applied.
+    ApplyingCheckpoint,
+    /// A checkpoint is being deleted.
+    DeletingCheckpoint,
+    /// Disks are being merged.
+    Merging,
+    /// The VM is being exported.
+    Exporting,
+    /// The VM is being migrated from or to this host.
+    Migrating,
+    /// Its storage is being moved.
+    MovingStorage,
+    /// Another backup is running.
+    BackingUp,
+    /// Its settings are being changed.
+    Modifying,
+    /// Its compatibility with another host is being checked.
+    CheckingCompatibility,
+    /// Its disks are being copied from the recovery point that it runs from.
+    Hydrating,
+    /// Its storage or worker process is failing.
+    Critical,
+}
 
 /// The state of a VM that decides whether a checkpoint can be taken now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmState {
     /// The VM.
     pub vm: VmSeen,
-    /// First operational status: 2 fine, 11 busy.
-    pub health: u64,
-    /// Second operational status: the current operation.
-    pub operation: u64,
+    /// Whether the hypervisor is busy with a request for this VM.
+    pub busy: bool,
+    /// The current operation.
+    pub operation: VmOperation,
     /// Further facts about the VM.
     pub facts: VmFacts,
     /// The volumes of its disks.
     pub volumes: Vec<Volume>,
 }
 
-impl VmState {
-    /// Whether the hypervisor is busy with a request for this VM.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
-        self.health == 11
-    }
-
-    /// Whether it is being moved right now.
-    #[must_use]
-    pub fn is_migrating(&self) -> bool {
-        // 32774 on the source, 32780 on the target.
-        matches!(self.operation, 32774 | 32780)
-    }
-
-    /// Whether its storage is being moved.
-    #[must_use]
-    pub fn is_moving_storage(&self) -> bool {
-        matches!(self.operation, 32778 | 32779)
-    }
-
-    /// Whether the hypervisor reports it as critical.
-    #[must_use]
-    pub fn is_critical(&self) -> bool {
-        matches!(self.operation, 32782 | 32795)
-    }
-
-    /// Whether a checkpoint is being merged.
-    #[must_use]
-    pub fn is_merging(&self) -> bool {
-        self.operation == 32772
-    }
-}
-
-/// The answer to [`HostView::search`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Found {
-    /// The VMs that were found.
-    pub vms: Vec<VmGuid>,
-    /// All members of the cluster, up or down; empty on a stand-alone host.
-    pub cluster_hosts: Vec<String>,
-}
-
 /// Read access to a host, its VMs and its cluster.
 #[async_trait]
 pub trait HostView: Send + Sync + 'static {
-    /// The hypervisor's name in messages ("hyperv").
-    fn kind(&self) -> &'static str;
+    /// The hypervisor's name: shown to operators, and the format of its recovery points in
+    /// [`Capabilities::restores`].
+    fn name(&self) -> &'static str;
+
+    /// What the coordinators need to know about this hypervisor.
+    fn capabilities(&self) -> Capabilities;
 
     /// Opens source files of this host.
     fn files(&self) -> Arc<dyn HostFiles>;
@@ -277,22 +267,10 @@ pub trait HostView: Send + Sync + 'static {
     async fn watch(&self) -> Result<mpsc::Receiver<Change>, HypervisorError>;
 
     /// Leftovers of backups on this host, of all products; VMs without any are omitted. Read-only.
-    async fn leftovers(&self) -> Result<Vec<VmLeftovers>, HypervisorError>;
-
-    /// Which of these VMs exist in any form on this host or in the cluster's database as this host
-    /// reads it: realized, being migrated here, or as settings alone. `None` when the hypervisor
-    /// cannot be certain, for example because it does not list VMs that are off.
-    async fn search(&self, _vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError> {
-        Ok(None)
-    }
+    async fn artifacts(&self) -> Result<Vec<VmLeftovers>, HypervisorError>;
 
     /// One VM's state.
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError>;
-
-    /// Networks that the cluster reserves for itself; backups do not use them.
-    async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
-        Ok(Vec::new())
-    }
 
     /// Folders that VMs may be restored to, with the free bytes of each.
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError>;
@@ -301,11 +279,5 @@ pub trait HostView: Send + Sync + 'static {
     /// blocks no restore.
     async fn host_facts(&self) -> Result<HostFacts, HypervisorError> {
         Ok(HostFacts::default())
-    }
-
-    /// The host that runs the VM with this GUID, according to the cluster; `None` when no host of
-    /// the cluster does.
-    async fn owner_of(&self, _vm: VmGuid) -> Result<Option<String>, HypervisorError> {
-        Ok(None)
     }
 }

@@ -1,53 +1,95 @@
-//! The interface between jobs and a hypervisor. `outrider-hyperv` implements it over WMI,
-//! `outrider-qemu` over QMP.
-//!
-//! | trait | used by |
-//! | --- | --- |
-//! | [`HostView`] | the agent, backups and restores |
-//! | [`Capture`] | backups |
-//! | [`Lifecycle`] | restores |
-//! | [`Lending`] | restores whose VM runs at once |
+//! The interface between the node agent and a hypervisor. Each backend is a crate that implements
+//! [`Hypervisor`]: three required traits, and the optional ones that its hypervisor supports.
 //!
 //! Every method that changes something takes the job's [`Lease`](crate::lease::Lease) and checks it
 //! right before each call to the hypervisor, retries included. A stale agent that wakes up in the
 //! middle of a back-off therefore changes nothing.
 
+mod backup;
 mod boot;
-mod capture;
+mod cluster;
 pub mod config;
-pub mod error;
+mod dirty_bitmaps;
+mod error;
 pub mod facts;
 mod frozen;
+mod guest_files;
 pub mod history;
+mod instant_recovery;
 mod inventory;
 pub mod lease;
-pub mod leftovers;
-mod lifecycle;
-mod loan;
 mod names;
 mod new_disk;
 mod new_vm;
+pub mod orphans;
 pub mod paths;
+mod planned_vms;
+mod restore;
+mod saved_state;
+mod user_checkpoints;
 
-pub use boot::{BootCheck, Booting, CONSOLE_LINES, Sign};
-pub use capture::{
-    Capture, Checkpoint, CheckpointRequest, FrozenDisk, ReferencePoint, UserCheckpoint,
-    UserCheckpoints, tracks_changes,
+pub use backup::{
+    Capture, Checkpoint, CheckpointRequest, FrozenDisk, ReferencePoint, tracks_changes,
 };
+pub use boot::{BootCheck, BootTest, Booting, CONSOLE_LINES, Sign};
+pub use cluster::{FailoverCluster, Found};
+pub use dirty_bitmaps::DirtyBitmaps;
 pub use error::{BackendError, HypervisorError, Retry};
-pub use frozen::read_exact;
-pub use frozen::{FrozenSource, open_chain};
+pub use frozen::{FrozenSource, open_chain, read_exact};
+pub use guest_files::GuestFileCopy;
+pub use instant_recovery::{Lending, LentDisk, Loan};
 pub use inventory::{
-    Change, DiskSeen, FILLING, Found, HeldBack, HostView, Inventory, Power, ReplicaRole, VmImages,
+    Change, DiskSeen, HeldBack, HostView, Inventory, Power, ReplicaRole, VmImages, VmOperation,
     VmSeen, VmState, notes,
 };
-pub use lifecycle::Lifecycle;
-pub use loan::{Lending, LentDisk, Loan};
 pub use names::{CHECKPOINT_PREFIX, is_outrider_name};
 pub use new_disk::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 pub use new_vm::{Defined, DiskAside, HostFacts, Networks, NewVm, RestoredCheckpoint, SetAside};
+pub use planned_vms::PlannedVms;
+pub use restore::Lifecycle;
+pub use saved_state::SavedState;
+pub use user_checkpoints::{CheckpointTrees, UserCheckpoint, UserCheckpoints};
 
-/// The hypervisor of this host.
-pub trait Hypervisor: Capture + Lifecycle + Lending {}
+/// The hypervisor of this host. A backend overrides an accessor with `Some(self)` for each optional
+/// trait that it implements; jobs refuse or skip what it lacks.
+pub trait Hypervisor: HostView + Capture + Lifecycle {
+    /// Runs a VM from its recovery point.
+    fn instant_recovery(&self) -> Option<&dyn Lending> {
+        None
+    }
 
-impl<T: Capture + Lifecycle + Lending> Hypervisor for T {}
+    /// Reports whether a restored VM boots.
+    fn boot_test(&self) -> Option<&dyn BootTest> {
+        None
+    }
+
+    /// Copies files into running guests.
+    fn guest_file_copy(&self) -> Option<&dyn GuestFileCopy> {
+        None
+    }
+
+    /// Backs up and restores user checkpoints.
+    fn checkpoint_trees(&self) -> Option<&dyn CheckpointTrees> {
+        None
+    }
+
+    /// Saves a VM whose guest cannot be quiesced.
+    fn saved_state(&self) -> Option<&dyn SavedState> {
+        None
+    }
+
+    /// Tracks changes in named bitmaps.
+    fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
+        None
+    }
+
+    /// Imports VMs in stages.
+    fn planned_vms(&self) -> Option<&dyn PlannedVms> {
+        None
+    }
+
+    /// Reads the cluster database.
+    fn cluster(&self) -> Option<&dyn FailoverCluster> {
+        None
+    }
+}

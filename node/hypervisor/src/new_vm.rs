@@ -4,13 +4,15 @@
 use std::path::PathBuf;
 
 use outrider_proto::ids::{DiskId, VmGuid};
-use outrider_proto::manifest::{ClusterGroup, Guardian, Switch};
+use outrider_proto::manifest::{ClusterGroup, Guardian, Machine, Switch};
 
 /// A VM to be defined from restored files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewVm {
-    /// Definition file (.vmcx).
+    /// The configuration file that defines the VM.
     pub definition: PathBuf,
+    /// The properties that the VM had at the recovery point, whichever hypervisor ran it.
+    pub machine: Machine,
     /// Folder with all files of the VM.
     pub folder: PathBuf,
     /// Display name.

@@ -19,6 +19,13 @@ pub fn is_within(path: &Path, folder: &Path) -> bool {
         .is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir))
 }
 
+/// The server of a UNC path.
+#[must_use]
+pub fn server_of(path: &str) -> Option<&str> {
+    let rest = path.strip_prefix(r"\\?\UNC\").or_else(|| path.strip_prefix(r"\\"))?;
+    rest.split('\\').next().filter(|s| !s.is_empty() && *s != "?" && *s != ".")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -33,6 +33,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use outrider_proto::model::Capabilities;
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_process::tasks::TaskGroup;
@@ -45,6 +46,16 @@ pub use error::QemuError;
 pub use gateway::Gateway;
 pub use monitor::qmp::{QmpError, Version};
 
+use outrider_hypervisor::config::QemuConfig;
+use outrider_hypervisor::facts::{Access, Guest, GuestKind, Service, VmFacts, Volume, bytes_taken};
+use outrider_hypervisor::history::DiskHistory;
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{
+    BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, DiskSeen, BootTest, DirtyBitmaps, Hypervisor, Lending, VmOperation,
+    FrozenDisk as Frozen, FrozenSource, HostView, HypervisorError, Inventory, Lifecycle, NewDisk,
+    NewVm, ReferencePoint, SetAside, VmState,
+};
+
 use crate::checkpoint::freeze::GuestFreezer;
 use crate::checkpoint::{Broken, Checkpoints, Open, OpenDisk};
 use crate::image::nbd_disk::{Export, FrozenDisk, Pace, Rate};
@@ -52,15 +63,6 @@ use crate::inventory::fleet::Fleet;
 use crate::inventory::machine::Machine;
 use crate::names::Bitmaps;
 use crate::restore::instant_recovery::Loans;
-use outrider_hypervisor::config::QemuConfig;
-use outrider_hypervisor::facts::{Access, Guest, GuestKind, Service, VmFacts, Volume, bytes_taken};
-use outrider_hypervisor::history::DiskHistory;
-use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{
-    BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, DiskSeen, FILLING,
-    FrozenDisk as Frozen, FrozenSource, HostView, HypervisorError, Inventory, Lifecycle, NewDisk,
-    NewVm, ReferencePoint, SetAside, VmState,
-};
 
 /// The oldest version that is tested. Since 7.1, copy-before-write can abandon a checkpoint instead
 /// of failing a guest's write.
@@ -194,10 +196,29 @@ impl Qemu {
     }
 }
 
+impl Hypervisor for Qemu {
+    fn instant_recovery(&self) -> Option<&dyn Lending> {
+        Some(self)
+    }
+
+    fn boot_test(&self) -> Option<&dyn BootTest> {
+        Some(self)
+    }
+
+    fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
+        Some(self)
+    }
+}
+
 #[async_trait]
 impl HostView for Qemu {
-    fn kind(&self) -> &'static str {
+    fn name(&self) -> &'static str {
         "qemu"
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        // A VM is known by its process, which it lacks while it is off.
+        Capabilities { lists_stopped_vms: false, shared_storage: false, restores: vec![self.name().into()] }
     }
 
     fn files(&self) -> Arc<dyn HostFiles> {
@@ -232,12 +253,12 @@ impl HostView for Qemu {
         Ok(self.fleet.listen())
     }
 
-    async fn leftovers(
+    async fn artifacts(
         &self,
-    ) -> Result<Vec<outrider_hypervisor::leftovers::VmLeftovers>, HypervisorError> {
+    ) -> Result<Vec<outrider_hypervisor::orphans::VmLeftovers>, HypervisorError> {
         let mut vms = Vec::new();
         for machine in self.fleet.machines() {
-            match self.checkpoints_of().leftovers(&machine).await {
+            match self.checkpoints_of().artifacts(&machine).await {
                 Ok(found) => vms.extend(Some(found).filter(|vm| !vm.is_empty())),
                 Err(e) if e.is_gone() => {}
                 Err(e) => return Err(QemuError::from(e).into()),
@@ -251,7 +272,7 @@ impl HostView for Qemu {
         if machine.is_migrating() {
             machine.ask_for_migration().await;
         }
-        let (seen, is_lent) = machine.seen_with_loan().await.map_err(QemuError::from)?;
+        let (seen, is_lent) = machine.summary_and_export().await.map_err(QemuError::from)?;
         let free = checkpoint::scratch::free(&self.scratch).map_err(|e| QemuError::Scratch {
             path: self.scratch.clone(),
             reason: e.to_string(),
@@ -260,11 +281,11 @@ impl HostView for Qemu {
         let taken = captured.map(|d| bytes_taken(Path::new(&d.path), d.size)).sum();
         Ok(VmState {
             vm: seen,
-            health: if is_lent { 11 } else { 2 },
+            busy: is_lent,
             operation: match machine.is_migrating() {
-                true => 32774,
-                false if is_lent => FILLING,
-                false => 0,
+                true => VmOperation::Migrating,
+                false if is_lent => VmOperation::Hydrating,
+                false => VmOperation::None,
             },
             facts: VmFacts { guest: guest(machine.agent_socket().is_some()), ..VmFacts::default() },
             volumes: vec![Volume {
@@ -300,14 +321,7 @@ impl Capture for Qemu {
         Ok(Box::new(FrozenDisk::open(known.export, self.pace(known.vm), unreadable)?))
     }
 
-    fn owns(&self, point: &ReferencePoint) -> bool {
-        // The list contains no bitmaps of other products.
-        point.path.starts_with("qemu:")
-    }
 
-    fn point_of(&self, checkpoint: CheckpointId) -> Option<String> {
-        Some(checkpoint.to_string())
-    }
 
     async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
         let machine = self.machine(vm)?;
@@ -368,15 +382,6 @@ impl Capture for Qemu {
         self.changes_below(disk, tracking_id, 0).await
     }
 
-    async fn changes_below(
-        &self,
-        disk: &Path,
-        tracking_id: &str,
-        overlays: usize,
-    ) -> Result<RangeSet, HypervisorError> {
-        let (machine, open, of) = self.exported(disk).await?;
-        self.checkpoints_of().changes(&machine, &open, &of, tracking_id, overlays, disk).await
-    }
 
     async fn histories(
         &self,
@@ -494,7 +499,7 @@ impl Lifecycle for Qemu {
         Ok(self.plan(new).map(drop)?)
     }
 
-    async fn set_aside(
+    async fn prepare_replacement(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -509,23 +514,8 @@ impl Lifecycle for Qemu {
         Ok(self.power_on(vm).await?)
     }
 
-    fn boot_obstacle(&self, _check: &BootCheck) -> Option<&'static str> {
-        None
-    }
 
-    async fn boot_vm(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-        check: &BootCheck,
-    ) -> Result<Booting, HypervisorError> {
-        lease.may_mutate()?;
-        self.boot(lease, vm, check).await
-    }
 
-    async fn keep_screen(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
-        boot::screen::keep(&*self.fleet.find(vm)?, stem).await
-    }
 
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         lease.may_mutate()?;
@@ -544,6 +534,49 @@ impl Lifecycle for Qemu {
         self.loans.end(lease.job());
         self.forget_files(vm)?;
         Ok(self.forget(vm)?)
+    }
+}
+
+#[async_trait]
+impl DirtyBitmaps for Qemu {
+    fn owns(&self, point: &ReferencePoint) -> bool {
+        // The list contains no bitmaps of other products.
+        point.path.starts_with("qemu:")
+    }
+
+    fn point_of(&self, checkpoint: CheckpointId) -> String {
+        checkpoint.to_string()
+    }
+
+    async fn changes_below(
+        &self,
+        disk: &Path,
+        tracking_id: &str,
+        overlays: usize,
+    ) -> Result<RangeSet, HypervisorError> {
+        let (machine, open, of) = self.exported(disk).await?;
+        self.checkpoints_of().changes(&machine, &open, &of, tracking_id, overlays, disk).await
+    }
+}
+
+#[async_trait]
+impl BootTest for Qemu {
+    fn boot_obstacle(&self, _check: &BootCheck) -> Option<&'static str> {
+        None
+    }
+
+    async fn boot_vm(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        check: &BootCheck,
+    ) -> Result<Booting, HypervisorError> {
+        lease.may_mutate()?;
+        self.boot(lease, vm, check).await
+    }
+
+    async fn save_screenshot(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
+        boot::screen::keep(&*self.fleet.find(vm)?, stem).await
     }
 }
 

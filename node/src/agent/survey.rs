@@ -66,10 +66,10 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
     if started && let Err(error) = start(&agent, &question.start).await {
         return rpc::Survey { number, error, ..rpc::Survey::default() };
     }
-    match agent.hypervisor.leftovers().await {
+    match agent.hypervisor.artifacts().await {
         Ok(vms) => {
             let wire = Wire { realm: agent.config.realm.clone() };
-            let vms = vms.into_iter().map(|vm| wire.leftovers(vm)).collect();
+            let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
             let search = search(&agent, &question.sought).await;
             rpc::Survey { number, vms, error: String::new(), search, started }
         }
@@ -98,7 +98,7 @@ async fn search(agent: &Agent, sought: &[String]) -> Option<rpc::Search> {
         return None;
     }
     let vms: Vec<VmGuid> = sought.iter().map(|vm| vm.parse().ok()).collect::<Option<_>>()?;
-    match agent.hypervisor.search(&vms).await {
+    match agent.hypervisor.cluster()?.search(&vms).await {
         Ok(found) => found.map(|found| rpc::Search {
             found: found.vms.iter().map(ToString::to_string).collect(),
             cluster_hosts: found.cluster_hosts,

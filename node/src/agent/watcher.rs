@@ -75,7 +75,8 @@ async fn watch_once(
 
 /// Excludes networks that the cluster reserves for itself (O8).
 pub(super) async fn keep_off_cluster_networks(agent: &Agent) {
-    match agent.hypervisor.cluster_only_networks().await {
+    let Some(cluster) = agent.hypervisor.cluster() else { return };
+    match cluster.cluster_only_networks().await {
         Ok(networks) => agent.network.keep_off(networks),
         // The excluded networks stay as they were; the next inventory tries again.
         Err(e) => tracing::warn!(error = %e, "the cluster's networks are not known"),

@@ -1,6 +1,6 @@
 //! The agent's facts as messages.
 
-use outrider_hypervisor::leftovers::{CheckpointKind, VmLeftovers};
+use outrider_hypervisor::orphans::{CheckpointKind, VmLeftovers};
 use outrider_hypervisor::{Change, Inventory, ReplicaRole, VmImages, VmSeen};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc;
@@ -58,7 +58,7 @@ impl Wire {
         }
     }
 
-    pub(super) fn leftovers(&self, vm: VmLeftovers) -> rpc::VmTraces {
+    pub(super) fn artifacts(&self, vm: VmLeftovers) -> rpc::VmTraces {
         rpc::VmTraces {
             vm: Some(self.key(vm.guid, vm.replica)),
             vm_name: vm.name,

@@ -105,7 +105,7 @@ pub(super) async fn run(
                 }
             };
             appender.append(&JournalEntry::Start(start.clone())).await?;
-            if context.hypervisor.point_of(open.checkpoint.id).is_some() {
+            if context.hypervisor.dirty_bitmaps().is_some() {
                 appender.append(&JournalEntry::Histories(tracking.journalled())).await?;
             }
             let list: Vec<(u32, u64, ChunkId)> = leaves

@@ -312,8 +312,12 @@ impl Attempt<'_> {
         if way.method != Method::SaveFirst {
             return hypervisor.create_checkpoint(lease, self.vm, self.name, request).await;
         }
+        let saved_state = hypervisor.saved_state().ok_or_else(|| HypervisorError::Unsupported {
+            doing: format!("save VM {} for a backup", self.vm),
+            remedy: "change the group's consistency",
+        })?;
         self.context.phase("saving the VM for a moment");
-        let saved = hypervisor.save_vm(lease, self.vm).await;
+        let saved = saved_state.save_vm(lease, self.vm).await;
         let made = match saved {
             Ok(()) => hypervisor.create_checkpoint(lease, self.vm, self.name, request).await,
             Err(e) => Err(e),
@@ -323,7 +327,7 @@ impl Attempt<'_> {
         let off = hypervisor.vm(self.vm).await.is_ok_and(|state| state.vm.power == Power::Off);
         let resumed = match off {
             true => Ok(()),
-            false => hypervisor.resume_vm(lease, self.vm).await,
+            false => saved_state.resume_vm(lease, self.vm).await,
         };
         self.context.phase("creating the checkpoint");
         let made = made?;

@@ -15,6 +15,7 @@
 //! A reference point from a conversion that was never reported is identified in a similar way: see
 //! `left_by_conversion`.
 
+use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::{Checkpoint, HypervisorError, Power, ReferencePoint};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
@@ -74,11 +75,12 @@ pub(super) async fn clear(
     let points = context.hypervisor.reference_points(vm).await?;
     let bound = binding.map(|b| b.reference_point_id.as_str()).unwrap_or_default();
 
-    if open.iter().any(|d| may_have_saved(d))
+    if let Some(saved_state) = context.hypervisor.saved_state()
+        && open.iter().any(|d| may_have_saved(d))
         && context.hypervisor.vm(vm).await?.vm.power == Power::Saved
     {
         tracing::warn!(%vm, "starting a VM that an earlier attempt saved");
-        context.hypervisor.resume_vm(&context.lease, vm).await?;
+        saved_state.resume_vm(&context.lease, vm).await?;
     }
 
     let nameless: Vec<&Checkpoint> =
@@ -97,15 +99,16 @@ pub(super) async fn clear(
             context.hypervisor.destroy_checkpoint(&context.lease, vm, checkpoint).await?;
         }
     }
-    for point in points.iter().filter(|p| context.hypervisor.owns(p)) {
+    let bitmaps = context.hypervisor.dirty_bitmaps();
+    let is_owned = |point| bitmaps.is_some_and(|bitmaps| bitmaps.owns(point));
+    for point in points.iter().filter(|p| is_owned(p)) {
         let kept = [Some(bound), spare].into_iter().flatten();
         if !kept.into_iter().any(|id| point.id.eq_ignore_ascii_case(id)) {
             remove_point(context, vm, &points, &point.id).await?;
         }
     }
     // The loop above has handled the reference points that the hypervisor identifies as Outrider's.
-    let nameless_points: Vec<&ReferencePoint> =
-        points.iter().filter(|p| !context.hypervisor.owns(p)).collect();
+    let nameless_points: Vec<&ReferencePoint> = points.iter().filter(|p| !is_owned(p)).collect();
     let mut unclear = None;
     for duty in &open {
         let there = checkpoints.iter().any(|c| names(duty, c));
@@ -153,7 +156,7 @@ async fn until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
-    while context.hypervisor.vm(vm).await.is_ok_and(|state| state.is_busy()) {
+    while context.hypervisor.vm(vm).await.is_ok_and(|state| state.busy) {
         context.lease.check()?;
         let pause = backoff.next_wait();
         if Instant::now() + pause >= until {
@@ -190,7 +193,7 @@ pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(
             Err(e) => return Err(e.into()),
         };
         let ours = |path: &str| path.to_ascii_lowercase().ends_with(".avhdx");
-        if !state.is_merging() {
+        if state.operation != VmOperation::Merging {
             return Ok(());
         }
         let pause = backoff.next_wait();

@@ -190,7 +190,7 @@ fn derived<'a>(
     points: &'a [ReferencePoint],
     checkpoint: CheckpointId,
 ) -> Option<&'a ReferencePoint> {
-    let id = context.hypervisor.point_of(checkpoint)?;
+    let id = context.hypervisor.dirty_bitmaps()?.point_of(checkpoint);
     points.iter().find(|p| p.id.eq_ignore_ascii_case(&id))
 }
 

@@ -115,8 +115,8 @@ async fn captured(
     begun: &Begun<'_>,
     sets: &mut ConfigSets,
 ) -> Result<Option<Layers>, JobError> {
-    let hypervisor = &context.hypervisor;
-    let mut tree = hypervisor.user_checkpoints(begun.vm.guid, &begun.open.checkpoint).await?;
+    let Some(trees) = context.hypervisor.checkpoint_trees() else { return Ok(None) };
+    let mut tree = trees.user_checkpoints(begun.vm.guid, &begun.open.checkpoint).await?;
     if tree.all.is_empty() {
         return Ok(None);
     }

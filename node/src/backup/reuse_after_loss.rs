@@ -69,7 +69,8 @@ pub(super) async fn find(
     journal: &Journal,
 ) -> Result<Option<Reusable>, JobError> {
     let Some(adopted) = journal.latest() else { return Ok(None) };
-    let Some(id) = context.hypervisor.point_of(adopted.start.checkpoint) else { return Ok(None) };
+    let Some(bitmaps) = context.hypervisor.dirty_bitmaps() else { return Ok(None) };
+    let id = bitmaps.point_of(adopted.start.checkpoint);
     let points = context.hypervisor.reference_points(vm).await?;
     let point = points.into_iter().find(|p| p.id.eq_ignore_ascii_case(&id));
     Ok(point.map(|point| Reusable { adopted, point }))

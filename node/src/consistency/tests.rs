@@ -33,8 +33,8 @@ pub(crate) fn state(power: Power, guest_answers: bool) -> VmState {
             volumes: vec![],
             notes: String::new(),
         },
-        health: 2,
-        operation: 0,
+        busy: false,
+        operation: outrider_hypervisor::VmOperation::None,
         facts: VmFacts { guest, host, scsi: Some(true), ..VmFacts::default() },
         volumes: vec![],
     }

@@ -109,15 +109,24 @@ type Change = fn(&mut VmState);
 /// its own message.
 #[test]
 fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
-    let table: [(&str, Change, bool, &str); 17] = [
+    let table: [(&str, Change, bool, &str); 16] = [
         ("planned", |s| s.vm.realized = false, true, "planned"),
-        ("migrating", |s| (s.health, s.operation) = (11, 32774), true, "migrated"),
-        ("storage 1", |s| (s.health, s.operation) = (11, 32778), true, "storage"),
-        ("storage 2", |s| (s.health, s.operation) = (11, 32779), true, "storage"),
-        ("merging", |s| (s.health, s.operation) = (11, 32772), true, "merged"),
-        ("backup", |s| (s.health, s.operation) = (11, 32776), true, "another backup"),
-        ("export", |s| (s.health, s.operation) = (11, 32773), true, "exported"),
-        ("a number of the future", |s| (s.health, s.operation) = (11, 40000), true, "busy"),
+        ("migrating", |s| (s.busy, s.operation) = (true, VmOperation::Migrating), true, "migrated"),
+        (
+            "storage",
+            |s| (s.busy, s.operation) = (true, VmOperation::MovingStorage),
+            true,
+            "storage",
+        ),
+        ("merging", |s| (s.busy, s.operation) = (true, VmOperation::Merging), true, "merged"),
+        (
+            "backup",
+            |s| (s.busy, s.operation) = (true, VmOperation::BackingUp),
+            true,
+            "another backup",
+        ),
+        ("export", |s| (s.busy, s.operation) = (true, VmOperation::Exporting), true, "exported"),
+        ("unnamed", |s| (s.busy, s.operation) = (true, VmOperation::None), true, "busy"),
         (
             "queued",
             |s| s.facts.group = Some(Group { queued: true, ..Group::default() }),
@@ -172,9 +181,9 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
         assert!(found.sentence.contains(says), "{name}: {}", found.sentence);
         sentences.push(found.sentence);
     }
-    // The operation's number matters only while the VM is busy.
+    // The operation matters only while the VM is busy.
     let mut idle = vm();
-    idle.operation = 32795;
+    idle.operation = VmOperation::Critical;
     assert_eq!(obstacle(&idle), None);
     // VMs keep running on paused nodes.
     idle.facts.host.node.paused = true;
@@ -304,26 +313,9 @@ fn a_run_for_one_side_of_a_replication_does_not_take_the_other() {
     assert!(replica::other_role(&state, VmRole::Replica).is_some());
 }
 
-/// J9: paths that Windows' own tools cannot handle. The length is counted as Windows does.
-#[test]
-fn a_target_is_shorter_than_260() {
-    let of = |folder: &str, times: usize| format!(r"C:\vms\{}", folder.repeat(times));
-    assert_eq!(target_path(Path::new(&of("x", 252))), None);
-    let reported = target_path(Path::new(&of("x", 253))).expect("too long");
-    assert!(reported.contains("260 characters") && reported.contains("--folder"), "{reported}");
-    assert!(target_path(Path::new(&of("🐘", 127))).is_some(), "two units each");
-    assert_eq!(target_path(Path::new(&of("장", 252))), None);
-}
-
 /// J9: file servers need names, not addresses.
 #[test]
-fn a_file_server_is_named() {
-    assert!(target_path(Path::new(r"\\10.0.0.7\vms\web")).is_some_and(|t| t.contains("name")));
-    for fine in [r"\\files\vms\web", r"C:\ClusterStorage\Volume1\web", r"\\?\C:\web", "/csv/web"] {
-        assert_eq!(target_path(Path::new(fine)), None, "{fine}");
-    }
-    assert!(target_remark(Path::new(r"\\files\vms")).is_some_and(|t| t.contains("\"files\"")));
-    assert_eq!(target_remark(Path::new(r"C:\vms")), None);
+fn a_disk_on_a_file_server_that_is_named_by_address_gets_a_warning() {
     let mut vm = vm();
     vm.vm.disks = vec![disk(r"\\10.0.0.7\vms\a.vhdx", Format::Vhdx, None)];
     let (none, warnings) = check(&vm, situation(true));

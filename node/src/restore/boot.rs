@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_hypervisor::{BootCheck, Hypervisor};
+use outrider_hypervisor::{BootCheck, BootTest, Hypervisor};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::RestoreWork;
 
@@ -30,26 +30,33 @@ pub(super) fn asked(work: &RestoreWork) -> Option<BootCheck> {
 }
 
 /// Rejects a check that this hypervisor does not support, before anything is written.
-pub(super) fn refuse_in_vain(
+pub(super) fn check_supported(
     hypervisor: &dyn Hypervisor,
     work: &RestoreWork,
 ) -> Result<(), JobError> {
-    match asked(work).and_then(|check| hypervisor.boot_obstacle(&check)) {
-        Some(obstacle) => {
-            Err(JobError::Unfit(format!("the boot check cannot be made on this host: {obstacle}")))
-        }
-        None => Ok(()),
-    }
+    let Some(check) = asked(work) else { return Ok(()) };
+    boot_test(hypervisor)?.boot_obstacle(&check).map_or(Ok(()), |why| Err(unsupported(why)))
+}
+
+fn boot_test(hypervisor: &dyn Hypervisor) -> Result<&dyn BootTest, JobError> {
+    hypervisor
+        .boot_test()
+        .ok_or_else(|| unsupported("its hypervisor does not report whether a VM boots"))
+}
+
+fn unsupported(why: &str) -> JobError {
+    JobError::Unfit(format!("the boot check cannot be made on this host: {why}"))
 }
 
 impl Restore<'_> {
     /// Starts the VM and watches it.
     pub(super) async fn boot(&mut self, vm: VmGuid, check: &BootCheck) -> Result<(), JobError> {
         self.context.phase("waiting for the VM to boot");
-        let mut booting = self.context.hypervisor.boot_vm(&self.context.lease, vm, check).await?;
+        let test = boot_test(&*self.context.hypervisor)?;
+        let mut booting = test.boot_vm(&self.context.lease, vm, check).await?;
         if self.work.discard {
             // A picture beside the VM would be removed with it.
-            booting.picture = self.keep_screen(vm).await;
+            booting.picture = self.save_screenshot(vm).await;
         }
         let sentence = booting.sentence(&self.target.name);
         if booting.sign.is_some() {
@@ -74,13 +81,13 @@ impl Restore<'_> {
     }
 
     /// Keeps a picture of a test VM's screen. It replaces that of the last test of the same original.
-    async fn keep_screen(&self, vm: VmGuid) -> Option<PathBuf> {
+    async fn save_screenshot(&self, vm: VmGuid) -> Option<PathBuf> {
         let folder = self.context.scratch.join(SCREENS);
         let folder = in_scratch(&folder).inspect_err(|error| {
             tracing::warn!(folder = %folder.display(), %error, "no picture of the VM's screen is kept");
         }).ok()?;
         let stem = folder.join(self.manifest.vm.guid.to_string());
-        self.context.hypervisor.keep_screen(vm, &stem).await
+        self.context.hypervisor.boot_test()?.save_screenshot(vm, &stem).await
     }
 }
 

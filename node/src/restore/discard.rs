@@ -12,7 +12,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
 use super::progress_file::{ProgressFile, TRAIL};
-use super::{blocking, target};
+use super::{blocking, planned_vms, target};
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::Stats;
 
@@ -72,7 +72,7 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), Job
     let begun = move || target::begun(&wanted, &wanted.target_name, &roots, job);
     let begun = blocking(begun).await??;
     if let Some((folder, progress)) = &begun {
-        hypervisor.forget_planned(lease, folder).await?;
+        planned_vms::remove(context, folder).await?;
         // From here on, another attempt must not go on with this VM: parts of it may be missing.
         ProgressFile::new(job, progress.point).keep(folder).await?;
     }

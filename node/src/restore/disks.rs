@@ -104,8 +104,9 @@ impl Restore<'_> {
                 }
                 // An earlier attempt may have written only a part of it.
                 remove_file(&path);
-                let disk = match parent {
-                    Some(parent) => hypervisor.create_child(&path, &parent),
+                // A restore with checkpoints was refused if the hypervisor has none.
+                let disk = match parent.zip(hypervisor.checkpoint_trees()) {
+                    Some((parent, trees)) => trees.create_child(&path, &parent),
                     None => hypervisor.create_disk(&path, &like, keep_disk_id),
                 };
                 Ok((disk?, 0))

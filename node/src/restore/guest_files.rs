@@ -97,7 +97,7 @@ impl Attempt {
         let context = &self.context;
         context.phase("restoring files");
         if self.work.into_vm
-            && let Some(why) = context.hypervisor.guest_copy_obstacle(self.vm).await?
+            && let Some(why) = into_vm::copier(context)?.guest_copy_obstacle(self.vm).await?
         {
             return Err(JobError::Files(format!("no file can be copied into the VM: {why}")));
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use outrider_files::{Cause, RecordSource};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, HypervisorError, LentDisk};
+use outrider_hypervisor::{Hypervisor, HypervisorError, Lending, LentDisk};
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
@@ -28,24 +28,30 @@ const SHORT: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Rejects what this host cannot do, before anything is written.
-pub(super) fn refuse_in_vain(
+pub(super) fn check_supported(
     hypervisor: &dyn Hypervisor,
     manifest: &Manifest,
     work: &RestoreWork,
 ) -> Result<(), JobError> {
     let resumes = manifest.machine.saved_state && !work.discard_saved_state;
-    match work.instant && resumes && hypervisor.kind() == "hyperv" {
+    match work.instant && !supported(hypervisor)?.resumes_saved_state() && resumes {
         true => Err(JobError::Unfit(
-            "the VM was saved, and Hyper-V cannot resume it with other disks: add --discard-saved-state, or restore it without --instant".into(),
+            "the VM was saved, and this hypervisor cannot resume it with other disks: add --discard-saved-state, or restore it without --instant".into(),
         )),
         false => Ok(()),
     }
 }
 
+fn supported(hypervisor: &dyn Hypervisor) -> Result<&dyn Lending, JobError> {
+    hypervisor.instant_recovery().ok_or_else(|| {
+        JobError::Unfit("this host's hypervisor cannot run a VM from its recovery point: restore it without --instant".into())
+    })
+}
+
 impl Restore<'_> {
     /// Creates images that read from the recovery point, and serves it to them. Images of an earlier
     /// attempt stay as they are.
-    pub(super) async fn lend(&mut self) -> Result<(), JobError> {
+    pub(super) async fn export(&mut self) -> Result<(), JobError> {
         let (context, reader) = (self.context, self.reader);
         context.lease.wait_to_mutate().await?;
         let source = Arc::new(Lender {
@@ -74,7 +80,9 @@ impl Restore<'_> {
             .map(|disk| disk.image.clone())
             .collect();
         blocking(move || begun.iter().all(|image| remove_file(image))).await?;
-        let loan = context.hypervisor.lend(&context.lease, &self.target.folder, lent).await?;
+        let loan = supported(&*context.hypervisor)?
+            .export(&context.lease, &self.target.folder, lent)
+            .await?;
         self.loan = Some(loan);
         self.progress.disks = names;
         self.progress.keep(&self.target.folder).await
@@ -82,7 +90,7 @@ impl Restore<'_> {
 
     /// Starts a VM whose disks are lent, and completes them.
     pub(super) async fn run_lent(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
+        let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
         let attached =
             if self.progress.filled { Ok(()) } else { hypervisor.attach(lease, vm).await };
         let started = match attached {
@@ -99,7 +107,7 @@ impl Restore<'_> {
                 Err(_) => self.context.phase("writing disks"),
             }
             // A VM that does not start or boot is kept to be looked at, so it needs its disks.
-            self.fill(vm).await?;
+            self.hydrate(vm).await?;
             self.progress.filled = true;
             self.progress.keep(&self.target.folder).await?;
         }
@@ -111,8 +119,8 @@ impl Restore<'_> {
 
     /// Ends the loan of complete disks, and removes its files.
     async fn leave_loan(&mut self) -> Result<(), JobError> {
-        self.end_loan().await;
-        let files = self.loan_files().into_iter().map(|file| self.target.folder.join(file));
+        self.end_export().await;
+        let files = self.export_files().into_iter().map(|file| self.target.folder.join(file));
         let mut files: Vec<PathBuf> = files.collect();
         let stay = move || {
             files.retain(|file| !remove_file(file));
@@ -122,9 +130,10 @@ impl Restore<'_> {
         Ok(())
     }
 
-    pub(super) async fn end_loan(&mut self) {
+    pub(super) async fn end_export(&mut self) {
         self.loan = None;
-        if let Err(error) = self.context.hypervisor.end_loan(&self.context.lease).await {
+        let Some(instant) = self.context.hypervisor.instant_recovery() else { return };
+        if let Err(error) = instant.end_export(&self.context.lease).await {
             self.clean = false;
             self.notes.push(format!(
                 "the host may still be connected to the disks of the recovery point ({error}): remove the target with `{}` in its \
@@ -135,20 +144,22 @@ impl Restore<'_> {
     }
 
     /// The files that the loan keeps in the VM's folder, relative to it.
-    pub(super) fn loan_files(&self) -> Vec<PathBuf> {
-        self.context.hypervisor.loan_files(&files::paths(&self.files, Path::new("")))
+    pub(super) fn export_files(&self) -> Vec<PathBuf> {
+        let images = files::paths(&self.files, Path::new(""));
+        let instant = self.context.hypervisor.instant_recovery();
+        instant.map_or_else(Vec::new, |instant| instant.export_files(&images))
     }
 
     /// Waits until the disks of the VM are complete. The VM depends on the recovery point until
     /// then, so a copy that fails is repeated and not given up.
-    async fn fill(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
+    async fn hydrate(&mut self, vm: VmGuid) -> Result<(), JobError> {
+        let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
         let images = self.images();
         let (stats, total) = (&self.reader.stats, self.manifest.disks.iter().map(|d| d.size).sum());
         Stats::set(&stats.changed_bytes, total);
         let left = |left: u64| Stats::set(&stats.read_bytes, total.saturating_sub(left));
         loop {
-            match hypervisor.fill(lease, vm, &images, &left).await {
+            match hypervisor.hydrate(lease, vm, &images, &left).await {
                 Ok(()) => break,
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(HypervisorError::NoSuchVm { .. }) => return Err(self.removed()),

@@ -16,7 +16,8 @@ use super::files::{self, DiskFile};
 use super::progress_file::ProgressFile;
 use super::target::Target;
 use super::{
-    CHECKPOINTS, DEFINITION, DISKS, Reader, RestoreError, blocking, disk, safe_name, written,
+    CHECKPOINTS, DEFINITION, DISKS, Reader, RestoreError, blocking, disk, planned_vms, safe_name,
+    written,
 };
 use crate::job::{JobContext, JobError};
 
@@ -26,9 +27,9 @@ pub(super) fn extension(
     work: &RestoreWork,
     disk: &DiskManifest,
 ) -> &'static str {
-    match work.instant {
-        true => context.hypervisor.lent_extension(disk),
-        false => context.hypervisor.disk_extension(disk),
+    match context.hypervisor.instant_recovery().filter(|_| work.instant) {
+        Some(instant) => instant.export_extension(disk),
+        None => context.hypervisor.disk_extension(disk),
     }
 }
 
@@ -97,7 +98,7 @@ impl<'a> Restore<'a> {
                     self.finish(made).await?;
                 }
                 if self.work.instant && !self.progress.filled {
-                    self.lend().await?;
+                    self.export().await?;
                 }
                 made
             }
@@ -135,7 +136,9 @@ impl<'a> Restore<'a> {
         if let Some(replaced) = &self.progress.replaced {
             new = replaced.successor(new);
         }
-        self.notes.extend(context.hypervisor.finish_vm(lease, vm, &new).await?);
+        if let Some(planned) = context.hypervisor.planned_vms() {
+            self.notes.extend(planned.finish_vm(lease, vm, &new).await?);
+        }
         self.progress.keep(&self.target.folder).await
     }
 
@@ -144,7 +147,7 @@ impl<'a> Restore<'a> {
         let (context, lease) = (self.context, &self.context.lease);
         context.phase("defining the VM");
         lease.wait_to_mutate().await?;
-        context.hypervisor.forget_planned(lease, &self.target.folder).await?;
+        planned_vms::remove(context, &self.target.folder).await?;
         let new = self.new_vm(definition);
         let Defined { vm, mended } = match self.target.replaces {
             Some(old) => self.swap(old, new).await?,
@@ -191,7 +194,7 @@ impl<'a> Restore<'a> {
         // Check now: writing the disks may take hours before the VM is defined.
         context.hypervisor.precheck_vm(&self.new_vm(definition.clone())).await?;
         if self.work.instant {
-            self.lend().await?;
+            self.export().await?;
             return Ok(definition);
         }
         self.write_disks_on_offer().await?;
@@ -208,7 +211,7 @@ impl<'a> Restore<'a> {
         all.extend(checkpoints.flat_map(|c| of_config(&c.config, CHECKPOINTS)));
         all.extend(files::paths(&self.files, Path::new("")));
         if self.work.instant {
-            all.extend(self.loan_files());
+            all.extend(self.export_files());
         }
         all
     }
@@ -242,6 +245,7 @@ impl<'a> Restore<'a> {
         let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
         NewVm {
             definition,
+            machine: self.manifest.machine.clone(),
             folder: self.target.folder.clone(),
             name: self.target.name.clone(),
             keep_guid: self.work.keep_guid,
@@ -280,16 +284,15 @@ impl<'a> Restore<'a> {
             return;
         }
         if self.progress.made.is_none() {
-            let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
             let folder = self.target.folder.clone();
             // Remove planned VMs first, so that a VM that was realized meanwhile is found by the
             // second query.
-            let looked = match hypervisor.forget_planned(lease, &folder).await {
-                Ok(()) => hypervisor.made_in(&folder).await,
+            let looked = match planned_vms::remove(self.context, &folder).await {
+                Ok(()) => planned_vms::realized_in(self.context, &folder).await,
                 Err(e) => Err(e),
             };
             if self.work.instant && matches!(looked, Ok(None)) {
-                self.end_loan().await;
+                self.end_export().await;
             }
             match looked {
                 Ok(Some(vm)) => self.made_after_all(vm).await,
@@ -315,7 +318,7 @@ impl<'a> Restore<'a> {
                 Err(e) => {
                     self.clean = false;
                     self.notes.push(format!(
-                        "the files in {} were kept, for a VM may have been made of them ({e}): look in Hyper-V Manager whether VM \
+                        "the files in {} were kept, for a VM may have been made of them ({e}): check in the hypervisor whether VM \
                          {:?} is there; if it is, keep or remove it there, if not, remove the folder",
                         folder.display(),
                         self.target.name

@@ -30,10 +30,12 @@ impl Restore<'_> {
         if self.progress.replaced.is_none() {
             // The rehearsal finds the host's objections to the new VM while the old one still runs.
             hypervisor.rehearse_vm(lease, &new).await?;
-            hypervisor.config_of(old).await?;
+            if let Some(planned) = hypervisor.planned_vms() {
+                planned.config_files_of(old).await?;
+            }
             let ran = self.remember(old).await?;
             let mut lost = Vec::new();
-            let aside = hypervisor.set_aside(lease, old, &mut lost).await;
+            let aside = hypervisor.prepare_replacement(lease, old, &mut lost).await;
             self.notes.append(&mut lost);
             let kept = match aside {
                 Ok(aside) => {

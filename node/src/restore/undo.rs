@@ -12,6 +12,7 @@ use outrider_hypervisor::{Inventory, Power, VmSeen};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::RestoreWork;
 
+use super::planned_vms;
 use super::progress_file::{ProgressFile, Replaced};
 use super::swap::{as_it_was, listed};
 use super::{blocking, target, written};
@@ -56,11 +57,11 @@ async fn undo(
     let Some((folder, mut progress)) = blocking(begun).await?? else { return Ok(None) };
     if progress.made.is_none() {
         // First, so that a VM that was realized meanwhile is found by the query below.
-        hypervisor.forget_planned(lease, &folder).await?;
+        planned_vms::remove(context, &folder).await?;
     }
     let made = match progress.made {
         Some(vm) => Some(vm),
-        None => match hypervisor.made_in(&folder).await? {
+        None => match planned_vms::realized_in(context, &folder).await? {
             Some(vm) => Some(vm),
             None => defined_in(&hypervisor.inventory().await?, &folder),
         },
@@ -74,8 +75,8 @@ async fn undo(
         progress.made = None;
         progress.keep(&folder).await?;
     }
-    if work.instant {
-        hypervisor.end_loan(lease).await?;
+    if let Some(instant) = hypervisor.instant_recovery().filter(|_| work.instant) {
+        instant.end_export(lease).await?;
     }
     if let Some(vm) = made.filter(|_| !work.instant || progress.filled) {
         notes.push(stays(work, &folder, vm, progress.replaced.as_ref()));

@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, work};
 use outrider_hypervisor::facts::{GuestKind, Release, Service};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HostView, Lifecycle};
+use outrider_hypervisor::{BootTest, FailoverCluster};
+use outrider_hypervisor::{HostView};
 use outrider_lab::{
     CheckpointOnMigration, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
     Relation, VmShape, WaitFor, When,

@@ -137,6 +137,7 @@ impl Hands {
             boot_id: rand::random(),
             host_started_unix_ms: 0,
             renews_tickets: true,
+            capabilities: None,
         }))
         .await;
         say(agent_up::What::Inventory(rpc::Inventory {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use outrider_hypervisor::error::HypervisorError;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Networks, NewVm, RestoredCheckpoint};
 use outrider_process::shell::quote;

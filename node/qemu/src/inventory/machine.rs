@@ -229,11 +229,11 @@ impl Machine {
 
     /// The VM's facts for the coordinators.
     pub(crate) async fn seen(&self) -> Result<VmSeen, QmpError> {
-        Ok(self.seen_with_loan().await?.0)
+        Ok(self.summary_and_export().await?.0)
     }
 
     /// [`Self::seen`], and whether a disk still reads data from a recovery point.
-    pub(crate) async fn seen_with_loan(&self) -> Result<(VmSeen, bool), QmpError> {
+    pub(crate) async fn summary_and_export(&self) -> Result<(VmSeen, bool), QmpError> {
         let state = self.run_state().await?;
         let disks = self.disks().await?;
         let is_lent = disks.iter().any(|disk| disk.lent);

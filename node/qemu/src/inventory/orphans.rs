@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use outrider_hypervisor::ReplicaRole;
-use outrider_hypervisor::leftovers::{
+use outrider_hypervisor::orphans::{
     CheckpointKind, FoundChain, FoundCheckpoint, FoundPoint, VmLeftovers,
 };
 use outrider_proto::ids::CheckpointId;
@@ -19,7 +19,7 @@ use crate::names;
 
 impl Checkpoints {
     /// All leftovers of one VM.
-    pub(crate) async fn leftovers(&self, machine: &Machine) -> Result<VmLeftovers, QmpError> {
+    pub(crate) async fn artifacts(&self, machine: &Machine) -> Result<VmLeftovers, QmpError> {
         let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
         let disks = machine.disks().await?;
         let mut found = VmLeftovers::of(machine.vm, &machine.name, ReplicaRole::None);

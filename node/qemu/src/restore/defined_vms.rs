@@ -228,7 +228,7 @@ impl Qemu {
         let ran = machine.run_state().await.map_err(QemuError::from)? == "running";
         let name = machine.name.clone();
         let unusable = |reason| QemuError::NotReplaced { vm: name.clone(), reason };
-        let kept = self.running(&machine, found.iter()).set_aside().map_err(unusable)?;
+        let kept = self.running(&machine, found.iter()).prepare_replacement().map_err(unusable)?;
         let config = vec![self.write_down(vm, &kept)?];
         if known.is_none() {
             write_new(&kept)?;

@@ -38,11 +38,16 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 #[async_trait]
 impl Lending for Qemu {
-    fn lent_extension(&self, _disk: &DiskManifest) -> &'static str {
+    fn resumes_saved_state(&self) -> bool {
+        // Its recovery points hold none.
+        true
+    }
+
+    fn export_extension(&self, _disk: &DiskManifest) -> &'static str {
         "qcow2"
     }
 
-    async fn lend(
+    async fn export(
         &self,
         lease: &Lease,
         _folder: &Path,
@@ -82,7 +87,7 @@ impl Lending for Qemu {
         Ok(Loan::new(Lent { loans: self.loans.clone(), lease: lease.clone(), job }))
     }
 
-    async fn fill(
+    async fn hydrate(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -95,13 +100,13 @@ impl Lending for Qemu {
                 if self.definition(vm).is_none() {
                     return Err(HypervisorError::NoSuchVm { vm });
                 }
-                if self.fill_at_rest(images).await? {
+                if self.hydrate_offline(images).await? {
                     return Ok(());
                 }
                 tokio::time::sleep(LOOK_AGAIN).await;
                 continue;
             };
-            match fill_running(&machine, left).await {
+            match hydrate_online(&machine, left).await {
                 Ok(true) => return Ok(()),
                 // The VM was turned off, or restarted.
                 Err(QemuError::Qmp(e)) if e.is_gone() => {}
@@ -115,7 +120,7 @@ impl Lending for Qemu {
 
 impl Qemu {
     /// Completes the images of a VM that is off. Returns false if it was started meanwhile.
-    async fn fill_at_rest(&self, images: &[PathBuf]) -> Result<bool, QemuError> {
+    async fn hydrate_offline(&self, images: &[PathBuf]) -> Result<bool, QemuError> {
         for image in images {
             if !is_lent(image).await.unwrap_or(true) {
                 continue;
@@ -167,7 +172,7 @@ impl Drop for Lent {
 }
 
 /// Starts and finishes the jobs of a running VM; returns whether all its disks are complete.
-async fn fill_running(machine: &Machine, left: &(dyn Fn(u64) + Sync)) -> Result<bool, QemuError> {
+async fn hydrate_online(machine: &Machine, left: &(dyn Fn(u64) + Sync)) -> Result<bool, QemuError> {
     let _one = machine.graph.lock().await;
     let (disks, qmp) = (machine.disks().await?, &machine.qmp);
     let lent: Vec<(usize, &Disk)> = disks.iter().enumerate().filter(|(_, d)| d.lent).collect();

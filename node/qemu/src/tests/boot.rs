@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::{BootCheck, Booting, Lifecycle, Networks, NewVm, Sign};
+use outrider_hypervisor::{BootCheck, BootTest, Booting, Lifecycle, Networks, NewVm, Sign};
 use outrider_proto::ids::{FabricId, VmGuid};
 use serde_json::json;
 
@@ -174,7 +174,7 @@ async fn a_screen_counts_only_when_asked_for_and_never_with_firmwares_own_words(
     assert!(picture.starts_with(b"\x89PNG") || picture.starts_with(b"P6"), "a picture");
     let seen = good.boot(screen.clone()).await;
     assert_eq!(seen.sign, Some(Sign::Screen { width: 640, height: 480 }), "{seen:?}");
-    let kept = good.agent.keep_screen(good.vm, &dir.path().join("web.1")).await.expect("kept");
+    let kept = good.agent.save_screenshot(good.vm, &dir.path().join("web.1")).await.expect("kept");
     assert_eq!(kept.with_extension(""), dir.path().join("web.1"));
     assert!(std::fs::metadata(kept).expect("a file").len() > 0);
     good.end().await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use outrider_files::{Cause, RecordSource};
 use outrider_hypervisor::{
-    FILLING, HostView, HypervisorError, Lending, LentDisk, Lifecycle, NewVm, Power,
+    HostView, HypervisorError, Lending, LentDisk, Lifecycle, NewVm, Power, VmOperation,
 };
 use outrider_node::fakes::{MemoryStore, sealer};
 use outrider_node::pipeline::TreeReader;
@@ -126,7 +126,10 @@ async fn a_vm_runs_from_its_point_before_its_disks_are_there_and_outlives_the_ag
     let first = world.attempt_at(&stored.agent, job, 2, stored.work());
     let vm = stored.running().await;
     let state = stored.agent.vm(vm).await.expect("it is there");
-    assert!(state.is_busy() && state.operation == FILLING, "no backup meanwhile: {state:?}");
+    assert!(
+        state.busy && state.operation == VmOperation::Hydrating,
+        "no backup meanwhile: {state:?}"
+    );
     // The agent ends; the VM waits for its data.
     first.moved().await;
     assert_eq!(stored.running().await, vm);
@@ -134,7 +137,7 @@ async fn a_vm_runs_from_its_point_before_its_disks_are_there_and_outlives_the_ag
     world.store.withhold([]);
     world.ends_well(second).await;
     let state = stored.agent.vm(vm).await.expect("it is there");
-    assert!(!state.is_busy() && state.vm.power == Power::Running, "{state:?}");
+    assert!(!state.busy && state.vm.power == Power::Running, "{state:?}");
     stored.agent.stop_vm(&lease(), vm).await.expect("it ends");
     stored.judge();
 }
@@ -222,7 +225,7 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
         create: Some((stored.manifest.disks[0].clone(), false)),
         source: Arc::new(disk),
     });
-    let loan = agent.lend(&lease, &world.path("copy"), lent.collect()).await.expect("served");
+    let loan = agent.export(&lease, &world.path("copy"), lent.collect()).await.expect("served");
     let slots = stored.manifest.disks.iter().map(|disk| disk.slot.clone());
     let definition = stored.host.folder.join("scratch/definitions").join(world.guid.to_string());
     let new = NewVm {
@@ -233,11 +236,11 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
         ..NewVm::default()
     };
     let vm = agent.define_vm(&lease, &new).await.expect("defined").vm;
-    agent.fill(&lease, vm, &images, &|_| {}).await.expect("complete");
+    agent.hydrate(&lease, vm, &images, &|_| {}).await.expect("complete");
     drop(loan);
     stored.judge();
     agent.remove_vm(&lease, vm).await.expect("removed");
-    let gone = agent.fill(&lease, vm, &images, &|_| {}).await;
+    let gone = agent.hydrate(&lease, vm, &images, &|_| {}).await;
     assert!(matches!(gone, Err(HypervisorError::NoSuchVm { .. })), "{gone:?}");
     std::fs::remove_dir_all(world.path("copy")).expect("removed");
 

@@ -10,7 +10,7 @@ use outrider_disk::{RangeSet, ReadDisk};
 use outrider_hypervisor::config::{ByteCount, QemuConfig};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    Capture, Change, Checkpoint, CheckpointRequest, HostView, HypervisorError, ReplicaRole, Retry,
+    Capture, DirtyBitmaps, Change, Checkpoint, CheckpointRequest, HostView, HypervisorError, ReplicaRole, Retry,
 };
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::tasks::TaskGroup;
@@ -278,7 +278,7 @@ async fn a_checkpoint_stays_what_it_was_and_the_next_one_knows_what_changed() {
     drop(disks);
     let base = agent.convert(&lease, vm.guid, &first).await.expect("a reference point");
     assert_eq!(base.tracking.len(), 2, "both disks are tracked: {base:?}");
-    assert_eq!(agent.point_of(first.id), Some(base.id.clone()));
+    assert_eq!(agent.point_of(first.id), base.id);
     assert_eq!(agent.reference_points(vm.guid).await.expect("listed"), std::slice::from_ref(&base));
     assert_eq!(vm.ours().await.len(), 2, "two bitmaps and nothing else: {:?}", vm.ours().await);
 
@@ -430,7 +430,7 @@ async fn a_checkpoint_gives_way_to_a_migration_and_its_bitmap_travels() {
         })
         .await;
         let point = there.reference_points(guid).await.expect("listed").remove(0);
-        assert_eq!(Some(point.id.clone()), there.point_of(made.id));
+        assert_eq!(point.id, there.point_of(made.id));
         let tracking = point.tracking_of("disk0").expect("it recorded all the way").to_owned();
         target.write(0, 3, 60 * MIB, 4096).await;
         let next = there.create_checkpoint(&lease, guid, NAME, PLAIN).await.expect("a checkpoint");
@@ -511,7 +511,7 @@ async fn a_checkpoint_that_cannot_be_read_is_given_up_at_once_and_its_bitmap_con
     assert!(agent.checkpoints(vm.guid).await.expect("listed").is_empty());
     until("only the bitmap is left", || async { (vm.ours().await.len() == 1).then_some(()) }).await;
     let point = agent.reference_points(vm.guid).await.expect("listed").remove(0);
-    assert_eq!(Some(point.id), agent.point_of(made.id));
+    assert_eq!(point.id, agent.point_of(made.id));
     vm.end().await;
 }
 

@@ -192,7 +192,12 @@ impl DiskBase {
         let (hypervisor, size) = (&attempt.context.hypervisor, disk.facts.size);
         let changed = match self.continuity {
             Continuity::Overlays(count) => {
-                hypervisor.changes_below(&disk.path, &self.tracking_id, count).await?
+                let bitmaps =
+                    hypervisor.dirty_bitmaps().ok_or_else(|| HypervisorError::TrackingLost {
+                        disk: disk.path.clone(),
+                        reason: "overlays were added to the disk".into(),
+                    })?;
+                bitmaps.changes_below(&disk.path, &self.tracking_id, count).await?
             }
             _ => hypervisor.changes(&disk.path, size, &self.tracking_id).await?,
         };

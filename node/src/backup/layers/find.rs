@@ -160,7 +160,10 @@ pub(super) async fn checkpoints(
                 created_unix_ms: user.created_unix_ms,
                 saved_state: user.saved_state,
                 automatic: user.automatic,
-                security: context.hypervisor.security(&user.checkpoint).await?,
+                security: match context.hypervisor.checkpoint_trees() {
+                    Some(trees) => trees.security(&user.checkpoint).await?,
+                    None => None,
+                },
             },
         });
     }

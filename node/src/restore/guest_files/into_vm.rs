@@ -9,10 +9,10 @@ use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::Rules;
 use outrider_files::transfer::{Made, Target, TargetError};
-use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::{GuestFileCopy, HypervisorError};
 
 use super::{Attempt, staging};
-use crate::job::JobError;
+use crate::job::{JobContext, JobError};
 use crate::restore::private_folder::in_scratch;
 use crate::restore::remove_file;
 
@@ -21,8 +21,18 @@ const RESERVE: u64 = 256 << 20;
 /// After so many failed copies in a row, the cause is the VM and not the files.
 const FAILURES: u32 = 5;
 
+/// The hypervisor's way to copy files into guests.
+pub(super) fn copier(context: &JobContext) -> Result<&dyn GuestFileCopy, JobError> {
+    context.hypervisor.guest_file_copy().ok_or_else(|| {
+        JobError::Files(
+            "no file can be copied into the VM: its hypervisor does not support this; use `outrider files restore ... --tar - | ssh VM tar -xpC DIR`".into(),
+        )
+    })
+}
+
 pub(super) struct IntoVm<'a> {
     attempt: &'a Attempt,
+    copier: &'a dyn GuestFileCopy,
     dir: PathBuf,
     folder: Folder,
     failures: u32,
@@ -33,12 +43,13 @@ pub(super) struct IntoVm<'a> {
 impl<'a> IntoVm<'a> {
     pub(super) fn new(attempt: &'a Attempt) -> Result<Self, JobError> {
         let (context, job) = (&attempt.context, staging(&attempt.context));
+        let copier = copier(context)?;
         let open = || {
             let job = in_scratch(&job)?;
             // The hypervisor may still be reading a file of an earlier attempt.
             let dir = job.join(context.lease.epoch().to_string());
             let folder = Folder::open(&dir, Options { overwrite: true, owners: false })?;
-            Ok(Self { attempt, dir, folder, failures: 0, escaped: HashSet::new() })
+            Ok(Self { attempt, copier, dir, folder, failures: 0, escaped: HashSet::new() })
         };
         open().map_err(JobError::file("create", &job))
     }
@@ -78,12 +89,8 @@ impl Target for IntoVm<'_> {
         let (folder, name) = path.rsplit_once('/').unwrap_or_default();
         self.folder.file(name.as_bytes(), &Stat { mode: None, ..stat.clone() }, content)?;
         let file = self.dir.join(name);
-        let copied = runtime.block_on(context.hypervisor.copy_into_guest(
-            &context.lease,
-            *vm,
-            &file,
-            folder,
-        ));
+        let copied =
+            runtime.block_on(self.copier.copy_into_guest(&context.lease, *vm, &file, folder));
         remove_file(&file);
         self.failures = match copied {
             Ok(()) => 0,

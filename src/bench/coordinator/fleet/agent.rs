@@ -73,6 +73,7 @@ impl Agent {
             boot_id: 1,
             host_started_unix_ms: 0,
             renews_tickets: true,
+            capabilities: None,
         });
         let closed = |_| Status::internal("the stream closed");
         up.send(rpc::AgentUp { what: Some(hello) }).await.map_err(closed)?;

@@ -3,14 +3,14 @@ use super::*;
 const DISK: Moved<'_> =
     Moved { slot: "disk0", from: "/srv/web.qcow2", to: "/new/web.qcow2", to_qcow2: false };
 
-fn made_in(line: &[&str], in_place: bool) -> Result<Images, String> {
+fn realized_in(line: &[&str], in_place: bool) -> Result<Images, String> {
     let argv: Vec<String> = line.iter().map(|a| (*a).to_owned()).collect();
     let place = Place { cwd: Path::new("/srv"), folder: Path::new("/new"), in_place };
     moved(&argv, &[DISK], place)
 }
 
 fn made(line: &[&str]) -> Images {
-    made_in(line, false).expect("made")
+    realized_in(line, false).expect("made")
 }
 
 const DEVICE: [&str; 2] = ["-device", "virtio-blk-pci,id=disk0,drive=d0"];
@@ -75,7 +75,7 @@ fn a_captured_disk_that_the_command_line_does_not_attach_is_refused() {
         &[],
     ] {
         for in_place in [false, true] {
-            let why = made_in(&line(other), in_place).expect_err("refused");
+            let why = realized_in(&line(other), in_place).expect_err("refused");
             assert!(why.contains("disk0") && why.contains("/srv/web.qcow2"), "{why}");
             assert!(why.contains("Restore the disks alone"), "{why}");
         }
@@ -102,7 +102,7 @@ fn a_disk_that_the_point_does_not_hold_is_left_out_with_its_device_unless_it_is_
     assert_eq!(found.argv, line(&OWN_NEW));
     assert_eq!(found.notes.len(), 2, "{:?}", found.notes);
     assert!(found.notes[0].contains("the disk data (/srv/data)"), "{:?}", found.notes);
-    let same = made_in(&all, true).expect("made");
+    let same = realized_in(&all, true).expect("made");
     assert_eq!(same.argv, line(&[&OWN_NEW[..], &other].concat()));
     assert!(same.notes[0].contains("stays attached"), "{:?}", same.notes);
     // QEMU would open a node even if nothing uses it.

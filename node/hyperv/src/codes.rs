@@ -8,7 +8,7 @@
 //! an HRESULT (0x80071714); one entry covers both. A failed job returns 32768 and has the details
 //! only in its text: [`in_text`] finds the codes there, in any language.
 
-use super::Retry;
+use outrider_hypervisor::Retry;
 
 /// The component that a code comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The interface for VMs that run from their recovery point while their disks are written.
 //!
 //! A restore calls `lend`, defines the VM, calls `attach`, starts the VM, and calls `fill` and
-//! `end_loan`. A later attempt of the job repeats these calls.
+//! `end_export`. A later attempt of the job repeats these calls.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,16 +17,19 @@ use crate::lease::Lease;
 /// Lends the disks of a recovery point to a VM. A loan belongs to the job of its lease.
 #[async_trait]
 pub trait Lending: Send + Sync {
+    /// Whether a VM that runs from its recovery point can resume a saved state.
+    fn resumes_saved_state(&self) -> bool;
+
     /// Extension of the image of a lent disk.
-    fn lent_extension(&self, disk: &DiskManifest) -> &'static str;
+    fn export_extension(&self, disk: &DiskManifest) -> &'static str;
 
     /// The files that a loan keeps besides its images. All paths are relative to the VM's folder.
-    fn loan_files(&self, _images: &[PathBuf]) -> Vec<PathBuf> {
+    fn export_files(&self, _images: &[PathBuf]) -> Vec<PathBuf> {
         Vec::new()
     }
 
     /// Serves disks of a recovery point, and creates their images in the VM's folder.
-    async fn lend(
+    async fn export(
         &self,
         lease: &Lease,
         folder: &Path,
@@ -43,7 +46,7 @@ pub trait Lending: Send + Sync {
     ///
     /// # Errors
     /// Also when the VM was removed meanwhile.
-    async fn fill(
+    async fn hydrate(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -52,7 +55,7 @@ pub trait Lending: Send + Sync {
     ) -> Result<(), HypervisorError>;
 
     /// Removes from the host what a loan has set up there. No VM may use it any more.
-    async fn end_loan(&self, _lease: &Lease) -> Result<(), HypervisorError> {
+    async fn end_export(&self, _lease: &Lease) -> Result<(), HypervisorError> {
         Ok(())
     }
 }

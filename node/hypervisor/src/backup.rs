@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet};
 use outrider_proto::ids::{CheckpointId, VmGuid};
-use outrider_proto::manifest::{Machine, Security};
+use outrider_proto::manifest::Machine;
 
-use super::frozen::{FrozenSource, open_chain};
+use super::HypervisorError;
+use super::frozen::FrozenSource;
 use super::history::DiskHistory;
-use super::{HostView, HypervisorError};
 use crate::lease::Lease;
 
 /// Whether a VM of this configuration version can be captured with production checkpoints and
@@ -38,7 +38,7 @@ pub struct CheckpointRequest {
 pub struct Checkpoint {
     /// The GUID that the hypervisor gave it.
     pub id: CheckpointId,
-    /// Its ElementName.
+    /// Its display name.
     pub name: String,
     /// The hypervisor's handle to it.
     pub path: String,
@@ -47,36 +47,10 @@ pub struct Checkpoint {
 /// A frozen disk of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FrozenDisk {
-    /// Stable last part of the settings' InstanceID.
+    /// Where the disk is attached; stable while the VM is defined.
     pub slot: String,
     /// Leaf file of the frozen chain.
     pub path: PathBuf,
-}
-
-/// A checkpoint that an administrator or the host itself made.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UserCheckpoint {
-    /// The checkpoint. It supports the same queries as a recovery checkpoint.
-    pub checkpoint: Checkpoint,
-    /// The preceding checkpoint.
-    pub parent: Option<CheckpointId>,
-    /// The administrator's notes.
-    pub notes: String,
-    /// Creation time, milliseconds since the Unix epoch; 0 when unknown.
-    pub created_unix_ms: u64,
-    /// Whether the host made it automatically.
-    pub automatic: bool,
-    /// Whether it contains a saved state.
-    pub saved_state: bool,
-}
-
-/// The user checkpoints of a VM.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UserCheckpoints {
-    /// All, parents before children.
-    pub all: Vec<UserCheckpoint>,
-    /// The checkpoint that a recovery checkpoint follows.
-    pub current: Option<CheckpointId>,
 }
 
 /// A reference point.
@@ -100,27 +74,12 @@ impl ReferencePoint {
 
 /// Checkpoints and change tracking of VMs.
 #[async_trait]
-pub trait Capture: HostView {
+pub trait Capture: Send + Sync {
     /// Opens a disk of a checkpoint ([`FrozenDisk::path`]) for reading. Blocks.
     ///
     /// # Errors
     /// [`DiskError`].
-    fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {
-        open_chain(&self.files(), path)
-    }
-
-    /// Whether the reference point itself identifies it as Outrider's. Such a point is removed when
-    /// no recovery point is bound to it.
-    fn owns(&self, _point: &ReferencePoint) -> bool {
-        false
-    }
-
-    /// The id of the reference point that a checkpoint of Outrider becomes, if the hypervisor fixes
-    /// it in advance. Such a point exists even when the checkpoint was lost: it records changes
-    /// from the checkpoint's moment on.
-    fn point_of(&self, _checkpoint: CheckpointId) -> Option<String> {
-        None
-    }
+    fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError>;
 
     /// The VM's recovery checkpoints, of all products.
     ///
@@ -159,24 +118,6 @@ pub trait Capture: HostView {
         Ok(None)
     }
 
-    /// The VM's user checkpoints that precede `at` (a recovery checkpoint). An empty result means
-    /// that this hypervisor has none that it could restore.
-    async fn user_checkpoints(
-        &self,
-        _vm: VmGuid,
-        _at: &Checkpoint,
-    ) -> Result<UserCheckpoints, HypervisorError> {
-        Ok(UserCheckpoints::default())
-    }
-
-    /// vTPM and shielding at a checkpoint.
-    async fn security(
-        &self,
-        _checkpoint: &Checkpoint,
-    ) -> Result<Option<Security>, HypervisorError> {
-        Ok(None)
-    }
-
     /// The VM's properties at a checkpoint, besides its disks. An empty result is allowed: restores
     /// then plan with less information.
     async fn machine(&self, _checkpoint: &Checkpoint) -> Result<Machine, HypervisorError> {
@@ -193,20 +134,6 @@ pub trait Capture: HostView {
         size: u64,
         tracking_id: &str,
     ) -> Result<RangeSet, HypervisorError>;
-
-    /// Like [`Self::changes`], when `overlays` images were added above the one that tracks changes.
-    ///
-    /// # Errors
-    /// As [`Self::changes`].
-    async fn changes_below(
-        &self,
-        disk: &Path,
-        _tracking_id: &str,
-        _overlays: usize,
-    ) -> Result<RangeSet, HypervisorError> {
-        let reason = "overlays were added to the disk".into();
-        Err(HypervisorError::TrackingLost { disk: disk.to_owned(), reason })
-    }
 
     /// The history of each of these disks of a checkpoint, without the facts that are read from the
     /// disk's own files.
@@ -246,21 +173,4 @@ pub trait Capture: HostView {
         vm: VmGuid,
         point: &ReferencePoint,
     ) -> Result<(), HypervisorError>;
-
-    /// Saves a running VM for a short time, through its cluster group if it has one; returns when
-    /// it is saved.
-    ///
-    /// # Errors
-    /// Also when this hypervisor could do so only with an interruption beyond the save itself.
-    async fn save_vm(&self, _lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        Err(HypervisorError::Odd {
-            doing: format!("save VM {vm}"),
-            detail: "VMs of this hypervisor are never saved for a backup: change the group's consistency".into(),
-        })
-    }
-
-    /// Resumes a VM that [`Self::save_vm`] saved, in the same way; a running VM is not an error.
-    async fn resume_vm(&self, _lease: &Lease, _vm: VmGuid) -> Result<(), HypervisorError> {
-        Ok(())
-    }
 }

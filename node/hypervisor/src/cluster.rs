@@ -1,0 +1,32 @@
+//! The cluster database of hypervisors that have one.
+
+use async_trait::async_trait;
+use outrider_process::network::Subnet;
+use outrider_proto::ids::VmGuid;
+
+use crate::HypervisorError;
+
+/// Read access to the host's failover cluster. A stand-alone host answers as a cluster of one.
+#[async_trait]
+pub trait FailoverCluster: Send + Sync {
+    /// Which of these VMs exist in any form on this host or in the cluster's database as this host
+    /// reads it: realized, being migrated here, or as settings alone. `None` when the hypervisor
+    /// cannot be certain.
+    async fn search(&self, vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError>;
+
+    /// Networks that the cluster reserves for itself; backups do not use them.
+    async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError>;
+
+    /// The host that runs the VM with this GUID, according to the cluster; `None` when no host of
+    /// the cluster does.
+    async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError>;
+}
+
+/// The answer to [`FailoverCluster::search`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Found {
+    /// The VMs that were found.
+    pub vms: Vec<VmGuid>,
+    /// All members of the cluster, up or down; empty on a stand-alone host.
+    pub cluster_hosts: Vec<String>,
+}

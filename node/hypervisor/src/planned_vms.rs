@@ -1,0 +1,38 @@
+//! Hypervisors that import a VM in stages: planned first, then realized.
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use outrider_proto::ids::VmGuid;
+
+use crate::lease::Lease;
+use crate::{HypervisorError, NewVm};
+
+/// Completes or undoes an import that was interrupted between two stages.
+#[async_trait]
+pub trait PlannedVms: Send + Sync {
+    /// Repeats the steps of [`crate::Lifecycle::define_vm`] that follow the realization: an earlier attempt may
+    /// have died in between.
+    async fn finish_vm(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError>;
+
+    /// Removes planned VMs whose files are in `folder`: an attempt that died left them.
+    ///
+    /// # Errors
+    /// Also when one could not be removed.
+    async fn remove_planned(&self, lease: &Lease, folder: &Path) -> Result<(), HypervisorError>;
+
+    /// The realized VM of this host that has a disk or its definition in `folder`.
+    async fn realized_in(&self, folder: &Path) -> Result<Option<VmGuid>, HypervisorError>;
+
+    /// The configuration files that are deleted together with the VM's definition.
+    ///
+    /// # Errors
+    /// Also when the file that defines the VM is not among them, because the VM could not be
+    /// recovered without it.
+    async fn config_files_of(&self, vm: VmGuid) -> Result<Vec<PathBuf>, HypervisorError>;
+}

@@ -1,0 +1,91 @@
+//! The interface for restores: creates disks, defines VMs from them, and replaces existing VMs.
+
+use std::path::Path;
+
+use async_trait::async_trait;
+use outrider_disk::{DiskError, ReadDisk};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::DiskManifest;
+
+use crate::lease::Lease;
+use crate::{Defined, DiskSeen, HypervisorError, NewDisk, NewVm, SetAside};
+
+/// Defines, starts, stops and removes VMs.
+#[async_trait]
+pub trait Lifecycle: Send + Sync {
+    /// Why a restored VM cannot have this folder or file; `None` if it can.
+    fn path_obstacle(&self, _path: &Path) -> Option<String> {
+        None
+    }
+
+    /// What the operator has to arrange for a VM in this folder, before it starts.
+    fn folder_warning(&self, _folder: &Path) -> Option<String> {
+        None
+    }
+
+    /// Creates the empty disk that a restore fills. Blocks.
+    ///
+    /// # Errors
+    /// [`DiskError`].
+    fn create_disk(
+        &self,
+        path: &Path,
+        disk: &DiskManifest,
+        keep_disk_id: bool,
+    ) -> Result<Box<dyn NewDisk>, DiskError>;
+
+    /// Opens a disk that was being written when the agent died, to write the rest. `None` if such a
+    /// disk has to be written from its start. Blocks.
+    ///
+    /// # Errors
+    /// [`DiskError`].
+    fn continue_disk(&self, path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError>;
+
+    /// Opens a disk of a VM that is about to be replaced, which may still run. `None` if that cannot be
+    /// read beside the VM. Blocks.
+    fn open_old_disk(&self, disk: &DiskSeen) -> Option<Box<dyn ReadDisk>>;
+
+    /// Extension of the file that a restore writes a disk to.
+    fn disk_extension(&self, disk: &DiskManifest) -> &'static str;
+
+    /// Whether this configuration file of a recovery point is the one that [`Self::define_vm`]
+    /// needs.
+    fn is_definition(&self, file: &Path) -> bool;
+
+    /// Checks the VM's definition before its disks are written. This check is optional: without it,
+    /// the same errors appear later.
+    async fn precheck_vm(&self, _new: &NewVm) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Does everything that [`Self::define_vm`] does except registering the VM, under another GUID,
+    /// and undoes it. This finds errors before the VM that is to be replaced is removed.
+    async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError>;
+
+    /// Defines a VM from restored files: adjusts its paths and settings, validates it, and
+    /// registers it with the hypervisor and its cluster. No half-defined VM remains after a failure.
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<Defined, HypervisorError>;
+
+    /// Prepares a VM for replacement: marks it as stopped on purpose in its cluster, turns it off,
+    /// removes its checkpoints, and waits for their merges. Only the saved state and the
+    /// checkpoints are lost; `lost` gets a sentence for each, also when this fails midway.
+    async fn prepare_replacement(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        lost: &mut Vec<String>,
+    ) -> Result<SetAside, HypervisorError>;
+
+    /// Starts a VM.
+    async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
+
+    /// Turns a VM off at once (its disks are about to be replaced).
+    async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
+
+    /// Removes a VM's definition; its disks stay.
+    async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
+
+    /// Like [`Self::remove_vm`], and also removes what the hypervisor keeps of the VM outside its
+    /// folder: logs, pictures, sockets.
+    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;
+}

@@ -1,0 +1,50 @@
+//! What an agent reports about its hypervisor, so that coordinators need not know any by name.
+
+use serde::{Deserialize, Serialize};
+
+use crate::rpc;
+
+/// How a host's hypervisor behaves. The field names are part of the coordinators' stored state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capabilities {
+    /// Whether a VM stays in the inventory while it is off. If not, a missing VM may just be off.
+    pub lists_stopped_vms: bool,
+    /// Whether all hosts of a realm list the same storage, such as Cluster Shared Volumes.
+    pub shared_storage: bool,
+    /// The hypervisors whose recovery points the host restores: its own first, then those that it
+    /// converts.
+    pub restores: Vec<String>,
+}
+
+impl Capabilities {
+    /// The capabilities of an agent that reports only the name of its hypervisor.
+    #[must_use]
+    pub fn of_legacy_agent(hypervisor: &str) -> Self {
+        Self {
+            lists_stopped_vms: hypervisor != "qemu",
+            shared_storage: hypervisor == "hyperv",
+            restores: vec![hypervisor.to_owned()],
+        }
+    }
+
+    /// How well the host suits recovery points of this hypervisor: 0 if they are its own, more if
+    /// it converts them, `None` if it cannot restore them.
+    #[must_use]
+    pub fn restore_rank(&self, hypervisor: &str) -> Option<usize> {
+        self.restores.iter().position(|name| name == hypervisor)
+    }
+}
+
+impl From<rpc::Capabilities> for Capabilities {
+    fn from(
+        rpc::Capabilities { lists_stopped_vms, shared_storage, restores }: rpc::Capabilities,
+    ) -> Self {
+        Self { lists_stopped_vms, shared_storage, restores }
+    }
+}
+
+impl From<Capabilities> for rpc::Capabilities {
+    fn from(Capabilities { lists_stopped_vms, shared_storage, restores }: Capabilities) -> Self {
+        Self { lists_stopped_vms, shared_storage, restores }
+    }
+}
