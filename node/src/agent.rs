@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::Hypervisor;
-use outrider_hypervisor::orphans::VmLeftovers;
+use outrider_hypervisor::orphans::VmArtifacts;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::generation::Generation;
 use outrider_process::identity::{Identity, Role};
@@ -169,7 +169,7 @@ pub async fn run(
 ///
 /// # Errors
 /// [`NodeError`]: the hypervisor does not answer.
-pub async fn look(config: &Config, backends: &dyn Backends) -> Result<Vec<VmLeftovers>, NodeError> {
+pub async fn look(config: &Config, backends: &dyn Backends) -> Result<Vec<VmArtifacts>, NodeError> {
     let fabric = fabric_of(config)?;
     let tasks = TaskGroup::new("look");
     let looked = async {

@@ -8,8 +8,8 @@
 //! The plan also covers hosts up to Server 2012 R2, although they are refused as sources (see
 //! `precheck`): it explains what backups there would be like.
 
-use outrider_hypervisor::facts::{GuestKind, Release, ReplicaSide, Service, VmFacts};
-use outrider_hypervisor::{Power, ReplicaRole, VmState, tracks_changes};
+use outrider_hypervisor::facts::{GuestKind, HyperVRelease, ReplicaSide, ServiceState, VmFacts};
+use outrider_hypervisor::{PowerState, ReplicaRole, VmState, tracks_changes};
 use outrider_proto::rpc::Consistency;
 
 /// How often a guest is asked to quiesce before the next way is tried: its writers sometimes fail
@@ -181,13 +181,13 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
         );
     }
     match state.vm.power {
-        Power::Off => {
+        PowerState::Off => {
             return Plan {
                 ways: vec![way(Method::AsItIs, Consistency::Off, "the VM was off")],
                 unmet: vec![],
             };
         }
-        Power::Saved => {
+        PowerState::Saved => {
             return only(
                 way(
                     Method::AsItIs,
@@ -198,20 +198,20 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
                 "start it, or accept a saved state",
             );
         }
-        Power::Running | Power::Paused | Power::Other => {}
+        PowerState::Running | PowerState::Paused | PowerState::Other => {}
     }
     let release = state.facts.host.release();
     let mut unmet = unmet_for_quiescing(state, want, release);
     let mut ways = Vec::new();
     let better_than_crash = want.wanted == Consistency::Unspecified
         || rank(want.wanted) > rank(Consistency::SavedState);
-    if unmet.is_empty() && (better_than_crash || release == Release::Server2012) {
+    if unmet.is_empty() && (better_than_crash || release == HyperVRelease::Server2012) {
         let (gives, reason) = at_rest(&state.facts);
         ways.push(way(Method::Quiesce, gives, reason));
     }
     let save =
         || way(Method::SaveFirst, Consistency::SavedState, &because("saved for a moment", &unmet));
-    let may_save = want.offline && state.vm.power == Power::Running;
+    let may_save = want.offline && state.vm.power == PowerState::Running;
     let not_allowed = Unmet {
         condition: "saving it for a moment is not allowed".into(),
         remedy: "allow it with `outrider group edit GROUP --allow-offline`",
@@ -233,7 +233,7 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
             Plan { ways: vec![], unmet: vec![not_allowed] }
         };
     }
-    if release == Release::Server2012 {
+    if release == HyperVRelease::Server2012 {
         // These hosts cannot checkpoint a running VM without its guest: the writer saves the VM.
         if may_save {
             ways.push(save());
@@ -276,7 +276,7 @@ fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
         GuestKind::Unix => {
             (Consistency::FileSystem, "the guest's daemon froze its mounted file systems")
         }
-        GuestKind::OfQemu => {
+        GuestKind::QemuAgent => {
             (Consistency::FileSystem, "the QEMU guest agent froze the guest's mounted file systems")
         }
         // It is unknown whether applications took part.
@@ -289,10 +289,10 @@ fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
 
 /// The conditions of C1 and C2 that the host can check. Conditions that only the guest can check
 /// (dynamic disks, FAT, failing writers) appear as a failure of the guest.
-fn unmet_for_quiescing(state: &VmState, want: Wanted, release: Release) -> Vec<Unmet> {
+fn unmet_for_quiescing(state: &VmState, want: Wanted, release: HyperVRelease) -> Vec<Unmet> {
     let mut unmet = Vec::new();
     let mut add = |condition: String, remedy| unmet.push(Unmet { condition, remedy });
-    if state.vm.power == Power::Paused {
+    if state.vm.power == PowerState::Paused {
         add(
             "it is paused: no code runs in it that could prepare it".into(),
             "resume it, or accept crash consistency",
@@ -305,12 +305,12 @@ fn unmet_for_quiescing(state: &VmState, want: Wanted, release: Release) -> Vec<U
         );
     }
     let backup = state.facts.guest.backup;
-    if state.vm.power != Power::Paused
+    if state.vm.power != PowerState::Paused
         && let Some((condition, remedy)) = service_obstacle(backup, state.facts.guest.kind)
     {
         add(condition.to_owned(), remedy);
     }
-    if release == Release::Server2016 && !tracks_changes(&state.vm.version) {
+    if release == HyperVRelease::Server2016 && !tracks_changes(&state.vm.version) {
         add(
             format!(
                 "its configuration version is {}: production checkpoints need 6.2 or later",
@@ -319,8 +319,8 @@ fn unmet_for_quiescing(state: &VmState, want: Wanted, release: Release) -> Vec<U
             "upgrade it with Update-VMVersion while it is off",
         );
     }
-    if release < Release::Server2016 {
-        if release == Release::Server2012R2 && state.facts.scsi == Some(false) {
+    if release < HyperVRelease::Server2016 {
+        if release == HyperVRelease::Server2012R2 && state.facts.scsi == Some(false) {
             add(
                 "it has no SCSI controller, which the host's writer needs (event 10103)".into(),
                 "add one while it is off; it may stay empty",
@@ -336,7 +336,10 @@ fn unmet_for_quiescing(state: &VmState, want: Wanted, release: Release) -> Vec<U
     unmet
 }
 
-fn service_obstacle(service: Service, guest: GuestKind) -> Option<(&'static str, &'static str)> {
+fn service_obstacle(
+    service: ServiceState,
+    guest: GuestKind,
+) -> Option<(&'static str, &'static str)> {
     let install = match guest {
         GuestKind::Windows => {
             "start the Hyper-V Volume Shadow Copy Requestor service in the guest, or install its integration services"
@@ -344,29 +347,31 @@ fn service_obstacle(service: Service, guest: GuestKind) -> Option<(&'static str,
         GuestKind::Unix => {
             "install and start the guest's hv_vss_daemon (hyperv-daemons, linux-cloud-tools)"
         }
-        GuestKind::OfQemu => return of_qemu(service),
+        GuestKind::QemuAgent => return of_qemu(service),
         GuestKind::Unknown => {
             "install or start the integration services in the guest, or accept crash consistency"
         }
     };
     Some(match service {
-        Service::Works | Service::WorksOlder => return None,
-        Service::Off => (
+        ServiceState::Running | ServiceState::RunningOlderProtocol => return None,
+        ServiceState::Disabled => (
             "its backup (volume shadow copy) integration service is switched off",
             "switch it on with Enable-VMIntegrationService",
         ),
-        Service::Incompatible => (
+        ServiceState::Incompatible => (
             "the guest's backup integration service is too old for this host",
             "update the integration services in the guest",
         ),
-        Service::Lost => ("the guest's backup integration service stopped answering", install),
-        Service::Silent | Service::Unknown => {
+        ServiceState::LostContact => {
+            ("the guest's backup integration service stopped answering", install)
+        }
+        ServiceState::NoContact | ServiceState::Unknown => {
             ("the guest's backup integration service does not answer", install)
         }
     })
 }
 
-fn of_qemu(service: Service) -> Option<(&'static str, &'static str)> {
+fn of_qemu(service: ServiceState) -> Option<(&'static str, &'static str)> {
     (!service.answers()).then_some((
         "its QEMU guest agent cannot be asked: there is no socket NAME.qga beside the monitor",
         "install qemu-guest-agent in the guest and give the VM its port and socket (docs/qemu.md), or accept crash consistency",

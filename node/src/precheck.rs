@@ -8,9 +8,9 @@
 pub(crate) mod replica;
 
 use outrider_hypervisor::VmOperation;
-use outrider_hypervisor::facts::{Access, Format, Release, UserSnapshots};
+use outrider_hypervisor::facts::{DiskFileFormat, HyperVRelease, UserCheckpointType, VolumeAccess};
 use outrider_hypervisor::paths::server_of;
-use outrider_hypervisor::{Checkpoint, DiskSeen, VmState};
+use outrider_hypervisor::{Checkpoint, VmDisk, VmState};
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
 
@@ -137,7 +137,7 @@ fn refused(code: ErrorCode, sentence: String) -> Option<Obstacle> {
 
 fn host(state: &VmState) -> Option<Obstacle> {
     let (vm, host) = (&state.vm.name, &state.facts.host);
-    if host.release() < Release::Server2016 {
+    if host.release() < HyperVRelease::Server2016 {
         return refused(
             error_code::HOST_TOO_OLD,
             format!(
@@ -266,7 +266,7 @@ fn volumes(
     let vm = &state.vm.name;
     for volume in &state.volumes {
         let folder = volume.folder.display();
-        if volume.access == Access::None {
+        if volume.access == VolumeAccess::None {
             return waits(
                 error_code::HOST_UNUSABLE,
                 format!(
@@ -275,7 +275,7 @@ fn volumes(
             );
         }
         // Some volumes are always redirected (ReFS, Storage Spaces Direct), which is normal.
-        if volume.access == Access::Redirected && volume.usual == Access::Direct {
+        if volume.access == VolumeAccess::Redirected && volume.usual == VolumeAccess::Direct {
             let sentence = format!(
                 "{folder}, where disks of VM {vm:?} lie, is in redirected mode, although this host usually reaches it \
                  directly: reads go over the cluster's network; look at Get-ClusterSharedVolumeState"
@@ -304,7 +304,7 @@ fn volumes(
 fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Option<Obstacle> {
     let vm = &state.vm.name;
     for disk in &state.vm.disks {
-        if disk.format == Format::VhdSet {
+        if disk.format == DiskFileFormat::VhdSet {
             return refused(
                 error_code::DISK_UNSUPPORTED,
                 format!(
@@ -337,14 +337,14 @@ fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Opti
 
 /// The disks that a checkpoint of the VM lacks.
 pub(crate) fn omitted_disks(state: &VmState) -> Vec<OmittedDisk> {
-    let omitted = |disk: &DiskSeen| {
+    let omitted = |disk: &VmDisk| {
         Some(OmittedDisk::new(&disk.slot, &disk.path, &uncapturable(&state.vm.name, disk)?))
     };
     state.vm.disks.iter().filter_map(omitted).collect()
 }
 
 /// Why the host cannot capture the disk, and what to do; `None` if it can.
-fn uncapturable(vm: &str, disk: &DiskSeen) -> Option<String> {
+fn uncapturable(vm: &str, disk: &VmDisk) -> Option<String> {
     let why = disk.uncapturable?;
     Some(format!(
         "disk {} ({}) of VM {vm:?} cannot be captured from the host: {why}; protect it from inside the guest",
@@ -356,7 +356,7 @@ fn uncapturable(vm: &str, disk: &DiskSeen) -> Option<String> {
 fn remarks(state: &VmState) -> Vec<String> {
     let vm = &state.vm.name;
     let mut out = Vec::new();
-    if state.facts.user_snapshots == UserSnapshots::Disabled {
+    if state.facts.user_snapshots == UserCheckpointType::Disabled {
         out.push(format!(
             "checkpoints are disabled for VM {vm:?} (Set-VM -CheckpointType Disabled): no source says whether that keeps \
              Hyper-V from making backup checkpoints, too; if the run fails, enable them"

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use outrider_hyperv::HyperV;
 use outrider_hyperv::contract::{CLASSES, Class, Kind, Need};
-use outrider_hypervisor::facts::Release;
-use outrider_hypervisor::{Capture, HostView, VmState};
+use outrider_hypervisor::facts::HyperVRelease;
+use outrider_hypervisor::{BackupSource, HostInventory, VmState};
 use outrider_node::config::{Config, HypervisorKind};
 use outrider_node::consistency::{self, Wanted};
 use outrider_node::precheck::{self, Situation, Space};
@@ -188,7 +188,7 @@ async fn host(hyperv: &HyperV, out: &mut Vec<Finding>) {
             return;
         }
     };
-    let verdict = if host.release() < Release::Server2016 {
+    let verdict = if host.release() < HyperVRelease::Server2016 {
         Verdict::Stops
     } else if host.build.is_none() {
         Verdict::Differs

@@ -13,22 +13,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_files::PointDisk;
 
-use super::iscsi::Unit;
+use super::iscsi::LogicalUnit;
 
 /// Bytes that one bit stands for.
-const BLOCK: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 1 << 20;
 /// Blocks that are fetched together.
-const STEP: u64 = 4;
+const BLOCKS_PER_STEP: u64 = 4;
 /// Bytes that are copied between two flushes. A guest's write waits for those before it.
-const BETWEEN_FLUSHES: u64 = 32 << 20;
+const FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// The disk at the recovery point.
-pub trait Source: ReadDisk {
+pub trait HydrationSource: ReadDisk {
     /// Whether a range is known to hold only zeros.
     fn is_hole(&self, range: Range<u64>) -> bool;
 }
 
-impl Source for PointDisk {
+impl HydrationSource for PointDisk {
     fn is_hole(&self, range: Range<u64>) -> bool {
         let len = range.end - range.start;
         self.extent(range.start, len).is_ok_and(|extent| extent == (len, false))
@@ -36,15 +36,15 @@ impl Source for PointDisk {
 }
 
 /// The path of an image's map.
-pub fn map_of(image: &Path) -> PathBuf {
+pub fn map_path(image: &Path) -> PathBuf {
     image.with_added_extension("copied")
 }
 
 /// A disk that is being filled. All its calls block.
-pub struct FillingDisk {
+pub struct HydratingDisk {
     image: PathBuf,
     size: u64,
-    source: Mutex<Arc<dyn Source>>,
+    source: Mutex<Arc<dyn HydrationSource>>,
     state: Mutex<State>,
 }
 
@@ -71,17 +71,17 @@ impl State {
     }
 }
 
-impl FillingDisk {
+impl HydratingDisk {
     /// Creates the map of an empty image.
     pub fn begin(image: &Path, size: u64) -> Result<(), DiskError> {
-        let path = map_of(image);
-        let empty = vec![0; size.div_ceil(BLOCK * 8) as usize];
+        let path = map_path(image);
+        let empty = vec![0; size.div_ceil(BLOCK_BYTES * 8) as usize];
         let written = outrider_process::fs::write_atomic(&path, &empty).map_err(io::Error::other);
         written.map_err(failed("write", &path))
     }
 
     /// Opens an image and its map.
-    pub fn open(image: &Path, source: Arc<dyn Source>) -> Result<Self, DiskError> {
+    pub fn open(image: &Path, source: Arc<dyn HydrationSource>) -> Result<Self, DiskError> {
         let size = source.info().size;
         let map = load(image, size)?;
         let state = State { map, unsaved: None, unflushed: 0, writer: None, closed: false };
@@ -89,24 +89,25 @@ impl FillingDisk {
     }
 
     /// Continues with the access to storage of another attempt.
-    pub fn read_from(&self, source: Arc<dyn Source>) {
+    pub fn read_from(&self, source: Arc<dyn HydrationSource>) {
         *locked(&self.source) = source;
     }
 
     /// The number of bytes that are not copied yet.
-    pub fn left(&self) -> u64 {
+    pub fn remaining_bytes(&self) -> u64 {
         let copied: u64 = locked(&self.state).map.iter().map(|b| u64::from(b.count_ones())).sum();
-        self.size.min(self.size.div_ceil(BLOCK).saturating_sub(copied) * BLOCK)
+        self.size.min(self.size.div_ceil(BLOCK_BYTES).saturating_sub(copied) * BLOCK_BYTES)
     }
 
     /// The arguments for [`Self::copy`] that cover the disk.
     pub fn steps(&self) -> Range<u64> {
-        0..self.size.div_ceil(BLOCK * STEP)
+        0..self.size.div_ceil(BLOCK_BYTES * BLOCKS_PER_STEP)
     }
 
     /// Copies what the file lacks of one part of the disk.
     pub fn copy(&self, step: u64) -> Result<(), DiskError> {
-        let blocks = step * STEP..((step + 1) * STEP).min(self.size.div_ceil(BLOCK));
+        let blocks = step * BLOCKS_PER_STEP
+            ..((step + 1) * BLOCKS_PER_STEP).min(self.size.div_ceil(BLOCK_BYTES));
         let state = locked(&self.state);
         if blocks.clone().all(|block| state.has(block)) {
             return Ok(());
@@ -116,11 +117,11 @@ impl FillingDisk {
         let is_hole = self.source().is_hole(range.clone());
         let bytes = if is_hole { Vec::new() } else { self.fetch(range)? };
         self.change(|state| {
-            let mut parts = bytes.chunks(BLOCK as usize);
+            let mut parts = bytes.chunks(BLOCK_BYTES as usize);
             for block in blocks {
                 self.put(state, block, parts.next().unwrap_or_default())?;
             }
-            if state.unflushed >= BETWEEN_FLUSHES { self.commit(state) } else { Ok(()) }
+            if state.unflushed >= FLUSH_INTERVAL_BYTES { self.commit(state) } else { Ok(()) }
         })
     }
 
@@ -139,12 +140,12 @@ impl FillingDisk {
         state.writer.take().map_or(Ok(()), DiskWriter::close)
     }
 
-    fn source(&self) -> Arc<dyn Source> {
+    fn source(&self) -> Arc<dyn HydrationSource> {
         locked(&self.source).clone()
     }
 
     fn bytes_of(&self, block: u64) -> Range<u64> {
-        block * BLOCK..((block + 1) * BLOCK).min(self.size)
+        block * BLOCK_BYTES..((block + 1) * BLOCK_BYTES).min(self.size)
     }
 
     /// Never called under the lock: it waits while storage is unavailable.
@@ -173,7 +174,7 @@ impl FillingDisk {
         self.writer(state)?.flush()?;
         state.unflushed = 0;
         let Some(unsaved) = state.unsaved.clone() else { return Ok(()) };
-        let path = map_of(&self.image);
+        let path = map_path(&self.image);
         let save = || {
             let mut file = File::options().write(true).open(&path)?;
             file.seek(SeekFrom::Start(unsaved.start as u64))?;
@@ -206,7 +207,7 @@ impl FillingDisk {
     }
 }
 
-impl Unit for FillingDisk {
+impl LogicalUnit for HydratingDisk {
     fn size(&self) -> u64 {
         self.size
     }
@@ -222,8 +223,8 @@ impl Unit for FillingDisk {
             |range: &Range<u64>| (range.start - offset) as usize..(range.end - offset) as usize;
         let mut missing = Vec::new();
         self.change(|state| {
-            for block in offset / BLOCK..end.div_ceil(BLOCK) {
-                let part = (block * BLOCK).max(offset)..((block + 1) * BLOCK).min(end);
+            for block in offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
+                let part = (block * BLOCK_BYTES).max(offset)..((block + 1) * BLOCK_BYTES).min(end);
                 match state.has(block) {
                     true => self.writer(state)?.read_at(part.start, &mut buf[within(&part)])?,
                     false => missing.push(part),
@@ -238,7 +239,7 @@ impl Unit for FillingDisk {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let end = offset + bytes.len() as u64;
-        let blocks = offset / BLOCK..end.div_ceil(BLOCK);
+        let blocks = offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
         // A block that the write covers only in part is copied first.
         let is_part =
             |block: u64| self.bytes_of(block).start < offset || self.bytes_of(block).end > end;
@@ -267,8 +268,8 @@ impl Unit for FillingDisk {
 }
 
 fn load(image: &Path, size: u64) -> Result<Vec<u8>, DiskError> {
-    let path = map_of(image);
-    let fits = |map: Vec<u8>| match map.len() as u64 == size.div_ceil(BLOCK * 8) {
+    let path = map_path(image);
+    let fits = |map: Vec<u8>| match map.len() as u64 == size.div_ceil(BLOCK_BYTES * 8) {
         true => Ok(map),
         false => Err(io::Error::other("its length does not fit the disk")),
     };
@@ -309,7 +310,7 @@ mod tests {
         }
     }
 
-    impl Source for Bytes {
+    impl HydrationSource for Bytes {
         fn is_hole(&self, range: Range<u64>) -> bool {
             outrider_proto::seal::is_zero(&self.1[range.start as usize..range.end as usize])
         }
@@ -331,8 +332,8 @@ mod tests {
             let mut writer = DiskWriter::create(&image, &new).expect("created");
             // As a write that was never confirmed leaves it.
             writer.write_at(5 << 20, &[7; 512]).and_then(|()| writer.close()).expect("written");
-            FillingDisk::begin(&image, SIZE as u64).expect("created");
-            let open = || FillingDisk::open(&image, point.clone()).expect("opened");
+            HydratingDisk::begin(&image, SIZE as u64).expect("created");
+            let open = || HydratingDisk::open(&image, point.clone()).expect("opened");
             let mut disk = open();
             for round in 1..=30 {
                 let at = random.random_range(0..SIZE / 512) * 512;
@@ -355,7 +356,7 @@ mod tests {
             }
             disk.steps().try_for_each(|step| disk.copy(step)).expect("copied");
             disk.flush().and_then(|()| disk.close()).expect("closed");
-            assert_eq!((open().left(), disk.write(0, &[0; 512]).is_err()), (0, true));
+            assert_eq!((open().remaining_bytes(), disk.write(0, &[0; 512]).is_err()), (0, true));
             let mut whole = vec![1; SIZE];
             outrider_disk::open_disk(&image).and_then(|d| d.read_at(0, &mut whole)).expect("read");
             assert!(whole == expected, "seed {seed}");

@@ -25,18 +25,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use self::login::{Login, Step};
+use self::login::{Login, LoginStep};
 use self::pdu::Pdu;
 
 /// The name with which the initiator logs in.
-pub const USER: &str = "outrider";
+pub const CHAP_USER: &str = "outrider";
 /// Most connections at a time. All but one are logging in, or only ask for the target's name.
-const CONNECTIONS: usize = 16;
+const MAX_CONNECTIONS: usize = 16;
 /// How long a login may take.
-const LOGIN: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A disk of a target. Its calls block.
-pub trait Unit: Send + Sync {
+pub trait LogicalUnit: Send + Sync {
     /// Its size in bytes.
     fn size(&self) -> u64;
 
@@ -51,13 +51,13 @@ pub trait Unit: Send + Sync {
 }
 
 /// A target with its disks as LUN 0, 1 and so on.
-pub struct Target {
+pub struct IscsiTarget {
     /// Identifies it. Its name and the serial numbers of its disks contain this.
     pub id: uuid::Uuid,
     /// The CHAP secret.
     pub secret: String,
     /// Its disks.
-    pub units: Vec<Arc<dyn Unit>>,
+    pub units: Vec<Arc<dyn LogicalUnit>>,
 }
 
 /// The iSCSI name of a target.
@@ -71,12 +71,12 @@ pub fn serial(id: uuid::Uuid, lun: usize) -> String {
 }
 
 /// A target that is served until this is dropped.
-pub struct Server {
+pub struct IscsiServer {
     _accepting: JoinSet<()>,
 }
 
-struct Shared {
-    target: Target,
+struct TargetState {
+    target: IscsiTarget,
     /// Counts logins. A session ends when the next one logs in.
     logins: watch::Sender<u64>,
     /// Held by a session until its last write has ended, so that none overtakes one of the next
@@ -85,14 +85,15 @@ struct Shared {
 }
 
 /// Serves a target to the connections of `listener`.
-pub fn serve(listener: TcpListener, target: Target) -> Server {
-    let shared = Arc::new(Shared { target, logins: watch::Sender::new(0), turn: Mutex::new(()) });
+pub fn serve(listener: TcpListener, target: IscsiTarget) -> IscsiServer {
+    let shared =
+        Arc::new(TargetState { target, logins: watch::Sender::new(0), turn: Mutex::new(()) });
     let mut accepting = JoinSet::new();
     accepting.spawn(async move {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
-                accepted = listener.accept(), if connections.len() < CONNECTIONS => match accepted {
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((stream, _)) => {
                         connections.spawn(connection(stream, shared.clone()));
                     }
@@ -107,16 +108,16 @@ pub fn serve(listener: TcpListener, target: Target) -> Server {
             }
         }
     });
-    Server { _accepting: accepting }
+    IscsiServer { _accepting: accepting }
 }
 
-async fn connection(mut stream: TcpStream, shared: Arc<Shared>) -> io::Result<()> {
+async fn connection(mut stream: TcpStream, shared: Arc<TargetState>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let address: SocketAddr = stream.local_addr()?;
-    let agreed = tokio::time::timeout(LOGIN, log_in(&mut stream, &shared.target)).await??;
+    let agreed = tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut stream, &shared.target)).await??;
     if agreed.discovery {
         let session = session::run(stream, address, &shared.target, agreed, std::future::pending());
-        return tokio::time::timeout(LOGIN, session).await?;
+        return tokio::time::timeout(LOGIN_TIMEOUT, session).await?;
     }
     let mut own = 0;
     shared.logins.send_modify(|count| (*count, own) = (*count + 1, *count + 1));
@@ -126,16 +127,21 @@ async fn connection(mut stream: TcpStream, shared: Arc<Shared>) -> io::Result<()
     session::run(stream, address, &shared.target, agreed, replaced).await
 }
 
-async fn log_in(stream: &mut TcpStream, target: &Target) -> io::Result<login::Agreed> {
+async fn log_in(
+    stream: &mut TcpStream,
+    target: &IscsiTarget,
+) -> io::Result<login::SessionParameters> {
     let mut login = Login::new(name(target.id), &target.secret, rand::random());
     loop {
         let request = Pdu::read(stream).await?;
         let (answer, step) = login.answer(&request);
         answer.write(stream).await?;
         match step {
-            Step::Continue => {}
-            Step::Done(agreed) => return Ok(agreed),
-            Step::Refused(why) => return Err(io::Error::other(format!("login refused: {why}"))),
+            LoginStep::Continue => {}
+            LoginStep::Done(agreed) => return Ok(agreed),
+            LoginStep::Refused(why) => {
+                return Err(io::Error::other(format!("login refused: {why}")));
+            }
         }
     }
 }

@@ -3,4 +3,4 @@
 mod client;
 pub mod server;
 
-pub use client::{ALLOCATION, DIRTY, LONGEST_IO, Nbd, ZERO};
+pub use client::{ALLOCATION, DIRTY, MAX_IO_BYTES, NbdClient, ZERO};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_process::backoff::Backoff;
 use outrider_wmi::{NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
 use tokio::time::Instant;
@@ -119,7 +119,7 @@ impl HyperV {
                 Ok(finished) => return Ok(finished),
                 Err(failure) => failure,
             };
-            if failure.retry() != Retry::Later {
+            if failure.retry() != RetryHint::Later {
                 return Err(failure);
             }
             obstacle().await?;
@@ -155,18 +155,19 @@ impl HyperV {
             .exec_method(NS_VIRTUALIZATION, &path, call.method, args)
             .await
             .map_err(provider(&call.doing))?;
-        let code = return_value(&out).ok_or_else(|| HypervisorError::Odd {
+        let code = return_value(&out).ok_or_else(|| HypervisorError::UnexpectedResponse {
             doing: call.doing.clone(),
             detail: format!("{} gave no ReturnValue", call.method),
         })?;
         match code {
             DONE => Ok(Finished { out, affected: Vec::new() }),
             JOB_STARTED => {
-                let job =
-                    out.str("Job").map(str::to_owned).ok_or_else(|| HypervisorError::Odd {
+                let job = out.str("Job").map(str::to_owned).ok_or_else(|| {
+                    HypervisorError::UnexpectedResponse {
                         doing: call.doing.clone(),
                         detail: format!("{} started a job and does not name it", call.method),
-                    })?;
+                    }
+                })?;
                 self.wait_for_job(&call.doing, &job, lease).await?;
                 let affected = self
                     .associated(&call.doing, &job, "Msvm_AffectedJobElement", "")
@@ -230,7 +231,7 @@ impl HyperV {
                 }));
             }
             if Instant::now() >= until {
-                return Err(HypervisorError::TooLong {
+                return Err(HypervisorError::Timeout {
                     doing: doing.to_owned(),
                     waited: self.times.hypervisor_job,
                 });
@@ -238,7 +239,7 @@ impl HyperV {
             let pause = tokio::time::sleep(backoff.next_wait());
             match lease {
                 // The job continues without this agent; the next lease holder finds its results.
-                Some(lease) if !lease.has_call_under_way() => tokio::select! {
+                Some(lease) if !lease.has_pending_call() => tokio::select! {
                     () = pause => {}
                     lost = lease.lost() => return Err(lost.into()),
                 },
@@ -270,9 +271,11 @@ impl HyperV {
 
     async fn service(&self, doing: &str, class: &str) -> Result<String, HypervisorError> {
         let found = self.query(doing, &format!("SELECT * FROM {class}")).await?;
-        found.into_iter().next().map(|o| o.path).ok_or_else(|| HypervisorError::Odd {
-            doing: doing.to_owned(),
-            detail: format!("this host has no {class}"),
+        found.into_iter().next().map(|o| o.path).ok_or_else(|| {
+            HypervisorError::UnexpectedResponse {
+                doing: doing.to_owned(),
+                detail: format!("this host has no {class}"),
+            }
         })
     }
 }

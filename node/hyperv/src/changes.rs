@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::codes::{self, Next};
 use outrider_disk::{ByteRange, RangeSet};
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_wmi::{Object, Value};
 
 use super::HyperV;
@@ -28,10 +28,10 @@ impl HyperV {
             Err(failure) => failure,
         };
         let another_way = match &failure {
-            HypervisorError::Odd { .. } => true,
+            HypervisorError::UnexpectedResponse { .. } => true,
             // An id that one interface rejects is invalid for the other one, too. A busy service is
             // retried instead.
-            HypervisorError::Refused { .. } => failure.retry() == Retry::No,
+            HypervisorError::Refused { .. } => failure.retry() == RetryHint::Never,
             _ => false,
         };
         let found =
@@ -41,7 +41,7 @@ impl HyperV {
             return Ok(changed);
         }
         Err(match failure {
-            HypervisorError::Odd { detail, .. } => lost(disk, detail),
+            HypervisorError::UnexpectedResponse { detail, .. } => lost(disk, detail),
             failure => failure,
         })
     }
@@ -96,12 +96,13 @@ impl HyperV {
                 continue;
             }
             asked_again = false;
-            let (ranges, processed) = portion(&out)
-                .map_err(|detail| HypervisorError::Odd { doing: doing.clone(), detail })?;
+            let (ranges, processed) = portion(&out).map_err(|detail| {
+                HypervisorError::UnexpectedResponse { doing: doing.clone(), detail }
+            })?;
             changed.extend(ranges);
             if processed == 0 {
                 let detail = format!("no progress at offset {offset}");
-                return Err(HypervisorError::Odd { doing, detail });
+                return Err(HypervisorError::UnexpectedResponse { doing, detail });
             }
             offset = offset.saturating_add(processed);
         }

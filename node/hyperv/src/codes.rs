@@ -8,7 +8,7 @@
 //! an HRESULT (0x80071714); one entry covers both. A failed job returns 32768 and has the details
 //! only in its text: [`in_text`] finds the codes there, in any language.
 
-use outrider_hypervisor::Retry;
+use outrider_hypervisor::RetryHint;
 
 /// The component that a code comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,11 +48,11 @@ pub enum Next {
 impl Next {
     /// The corresponding [`Retry`] for the caller of one method.
     #[must_use]
-    pub fn retry(self) -> Retry {
+    pub fn retry(self) -> RetryHint {
         match self {
-            Self::Wait => Retry::Later,
-            Self::Inspect | Self::Follow => Retry::Inspect,
-            Self::OtherWay | Self::ReadAll | Self::Act => Retry::No,
+            Self::Wait => RetryHint::Later,
+            Self::Inspect | Self::Follow => RetryHint::Inspect,
+            Self::OtherWay | Self::ReadAll | Self::Act => RetryHint::Never,
         }
     }
 

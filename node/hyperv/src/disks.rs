@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use outrider_hypervisor::DiskSeen;
-use outrider_hypervisor::facts::Format;
+use outrider_hypervisor::VmDisk;
+use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_proto::ids::DiskId;
 use outrider_wmi::{Object, Value, embedded};
 
@@ -41,9 +41,12 @@ impl KnownDisks {
 
 impl HyperV {
     /// The disks among a VM's components, in slot order.
-    pub(super) async fn disks(&self, parts: &[Object], remembered: bool) -> Vec<DiskSeen> {
+    pub(super) async fn disks(&self, parts: &[Object], remembered: bool) -> Vec<VmDisk> {
         let mut disks = described(parts);
-        for disk in disks.iter_mut().filter(|d| matches!(d.format, Format::Vhdx | Format::Vhd)) {
+        for disk in disks
+            .iter_mut()
+            .filter(|d| matches!(d.format, DiskFileFormat::Vhdx | DiskFileFormat::Vhd))
+        {
             let known = if remembered { self.known.get(&disk.path) } else { None };
             let facts = match known {
                 Some(facts) => Some(facts),
@@ -82,13 +85,13 @@ pub(super) fn has_scsi(parts: &[Object]) -> bool {
 }
 
 /// The disks, with the facts that the settings themselves contain.
-pub(super) fn described(parts: &[Object]) -> Vec<DiskSeen> {
+pub(super) fn described(parts: &[Object]) -> Vec<VmDisk> {
     let mut disks = Vec::new();
     for object in parts {
         let device = |why| {
             let (slot, path) = slot_and_path(object)?;
-            let format = Format::Device;
-            Some(DiskSeen { disk_id: None, size: 0, slot, path, format, uncapturable: Some(why) })
+            let format = DiskFileFormat::Device;
+            Some(VmDisk { disk_id: None, size: 0, slot, path, format, uncapturable: Some(why) })
         };
         let seen = match object.str("ResourceSubType") {
             _ if is_virtual_disk(object) => virtual_disk(object, parts),
@@ -104,19 +107,19 @@ pub(super) fn described(parts: &[Object]) -> Vec<DiskSeen> {
     disks
 }
 
-fn virtual_disk(object: &Object, parts: &[Object]) -> Option<DiskSeen> {
+fn virtual_disk(object: &Object, parts: &[Object]) -> Option<VmDisk> {
     let (slot, path) = slot_and_path(object)?;
-    let format = Format::of(&path);
+    let format = DiskFileFormat::of(&path);
     let shared = object.bool("PersistentReservationsSupported") == Some(true);
     let uncapturable =
         if on_persistent_memory(object, parts) || path.to_ascii_lowercase().ends_with(".vhdpmem") {
             Some("it is on a persistent memory controller, which no checkpoint holds")
-        } else if shared || format == Format::VhdSet {
+        } else if shared || format == DiskFileFormat::VhdSet {
             Some("it is shared between VMs")
         } else {
             None
         };
-    Some(DiskSeen { disk_id: None, size: 0, slot, path, format, uncapturable })
+    Some(VmDisk { disk_id: None, size: 0, slot, path, format, uncapturable })
 }
 
 /// Follows disk -> drive -> controller, by the paths in `Parent`.
@@ -195,7 +198,7 @@ mod tests {
         );
         let of = |path: &str| found.iter().find(|d| d.path == path).expect("a disk");
         assert!(of(r"C:\m.vhdx").uncapturable.is_some_and(|w| w.contains("persistent memory")));
-        assert_eq!(of(r"C:\s.vhds").format, Format::VhdSet);
+        assert_eq!(of(r"C:\s.vhds").format, DiskFileFormat::VhdSet);
         assert!(has_scsi(&parts) && !has_scsi(&parts[1..]));
     }
 }

@@ -1,6 +1,6 @@
 //! Turns the failures of WMI and of Hyper-V's methods into errors for jobs.
 
-use outrider_hypervisor::{BackendError, HypervisorError, Retry};
+use outrider_hypervisor::{BackendError, HypervisorError, RetryHint};
 use outrider_wmi::WmiError;
 
 use crate::codes::{self, Next};
@@ -14,8 +14,8 @@ pub(crate) struct ProviderError {
 }
 
 impl BackendError for ProviderError {
-    fn retry(&self) -> Retry {
-        if self.source.is_transient() { Retry::Inspect } else { Retry::No }
+    fn retry(&self) -> RetryHint {
+        if self.source.is_transient() { RetryHint::Inspect } else { RetryHint::Never }
     }
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Refusal {
 impl From<Refusal> for HypervisorError {
     fn from(Refusal { doing, code, reason, remedy }: Refusal) -> Self {
         let next = codes::of(code, &reason).map(|known| known.next);
-        let retry = next.map_or(Retry::No, Next::retry);
+        let retry = next.map_or(RetryHint::Never, Next::retry);
         let guest_failure = next == Some(Next::OtherWay);
         Self::Refused { doing, code, reason, remedy, retry, guest_failure }
     }

@@ -10,8 +10,9 @@ use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::VmState;
 use outrider_hypervisor::facts::{
-    Group, Guest, GuestKind, Host, Node, ReplicaSide, Replication, ReplicationHealth,
-    ReplicationState, Service, UserSnapshots, VmFacts,
+    ClusterGroupState, ClusterNodeState, GuestFacts, GuestKind, HostState, ReplicaSide,
+    ReplicationHealth, ReplicationRelationship, ReplicationState, ServiceState, UserCheckpointType,
+    VmFacts,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
@@ -65,7 +66,7 @@ fn operation_of(status: u64) -> VmOperation {
 }
 
 /// Replications by VM; a VM without any has no entry.
-pub(super) type Replications = HashMap<VmGuid, Vec<Replication>>;
+pub(super) type Replications = HashMap<VmGuid, Vec<ReplicationRelationship>>;
 
 impl HyperV {
     pub(super) async fn vm_state(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
@@ -94,7 +95,7 @@ impl HyperV {
                 (busy, operation) = (true, VmOperation::Hydrating);
             }
             facts.scsi = Some(super::disks::has_scsi(&parts));
-            facts.user_snapshots = UserSnapshots::of(settings.u64("UserSnapshotType"));
+            facts.user_snapshots = UserCheckpointType::of(settings.u64("UserSnapshotType"));
             facts.guest = self.guest(vm, &settings).await?;
             (facts.vtpm, facts.shielded) = self.security(&settings).await?;
             facts.user_checkpoints = self.user_checkpoints(vm).await?;
@@ -122,7 +123,7 @@ impl HyperV {
         }
     }
 
-    async fn guest(&self, vm: VmGuid, settings: &Object) -> Result<Guest, HypervisorError> {
+    async fn guest(&self, vm: VmGuid, settings: &Object) -> Result<GuestFacts, HypervisorError> {
         let doing = "look at a VM's integration services";
         let guid = literal(&wql::guid(vm.0));
         let component = async |class: &str| {
@@ -132,10 +133,10 @@ impl HyperV {
         };
         let backup = component("Msvm_VssComponent").await?;
         let exchange = component("Msvm_KvpExchangeComponent").await?;
-        let mut guest = Guest {
+        let mut guest = GuestFacts {
             backup: backup.as_ref().map(service).unwrap_or_default(),
             exchange: exchange.as_ref().map(service).unwrap_or_default(),
-            ..Guest::default()
+            ..GuestFacts::default()
         };
         for (key, text) in exchange.iter().flat_map(exchanged) {
             match key.as_str() {
@@ -185,7 +186,7 @@ impl HyperV {
             .optional(NS_VIRTUALIZATION, doing, "SELECT * FROM Msvm_ReplicationRelationship")
             .await?;
         let of = |r: &Object| {
-            let replication = Replication {
+            let replication = ReplicationRelationship {
                 side: side_in(r, systems)?,
                 state: ReplicationState::of(r.u64("ReplicationState")?),
                 health: ReplicationHealth::of(r.u64("ReplicationHealth").unwrap_or(0)),
@@ -249,14 +250,14 @@ impl HyperV {
     }
 
     /// The host's build, the functional level of its cluster, and the state of its node.
-    pub(super) async fn host_facts(&self) -> Result<Host, HypervisorError> {
+    pub(super) async fn host_facts(&self) -> Result<HostState, HypervisorError> {
         let build = self.build().await?;
         let name = self.this_host().await;
         let doing = "look at the cluster";
         let cluster = self.optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Cluster").await?;
         let nodes = self.optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Node").await?;
         let this = |n: &&Object| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&name));
-        Ok(Host {
+        Ok(HostState {
             build,
             functional_level: cluster
                 .first()
@@ -267,7 +268,7 @@ impl HyperV {
     }
 
     /// The state of the VM's group and resource in the cluster; `None` when it has none.
-    async fn group_facts(&self, vm: VmGuid) -> Result<Option<Group>, HypervisorError> {
+    async fn group_facts(&self, vm: VmGuid) -> Result<Option<ClusterGroupState>, HypervisorError> {
         let Some(resource) = self.vm_resource(vm).await? else { return Ok(None) };
         let doing = "look at a VM's cluster group";
         let group = resource.str("OwnerGroup").unwrap_or_default();
@@ -298,9 +299,9 @@ fn small(number: u64) -> Option<u32> {
     u32::try_from(number).ok()
 }
 
-fn service(component: &Object) -> Service {
+fn service(component: &Object) -> ServiceState {
     let status = component.array("OperationalStatus").first().and_then(Value::as_u64);
-    Service::of(component.u64("EnabledState"), status)
+    ServiceState::of(component.u64("EnabledState"), status)
 }
 
 /// Keys and values that the guest reports by itself.
@@ -315,9 +316,9 @@ fn exchanged(component: &Object) -> Vec<(String, String)> {
     component.array("GuestIntrinsicExchangeItems").iter().filter_map(pair).collect()
 }
 
-fn node(object: &Object) -> Node {
+fn node(object: &Object) -> ClusterNodeState {
     let bits = object.u64("StatusInformation").unwrap_or(0);
-    Node {
+    ClusterNodeState {
         paused: object.u64("State") == Some(PAUSED),
         draining: bits & DRAINING != 0 || object.u64("NodeDrainStatus") == Some(DRAIN_IN_PROGRESS),
         isolated: bits & ISOLATED != 0,
@@ -325,10 +326,10 @@ fn node(object: &Object) -> Node {
     }
 }
 
-fn group_of(resource: &Object, group: Option<&Object>) -> Group {
+fn group_of(resource: &Object, group: Option<&Object>) -> ClusterGroupState {
     let of = |o: &Object| o.u64("StatusInformation").unwrap_or(0);
     let group_bits = group.map_or(0, of);
-    Group {
+    ClusterGroupState {
         locked: (of(resource) | group_bits) & LOCKED != 0,
         queued: group_bits & QUEUED != 0,
         unmonitored: group_bits & UNMONITORED != 0,
@@ -340,7 +341,7 @@ fn group_of(resource: &Object, group: Option<&Object>) -> Group {
 }
 
 /// Whether checkpoint files are on the same volume as the disks, as far as the two paths show it.
-fn beside(settings: &Object, disks: &[outrider_hypervisor::DiskSeen]) -> Option<bool> {
+fn beside(settings: &Object, disks: &[outrider_hypervisor::VmDisk]) -> Option<bool> {
     let root = settings.str("SnapshotDataRoot").filter(|r| !r.is_empty())?;
     let volume = |path: &str| {
         let parts: Vec<String> = path
@@ -360,7 +361,7 @@ fn beside(settings: &Object, disks: &[outrider_hypervisor::DiskSeen]) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use outrider_hypervisor::DiskSeen;
+    use outrider_hypervisor::VmDisk;
 
     /// Facts, sections 1.4 and 14.9: the keys are not fixed; unknown and damaged items are not
     /// errors.
@@ -423,10 +424,10 @@ mod tests {
                     .with("State", state),
             )
         };
-        assert_eq!(of(0, 0, 0), Node::default());
+        assert_eq!(of(0, 0, 0), ClusterNodeState::default());
         assert_eq!(
             of(0, 2, 2),
-            Node { paused: true, ..Node::default() },
+            ClusterNodeState { paused: true, ..ClusterNodeState::default() },
             "drained is not draining"
         );
         assert!(of(4, 0, 2).draining && of(0, 1, 2).draining);
@@ -440,20 +441,24 @@ mod tests {
         let group =
             Object::new("MSCluster_ResourceGroup", "p").with("StatusInformation", 4_u32 | 256);
         let found = group_of(&resource(1, 1), Some(&group));
-        let expected =
-            Group { locked: true, queued: true, unmonitored: true, offline_saves: Some(true) };
+        let expected = ClusterGroupState {
+            locked: true,
+            queued: true,
+            unmonitored: true,
+            offline_saves: Some(true),
+        };
         assert_eq!(found, expected);
         assert_eq!(group_of(&resource(0, 2), None).offline_saves, Some(false));
     }
 
     #[test]
     fn checkpoints_are_beside_their_disks_when_drive_or_shared_volume_are_the_same() {
-        let disk = |path: &str| DiskSeen {
+        let disk = |path: &str| VmDisk {
             disk_id: None,
             size: 0,
             slot: String::new(),
             path: path.into(),
-            format: outrider_hypervisor::facts::Format::Vhdx,
+            format: outrider_hypervisor::facts::DiskFileFormat::Vhdx,
             uncapturable: None,
         };
         let table = [

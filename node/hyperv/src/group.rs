@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
@@ -121,7 +121,7 @@ impl HyperV {
     ) -> Result<Vec<String>, HypervisorError> {
         let doing = format!("make VM {vm} highly available");
         let clusters = self.cluster_query(&doing, "SELECT * FROM MSCluster_Cluster").await?;
-        let cluster = clusters.first().ok_or_else(|| HypervisorError::Odd {
+        let cluster = clusters.first().ok_or_else(|| HypervisorError::UnexpectedResponse {
             doing: doing.clone(),
             detail: "this host is in no failover cluster".into(),
         })?;
@@ -194,10 +194,11 @@ impl HyperV {
         settings: &ClusterGroup,
     ) -> Result<(), HypervisorError> {
         let doing = format!("set up the cluster group of VM {vm}");
-        let (group, _) = self.group_of(vm).await?.ok_or_else(|| HypervisorError::Odd {
-            doing: doing.clone(),
-            detail: "the VM has no group although it was just made".into(),
-        })?;
+        let (group, _) =
+            self.group_of(vm).await?.ok_or_else(|| HypervisorError::UnexpectedResponse {
+                doing: doing.clone(),
+                detail: "the VM has no group although it was just made".into(),
+            })?;
         let properties = properties_of(settings)
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
@@ -265,7 +266,7 @@ impl HyperV {
                 }
             };
             let pause: Duration = backoff.next_wait();
-            if failure.retry() != Retry::Later || Instant::now() + pause >= until {
+            if failure.retry() != RetryHint::Later || Instant::now() + pause >= until {
                 return Err(failure);
             }
             tracing::info!(doing, error = %failure, ?pause, "the cluster is busy, asking again");
@@ -373,9 +374,9 @@ mod tests {
             })
         };
         for busy in [5023, 5908, 5944, 5949, 5959, 5960, 5962] {
-            assert_eq!(refused(busy).retry(), Retry::Later, "{busy}");
+            assert_eq!(refused(busy).retry(), RetryHint::Later, "{busy}");
         }
-        assert_ne!(refused(EXISTS).retry(), Retry::Later);
+        assert_ne!(refused(EXISTS).retry(), RetryHint::Later);
         assert_eq!(win32_in("no code"), None);
         assert_eq!(win32_in("0x8007"), None);
     }

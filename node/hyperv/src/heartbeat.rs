@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{BootCheck, Booting, HypervisorError, Sign};
+use outrider_hypervisor::{BootCheck, BootEvidence, BootReport, HypervisorError};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ impl HyperV {
         lease: &Lease,
         vm: VmGuid,
         check: &BootCheck,
-    ) -> Result<Booting, HypervisorError> {
+    ) -> Result<BootReport, HypervisorError> {
         let began = Instant::now();
         let doing = "look at a VM's heartbeat";
         let guid = literal(&wql::guid(vm.0));
@@ -51,16 +51,20 @@ impl HyperV {
             let found = self.query(doing, &wanted).await?.into_iter().next();
             let watched = began.elapsed();
             if found.as_ref().is_some_and(is_in_contact) {
-                return Ok(Booting { sign: Some(Sign::Heartbeat), watched, ..Booting::default() });
-            }
-            if watched >= check.patience {
-                return Ok(Booting {
-                    watched,
-                    in_vain: vec![why(found.as_ref())],
-                    ..Booting::default()
+                return Ok(BootReport {
+                    evidence: Some(BootEvidence::Heartbeat),
+                    elapsed: watched,
+                    ..BootReport::default()
                 });
             }
-            tokio::time::sleep(LOOK.min(check.patience - watched)).await;
+            if watched >= check.timeout {
+                return Ok(BootReport {
+                    elapsed: watched,
+                    missing_evidence: vec![why(found.as_ref())],
+                    ..BootReport::default()
+                });
+            }
+            tokio::time::sleep(LOOK.min(check.timeout - watched)).await;
         }
     }
 }

@@ -7,8 +7,8 @@ mod slots;
 use std::path::Path;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Defined, NewVm, Power, VmSeen};
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{DefinedVm, NewVm, PowerState, VmSummary};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{NS_VIRTUALIZATION, Object, Value};
 
@@ -26,7 +26,7 @@ impl HyperV {
         &self,
         lease: &Lease,
         new: &NewVm,
-    ) -> Result<Defined, HypervisorError> {
+    ) -> Result<DefinedVm, HypervisorError> {
         let planned = self.import_definition(lease, new).await?;
         let finished = self.realize(lease, planned, new).await;
         let (vm, mut mended) = match finished {
@@ -39,7 +39,7 @@ impl HyperV {
             }
         };
         mended.extend(self.finish(lease, vm, new).await?);
-        Ok(Defined { vm, mended })
+        Ok(DefinedVm { vm, adjustments: mended })
     }
 
     /// Grants rights, handles the saved state, and adds the VM to the cluster. The VM exists
@@ -70,7 +70,7 @@ impl HyperV {
                 )),
             }
         }
-        if new.clustered && !new.lent {
+        if new.clustered && !new.exported {
             match self.make_highly_available(lease, vm, new.group.as_ref()).await {
                 Ok(notes) => mended.extend(notes),
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
@@ -85,7 +85,7 @@ impl HyperV {
         lease: &Lease,
         vm: VmGuid,
     ) -> Result<Option<String>, HypervisorError> {
-        if self.vm_state(vm).await?.vm.power != Power::Saved {
+        if self.vm_state(vm).await?.vm.power != PowerState::Saved {
             return Ok(None);
         }
         self.request_state(lease, vm, TURN_OFF, "discard the saved state of").await?;
@@ -125,7 +125,7 @@ impl HyperV {
             let settings =
                 self.associated(doing, &system.path, "Msvm_SettingsDefineState", SETTINGS).await;
             let settings = match settings {
-                Err(e) if e.retry() != Retry::No => return Err(e),
+                Err(e) if e.retry() != RetryHint::Never => return Err(e),
                 // A VM that arrives in a migration has no settings here.
                 settings => settings.unwrap_or_default(),
             };
@@ -152,7 +152,7 @@ impl HyperV {
         if let Some(vm) = defined.iter().find(is_in).and_then(wql::settings_guid) {
             return Ok(Some(VmGuid(vm)));
         }
-        let has_disk = |vm: &&VmSeen| {
+        let has_disk = |vm: &&VmSummary| {
             vm.realized && vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder))
         };
         Ok(self.full_inventory().await?.vms.iter().find(has_disk).map(|vm| vm.guid))
@@ -187,7 +187,7 @@ impl HyperV {
             let path = finished.out.str("ImportedSystem")?;
             path.rsplit_once("Name=\"")?.1.trim_end_matches('"').parse().ok()
         };
-        named.or_else(report).ok_or_else(|| HypervisorError::Odd {
+        named.or_else(report).ok_or_else(|| HypervisorError::UnexpectedResponse {
             doing,
             detail: "it reports success and names no planned VM".into(),
         })
@@ -324,5 +324,5 @@ impl HyperV {
 }
 
 fn odd(doing: &str, detail: &str) -> HypervisorError {
-    HypervisorError::Odd { doing: doing.to_owned(), detail: detail.to_owned() }
+    HypervisorError::UnexpectedResponse { doing: doing.to_owned(), detail: detail.to_owned() }
 }

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::facts::ReplicaSide;
-use outrider_hypervisor::notes as notes_of;
-use outrider_hypervisor::{Inventory, Power, ReplicaRole, VmSeen};
+use outrider_hypervisor::truncate_notes;
+use outrider_hypervisor::{Inventory, PowerState, ReplicaRole, VmSummary};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value, WmiError};
 use uuid::Uuid;
@@ -29,7 +29,9 @@ impl HyperV {
     }
 
     /// All VMs, including planned ones, and the cluster.
-    pub(super) async fn everything(&self) -> Result<(Vec<VmSeen>, ClusterView), HypervisorError> {
+    pub(super) async fn everything(
+        &self,
+    ) -> Result<(Vec<VmSummary>, ClusterView), HypervisorError> {
         // This call also records the volumes, and how each is usually reached.
         self.csvs().await?;
         let doing = "list the VMs of this host";
@@ -62,7 +64,7 @@ impl HyperV {
         for system in &planned {
             let Some(vm) = wql::named_guid(system) else { continue };
             if vms.iter().all(|v| v.guid != vm) {
-                vms.push(VmSeen { realized: false, ..seen(system, vm, &view) });
+                vms.push(VmSummary { realized: false, ..seen(system, vm, &view) });
             }
         }
         Ok((vms, view))
@@ -73,7 +75,7 @@ impl HyperV {
         &self,
         vm: VmGuid,
         view: &ClusterView,
-    ) -> Result<Option<VmSeen>, HypervisorError> {
+    ) -> Result<Option<VmSummary>, HypervisorError> {
         let Some(system) = self.system(vm).await? else { return Ok(None) };
         let mut seen = seen(&system, vm, view);
         seen.replica = role(&seen, &self.replications(std::slice::from_ref(&system)).await?);
@@ -97,7 +99,7 @@ impl HyperV {
         self.system(vm).await?.map(drop).ok_or(HypervisorError::NoSuchVm { vm })
     }
 
-    pub(super) async fn power(&self, vm: VmGuid) -> Result<Power, HypervisorError> {
+    pub(super) async fn power(&self, vm: VmGuid) -> Result<PowerState, HypervisorError> {
         let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
         Ok(power(system.u64("EnabledState")))
     }
@@ -147,10 +149,10 @@ fn by_settings(objects: Vec<Object>) -> HashMap<Uuid, Vec<Object>> {
 }
 
 /// The facts in the computer system object itself.
-pub(super) fn seen(system: &Object, vm: VmGuid, view: &ClusterView) -> VmSeen {
+pub(super) fn seen(system: &Object, vm: VmGuid, view: &ClusterView) -> VmSummary {
     let (clustered, owner) = view.owner_of(vm);
-    VmSeen {
-        held_back: None,
+    VmSummary {
+        blocker: None,
         images: None,
         guid: vm,
         name: system.str("ElementName").unwrap_or_default().to_owned(),
@@ -174,7 +176,7 @@ pub(super) fn seen(system: &Object, vm: VmGuid, view: &ClusterView) -> VmSeen {
 
 /// The VM's role, from its replications. Without an active replication, from its own
 /// ReplicationMode, which persists.
-pub(super) fn role(seen: &VmSeen, replications: &Replications) -> ReplicaRole {
+pub(super) fn role(seen: &VmSummary, replications: &Replications) -> ReplicaRole {
     let sides = || replications.get(&seen.guid).into_iter().flatten().map(|r| r.side);
     if sides().any(|side| side == ReplicaSide::Test) {
         ReplicaRole::TestReplica
@@ -188,23 +190,23 @@ pub(super) fn role(seen: &VmSeen, replications: &Replications) -> ReplicaRole {
 /// Converts EnabledState, in the numbers of v2 and those of v1 that v2 still reports in some
 /// places. For numbers above 32780, two lists contradict each other (facts, section 1.1), so they
 /// count as unknown.
-fn power(enabled_state: Option<u64>) -> Power {
+fn power(enabled_state: Option<u64>) -> PowerState {
     match enabled_state {
-        Some(2) => Power::Running,
-        Some(3) => Power::Off,
-        Some(6 | 32769) => Power::Saved,
-        Some(9 | 32768) => Power::Paused,
-        _ => Power::Other,
+        Some(2) => PowerState::Running,
+        Some(3) => PowerState::Off,
+        Some(6 | 32769) => PowerState::Saved,
+        Some(9 | 32768) => PowerState::Paused,
+        _ => PowerState::Other,
     }
 }
 
 /// Adds the facts in the active settings.
-pub(super) fn configured(seen: &mut VmSeen, settings: &Object) {
+pub(super) fn configured(seen: &mut VmSummary, settings: &Object) {
     seen.version = settings.str("Version").unwrap_or_default().to_owned();
     let first = settings.str("VirtualSystemSubType").is_some_and(|t| t.ends_with(":1"));
     seen.generation = if first { 1 } else { 2 };
     let notes = settings.array("Notes").iter().filter_map(Value::as_str);
-    seen.notes = notes_of(&notes.collect::<Vec<_>>().join("\n"));
+    seen.notes = truncate_notes(&notes.collect::<Vec<_>>().join("\n"));
 }
 
 #[cfg(test)]
@@ -215,22 +217,22 @@ mod tests {
     #[test]
     fn power_is_reason_of_both_sets_of_numbers() {
         let table = [
-            (2, Power::Running),
-            (3, Power::Off),
-            (6, Power::Saved),
-            (32769, Power::Saved),
-            (9, Power::Paused),
-            (32768, Power::Paused),
-            (4, Power::Other),
-            (10, Power::Other),
-            (32770, Power::Other),
-            (32781, Power::Other),
-            (32792, Power::Other),
+            (2, PowerState::Running),
+            (3, PowerState::Off),
+            (6, PowerState::Saved),
+            (32769, PowerState::Saved),
+            (9, PowerState::Paused),
+            (32768, PowerState::Paused),
+            (4, PowerState::Other),
+            (10, PowerState::Other),
+            (32770, PowerState::Other),
+            (32781, PowerState::Other),
+            (32792, PowerState::Other),
         ];
         for (number, expected) in table {
             assert_eq!(power(Some(number)), expected, "{number}");
         }
-        assert_eq!(power(None), Power::Other);
+        assert_eq!(power(None), PowerState::Other);
     }
 
     #[test]

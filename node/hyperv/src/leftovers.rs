@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::is_outrider_name;
 use outrider_hypervisor::orphans::{
-    CheckpointKind, FoundChain, FoundCheckpoint, FoundPoint, VmLeftovers,
+    ChainArtifact, CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value, embedded};
@@ -24,14 +24,14 @@ const MERGING: u64 = 32772;
 const LONGEST: usize = 64;
 
 impl HyperV {
-    pub(super) async fn all_leftovers(&self) -> Result<Vec<VmLeftovers>, HypervisorError> {
+    pub(super) async fn all_leftovers(&self) -> Result<Vec<VmArtifacts>, HypervisorError> {
         let systems =
             self.query("list the VMs of this host", &format!("SELECT * FROM {SYSTEM}")).await?;
-        let mut vms: BTreeMap<VmGuid, VmLeftovers> = BTreeMap::new();
+        let mut vms: BTreeMap<VmGuid, VmArtifacts> = BTreeMap::new();
         for system in &systems {
             let Some(vm) = wql::named_guid(system) else { continue };
             let seen = super::inventory::seen(system, vm, &Default::default());
-            let mut found = VmLeftovers::of(vm, &seen.name, seen.replica);
+            let mut found = VmArtifacts::of(vm, &seen.name, seen.replica);
             let status = system.array("OperationalStatus").get(1).and_then(Value::as_u64);
             found.merging = status == Some(MERGING);
             vms.insert(vm, found);
@@ -52,7 +52,7 @@ impl HyperV {
         for object in self.query(doing, &format!("SELECT * FROM {REFERENCE_POINT}")).await? {
             let found = owner(&object).and_then(|vm| vms.get_mut(&vm));
             if let (Some(found), Some(id)) = (found, object.str("InstanceID")) {
-                let point = FoundPoint { id: id.to_owned(), name: String::new(), ours: None };
+                let point = TrackingArtifact { id: id.to_owned(), name: String::new(), ours: None };
                 found.points.push(point);
             }
         }
@@ -68,7 +68,7 @@ impl HyperV {
             let slot = object.str("InstanceID").and_then(wql::slot).unwrap_or_default();
             let (files, broken) = self.chain_of(path).await;
             if let Some(found) = vms.get_mut(vm) {
-                found.chains.push(FoundChain { slot: slot.to_owned(), files, broken });
+                found.chains.push(ChainArtifact { slot: slot.to_owned(), files, broken });
             }
         }
         Ok(vms.into_values().filter(|vm| !vm.is_empty()).collect())
@@ -117,7 +117,7 @@ fn owner(object: &Object) -> Option<VmGuid> {
     object.str("VirtualSystemIdentifier")?.parse().ok()
 }
 
-fn checkpoint(settings: &Object) -> Option<FoundCheckpoint> {
+fn checkpoint(settings: &Object) -> Option<CheckpointArtifact> {
     let kind = match settings.str("VirtualSystemType")? {
         RECOVERY => CheckpointKind::Recovery,
         USER => CheckpointKind::User,
@@ -125,7 +125,7 @@ fn checkpoint(settings: &Object) -> Option<FoundCheckpoint> {
         _ => return None,
     };
     let name = settings.str("ElementName").unwrap_or_default().to_owned();
-    Some(FoundCheckpoint {
+    Some(CheckpointArtifact {
         id: wql::settings_guid(settings)?.to_string(),
         ours: kind == CheckpointKind::Recovery && is_outrider_name(&name),
         name,

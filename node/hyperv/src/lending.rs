@@ -20,13 +20,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use outrider_disk::{DiskError, ReadDisk};
-use outrider_export::hydration::{FillingDisk, map_of};
-use outrider_export::iscsi::{self, Server, Target};
-use outrider_hypervisor::facts::Format;
+use outrider_export::hydration::{HydratingDisk, map_path};
+use outrider_export::iscsi::{self, IscsiServer, IscsiTarget};
+use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DiskSeen, HypervisorError, Lending, LentDisk, Lifecycle, Loan, Power, image_extension,
-    new_image,
+    ExportGuard, ExportedDisk, HypervisorError, InstantRecovery, PowerState, RestoreTarget, VmDisk,
+    image_extension, new_image,
 };
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
@@ -69,8 +69,8 @@ struct Lent {
     folder: PathBuf,
     images: Vec<PathBuf>,
     /// Empty if they were returned before this agent started.
-    disks: Vec<Arc<FillingDisk>>,
-    _server: Option<Arc<Server>>,
+    disks: Vec<Arc<HydratingDisk>>,
+    _server: Option<Arc<IscsiServer>>,
 }
 
 impl Lent {
@@ -86,10 +86,10 @@ impl Lent {
 pub(super) struct Loans(Mutex<HashMap<JobId, Lent>>);
 
 /// Whether a VM has lent disks, or is in the middle of their exchange. A backup would lack them.
-pub(super) async fn is_lent(settings: &Object, disks: &[DiskSeen]) -> bool {
+pub(super) async fn is_lent(settings: &Object, disks: &[VmDisk]) -> bool {
     let Some(folder) = settings.str("ConfigurationDataRoot") else { return false };
     // The VM's volume is asked only in these rare cases: it may be paused.
-    (disks.is_empty() || disks.iter().any(|disk| disk.format == Format::Device))
+    (disks.is_empty() || disks.iter().any(|disk| disk.format == DiskFileFormat::Device))
         && tokio::fs::try_exists(Path::new(folder).join(RECORD)).await.unwrap_or(false)
 }
 
@@ -100,7 +100,7 @@ fn address(job: JobId) -> SocketAddr {
 }
 
 #[async_trait]
-impl Lending for HyperV {
+impl InstantRecovery for HyperV {
     fn resumes_saved_state(&self) -> bool {
         // The VM starts with other disks than those of its saved state.
         false
@@ -111,15 +111,15 @@ impl Lending for HyperV {
     }
 
     fn export_files(&self, images: &[PathBuf]) -> Vec<PathBuf> {
-        images.iter().map(|image| map_of(image)).chain([RECORD.into()]).collect()
+        images.iter().map(|image| map_path(image)).chain([RECORD.into()]).collect()
     }
 
     async fn export(
         &self,
         lease: &Lease,
         folder: &Path,
-        disks: Vec<LentDisk>,
-    ) -> Result<Loan, HypervisorError> {
+        disks: Vec<ExportedDisk>,
+    ) -> Result<ExportGuard, HypervisorError> {
         lease.may_mutate()?;
         if disks.iter().any(|disk| disk.create.is_some()) {
             // An earlier attempt may have connected with another secret.
@@ -139,13 +139,13 @@ impl Lending for HyperV {
         if !record.returned {
             self.connect(lease, &record.secret, count).await?;
         }
-        Ok(Loan::new(()))
+        Ok(ExportGuard::new(()))
     }
 
     async fn attach(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         let lent = self.lent(lease).await?;
         let mut record = read(&lent.folder).await?;
-        if self.power(vm).await? != Power::Off {
+        if self.power(vm).await? != PowerState::Off {
             return Ok(());
         }
         if record.places.is_empty() {
@@ -182,7 +182,7 @@ impl Lending for HyperV {
             // Removing a VM in Hyper-V never removes its disks.
             Err(HypervisorError::NoSuchVm { .. }) => {
                 lent.close().await?;
-                Err(HypervisorError::Abandoned { vm })
+                Err(HypervisorError::RemovedWhileExported { vm })
             }
             done => done,
         }
@@ -214,7 +214,7 @@ impl HyperV {
         lent: &Lent,
     ) -> Result<(), HypervisorError> {
         let mut record = read(&lent.folder).await?;
-        while self.power(vm).await? != Power::Off {
+        while self.power(vm).await? != PowerState::Off {
             if record.returned {
                 return self.places_of(vm, &lent.images).await.map(drop);
             }
@@ -266,7 +266,7 @@ async fn copy(
 ) -> Result<(), HypervisorError> {
     let sum = || {
         let disks = lent.disks.clone();
-        blocking(move || Ok(disks.iter().map(|disk| disk.left()).sum::<u64>()))
+        blocking(move || Ok(disks.iter().map(|disk| disk.remaining_bytes()).sum::<u64>()))
     };
     let mut look = Instant::now();
     loop {
@@ -294,7 +294,11 @@ async fn copy(
 }
 
 /// Creates the files that are missing, and serves the disks.
-async fn begin(job: JobId, folder: &Path, disks: Vec<LentDisk>) -> Result<Lent, HypervisorError> {
+async fn begin(
+    job: JobId,
+    folder: &Path,
+    disks: Vec<ExportedDisk>,
+) -> Result<Lent, HypervisorError> {
     let images = disks.iter().map(|disk| disk.image.clone()).collect();
     let mut lent = Lent { folder: folder.to_owned(), images, disks: Vec::new(), _server: None };
     if disks.iter().all(|disk| disk.create.is_some()) {
@@ -320,13 +324,13 @@ async fn begin(job: JobId, folder: &Path, disks: Vec<LentDisk>) -> Result<Lent, 
     if record.returned {
         return Ok(lent);
     }
-    let open = |disk: LentDisk| {
+    let open = |disk: ExportedDisk| {
         if let Some((like, keep_id)) = disk.create {
             // Windows would fill a fixed disk with zeros up to the guest's first write.
             new_image(&disk.image, &DiskManifest { fixed: false, ..like }, keep_id)?.finish()?;
-            FillingDisk::begin(&disk.image, disk.source.info().size)?;
+            HydratingDisk::begin(&disk.image, disk.source.info().size)?;
         }
-        FillingDisk::open(&disk.image, disk.source).map(Arc::new)
+        HydratingDisk::open(&disk.image, disk.source).map(Arc::new)
     };
     lent.disks = blocking(move || disks.into_iter().map(open).collect()).await?;
     let address = address(job);
@@ -334,7 +338,7 @@ async fn begin(job: JobId, folder: &Path, disks: Vec<LentDisk>) -> Result<Lent, 
         unusable(format!("cannot listen at {address}: {e}; stop the program that uses this port"))
     })?;
     let units = lent.disks.iter().map(|disk| disk.clone() as _).collect();
-    let server = iscsi::serve(listener, Target { id: job.0, secret: record.secret, units });
+    let server = iscsi::serve(listener, IscsiTarget { id: job.0, secret: record.secret, units });
     Ok(Lent { _server: Some(Arc::new(server)), ..lent })
 }
 
@@ -362,5 +366,5 @@ fn blocking<T: Send + 'static>(
 }
 
 fn unusable(reason: impl ToString) -> HypervisorError {
-    HypervisorError::Loan { reason: reason.to_string() }
+    HypervisorError::Export { reason: reason.to_string() }
 }

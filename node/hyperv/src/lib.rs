@@ -60,11 +60,11 @@ use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BootCheck, BootTest, Booting, Capture, Change, Checkpoint, CheckpointRequest, CheckpointTrees,
-    Defined, DiskSeen, FailoverCluster, Found, FrozenDisk, FrozenSource, GuestFileCopy, HostFacts,
-    HostView, Hypervisor, HypervisorError, Inventory, Lending, Lifecycle, NewDisk, NewVm,
-    PlannedVms, Power, ReferencePoint, SavedState, SetAside, UserCheckpoints, VmState,
-    image_extension, new_child, new_image,
+    BackupSource, BootCheck, BootReport, BootTest, Checkpoint, CheckpointRequest, CheckpointTrees,
+    DefinedVm, FailoverCluster, FrozenDisk, FrozenSource, GuestFileCopy, HostFacts, HostInventory,
+    Hypervisor, HypervisorError, InstantRecovery, Inventory, InventoryEvent, NewDisk, NewVm,
+    PlannedVms, PowerState, ReferencePoint, RestoreTarget, SavedState, UserCheckpoints, VmDisk,
+    VmSearchResult, VmState, VmToReplace, image_extension, new_child, new_image,
 };
 use outrider_process::network::Subnet;
 use outrider_proto::ids::VmGuid;
@@ -92,7 +92,7 @@ impl HyperV {
     ///
     /// # Errors
     /// When the provider does not answer.
-    pub async fn host(&self) -> Result<outrider_hypervisor::facts::Host, HypervisorError> {
+    pub async fn host(&self) -> Result<outrider_hypervisor::facts::HostState, HypervisorError> {
         self.host_facts().await
     }
 
@@ -112,7 +112,7 @@ impl HyperV {
 }
 
 impl Hypervisor for HyperV {
-    fn instant_recovery(&self) -> Option<&dyn Lending> {
+    fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
         Some(self)
     }
 
@@ -142,7 +142,7 @@ impl Hypervisor for HyperV {
 }
 
 #[async_trait]
-impl HostView for HyperV {
+impl HostInventory for HyperV {
     fn name(&self) -> &'static str {
         "hyperv"
     }
@@ -163,13 +163,13 @@ impl HostView for HyperV {
         self.full_inventory().await
     }
 
-    async fn watch(&self) -> Result<mpsc::Receiver<Change>, HypervisorError> {
+    async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
         watch::start(self.clone()).await
     }
 
     async fn artifacts(
         &self,
-    ) -> Result<Vec<outrider_hypervisor::orphans::VmLeftovers>, HypervisorError> {
+    ) -> Result<Vec<outrider_hypervisor::orphans::VmArtifacts>, HypervisorError> {
         self.all_leftovers().await
     }
 
@@ -191,7 +191,7 @@ impl HostView for HyperV {
 }
 
 #[async_trait]
-impl Capture for HyperV {
+impl BackupSource for HyperV {
     fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {
         attached::open(&self.files, path)
     }
@@ -279,7 +279,7 @@ impl Capture for HyperV {
 }
 
 #[async_trait]
-impl Lifecycle for HyperV {
+impl RestoreTarget for HyperV {
     fn path_obstacle(&self, path: &Path) -> Option<String> {
         target_path::obstacle(path)
     }
@@ -301,7 +301,7 @@ impl Lifecycle for HyperV {
         Ok(Some(Box::new(DiskWriter::open(path)?)))
     }
 
-    fn open_old_disk(&self, disk: &DiskSeen) -> Option<Box<dyn ReadDisk>> {
+    fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
         outrider_disk::open_disk(&disk.path).ok()
     }
 
@@ -313,7 +313,7 @@ impl Lifecycle for HyperV {
         file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
     }
 
-    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<Defined, HypervisorError> {
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         self.import_vm(lease, new).await
     }
 
@@ -326,13 +326,13 @@ impl Lifecycle for HyperV {
         lease: &Lease,
         vm: VmGuid,
         lost: &mut Vec<String>,
-    ) -> Result<SetAside, HypervisorError> {
+    ) -> Result<VmToReplace, HypervisorError> {
         self.set_vm_aside(lease, vm, lost).await
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         // An earlier attempt may have started it, and Hyper-V refuses the state that a VM has.
-        if self.power(vm).await? == Power::Running {
+        if self.power(vm).await? == PowerState::Running {
             return Ok(());
         }
         // Start the VM through its cluster, which would otherwise consider it stopped.
@@ -352,7 +352,7 @@ impl Lifecycle for HyperV {
 
     async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         match self.power(vm).await {
-            Ok(Power::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
+            Ok(PowerState::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
             Ok(_) => self.stop_vm(lease, vm).await?,
             Err(e) => return Err(e),
         }
@@ -362,7 +362,7 @@ impl Lifecycle for HyperV {
 
 #[async_trait]
 impl FailoverCluster for HyperV {
-    async fn search(&self, vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError> {
+    async fn search(&self, vms: &[VmGuid]) -> Result<Option<VmSearchResult>, HypervisorError> {
         self.found_of(vms).await
     }
 
@@ -440,7 +440,7 @@ impl BootTest for HyperV {
         lease: &Lease,
         vm: VmGuid,
         check: &BootCheck,
-    ) -> Result<Booting, HypervisorError> {
+    ) -> Result<BootReport, HypervisorError> {
         self.start_vm(lease, vm).await?;
         self.wait_for_heartbeat(lease, vm, check).await
     }

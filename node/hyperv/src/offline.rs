@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use outrider_hypervisor::HypervisorError;
-use outrider_hypervisor::Power;
+use outrider_hypervisor::PowerState;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
@@ -27,7 +27,7 @@ impl HyperV {
     pub(super) async fn save(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         let Some(resource) = self.vm_resource(vm).await? else {
             self.request_state(lease, vm, SAVE, "save").await?;
-            return self.until(vm, Power::Saved, "save").await;
+            return self.until(vm, PowerState::Saved, "save").await;
         };
         let action = resource.object("PrivateProperties").and_then(|p| p.u64("OfflineAction"));
         if action != Some(1) {
@@ -42,11 +42,11 @@ impl HyperV {
             }));
         }
         self.cluster_call(lease, vm, &resource, "TakeOffline", "save").await?;
-        self.until(vm, Power::Saved, "save").await
+        self.until(vm, PowerState::Saved, "save").await
     }
 
     pub(super) async fn resume(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        if self.power_of(vm).await? == Power::Running {
+        if self.power_of(vm).await? == PowerState::Running {
             return Ok(());
         }
         match self.vm_resource(vm).await? {
@@ -55,7 +55,7 @@ impl HyperV {
                 self.cluster_call(lease, vm, &resource, "BringOnline", "resume").await?;
             }
         }
-        self.until(vm, Power::Running, "resume").await
+        self.until(vm, PowerState::Running, "resume").await
     }
 
     async fn cluster_call(
@@ -71,19 +71,24 @@ impl HyperV {
         self.cluster_change(lease, &doing, &resource.path, method, args).await
     }
 
-    async fn power_of(&self, vm: VmGuid) -> Result<Power, HypervisorError> {
+    async fn power_of(&self, vm: VmGuid) -> Result<PowerState, HypervisorError> {
         let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
         let view = super::cluster::ClusterView::default();
         Ok(super::inventory::seen(&system, vm, &view).power)
     }
 
-    async fn until(&self, vm: VmGuid, wanted: Power, verb: &str) -> Result<(), HypervisorError> {
+    async fn until(
+        &self,
+        vm: VmGuid,
+        wanted: PowerState,
+        verb: &str,
+    ) -> Result<(), HypervisorError> {
         let end = Instant::now() + self.times.hypervisor_job;
         let mut backoff = Backoff::new(FIRST_LOOK, LONGEST_LOOK, Backoff::any_seed());
         while self.power_of(vm).await? != wanted {
             let pause = backoff.next_wait();
             if Instant::now() + pause >= end {
-                return Err(HypervisorError::TooLong {
+                return Err(HypervisorError::Timeout {
                     doing: format!("{verb} VM {}", wql::guid(vm.0)),
                     waited: self.times.hypervisor_job,
                 });

@@ -2,7 +2,7 @@
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, ReferencePoint};
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
 
@@ -54,7 +54,7 @@ impl HyperV {
                 }
                 None
             }
-            Err(e) if e.retry() == Retry::Inspect => Some(e),
+            Err(e) if e.retry() == RetryHint::Inspect => Some(e),
             Err(e) => {
                 let gone =
                     !self.recovery_checkpoints(vm).await?.iter().any(|c| c.id == checkpoint.id);
@@ -72,7 +72,7 @@ impl HyperV {
             // The outcome of the call is unknown. A point that appeared is not known to come from
             // this checkpoint.
             (_, _, Some(failure)) => Err(failure),
-            (found, _, None) => Err(HypervisorError::Odd {
+            (found, _, None) => Err(HypervisorError::UnexpectedResponse {
                 doing,
                 detail: match found {
                     None => "it reports success, but there is no new reference point".into(),

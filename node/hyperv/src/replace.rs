@@ -7,7 +7,7 @@ use std::time::Duration;
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DiskAside, Power, SetAside, VmState};
+use outrider_hypervisor::{DiskToReplace, PowerState, VmState, VmToReplace};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
@@ -28,22 +28,22 @@ impl HyperV {
         lease: &Lease,
         vm: VmGuid,
         lost: &mut Vec<String>,
-    ) -> Result<SetAside, HypervisorError> {
-        let mut aside = SetAside {
+    ) -> Result<VmToReplace, HypervisorError> {
+        let mut aside = VmToReplace {
             group: self.group_of(vm).await?.map(|(_, group)| group),
-            ..SetAside::default()
+            ..VmToReplace::default()
         };
         let power = self.vm_state(vm).await?.vm.power;
-        aside.ran = power == Power::Running;
+        aside.was_running = power == PowerState::Running;
         // What would keep the VM from being turned off is waited for while it still runs.
         self.until_merged(lease, vm).await?;
         // Do this first: otherwise the cluster treats the stopped VM as failed and starts it again.
         self.take_offline(lease, vm).await?;
         let state = self.vm_state(vm).await?;
         aside.name.clone_from(&state.vm.name);
-        if state.vm.power != Power::Off {
+        if state.vm.power != PowerState::Off {
             self.impatient().request_state(lease, vm, TURN_OFF, "turn off").await?;
-            if power == Power::Saved {
+            if power == PowerState::Saved {
                 lost.push("the saved state of the VM that was replaced is gone".into());
             }
         }
@@ -52,7 +52,7 @@ impl HyperV {
         let disks = state.vm.disks.iter().filter(|d| !d.path.is_empty());
         aside.disks = disks
             .filter(|d| d.size > 0 || d.uncapturable.is_none())
-            .map(|d| DiskAside {
+            .map(|d| DiskToReplace {
                 slot: d.slot.clone(),
                 file: PathBuf::from(&d.path),
                 id: d.disk_id,
@@ -80,7 +80,7 @@ impl HyperV {
         if files.iter().any(defines) {
             return Ok(files);
         }
-        Err(HypervisorError::Odd {
+        Err(HypervisorError::UnexpectedResponse {
             doing: format!("where the definition of VM {vm} is"),
             detail: "the file that it names (.vmcx) is not there, so the VM could not be brought back if it were replaced; \
                      restore under another name"
@@ -136,7 +136,7 @@ impl HyperV {
             }
             let pause = backoff.next_wait();
             if Instant::now() + pause >= until {
-                return Err(HypervisorError::TooLong {
+                return Err(HypervisorError::Timeout {
                     doing: format!("merge the checkpoints of VM {:?}", state.vm.name),
                     waited: self.times.merge_wait,
                 });

@@ -32,7 +32,7 @@ impl HyperV {
         let out = self.ask(&call).await?.out;
         let bytes = out.array("ImageData").iter().filter_map(|n| u8::try_from(n.as_u64()?).ok());
         let pixels: Vec<u8> = bytes.collect();
-        pixels.get(..PIXELS).map(bitmap).ok_or_else(|| HypervisorError::Odd {
+        pixels.get(..PIXELS).map(bitmap).ok_or_else(|| HypervisorError::UnexpectedResponse {
             doing: call.doing,
             detail: format!("the picture has {} bytes instead of {PIXELS}", pixels.len()),
         })

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use outrider_hypervisor::Found;
 use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::VmSearchResult;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 
@@ -13,7 +13,10 @@ use super::cluster::ClusterView;
 use super::wql::{self, PLANNED, REFERENCE_POINT, SETTINGS, SYSTEM};
 
 impl HyperV {
-    pub(super) async fn found_of(&self, vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError> {
+    pub(super) async fn found_of(
+        &self,
+        vms: &[VmGuid],
+    ) -> Result<Option<VmSearchResult>, HypervisorError> {
         let doing = "look for VMs that no host reports";
         let mut known = BTreeSet::new();
         // Checkpoints and reference points may exist for a while after their VM was removed.
@@ -33,12 +36,15 @@ fn vm_of(object: &Object) -> Option<VmGuid> {
     }
 }
 
-fn found(vms: &[VmGuid], known: &BTreeSet<VmGuid>, view: ClusterView) -> Option<Found> {
+fn found(vms: &[VmGuid], known: &BTreeSet<VmGuid>, view: ClusterView) -> Option<VmSearchResult> {
     if !view.speaks || view.nameless > 0 {
         return None;
     }
     let is_known = |vm: &VmGuid| known.contains(vm) || view.owners.contains_key(vm);
-    Some(Found { vms: vms.iter().copied().filter(is_known).collect(), cluster_hosts: view.members })
+    Some(VmSearchResult {
+        vms: vms.iter().copied().filter(is_known).collect(),
+        cluster_hosts: view.members,
+    })
 }
 
 #[cfg(test)]

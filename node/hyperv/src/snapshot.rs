@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, CheckpointRequest, FrozenDisk};
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_wmi::{NS_VIRTUALIZATION, Object, Value, WmiError};
 
@@ -68,7 +68,7 @@ impl HyperV {
         }
         let before = self.recovery_checkpoints(vm).await?;
         // If the job is cancelled now, its cleanup must find the checkpoint, so it has to wait for it.
-        let _until_it_is_there = lease.call_begins();
+        let _until_it_is_there = lease.begin_call();
         let call = Call {
             doing: doing.clone(),
             service: SERVICE,
@@ -82,14 +82,14 @@ impl HyperV {
         };
         let occupied = || async {
             match self.made_since(vm, &before).await? {
-                Some(other) => Err(HypervisorError::Occupied { vm, name: other.name }),
+                Some(other) => Err(HypervisorError::ForeignCheckpoint { vm, name: other.name }),
                 None => Ok(()),
             }
         };
         match self.change_unless(lease, &call, occupied).await {
             Ok(_) => {}
             // The checkpoint may have been made: check.
-            Err(e) if e.retry() == Retry::Inspect => {
+            Err(e) if e.retry() == RetryHint::Inspect => {
                 tracing::warn!(error = %e, "looking for the checkpoint that may have been made");
                 if self.made_since(vm, &before).await?.is_none() {
                     return Err(e);
@@ -97,16 +97,18 @@ impl HyperV {
             }
             Err(e) => return Err(self.unless_gone(vm, e).await),
         }
-        let made = self.made_since(vm, &before).await?.ok_or_else(|| HypervisorError::Odd {
-            doing: doing.clone(),
-            detail: "it reports success, but there is no new recovery checkpoint".into(),
+        let made = self.made_since(vm, &before).await?.ok_or_else(|| {
+            HypervisorError::UnexpectedResponse {
+                doing: doing.clone(),
+                detail: "it reports success, but there is no new recovery checkpoint".into(),
+            }
         })?;
         let checkpoint = made.id.to_string();
         match self.name_checkpoint(lease, made, name).await {
             Ok(named) => Ok(named),
             Err(e) => Err(match self.unless_gone(vm, e).await {
                 e @ (HypervisorError::Lease(_) | HypervisorError::NoSuchVm { .. }) => e,
-                e => HypervisorError::Nameless { checkpoint, source: Box::new(e) },
+                e => HypervisorError::RenameFailed { checkpoint, source: Box::new(e) },
             }),
         }
     }
@@ -256,7 +258,7 @@ pub(super) async fn files_of(settings: &Object) -> Result<Vec<PathBuf>, Hypervis
     let settings = settings.clone();
     let looked = tokio::task::spawn_blocking(move || files_that_exist(&settings)).await;
     looked.unwrap_or_else(|e| {
-        Err(HypervisorError::File { path: PathBuf::new(), reason: e.to_string() })
+        Err(HypervisorError::FileInaccessible { path: PathBuf::new(), reason: e.to_string() })
     })
 }
 
@@ -291,7 +293,12 @@ fn existing(named: Vec<PathBuf>) -> Result<Vec<PathBuf>, HypervisorError> {
             Ok(metadata) if metadata.is_file() => found.push(file),
             Ok(_) => {}
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-            Err(e) => return Err(HypervisorError::File { path: file, reason: e.to_string() }),
+            Err(e) => {
+                return Err(HypervisorError::FileInaccessible {
+                    path: file,
+                    reason: e.to_string(),
+                });
+            }
         }
     }
     Ok(found)
@@ -346,7 +353,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_file_that_is_not_there_is_absent() {
-        use outrider_hypervisor::Retry;
+        use outrider_hypervisor::RetryHint;
         let dir = tempfile::tempdir().expect("a folder");
         let of = |root: &std::path::Path| {
             Object::new(SETTINGS, "s")
@@ -362,7 +369,7 @@ mod tests {
         // that as absent, too.
         if cfg!(unix) {
             let unknown = files_of(&of(&file)).await.expect_err("it is unknown");
-            assert_eq!(unknown.retry(), Retry::Later, "{unknown}");
+            assert_eq!(unknown.retry(), RetryHint::Later, "{unknown}");
             assert!(unknown.to_string().contains("A.vmrs"), "{unknown}");
         }
     }

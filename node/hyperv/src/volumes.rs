@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use outrider_hypervisor::DiskSeen;
 use outrider_hypervisor::HypervisorError;
-use outrider_hypervisor::facts::{Access, Format, Volume, bytes_taken};
+use outrider_hypervisor::VmDisk;
+use outrider_hypervisor::facts::{DiskFileFormat, StorageVolume, VolumeAccess, allocated_bytes};
 use outrider_hypervisor::paths::is_within;
 
 use super::HyperV;
@@ -15,15 +15,15 @@ use super::HyperV;
 /// Direct are always redirected. A volume that was reached directly since the agent started is not
 /// one of them.
 #[derive(Default)]
-pub(super) struct UsualAccess(Mutex<HashMap<PathBuf, Access>>);
+pub(super) struct UsualAccess(Mutex<HashMap<PathBuf, VolumeAccess>>);
 
 impl UsualAccess {
     /// Records how a volume is currently reached; returns how it usually is.
-    fn observe(&self, volume: &Path, now: Access) -> Access {
+    fn observe(&self, volume: &Path, now: VolumeAccess) -> VolumeAccess {
         let mut usual = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = usual.get(volume).copied();
         match (known, now) {
-            (_, Access::Direct) | (None, Access::Redirected) => {
+            (_, VolumeAccess::Direct) | (None, VolumeAccess::Redirected) => {
                 usual.insert(volume.to_owned(), now);
                 now
             }
@@ -33,14 +33,14 @@ impl UsualAccess {
 
     /// The volumes that hold the files of these disks: a Cluster Shared Volume by its folder, any
     /// other by its drive or share.
-    pub(super) fn volumes(&self, disks: &[DiskSeen]) -> Vec<String> {
+    pub(super) fn volumes(&self, disks: &[VmDisk]) -> Vec<String> {
         let usual = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let volume = |disk: &DiskSeen| {
+        let volume = |disk: &VmDisk| {
             let on = usual.keys().filter(|csv| is_within(Path::new(&disk.path), csv));
             let csv = on.max_by_key(|csv| depth(csv)).map(|csv| csv.display().to_string());
             csv.or_else(|| root(&disk.path))
         };
-        let files = disks.iter().filter(|disk| disk.format != Format::Device);
+        let files = disks.iter().filter(|disk| disk.format != DiskFileFormat::Device);
         let volumes: BTreeSet<String> = files.filter_map(volume).collect();
         volumes.into_iter().collect()
     }
@@ -49,8 +49,8 @@ impl UsualAccess {
 /// A Cluster Shared Volume.
 pub(super) struct Csv {
     pub(super) folder: PathBuf,
-    access: Access,
-    usual: Access,
+    access: VolumeAccess,
+    usual: VolumeAccess,
 }
 
 impl HyperV {
@@ -60,7 +60,7 @@ impl HyperV {
         let all = self.cluster_query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
         let csv = |o: &outrider_wmi::Object| {
             let folder = PathBuf::from(o.str("Name")?);
-            let access = Access::of(o.u64("FaultState"));
+            let access = VolumeAccess::of(o.u64("FaultState"));
             let usual = self.usual.observe(&folder, access);
             Some(Csv { folder, access, usual })
         };
@@ -71,12 +71,13 @@ impl HyperV {
     /// volume of unknown free space is omitted, so that it blocks no backup.
     pub(super) async fn volumes_of(
         &self,
-        disks: &[DiskSeen],
-    ) -> Result<Vec<Volume>, HypervisorError> {
+        disks: &[VmDisk],
+    ) -> Result<Vec<StorageVolume>, HypervisorError> {
         let free = self.shared_volumes().await.unwrap_or_default();
         let csvs = self.csvs().await?;
-        let mut found: Vec<Volume> = Vec::new();
-        for disk in disks.iter().filter(|d| d.uncapturable.is_none() && d.format != Format::Device)
+        let mut found: Vec<StorageVolume> = Vec::new();
+        for disk in
+            disks.iter().filter(|d| d.uncapturable.is_none() && d.format != DiskFileFormat::Device)
         {
             let Some(folder) = Path::new(&disk.path).parent() else { continue };
             let on = |root: &Path| is_within(folder, root);
@@ -91,11 +92,11 @@ impl HyperV {
             };
             let place = csv.map_or(place, |c| c.folder.clone());
             let (file, size) = (disk.path.clone(), disk.size);
-            let taken = move || bytes_taken(Path::new(&file), size);
+            let taken = move || allocated_bytes(Path::new(&file), size);
             let taken = tokio::task::spawn_blocking(taken).await.unwrap_or(size);
             match found.iter_mut().find(|v| v.folder == place) {
                 Some(volume) => volume.disk_bytes = volume.disk_bytes.saturating_add(taken),
-                None => found.push(Volume {
+                None => found.push(StorageVolume {
                     folder: place,
                     free: bytes,
                     disk_bytes: taken,
@@ -141,8 +142,8 @@ mod tests {
     #[test]
     fn disks_are_on_shared_volumes_drives_and_shares_and_each_counts_once() {
         let usual = UsualAccess::default();
-        usual.observe(Path::new("/csv/Volume1"), Access::Direct);
-        let disk = |path: &str, format| DiskSeen {
+        usual.observe(Path::new("/csv/Volume1"), VolumeAccess::Direct);
+        let disk = |path: &str, format| VmDisk {
             disk_id: None,
             size: 0,
             slot: String::new(),
@@ -151,11 +152,11 @@ mod tests {
             uncapturable: None,
         };
         let disks = [
-            disk("/csv/Volume1/web/a.vhdx", Format::Vhdx),
-            disk("/csv/Volume1/web/b.vhdx", Format::Vhdx),
-            disk(r"d:\vms\c.vhdx", Format::Vhdx),
-            disk(r"\\files\vms\web\d.vhdx", Format::Vhdx),
-            disk("PhysicalDrive3", Format::Device),
+            disk("/csv/Volume1/web/a.vhdx", DiskFileFormat::Vhdx),
+            disk("/csv/Volume1/web/b.vhdx", DiskFileFormat::Vhdx),
+            disk(r"d:\vms\c.vhdx", DiskFileFormat::Vhdx),
+            disk(r"\\files\vms\web\d.vhdx", DiskFileFormat::Vhdx),
+            disk("PhysicalDrive3", DiskFileFormat::Device),
         ];
         assert_eq!(usual.volumes(&disks), ["/csv/Volume1", "D:", r"\\files\vms"]);
     }
@@ -165,11 +166,11 @@ mod tests {
     fn a_volume_that_was_never_direct_is_redirected_by_nature() {
         let usual = UsualAccess::default();
         let (a, b) = (Path::new("/a"), Path::new("/b"));
-        assert_eq!(usual.observe(a, Access::Redirected), Access::Redirected);
-        assert_eq!(usual.observe(a, Access::None), Access::Redirected);
-        assert_eq!(usual.observe(b, Access::Direct), Access::Direct);
-        assert_eq!(usual.observe(b, Access::Redirected), Access::Direct);
-        assert_eq!(usual.observe(a, Access::Direct), Access::Direct, "learnt anew");
-        assert_eq!(usual.observe(a, Access::Redirected), Access::Direct);
+        assert_eq!(usual.observe(a, VolumeAccess::Redirected), VolumeAccess::Redirected);
+        assert_eq!(usual.observe(a, VolumeAccess::None), VolumeAccess::Redirected);
+        assert_eq!(usual.observe(b, VolumeAccess::Direct), VolumeAccess::Direct);
+        assert_eq!(usual.observe(b, VolumeAccess::Redirected), VolumeAccess::Direct);
+        assert_eq!(usual.observe(a, VolumeAccess::Direct), VolumeAccess::Direct, "learnt anew");
+        assert_eq!(usual.observe(a, VolumeAccess::Redirected), VolumeAccess::Direct);
     }
 }

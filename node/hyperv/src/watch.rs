@@ -15,7 +15,7 @@ mod reported;
 
 use std::time::Instant;
 
-use outrider_hypervisor::{Change, HypervisorError};
+use outrider_hypervisor::{HypervisorError, InventoryEvent};
 use outrider_wmi::{EventStream, NS_CLUSTER, NS_VIRTUALIZATION, Object, WmiError};
 use tokio::sync::mpsc;
 
@@ -37,7 +37,9 @@ const NODES: &str =
 const CLOCK: &str = "OnTimeInMilliseconds";
 
 /// Subscribes, and forwards changes until the providers or the reader are gone.
-pub(super) async fn start(hyperv: HyperV) -> Result<mpsc::Receiver<Change>, HypervisorError> {
+pub(super) async fn start(
+    hyperv: HyperV,
+) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
     let doing = "subscribe to the hypervisor's events";
     let systems =
         hyperv.wmi.subscribe(NS_VIRTUALIZATION, SYSTEMS).await.map_err(provider(doing))?;
@@ -102,7 +104,7 @@ async fn pass_on(
     hyperv: &HyperV,
     mut events: Events,
     mut reported: Reported,
-    sender: &mpsc::Sender<Change>,
+    sender: &mpsc::Sender<InventoryEvent>,
 ) -> Result<(), HypervisorError> {
     let mut recheck = Recheck::new(hyperv.times.inventory_interval);
     recheck.looked_at_all(Instant::now());
@@ -124,7 +126,7 @@ async fn pass_on(
             None => return Ok(()),
             Some(Err(WmiError::EventsLost)) => {
                 recheck.all(Instant::now());
-                if sender.send(Change::Lost).await.is_err() {
+                if sender.send(InventoryEvent::EventsLost).await.is_err() {
                     return Ok(());
                 }
             }
@@ -162,7 +164,7 @@ async fn look(
     round: Round,
     reported: &mut Reported,
     recheck: &mut Recheck,
-) -> Result<Vec<Change>, HypervisorError> {
+) -> Result<Vec<InventoryEvent>, HypervisorError> {
     if round.all {
         let (vms, view) = hyperv.everything().await?;
         let now = Instant::now();

@@ -74,7 +74,7 @@ impl ReferencePoint {
 
 /// Checkpoints and change tracking of VMs.
 #[async_trait]
-pub trait Capture: Send + Sync {
+pub trait BackupSource: Send + Sync {
     /// Opens a disk of a checkpoint ([`FrozenDisk::path`]) for reading. Blocks.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ pub trait BootTest: Send + Sync {
         lease: &Lease,
         vm: VmGuid,
         check: &BootCheck,
-    ) -> Result<Booting, HypervisorError>;
+    ) -> Result<BootReport, HypervisorError>;
 
     /// Stores a picture of a running VM's screen as `stem` plus the extension of its format, and
     /// returns that path. `None` if there is no picture; the log has the reason.
@@ -41,7 +41,7 @@ pub trait BootTest: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootCheck {
     /// Timeout of the check.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Text that must appear on a serial console. When given, no other sign counts.
     pub text: Option<String>,
     /// Whether a screen that no longer changes counts as a sign. It is a weak one: a boot loader's
@@ -53,7 +53,7 @@ pub struct BootCheck {
 
 /// A sign that a VM has booted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sign {
+pub enum BootEvidence {
     /// The guest agent answered.
     GuestAgent,
     /// The heartbeat integration service is in contact.
@@ -71,7 +71,7 @@ pub enum Sign {
     },
 }
 
-impl std::fmt::Display for Sign {
+impl std::fmt::Display for BootEvidence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::GuestAgent => f.write_str("its guest agent answers"),
@@ -88,27 +88,27 @@ impl std::fmt::Display for Sign {
 
 /// The observations during the boot of a VM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Booting {
+pub struct BootReport {
     /// The sign that the VM has booted; `None` when no sign was seen.
-    pub sign: Option<Sign>,
+    pub evidence: Option<BootEvidence>,
     /// How long the VM was watched.
-    pub watched: Duration,
+    pub elapsed: Duration,
     /// Why the VM ended or stopped by itself, as far as known.
     pub ended: Option<String>,
     /// Signs that did not appear or could not be checked, one clause each.
-    pub in_vain: Vec<String>,
+    pub missing_evidence: Vec<String>,
     /// The last lines of the VM's console.
     pub console: Vec<String>,
     /// File with a picture of the VM's screen.
-    pub picture: Option<PathBuf>,
+    pub screenshot: Option<PathBuf>,
 }
 
-impl Booting {
+impl BootReport {
     /// One sentence for the report.
     #[must_use]
     pub fn sentence(&self, vm: &str) -> String {
-        let seconds = self.watched.as_secs_f64();
-        if let Some(sign) = &self.sign {
+        let seconds = self.elapsed.as_secs_f64();
+        if let Some(sign) = &self.evidence {
             return format!("VM {vm:?} has booted: after {seconds:.1} s {sign}");
         }
         let mut out = match &self.ended {
@@ -123,13 +123,13 @@ impl Booting {
                 )
             }
         };
-        if !self.in_vain.is_empty() {
-            out += &format!("; {}", self.in_vain.join("; "));
+        if !self.missing_evidence.is_empty() {
+            out += &format!("; {}", self.missing_evidence.join("; "));
         }
         if !self.console.is_empty() {
             out += &format!("; its console ends with: {}", self.console.join(" | "));
         }
-        if let Some(picture) = &self.picture {
+        if let Some(picture) = &self.screenshot {
             out += &format!("; its screen is in {}", picture.display());
         }
         out
@@ -142,12 +142,12 @@ mod tests {
 
     #[test]
     fn only_a_sign_makes_it_booted_and_the_sign_is_named() {
-        let mut booting = Booting {
-            watched: Duration::from_millis(61_500),
-            in_vain: vec!["its guest agent did not answer".into()],
+        let mut booting = BootReport {
+            elapsed: Duration::from_millis(61_500),
+            missing_evidence: vec!["its guest agent did not answer".into()],
             console: vec!["a".into(), "No bootable device.".into()],
-            picture: Some("/vms/web.screen.png".into()),
-            ..Booting::default()
+            screenshot: Some("/vms/web.screen.png".into()),
+            ..BootReport::default()
         };
         let reported = booting.sentence("web");
         for part in ["not seen to boot within 61.5 s", "agent", "a | No bootable", "web.screen.png"]
@@ -156,7 +156,7 @@ mod tests {
         }
         booting.ended = Some("its QEMU ended".into());
         assert!(booting.sentence("web").contains("did not boot: after 61.5 s its QEMU ended"));
-        booting.sign = Some(Sign::Console("web login:".into()));
+        booting.evidence = Some(BootEvidence::Console("web login:".into()));
         let reported = booting.sentence("web");
         assert_eq!(
             reported,

@@ -12,7 +12,7 @@ pub trait FailoverCluster: Send + Sync {
     /// Which of these VMs exist in any form on this host or in the cluster's database as this host
     /// reads it: realized, being migrated here, or as settings alone. `None` when the hypervisor
     /// cannot be certain.
-    async fn search(&self, vms: &[VmGuid]) -> Result<Option<Found>, HypervisorError>;
+    async fn search(&self, vms: &[VmGuid]) -> Result<Option<VmSearchResult>, HypervisorError>;
 
     /// Networks that the cluster reserves for itself; backups do not use them.
     async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError>;
@@ -24,7 +24,7 @@ pub trait FailoverCluster: Send + Sync {
 
 /// The answer to [`FailoverCluster::search`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct VmSearchResult {
     /// The VMs that were found.
     pub vms: Vec<VmGuid>,
     /// All members of the cluster, up or down; empty on a stand-alone host.

@@ -19,10 +19,10 @@ pub trait DirtyBitmaps: Send + Sync {
     /// the checkpoint was lost: it records changes from the checkpoint's moment on.
     fn point_of(&self, checkpoint: CheckpointId) -> String;
 
-    /// Like [`crate::Capture::changes`], when `overlays` images were added above the one that tracks changes.
+    /// Like [`crate::BackupSource::changes`], when `overlays` images were added above the one that tracks changes.
     ///
     /// # Errors
-    /// As [`crate::Capture::changes`].
+    /// As [`crate::BackupSource::changes`].
     async fn changes_below(
         &self,
         disk: &Path,

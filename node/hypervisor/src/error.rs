@@ -10,19 +10,19 @@ use crate::lease::LeaseLost;
 
 /// Whether the same request may succeed later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Retry {
+pub enum RetryHint {
     /// Busy: wait and retry.
     Later,
     /// The outcome is unknown: inspect the current state first.
     Inspect,
     /// A retry does not help: the operator has to act, or the job has to try another way.
-    No,
+    Never,
 }
 
 /// The error type of one backend. Its message includes the remedy.
 pub trait BackendError: std::error::Error + Send + Sync + 'static {
     /// Whether and how to retry.
-    fn retry(&self) -> Retry;
+    fn retry(&self) -> RetryHint;
 
     /// Whether the VM is not on this host, or its process ended during the call.
     fn is_absent(&self) -> bool {
@@ -56,7 +56,7 @@ pub enum HypervisorError {
         /// What the operator can do.
         remedy: &'static str,
         /// Whether and how to retry.
-        retry: Retry,
+        retry: RetryHint,
         /// Whether the guest (not the host) failed to quiesce.
         guest_failure: bool,
     },
@@ -78,7 +78,7 @@ pub enum HypervisorError {
     #[error(
         "timed out after {waited:?} waiting for the hypervisor to {doing}; check the VM on its host"
     )]
-    TooLong {
+    Timeout {
         /// The requested action.
         doing: String,
         /// The timeout.
@@ -105,7 +105,7 @@ pub enum HypervisorError {
     GuestPath,
     /// Another recovery checkpoint was made first; a VM can have only one at a time.
     #[error("VM {vm} got another recovery checkpoint, {name:?}, before Outrider's could be made")]
-    Occupied {
+    ForeignCheckpoint {
         /// Id of the VM.
         vm: VmGuid,
         /// Name of the other checkpoint.
@@ -113,7 +113,7 @@ pub enum HypervisorError {
     },
     /// The checkpoint was made but could not be named.
     #[error("checkpoint {checkpoint} was made and could not be named: {source}")]
-    Nameless {
+    RenameFailed {
         /// Its handle.
         checkpoint: String,
         /// The underlying error.
@@ -135,7 +135,7 @@ pub enum HypervisorError {
     },
     /// The provider's answer lacks required data.
     #[error("could not {doing}: unexpected response from the hypervisor: {detail}")]
-    Odd {
+    UnexpectedResponse {
         /// The requested action.
         doing: String,
         /// What is missing.
@@ -143,7 +143,7 @@ pub enum HypervisorError {
     },
     /// It is unknown whether a file of a VM exists.
     #[error("cannot determine whether {} exists: {reason}; check that its volume is online", path.display())]
-    File {
+    FileInaccessible {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
@@ -151,13 +151,13 @@ pub enum HypervisorError {
     },
     /// The disks of a VM that runs from its recovery point cannot be served, copied or attached.
     #[error("cannot export the disks of the recovery point: {reason}")]
-    Loan {
+    Export {
         /// The reason, and what to do.
         reason: String,
     },
     /// A VM was removed while its disks were lent. They are complete, with its writes.
     #[error("VM {vm} was removed while it ran from its recovery point")]
-    Abandoned {
+    RemovedWhileExported {
         /// Id of the VM.
         vm: VmGuid,
     },
@@ -179,14 +179,16 @@ impl HypervisorError {
 
     /// Whether and how to retry.
     #[must_use]
-    pub fn retry(&self) -> Retry {
+    pub fn retry(&self) -> RetryHint {
         match self {
-            Self::OutcomeUnknown { .. } => Retry::Inspect,
+            Self::OutcomeUnknown { .. } => RetryHint::Inspect,
             Self::Backend(e) => e.retry(),
-            Self::Occupied { .. } | Self::File { .. } | Self::Loan { .. } => Retry::Later,
-            Self::Nameless { source, .. } => source.retry(),
+            Self::ForeignCheckpoint { .. }
+            | Self::FileInaccessible { .. }
+            | Self::Export { .. } => RetryHint::Later,
+            Self::RenameFailed { source, .. } => source.retry(),
             Self::Refused { retry, .. } => *retry,
-            _ => Retry::No,
+            _ => RetryHint::Never,
         }
     }
 
@@ -194,10 +196,10 @@ impl HypervisorError {
     /// checkpoint came first. False when the outcome is unknown, and when the call failed after the
     /// checkpoint existed.
     #[must_use]
-    pub fn has_made_nothing(&self) -> bool {
+    pub fn created_nothing(&self) -> bool {
         match self {
-            Self::Occupied { .. } => true,
-            Self::Refused { .. } => self.retry() != Retry::Inspect,
+            Self::ForeignCheckpoint { .. } => true,
+            Self::Refused { .. } => self.retry() != RetryHint::Inspect,
             _ => false,
         }
     }

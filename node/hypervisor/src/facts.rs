@@ -8,10 +8,10 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VmFacts {
     /// The guest, as its integration services report it.
-    pub guest: Guest,
+    pub guest: GuestFacts,
     /// Replication relationships; a replica that is itself replicated (extended replication) has
     /// two.
-    pub replication: Vec<Replication>,
+    pub replication: Vec<ReplicationRelationship>,
     /// Whether the VM has a SCSI controller.
     pub scsi: Option<bool>,
     /// Whether the VM is shielded: the host cannot look inside.
@@ -19,21 +19,21 @@ pub struct VmFacts {
     /// Whether the VM has a virtual TPM.
     pub vtpm: bool,
     /// The type of user checkpoints that the VM is configured for.
-    pub user_snapshots: UserSnapshots,
+    pub user_snapshots: UserCheckpointType,
     /// Number of user checkpoints.
     pub user_checkpoints: usize,
     /// False when checkpoint files are on another volume than the disks (matters up to Server 2012
     /// R2).
     pub checkpoints_beside_disks: Option<bool>,
     /// Its cluster group; `None` for a VM that is not highly available.
-    pub group: Option<Group>,
+    pub group: Option<ClusterGroupState>,
     /// The host it runs on.
-    pub host: Host,
+    pub host: HostState,
 }
 
 /// A guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Guest {
+pub struct GuestFacts {
     /// The kind of guest.
     pub kind: GuestKind,
     /// Name of the operating system, as the guest reports it.
@@ -41,9 +41,9 @@ pub struct Guest {
     /// Version of its operating system.
     pub os_version: String,
     /// The backup (volume shadow copy) service.
-    pub backup: Service,
+    pub backup: ServiceState,
     /// The data exchange service, which reports the operating system.
-    pub exchange: Service,
+    pub exchange: ServiceState,
     /// Whether the integration services are of another version than the host's.
     pub other_version: Option<bool>,
 }
@@ -57,7 +57,7 @@ pub enum GuestKind {
     Unix,
     /// Any guest with the QEMU guest agent. It freezes the mounted file systems and does not report
     /// whether applications took part.
-    OfQemu,
+    QemuAgent,
     /// Unknown.
     #[default]
     Unknown,
@@ -84,35 +84,35 @@ impl GuestKind {
 
 /// State of an integration service (facts, section 1.4).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Service {
+pub enum ServiceState {
     /// Works, with a current protocol.
-    Works,
+    Running,
     /// Works, with an older protocol that the host still accepts.
-    WorksOlder,
+    RunningOlderProtocol,
     /// Uses a protocol that the host does not accept.
     Incompatible,
     /// Has never answered: not installed, or not running.
-    Silent,
+    NoContact,
     /// Has answered before, but does not now.
-    Lost,
+    LostContact,
     /// Disabled for this VM.
-    Off,
+    Disabled,
     /// Unknown.
     #[default]
     Unknown,
 }
 
-impl Service {
+impl ServiceState {
     /// Derives the state from a component's EnabledState and its first OperationalStatus.
     #[must_use]
     pub fn of(enabled: Option<u64>, status: Option<u64>) -> Self {
         match (enabled, status) {
-            (Some(3), _) => Self::Off,
-            (_, Some(2)) => Self::Works,
-            (_, Some(3)) => Self::WorksOlder,
+            (Some(3), _) => Self::Disabled,
+            (_, Some(2)) => Self::Running,
+            (_, Some(3)) => Self::RunningOlderProtocol,
             (_, Some(7)) => Self::Incompatible,
-            (_, Some(12)) => Self::Silent,
-            (_, Some(13)) => Self::Lost,
+            (_, Some(12)) => Self::NoContact,
+            (_, Some(13)) => Self::LostContact,
             _ => Self::Unknown,
         }
     }
@@ -120,13 +120,13 @@ impl Service {
     /// Whether the service can be used.
     #[must_use]
     pub fn answers(self) -> bool {
-        matches!(self, Self::Works | Self::WorksOlder)
+        matches!(self, Self::Running | Self::RunningOlderProtocol)
     }
 }
 
 /// A replication relationship (facts, section 1.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Replication {
+pub struct ReplicationRelationship {
     /// This VM's side of it.
     pub side: ReplicaSide,
     /// State of the replication.
@@ -246,7 +246,7 @@ pub enum ReplicationHealth {
     /// 3
     Critical,
     /// 0 and all later values.
-    NotTold,
+    NotReported,
 }
 
 impl ReplicationHealth {
@@ -257,14 +257,14 @@ impl ReplicationHealth {
             1 => Self::Ok,
             2 => Self::Warning,
             3 => Self::Critical,
-            _ => Self::NotTold,
+            _ => Self::NotReported,
         }
     }
 }
 
 /// UserSnapshotType: the type of checkpoint that the VM gets when a user requests one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum UserSnapshots {
+pub enum UserCheckpointType {
     /// 2: no checkpoints.
     Disabled,
     /// 3: a production checkpoint; a standard one if that fails.
@@ -278,7 +278,7 @@ pub enum UserSnapshots {
     Unknown,
 }
 
-impl UserSnapshots {
+impl UserCheckpointType {
     /// Converts Hyper-V's number.
     #[must_use]
     pub fn of(number: Option<u64>) -> Self {
@@ -294,7 +294,7 @@ impl UserSnapshots {
 
 /// The state of a VM's group in the failover cluster (facts, section 4.1).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Group {
+pub struct ClusterGroupState {
     /// Whether an operation has locked the group or one of its resources.
     pub locked: bool,
     /// Whether the group is queued for a move.
@@ -307,18 +307,18 @@ pub struct Group {
 
 /// Facts about a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Host {
+pub struct HostState {
     /// Windows build, e.g. 20348; `None` when unknown.
     pub build: Option<u32>,
     /// ClusterFunctionalLevel; `None` outside a cluster or when unknown.
     pub functional_level: Option<u32>,
     /// The node's state in the cluster.
-    pub node: Node,
+    pub node: ClusterNodeState,
 }
 
 /// Releases of Hyper-V that differ in how a VM is captured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Release {
+pub enum HyperVRelease {
     /// Server 2008 R2 and 2012: the writer takes a child snapshot or saves the VM.
     Server2012,
     /// Server 2012 R2: the writer takes a child snapshot or a checkpoint.
@@ -327,15 +327,15 @@ pub enum Release {
     Server2016,
 }
 
-impl Host {
+impl HostState {
     /// The release of Hyper-V. A host of unknown build counts as Server 2016 or later: an older one
     /// lacks the services that are called next, and those calls then fail.
     #[must_use]
-    pub fn release(&self) -> Release {
+    pub fn release(&self) -> HyperVRelease {
         match self.build {
-            Some(build) if build < 9600 => Release::Server2012,
-            Some(build) if build < 14393 => Release::Server2012R2,
-            _ => Release::Server2016,
+            Some(build) if build < 9600 => HyperVRelease::Server2012,
+            Some(build) if build < 14393 => HyperVRelease::Server2012R2,
+            _ => HyperVRelease::Server2016,
         }
     }
 
@@ -359,7 +359,7 @@ impl Host {
 
 /// The state of a cluster node, as the cluster reports it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Node {
+pub struct ClusterNodeState {
     /// Paused: takes no new VMs.
     pub paused: bool,
     /// Whether the node is being drained.
@@ -372,7 +372,7 @@ pub struct Node {
 
 /// A volume that stores disks of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Volume {
+pub struct StorageVolume {
     /// Mount point of the volume, or the folder of the disks.
     pub folder: PathBuf,
     /// Free bytes.
@@ -380,13 +380,13 @@ pub struct Volume {
     /// Bytes that the files of the VM's disks take there, of those that a checkpoint freezes.
     pub disk_bytes: u64,
     /// How this host currently reaches the volume.
-    pub access: Access,
+    pub access: VolumeAccess,
     /// How this host usually reaches the volume.
-    pub usual: Access,
+    pub usual: VolumeAccess,
 }
 
 /// Bytes that the file of a disk takes on its volume; the size of the disk if that is unknown. Blocks.
-pub fn bytes_taken(file: &std::path::Path, size: u64) -> u64 {
+pub fn allocated_bytes(file: &std::path::Path, size: u64) -> u64 {
     // The file of a VM with checkpoints holds only what has changed since the last one.
     let is_part =
         |e: &std::ffi::OsStr| e.eq_ignore_ascii_case("avhdx") || e.eq_ignore_ascii_case("avhd");
@@ -405,7 +405,7 @@ pub fn bytes_taken(file: &std::path::Path, size: u64) -> u64 {
 
 /// How a Cluster Shared Volume is reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Access {
+pub enum VolumeAccess {
     /// The host reads and writes the volume directly.
     Direct,
     /// Over the network through another node.
@@ -417,7 +417,7 @@ pub enum Access {
     Unknown,
 }
 
-impl Access {
+impl VolumeAccess {
     /// Derives the access from a FaultState: bits 1 redirected, 2 no access, 8 dismounted. Bit 4,
     /// maintenance, says nothing about this host's access.
     #[must_use]
@@ -433,7 +433,7 @@ impl Access {
 
 /// The format of a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Format {
+pub enum DiskFileFormat {
     /// A VHDX file or a differencing disk of one.
     #[default]
     Vhdx,
@@ -447,7 +447,7 @@ pub enum Format {
     Image,
 }
 
-impl Format {
+impl DiskFileFormat {
     /// Derives the format from the file's name.
     #[must_use]
     pub fn of(path: &str) -> Self {
@@ -470,16 +470,16 @@ mod tests {
     #[test]
     fn an_integration_service_is_reason_of_its_two_states() {
         let table = [
-            (Some(2), Some(2), Service::Works, true),
-            (Some(2), Some(3), Service::WorksOlder, true),
-            (Some(2), Some(7), Service::Incompatible, false),
-            (Some(2), Some(12), Service::Silent, false),
-            (Some(2), Some(13), Service::Lost, false),
-            (Some(3), Some(2), Service::Off, false),
-            (None, None, Service::Unknown, false),
+            (Some(2), Some(2), ServiceState::Running, true),
+            (Some(2), Some(3), ServiceState::RunningOlderProtocol, true),
+            (Some(2), Some(7), ServiceState::Incompatible, false),
+            (Some(2), Some(12), ServiceState::NoContact, false),
+            (Some(2), Some(13), ServiceState::LostContact, false),
+            (Some(3), Some(2), ServiceState::Disabled, false),
+            (None, None, ServiceState::Unknown, false),
         ];
         for (enabled, status, expected, answers) in table {
-            let found = Service::of(enabled, status);
+            let found = ServiceState::of(enabled, status);
             assert_eq!((found, found.answers()), (expected, answers), "{enabled:?} {status:?}");
         }
     }
@@ -501,25 +501,25 @@ mod tests {
 
     #[test]
     fn releases_are_reason_of_their_build_and_an_unknown_one_is_not_held_against_the_host() {
-        let release = |build| Host { build, ..Host::default() }.release();
-        assert_eq!(release(Some(7601)), Release::Server2012);
-        assert_eq!(release(Some(9200)), Release::Server2012);
-        assert_eq!(release(Some(9600)), Release::Server2012R2);
-        assert_eq!(release(Some(14393)), Release::Server2016);
-        assert_eq!(release(Some(26100)), Release::Server2016);
-        assert_eq!(release(None), Release::Server2016);
+        let release = |build| HostState { build, ..HostState::default() }.release();
+        assert_eq!(release(Some(7601)), HyperVRelease::Server2012);
+        assert_eq!(release(Some(9200)), HyperVRelease::Server2012);
+        assert_eq!(release(Some(9600)), HyperVRelease::Server2012R2);
+        assert_eq!(release(Some(14393)), HyperVRelease::Server2016);
+        assert_eq!(release(Some(26100)), HyperVRelease::Server2016);
+        assert_eq!(release(None), HyperVRelease::Server2016);
     }
 
     #[test]
     fn formats_and_redirection_are_reason_of_names_and_bits() {
-        assert_eq!(Format::of(r"C:\a\B.VHDX"), Format::Vhdx);
-        assert_eq!(Format::of(r"C:\a\b.vhd"), Format::Vhd);
-        assert_eq!(Format::of(r"C:\a\b.avhd"), Format::Vhd);
-        assert_eq!(Format::of(r"C:\a\b.vhds"), Format::VhdSet);
-        assert_eq!(Access::of(Some(0)), Access::Direct);
-        assert_eq!(Access::of(Some(1)), Access::Redirected);
-        assert_eq!(Access::of(Some(3)), Access::None);
-        assert_eq!(Access::of(Some(8)), Access::None);
-        assert_eq!(Access::of(None), Access::Unknown);
+        assert_eq!(DiskFileFormat::of(r"C:\a\B.VHDX"), DiskFileFormat::Vhdx);
+        assert_eq!(DiskFileFormat::of(r"C:\a\b.vhd"), DiskFileFormat::Vhd);
+        assert_eq!(DiskFileFormat::of(r"C:\a\b.avhd"), DiskFileFormat::Vhd);
+        assert_eq!(DiskFileFormat::of(r"C:\a\b.vhds"), DiskFileFormat::VhdSet);
+        assert_eq!(VolumeAccess::of(Some(0)), VolumeAccess::Direct);
+        assert_eq!(VolumeAccess::of(Some(1)), VolumeAccess::Redirected);
+        assert_eq!(VolumeAccess::of(Some(3)), VolumeAccess::None);
+        assert_eq!(VolumeAccess::of(Some(8)), VolumeAccess::None);
+        assert_eq!(VolumeAccess::of(None), VolumeAccess::Unknown);
     }
 }

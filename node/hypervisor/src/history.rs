@@ -24,7 +24,7 @@ pub enum DiskHistory {
 
 /// What a change of a disk's history means for an incremental backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Continuity {
+pub enum TrackingContinuity {
     /// Change tracking is complete.
     Intact,
     /// This many overlays were added above the image that tracks changes. Everything that they hold
@@ -47,13 +47,15 @@ impl DiskHistory {
     /// Compares this history with that of the base, whose change tracking id is `tracking_id`.
     /// `base` is `None` if the base has no record of it.
     #[must_use]
-    pub fn since(&self, base: Option<&Self>, tracking_id: &str) -> Continuity {
+    pub fn since(&self, base: Option<&Self>, tracking_id: &str) -> TrackingContinuity {
         match (self, base) {
             (Self::HyperV(now), Some(Self::HyperV(base))) => now.since(base),
             (Self::HyperV(now), None) => now.since_unrecorded(),
             (Self::Qemu(now), Some(Self::Qemu(base))) => now.since(base),
             (Self::Qemu(now), None) => now.since_unrecorded(tracking_id),
-            _ => Continuity::Broken("the previous backup was made on another hypervisor".into()),
+            _ => TrackingContinuity::Broken(
+                "the previous backup was made on another hypervisor".into(),
+            ),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::lease::Lease;
 
 /// Lends the disks of a recovery point to a VM. A loan belongs to the job of its lease.
 #[async_trait]
-pub trait Lending: Send + Sync {
+pub trait InstantRecovery: Send + Sync {
     /// Whether a VM that runs from its recovery point can resume a saved state.
     fn resumes_saved_state(&self) -> bool;
 
@@ -33,8 +33,8 @@ pub trait Lending: Send + Sync {
         &self,
         lease: &Lease,
         folder: &Path,
-        disks: Vec<LentDisk>,
-    ) -> Result<Loan, HypervisorError>;
+        disks: Vec<ExportedDisk>,
+    ) -> Result<ExportGuard, HypervisorError>;
 
     /// Prepares a VM that was defined with the images for its start.
     async fn attach(&self, _lease: &Lease, _vm: VmGuid) -> Result<(), HypervisorError> {
@@ -61,7 +61,7 @@ pub trait Lending: Send + Sync {
 }
 
 /// A disk whose image reads from the recovery point what it lacks.
-pub struct LentDisk {
+pub struct ExportedDisk {
     /// Path of the image.
     pub image: PathBuf,
     /// The disk to create the image like, and whether to keep its id. `None` if the image exists.
@@ -72,11 +72,11 @@ pub struct LentDisk {
 
 /// Keeps lent disks readable. After it is dropped, reads of missing data wait for the next loan of
 /// the same job. Only a loan whose job lost its coordinators continues: reading needs none of them.
-pub struct Loan {
+pub struct ExportGuard {
     _server: Box<dyn Send + Sync>,
 }
 
-impl Loan {
+impl ExportGuard {
     /// A loan that ends when `server` is dropped.
     #[must_use]
     pub fn new(server: impl Send + Sync + 'static) -> Self {
@@ -84,7 +84,7 @@ impl Loan {
     }
 }
 
-impl std::fmt::Debug for Loan {
+impl std::fmt::Debug for ExportGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Loan").finish_non_exhaustive()
     }

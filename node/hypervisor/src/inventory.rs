@@ -10,14 +10,14 @@ use outrider_proto::model::Capabilities;
 use outrider_wmi::files::HostFiles;
 use tokio::sync::mpsc;
 
-use super::facts::{Format, VmFacts, Volume};
+use super::facts::{DiskFileFormat, StorageVolume, VmFacts};
 use super::history::ImageFile;
-use super::orphans::VmLeftovers;
+use super::orphans::VmArtifacts;
 use super::{HostFacts, HypervisorError};
 
 /// The power state of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Power {
+pub enum PowerState {
     /// The guest runs.
     Running,
     /// Turned off or shut down.
@@ -30,7 +30,7 @@ pub enum Power {
     Other,
 }
 
-impl Power {
+impl PowerState {
     /// The value for `VmFacts.state`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -58,13 +58,13 @@ pub enum ReplicaRole {
 
 /// A VM as this host's hypervisor reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VmSeen {
+pub struct VmSummary {
     /// The VM's GUID.
     pub guid: VmGuid,
     /// Display name.
     pub name: String,
     /// Whether it runs.
-    pub power: Power,
+    pub power: PowerState,
     /// Replica role.
     pub replica: ReplicaRole,
     /// False for planned VMs.
@@ -80,13 +80,13 @@ pub struct VmSeen {
     /// Configuration version, e.g. "10.0".
     pub version: String,
     /// The VM's disks, as far as they could be read.
-    pub disks: Vec<DiskSeen>,
+    pub disks: Vec<VmDisk>,
     /// The volumes that hold the files of its disks.
     pub volumes: Vec<String>,
     /// What administrators wrote about it in the hypervisor.
     pub notes: String,
     /// Set if no backup of the VM can be made, whatever its disks are.
-    pub held_back: Option<HeldBack>,
+    pub blocker: Option<BackupBlocker>,
     /// What tells a QEMU VM from a clone with its UUID.
     pub images: Option<VmImages>,
 }
@@ -111,20 +111,20 @@ pub struct VmImages {
 }
 
 /// Maximum length of the notes that are reported, characters.
-const NOTES: usize = 2_000;
+const MAX_NOTES_CHARS: usize = 2_000;
 
 /// Shortens notes to the length that is reported.
-pub fn notes(text: &str) -> String {
-    text.trim().chars().take(NOTES).collect()
+pub fn truncate_notes(text: &str) -> String {
+    text.trim().chars().take(MAX_NOTES_CHARS).collect()
 }
 
-impl VmSeen {
+impl VmSummary {
     /// The folders of the files of its disks, each once. The path may be one of Windows, on any
     /// machine.
     #[must_use]
     pub fn folders(&self) -> Vec<String> {
-        let files = self.disks.iter().filter(|disk| disk.format != Format::Device);
-        let folder = |disk: &DiskSeen| {
+        let files = self.disks.iter().filter(|disk| disk.format != DiskFileFormat::Device);
+        let folder = |disk: &VmDisk| {
             let end = disk.path.rfind(['/', '\\'])?;
             Some(disk.path[..end].to_owned())
         };
@@ -135,16 +135,16 @@ impl VmSeen {
 
 /// Why no backup of a VM can be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldBack {
+pub struct BackupBlocker {
     /// The reason, and after a semicolon what to do.
-    pub why: String,
+    pub reason: String,
     /// Whether the VM has the identity of another one.
-    pub is_copy: bool,
+    pub is_clone: bool,
 }
 
 /// A disk of a VM's active settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DiskSeen {
+pub struct VmDisk {
     /// VirtualDiskId, if the hypervisor reports it.
     pub disk_id: Option<DiskId>,
     /// Size in bytes; 0 when unknown.
@@ -154,7 +154,7 @@ pub struct DiskSeen {
     /// Path of the file, or of the device for a pass-through disk.
     pub path: String,
     /// Format of the file.
-    pub format: Format,
+    pub format: DiskFileFormat,
     /// Why the disk cannot be part of a checkpoint; `None` when it can.
     pub uncapturable: Option<&'static str>,
 }
@@ -163,7 +163,7 @@ pub struct DiskSeen {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inventory {
     /// VMs of this host.
-    pub vms: Vec<VmSeen>,
+    pub vms: Vec<VmSummary>,
     /// Cluster members that are up.
     pub nodes_up: Vec<String>,
     /// Cluster members that are down.
@@ -172,22 +172,22 @@ pub struct Inventory {
 
 /// A change that the hypervisor reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum InventoryEvent {
     /// A VM appeared or changed.
-    Seen(Box<VmSeen>),
+    VmChanged(Box<VmSummary>),
     /// A VM is no longer on this host in this role.
-    Gone(VmGuid, ReplicaRole),
+    VmRemoved(VmGuid, ReplicaRole),
     /// The cluster database names another owner.
-    Owner(VmGuid, String),
+    OwnerChanged(VmGuid, String),
     /// A cluster member went up or down.
-    Host {
+    HostChanged {
         /// Its name.
         host: String,
         /// Whether the member is up.
         up: bool,
     },
     /// Events were lost: a full inventory is needed.
-    Lost,
+    EventsLost,
 }
 
 /// What the hypervisor is doing with a VM.
@@ -226,7 +226,7 @@ pub enum VmOperation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmState {
     /// The VM.
-    pub vm: VmSeen,
+    pub vm: VmSummary,
     /// Whether the hypervisor is busy with a request for this VM.
     pub busy: bool,
     /// The current operation.
@@ -234,12 +234,12 @@ pub struct VmState {
     /// Further facts about the VM.
     pub facts: VmFacts,
     /// The volumes of its disks.
-    pub volumes: Vec<Volume>,
+    pub volumes: Vec<StorageVolume>,
 }
 
 /// Read access to a host, its VMs and its cluster.
 #[async_trait]
-pub trait HostView: Send + Sync + 'static {
+pub trait HostInventory: Send + Sync + 'static {
     /// The hypervisor's name: shown to operators, and the format of its recovery points in
     /// [`Capabilities::restores`].
     fn name(&self) -> &'static str;
@@ -264,10 +264,10 @@ pub trait HostView: Send + Sync + 'static {
 
     /// Changes from now on. The channel is bounded and closes when the hypervisor becomes
     /// unreachable.
-    async fn watch(&self) -> Result<mpsc::Receiver<Change>, HypervisorError>;
+    async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError>;
 
     /// Leftovers of backups on this host, of all products; VMs without any are omitted. Read-only.
-    async fn artifacts(&self) -> Result<Vec<VmLeftovers>, HypervisorError>;
+    async fn artifacts(&self) -> Result<Vec<VmArtifacts>, HypervisorError>;
 
     /// One VM's state.
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError>;

@@ -82,9 +82,9 @@ struct Inner {
 
 /// A call that the hypervisor finishes whatever becomes of the lease. It ends when this is dropped.
 #[must_use]
-pub struct UnderWay(Lease);
+pub struct PendingCall(Lease);
 
-impl Drop for UnderWay {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         self.0.inner.under_way.send_modify(|calls| *calls = calls.saturating_sub(1));
     }
@@ -161,14 +161,14 @@ impl Lease {
     }
 
     /// Marks a call whose result has to be awaited even if the lease is lost meanwhile.
-    pub fn call_begins(&self) -> UnderWay {
+    pub fn begin_call(&self) -> PendingCall {
         self.inner.under_way.send_modify(|calls| *calls += 1);
-        UnderWay(self.clone())
+        PendingCall(self.clone())
     }
 
     /// Whether such a call is in progress.
     #[must_use]
-    pub fn has_call_under_way(&self) -> bool {
+    pub fn has_pending_call(&self) -> bool {
         *self.inner.under_way.borrow() > 0
     }
 
@@ -403,7 +403,7 @@ mod tests {
     async fn a_call_that_continues_is_awaited_after_the_lease_was_lost() {
         let (lease, _clock) = lease(false);
         lease.calls_ended().await;
-        let call = lease.call_begins();
+        let call = lease.begin_call();
         lease.end("cancelled");
         let (waits, called) = (lease.clone(), std::sync::atomic::AtomicBool::new(false));
         tokio::join!(
@@ -417,7 +417,7 @@ mod tests {
                 drop(call);
             }
         );
-        assert!(!lease.has_call_under_way());
+        assert!(!lease.has_pending_call());
     }
 
     #[tokio::test]

@@ -29,32 +29,34 @@ mod saved_state;
 mod user_checkpoints;
 
 pub use backup::{
-    Capture, Checkpoint, CheckpointRequest, FrozenDisk, ReferencePoint, tracks_changes,
+    BackupSource, Checkpoint, CheckpointRequest, FrozenDisk, ReferencePoint, tracks_changes,
 };
-pub use boot::{BootCheck, BootTest, Booting, CONSOLE_LINES, Sign};
-pub use cluster::{FailoverCluster, Found};
+pub use boot::{BootCheck, BootEvidence, BootReport, BootTest, CONSOLE_LINES};
+pub use cluster::{FailoverCluster, VmSearchResult};
 pub use dirty_bitmaps::DirtyBitmaps;
-pub use error::{BackendError, HypervisorError, Retry};
+pub use error::{BackendError, HypervisorError, RetryHint};
 pub use frozen::{FrozenSource, open_chain, read_exact};
 pub use guest_files::GuestFileCopy;
-pub use instant_recovery::{Lending, LentDisk, Loan};
+pub use instant_recovery::{ExportGuard, ExportedDisk, InstantRecovery};
 pub use inventory::{
-    Change, DiskSeen, HeldBack, HostView, Inventory, Power, ReplicaRole, VmImages, VmOperation,
-    VmSeen, VmState, notes,
+    BackupBlocker, HostInventory, Inventory, InventoryEvent, PowerState, ReplicaRole, VmDisk,
+    VmImages, VmOperation, VmState, VmSummary, truncate_notes,
 };
 pub use names::{CHECKPOINT_PREFIX, is_outrider_name};
 pub use new_disk::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
-pub use new_vm::{Defined, DiskAside, HostFacts, Networks, NewVm, RestoredCheckpoint, SetAside};
+pub use new_vm::{
+    DefinedVm, DiskToReplace, HostFacts, NetworkMapping, NewVm, RestoredCheckpoint, VmToReplace,
+};
 pub use planned_vms::PlannedVms;
-pub use restore::Lifecycle;
+pub use restore::RestoreTarget;
 pub use saved_state::SavedState;
 pub use user_checkpoints::{CheckpointTrees, UserCheckpoint, UserCheckpoints};
 
 /// The hypervisor of this host. A backend overrides an accessor with `Some(self)` for each optional
 /// trait that it implements; jobs refuse or skip what it lacks.
-pub trait Hypervisor: HostView + Capture + Lifecycle {
+pub trait Hypervisor: HostInventory + BackupSource + RestoreTarget {
     /// Runs a VM from its recovery point.
-    fn instant_recovery(&self) -> Option<&dyn Lending> {
+    fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
         None
     }
 

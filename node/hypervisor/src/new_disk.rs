@@ -6,11 +6,11 @@ use outrider_disk::{DiskError, DiskFormat, DiskKind, DiskWriter};
 use outrider_proto::manifest::{DiskManifest, ImageFormat};
 
 /// Smallest block size of a VHDX, in bytes.
-const SMALLEST_BLOCK: u32 = 1 << 20;
+const MIN_VHDX_BLOCK: u32 = 1 << 20;
 /// Block sizes of VHDs that Windows creates, in bytes.
 const VHD_BLOCKS: [u32; 2] = [512 << 10, 2 << 20];
 /// Bytes of zeros per write, for formats without a cheaper way.
-const ZEROS: u64 = 1 << 20;
+const ZEROS_PER_WRITE: u64 = 1 << 20;
 
 /// A disk that a restore fills, at increasing offsets. Ranges that are not written read as zeros.
 pub trait NewDisk: Send {
@@ -25,7 +25,7 @@ pub trait NewDisk: Send {
     /// # Errors
     /// [`DiskError`].
     fn write_zeroes(&mut self, offset: u64, len: u64) -> Result<(), DiskError> {
-        let zeros = vec![0; usize::try_from(len.min(ZEROS)).unwrap_or_default()];
+        let zeros = vec![0; usize::try_from(len.min(ZEROS_PER_WRITE)).unwrap_or_default()];
         let mut at = 0;
         while at < len {
             let part = zeros.get(..usize::try_from(len - at).unwrap_or(usize::MAX));
@@ -96,7 +96,7 @@ pub fn new_image(
         // Other programs create VHDs with other block sizes, which Windows does not open.
         true => Some(disk.block_size).filter(|size| VHD_BLOCKS.contains(size)),
         // Other formats may have smaller blocks than VHDX allows.
-        false => Some(disk.block_size.max(SMALLEST_BLOCK)),
+        false => Some(disk.block_size.max(MIN_VHDX_BLOCK)),
     };
     let new = outrider_disk::NewDisk {
         format,

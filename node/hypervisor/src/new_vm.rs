@@ -25,16 +25,16 @@ pub struct NewVm {
     pub disks: Vec<(String, PathBuf)>,
     /// Whether the VM is defined again from its own files. Disks of the definition that are not in
     /// `disks` then stay as they are.
-    pub as_it_was: bool,
+    pub from_own_files: bool,
     /// Whether to make the VM highly available.
     pub clustered: bool,
     /// Whether its disks are lent by this host. It cannot run elsewhere then, so it is not made highly
     /// available yet.
-    pub lent: bool,
+    pub exported: bool,
     /// The properties of its former cluster group.
     pub group: Option<ClusterGroup>,
     /// How its network adapters are connected.
-    pub networks: Networks,
+    pub networks: NetworkMapping,
     /// Whether to discard a saved state.
     pub discard_saved_state: bool,
     /// Folder with the definitions of its checkpoints, if they are restored.
@@ -58,7 +58,7 @@ pub struct RestoredCheckpoint {
 /// How the network adapters of a restored VM are connected. A switch without a choice here is
 /// looked up by GUID, then by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Networks {
+pub struct NetworkMapping {
     /// Pairs of a switch of the recovery point and a switch of this host, each by name or GUID.
     pub choices: Vec<(String, String)>,
     /// Whether to leave all adapters disconnected.
@@ -67,11 +67,11 @@ pub struct Networks {
 
 /// A VM that was defined.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Defined {
+pub struct DefinedVm {
     /// Its GUID.
     pub vm: VmGuid,
     /// Changes that were needed so that the VM can start, one sentence each.
-    pub mended: Vec<String>,
+    pub adjustments: Vec<String>,
 }
 
 /// Facts about a host that a restore needs.
@@ -89,13 +89,13 @@ pub struct HostFacts {
 
 /// The properties of a VM that was prepared for replacement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SetAside {
+pub struct VmToReplace {
     /// Configuration files that define the VM; removing its definition deletes them.
     pub config: Vec<PathBuf>,
     /// Whether the VM was running before.
-    pub ran: bool,
+    pub was_running: bool,
     /// Its disks.
-    pub disks: Vec<DiskAside>,
+    pub disks: Vec<DiskToReplace>,
     /// Its display name.
     pub name: String,
     /// Its cluster group.
@@ -104,7 +104,7 @@ pub struct SetAside {
 
 /// A disk of a VM that was prepared for replacement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DiskAside {
+pub struct DiskToReplace {
     /// Slot that it is attached to.
     pub slot: String,
     /// Path of its file.

@@ -8,7 +8,7 @@ use super::ReplicaRole;
 
 /// The leftovers of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VmLeftovers {
+pub struct VmArtifacts {
     /// The VM.
     pub guid: VmGuid,
     /// Its display name.
@@ -16,16 +16,16 @@ pub struct VmLeftovers {
     /// Its replica role.
     pub replica: ReplicaRole,
     /// Checkpoints of all kinds.
-    pub checkpoints: Vec<FoundCheckpoint>,
+    pub checkpoints: Vec<CheckpointArtifact>,
     /// Reference points and other change tracking.
-    pub points: Vec<FoundPoint>,
+    pub points: Vec<TrackingArtifact>,
     /// Disks that write to a child file.
-    pub chains: Vec<FoundChain>,
+    pub chains: Vec<ChainArtifact>,
     /// Whether the hypervisor is merging a checkpoint right now.
     pub merging: bool,
 }
 
-impl VmLeftovers {
+impl VmArtifacts {
     /// A VM without any leftovers yet.
     #[must_use]
     pub fn of(guid: VmGuid, name: &str, replica: ReplicaRole) -> Self {
@@ -63,7 +63,7 @@ pub enum CheckpointKind {
 
 /// A checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundCheckpoint {
+pub struct CheckpointArtifact {
     /// GUID, or the hypervisor's own name for the checkpoint.
     pub id: String,
     /// Display name.
@@ -78,7 +78,7 @@ pub struct FoundCheckpoint {
 
 /// A reference point.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundPoint {
+pub struct TrackingArtifact {
     /// The hypervisor's id.
     pub id: String,
     /// Its name, if it has one.
@@ -89,7 +89,7 @@ pub struct FoundPoint {
 
 /// A disk that writes to a child file, or through another program's filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundChain {
+pub struct ChainArtifact {
     /// The disk's slot.
     pub slot: String,
     /// The file that is written to, followed by its parent, and so on.

@@ -11,7 +11,7 @@ use crate::{HypervisorError, NewVm};
 /// Completes or undoes an import that was interrupted between two stages.
 #[async_trait]
 pub trait PlannedVms: Send + Sync {
-    /// Repeats the steps of [`crate::Lifecycle::define_vm`] that follow the realization: an earlier attempt may
+    /// Repeats the steps of [`crate::RestoreTarget::define_vm`] that follow the realization: an earlier attempt may
     /// have died in between.
     async fn finish_vm(
         &self,

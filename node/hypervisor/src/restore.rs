@@ -8,11 +8,11 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::DiskManifest;
 
 use crate::lease::Lease;
-use crate::{Defined, DiskSeen, HypervisorError, NewDisk, NewVm, SetAside};
+use crate::{DefinedVm, HypervisorError, NewDisk, NewVm, VmDisk, VmToReplace};
 
 /// Defines, starts, stops and removes VMs.
 #[async_trait]
-pub trait Lifecycle: Send + Sync {
+pub trait RestoreTarget: Send + Sync {
     /// Why a restored VM cannot have this folder or file; `None` if it can.
     fn path_obstacle(&self, _path: &Path) -> Option<String> {
         None
@@ -43,7 +43,7 @@ pub trait Lifecycle: Send + Sync {
 
     /// Opens a disk of a VM that is about to be replaced, which may still run. `None` if that cannot be
     /// read beside the VM. Blocks.
-    fn open_old_disk(&self, disk: &DiskSeen) -> Option<Box<dyn ReadDisk>>;
+    fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>>;
 
     /// Extension of the file that a restore writes a disk to.
     fn disk_extension(&self, disk: &DiskManifest) -> &'static str;
@@ -64,7 +64,7 @@ pub trait Lifecycle: Send + Sync {
 
     /// Defines a VM from restored files: adjusts its paths and settings, validates it, and
     /// registers it with the hypervisor and its cluster. No half-defined VM remains after a failure.
-    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<Defined, HypervisorError>;
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError>;
 
     /// Prepares a VM for replacement: marks it as stopped on purpose in its cluster, turns it off,
     /// removes its checkpoints, and waits for their merges. Only the saved state and the
@@ -74,7 +74,7 @@ pub trait Lifecycle: Send + Sync {
         lease: &Lease,
         vm: VmGuid,
         lost: &mut Vec<String>,
-    ) -> Result<SetAside, HypervisorError>;
+    ) -> Result<VmToReplace, HypervisorError>;
 
     /// Starts a VM.
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError>;

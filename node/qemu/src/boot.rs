@@ -11,48 +11,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{BootCheck, Booting, HypervisorError, Sign};
+use outrider_hypervisor::{BootCheck, BootEvidence, BootReport, HypervisorError};
 use outrider_proto::ids::VmGuid;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::Qemu;
-use crate::boot::console::{Console, Transcript, consoles};
-use crate::boot::port::Probe;
-use crate::boot::screen::Settling;
+use crate::boot::console::{ConsoleTranscript, SerialConsole, consoles};
+use crate::boot::port::PortProbe;
+use crate::boot::screen::SettleDetector;
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
 use crate::monitor::guest_agent::GuestAgent;
 use crate::restore::process;
 
 /// Interval between two checks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of console bytes per check; later checks read the rest.
-const MOST: u64 = 1 << 20;
+const MAX_CONSOLE_READ_BYTES: u64 = 1 << 20;
 
 /// A console and the position up to which it was read.
-struct Reading {
-    console: Console,
+struct ConsoleCursor {
+    console: SerialConsole,
     offset: u64,
-    said: Transcript,
+    said: ConsoleTranscript,
 }
 
-impl Reading {
+impl ConsoleCursor {
     /// Starts at the end of the existing output. If QEMU is about to truncate the file, starts at
     /// its beginning.
-    fn begin(console: Console, starts: bool) -> Self {
+    fn begin(console: SerialConsole, starts: bool) -> Self {
         let offset = match &console {
-            Console::File { appends: false, .. } if starts => 0,
-            Console::File { path, .. } => std::fs::metadata(path).map_or(0, |m| m.len()),
-            Console::Ring { .. } => 0,
+            SerialConsole::File { appends: false, .. } if starts => 0,
+            SerialConsole::File { path, .. } => std::fs::metadata(path).map_or(0, |m| m.len()),
+            SerialConsole::Ring { .. } => 0,
         };
-        Self { console, offset, said: Transcript::default() }
+        Self { console, offset, said: ConsoleTranscript::default() }
     }
 
     async fn read(&mut self, machine: &Machine, wanted: Option<&str>) {
         let read = match &self.console {
-            Console::File { path, .. } => part(path, self.offset).unwrap_or_default(),
-            Console::Ring { chardev } => {
+            SerialConsole::File { path, .. } => part(path, self.offset).unwrap_or_default(),
+            SerialConsole::Ring { chardev } => {
                 let arguments = json!({ "device": chardev, "size": 65536, "format": "utf8" });
                 let read = machine.qmp.execute("ringbuf-read", arguments).await;
                 read.ok()
@@ -69,7 +69,7 @@ fn part(path: &Path, offset: u64) -> std::io::Result<Vec<u8>> {
     let mut file = std::fs::File::open(path)?;
     file.seek(SeekFrom::Start(offset))?;
     let mut bytes = Vec::new();
-    file.take(MOST).read_to_end(&mut bytes)?;
+    file.take(MAX_CONSOLE_READ_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
@@ -80,7 +80,7 @@ impl Qemu {
         lease: &Lease,
         vm: VmGuid,
         check: &BootCheck,
-    ) -> Result<Booting, HypervisorError> {
+    ) -> Result<BootReport, HypervisorError> {
         let began = Instant::now();
         let starts = self.fleet.find(vm).is_none();
         // Find the consoles before the VM starts: output of an earlier VM of this name is not a
@@ -89,13 +89,13 @@ impl Qemu {
             (true, Some((_, defined))) => consoles(&defined.argv, &defined.cwd),
             _ => Vec::new(),
         };
-        let mut readings: Vec<Reading> =
-            kept.into_iter().map(|console| Reading::begin(console, starts)).collect();
+        let mut readings: Vec<ConsoleCursor> =
+            kept.into_iter().map(|console| ConsoleCursor::begin(console, starts)).collect();
         match self.power_on(vm).await {
             Ok(()) => {}
-            Err(QemuError::EndedSoon { said, .. }) => {
+            Err(QemuError::ExitedEarly { said, .. }) => {
                 let ended = Some(format!("its QEMU ended: {said}"));
-                return Ok(Booting { ended, watched: began.elapsed(), ..Booting::default() });
+                return Ok(BootReport { ended, elapsed: began.elapsed(), ..BootReport::default() });
             }
             Err(e) => return Err(e.into()),
         }
@@ -103,52 +103,52 @@ impl Qemu {
         if !starts {
             let (argv, cwd) = process::started_with(machine.qmp.peer());
             readings =
-                consoles(&argv, &cwd).into_iter().map(|c| Reading::begin(c, false)).collect();
+                consoles(&argv, &cwd).into_iter().map(|c| ConsoleCursor::begin(c, false)).collect();
         }
-        let mut settling = Settling::default();
+        let mut settling = SettleDetector::default();
         let mut agent = String::new();
-        let mut booting = Booting::default();
+        let mut booting = BootReport::default();
         let mut probe = None;
         if let Some(guest) = check.port {
-            probe = Some(Probe::plug_in(&machine, guest).await);
+            probe = Some(PortProbe::plug_in(&machine, guest).await);
         }
         // The loop is left without an early return, so that the probe is unplugged.
         while lease.check().is_ok() {
-            let left = check.patience.saturating_sub(began.elapsed());
-            booting.sign = match &mut probe {
+            let left = check.timeout.saturating_sub(began.elapsed());
+            booting.evidence = match &mut probe {
                 Some(Ok(probe)) => probe.sign(&machine).await,
                 Some(Err(_)) => None,
                 None => {
                     self.look(&machine, check, &mut readings, &mut settling, &mut agent, left).await
                 }
             };
-            if booting.sign.is_none() {
+            if booting.evidence.is_none() {
                 booting.ended = self.ended(&machine).await;
             }
-            booting.watched = began.elapsed();
+            booting.elapsed = began.elapsed();
             let blind =
                 check.text.is_some() && readings.is_empty() || matches!(probe, Some(Err(_)));
-            if booting.sign.is_some()
+            if booting.evidence.is_some()
                 || booting.ended.is_some()
                 || blind
-                || booting.watched >= check.patience
+                || booting.elapsed >= check.timeout
             {
                 break;
             }
-            tokio::time::sleep(LOOK.min(check.patience - booting.watched)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(check.timeout - booting.elapsed)).await;
         }
         if probe.is_some() {
             port::unplug(&machine).await;
         }
         lease.check()?;
-        if booting.sign.is_none() {
-            booting.in_vain = match probe {
+        if booting.evidence.is_none() {
+            booting.missing_evidence = match probe {
                 Some(Ok(probe)) => vec![probe.in_vain()],
                 Some(Err(why)) => vec![format!("its port cannot be checked: {why}")],
                 None => in_vain(&machine, check, &readings, &agent),
             };
             booting.console = readings.iter().flat_map(|r| r.said.last()).collect();
-            booting.picture =
+            booting.screenshot =
                 screen::keep(&machine, &machine.qmp.socket().with_extension("screen")).await;
         }
         Ok(booting)
@@ -159,16 +159,16 @@ impl Qemu {
         &self,
         machine: &Arc<Machine>,
         check: &BootCheck,
-        readings: &mut [Reading],
-        settling: &mut Settling,
+        readings: &mut [ConsoleCursor],
+        settling: &mut SettleDetector,
         agent: &mut String,
         left: Duration,
-    ) -> Option<Sign> {
+    ) -> Option<BootEvidence> {
         let wanted = check.text.as_deref();
         for reading in readings {
             reading.read(machine, wanted).await;
             if let Some(line) = reading.said.sign() {
-                return Some(Sign::Console(line.to_owned()));
+                return Some(BootEvidence::Console(line.to_owned()));
             }
         }
         if wanted.is_some() {
@@ -177,7 +177,7 @@ impl Qemu {
         if let Some(socket) = machine.agent_socket() {
             let whole = Duration::from_secs(left.as_secs().max(1));
             match ping(&socket, self.config.guest_agent.min(whole)).await {
-                Ok(()) => return Some(Sign::GuestAgent),
+                Ok(()) => return Some(BootEvidence::GuestAgent),
                 Err(reason) => *agent = reason,
             }
         }
@@ -185,7 +185,7 @@ impl Qemu {
             && let Ok(Some(picture)) = screen::look(machine, &self.scratch).await
             && let Some((width, height)) = settling.take(picture, Instant::now())
         {
-            return Some(Sign::Screen { width, height });
+            return Some(BootEvidence::Screen { width, height });
         }
         None
     }
@@ -212,7 +212,12 @@ async fn ping(socket: &Path, patience: Duration) -> Result<(), String> {
 }
 
 /// The signs that were checked without success, and those that could not be checked.
-fn in_vain(machine: &Machine, check: &BootCheck, readings: &[Reading], agent: &str) -> Vec<String> {
+fn in_vain(
+    machine: &Machine,
+    check: &BootCheck,
+    readings: &[ConsoleCursor],
+    agent: &str,
+) -> Vec<String> {
     let mut reported = Vec::new();
     let unread = "no serial console that QEMU keeps (give its character device a logfile)";
     match &check.text {

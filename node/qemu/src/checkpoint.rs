@@ -34,32 +34,32 @@ use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::CheckpointId;
 use serde_json::Value;
 
-use crate::OLDEST;
+use crate::MIN_VERSION;
 use crate::checkpoint::exports::export_ids;
 use crate::checkpoint::freeze::GuestFreezer;
 use crate::error::QemuError;
-use crate::image::nbd_disk::Export;
+use crate::image::nbd_disk::ExportInfo;
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::Disk;
+use crate::monitor::blocks::BlockDisk;
 use crate::monitor::qmp::QmpError;
-use crate::names::{self, Bitmaps, Node};
+use crate::names::{self, BitmapNames, NodeRole};
 
 /// Creates, finds and removes checkpoints.
 #[derive(Debug, Clone)]
 pub(crate) struct Checkpoints {
-    pub(crate) bitmaps: Bitmaps,
+    pub(crate) bitmaps: BitmapNames,
     pub(crate) scratch: PathBuf,
     pub(crate) scratch_limit: u64,
-    pub(crate) held: GuestFreezer,
-    pub(crate) broken: Broken,
+    pub(crate) freezer: GuestFreezer,
+    pub(crate) broken: BrokenCheckpoints,
 }
 
 /// Checkpoints that can no longer be read because their scratch file was full or too slow. QEMU
 /// reports this only to the reader.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Broken(Arc<Mutex<BTreeSet<CheckpointId>>>);
+pub(crate) struct BrokenCheckpoints(Arc<Mutex<BTreeSet<CheckpointId>>>);
 
-impl Broken {
+impl BrokenCheckpoints {
     pub(crate) fn mark(&self, id: CheckpointId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
     }
@@ -71,7 +71,7 @@ impl Broken {
 
 /// A checkpoint that is open in a QEMU.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Open {
+pub(crate) struct OpenCheckpoint {
     pub(crate) id: CheckpointId,
     pub(crate) name: String,
     pub(crate) disks: Vec<OpenDisk>,
@@ -81,10 +81,10 @@ pub(crate) struct Open {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OpenDisk {
     pub(crate) index: usize,
-    pub(crate) disk: Disk,
+    pub(crate) disk: BlockDisk,
 }
 
-impl Open {
+impl OpenCheckpoint {
     pub(crate) fn handle(&self, machine: &Machine) -> Checkpoint {
         Checkpoint {
             id: self.id,
@@ -93,8 +93,8 @@ impl Open {
         }
     }
 
-    pub(crate) fn export(&self, machine: &Machine, of: &OpenDisk) -> Export {
-        Export {
+    pub(crate) fn export(&self, machine: &Machine, of: &OpenDisk) -> ExportInfo {
+        ExportInfo {
             socket: exports::socket(machine),
             name: names::nbd_export(of.index, self.id),
             disk: of.disk.id(machine.vm),
@@ -107,7 +107,7 @@ impl Open {
 
 impl Checkpoints {
     /// Outrider's complete checkpoints: exported, and inserted between guest and disk.
-    pub(crate) async fn list(&self, machine: &Machine) -> Result<Vec<Open>, QmpError> {
+    pub(crate) async fn list(&self, machine: &Machine) -> Result<Vec<OpenCheckpoint>, QmpError> {
         let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
         let ids: Vec<_> =
             export_ids(&exports).into_iter().filter_map(|id| names::parse_export(&id)).collect();
@@ -115,21 +115,24 @@ impl Checkpoints {
             return Ok(Vec::new());
         }
         let disks = machine.disks().await?;
-        let mut found: BTreeMap<CheckpointId, Open> = BTreeMap::new();
+        let mut found: BTreeMap<CheckpointId, OpenCheckpoint> = BTreeMap::new();
         let mut broken = Vec::new();
         for (index, id, name) in ids {
-            let filter = names::node(Node::Filter, index, id);
+            let filter = names::node(NodeRole::Filter, index, id);
             match disks.iter().find(|d| d.root == filter) {
                 Some(disk) => {
-                    let open =
-                        found.entry(id).or_insert_with(|| Open { id, name, disks: Vec::new() });
+                    let open = found.entry(id).or_insert_with(|| OpenCheckpoint {
+                        id,
+                        name,
+                        disks: Vec::new(),
+                    });
                     open.disks.push(OpenDisk { index, disk: disk.clone() });
                 }
                 None => broken.push(id),
             }
         }
         found.retain(|id, _| !broken.contains(id) && !self.broken.contains(*id));
-        let mut found: Vec<Open> = found.into_values().collect();
+        let mut found: Vec<OpenCheckpoint> = found.into_values().collect();
         for open in &mut found {
             open.disks.sort_by_key(|d| d.index);
         }
@@ -144,11 +147,11 @@ impl Checkpoints {
         name: &str,
         quiesce: bool,
     ) -> Result<Checkpoint, HypervisorError> {
-        if machine.qmp.version() < OLDEST {
+        if machine.qmp.version() < MIN_VERSION {
             let (vm, found) = (machine.name.clone(), machine.qmp.version());
-            return Err(QemuError::TooOld { vm, found, needed: OLDEST }.into());
+            return Err(QemuError::TooOld { vm, found, needed: MIN_VERSION }.into());
         }
-        let frozen = if quiesce { Some(self.held.freeze(machine).await?) } else { None };
+        let frozen = if quiesce { Some(self.freezer.freeze(machine).await?) } else { None };
         let made = self.create_now(machine, lease, name).await;
         let Some(frozen) = frozen else { return made };
         let thawed = frozen.thaw().await;
@@ -179,7 +182,10 @@ impl Checkpoints {
             return Err(busy("it is being migrated").into());
         }
         if let Some(open) = self.list(machine).await.map_err(QemuError::from)?.first() {
-            return Err(HypervisorError::Occupied { vm: machine.vm, name: open.name.clone() });
+            return Err(HypervisorError::ForeignCheckpoint {
+                vm: machine.vm,
+                name: open.name.clone(),
+            });
         }
         let jobs =
             machine.qmp.execute("query-block-jobs", Value::Null).await.map_err(QemuError::from)?;
@@ -194,7 +200,7 @@ impl Checkpoints {
             .into());
         }
         let disks = machine.disks().await.map_err(QemuError::from)?;
-        let (captured, left_out): (Vec<Disk>, Vec<Disk>) =
+        let (captured, left_out): (Vec<BlockDisk>, Vec<BlockDisk>) =
             disks.into_iter().partition(|d| d.uncapturable.is_none());
         Self::check_active(machine, &captured)?;
         if captured.is_empty() && !left_out.is_empty() {
@@ -222,13 +228,13 @@ impl Checkpoints {
             return Err(busy("a migration began").into());
         }
         let disks = captured.into_iter().enumerate().map(|(index, disk)| OpenDisk { index, disk });
-        let open = Open { id, name: name.to_owned(), disks: disks.collect() };
+        let open = OpenCheckpoint { id, name: name.to_owned(), disks: disks.collect() };
         Ok(open.handle(machine))
     }
 
     /// Fails if a disk is not active: QEMU rejects most changes to such a disk, and crashes at
     /// some.
-    pub(crate) fn check_active(machine: &Machine, disks: &[Disk]) -> Result<(), QemuError> {
+    pub(crate) fn check_active(machine: &Machine, disks: &[BlockDisk]) -> Result<(), QemuError> {
         match disks.iter().find(|d| !d.active) {
             Some(disk) => {
                 let what = format!(

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::definition::images::{Moved, Place};
+use crate::definition::images::{ImagePlacement, RestoredImage};
 use crate::definition::options::escaped;
 
 /// Name of the file in recovery points.
@@ -21,7 +21,7 @@ pub(crate) const FORMAT: &str = "outrider-qemu-vm/1";
 
 /// A VM as its QEMU process was started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Definition {
+pub(crate) struct VmDefinition {
     pub(crate) format: String,
     pub(crate) name: String,
     pub(crate) uuid: Uuid,
@@ -50,7 +50,7 @@ pub(crate) struct DefinedDisk {
 
 /// The properties of the restored VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct RewriteRequest<'a> {
     pub(crate) name: &'a str,
     pub(crate) uuid: Uuid,
     /// Folder of the host's sockets.
@@ -67,8 +67,8 @@ pub(crate) struct Wanted<'a> {
 
 /// The new definition of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rewritten {
-    pub(crate) definition: Definition,
+pub(crate) struct RewriteResult {
+    pub(crate) definition: VmDefinition,
     /// Files to copy for it, as (from, to).
     pub(crate) copies: Vec<(PathBuf, PathBuf)>,
     /// Differences from the original, one sentence each.
@@ -83,7 +83,7 @@ pub(crate) fn safe(name: &str) -> String {
     if name.is_empty() { "vm".into() } else { name }
 }
 
-impl Definition {
+impl VmDefinition {
     /// Reads a definition.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         let read: Self = serde_json::from_slice(text).map_err(|e| e.to_string())?;
@@ -100,7 +100,7 @@ impl Definition {
     ///
     /// # Errors
     /// A sentence that explains why only its disks can be restored, but not the VM.
-    pub(crate) fn rewritten(&self, wanted: &Wanted<'_>) -> Result<Rewritten, String> {
+    pub(crate) fn rewritten(&self, wanted: &RewriteRequest<'_>) -> Result<RewriteResult, String> {
         let original = match wanted.disconnect {
             true => network::disconnected(&self.argv),
             false => self.argv.clone(),
@@ -111,10 +111,10 @@ impl Definition {
             let Some(new) = path_for(wanted.disks, &disk.slot) else { continue };
             let to = new.to_str().ok_or("a disk's new path is not UTF-8")?;
             let to_qcow2 = is_qcow2(new) && disk.format != "qcow2";
-            disks.push(Moved { slot: &disk.slot, from: &disk.path, to, to_qcow2 });
+            disks.push(RestoredImage { slot: &disk.slot, from: &disk.path, to, to_qcow2 });
         }
         let (folder, in_place) = (wanted.folder, wanted.in_place);
-        let place = Place { cwd: &self.cwd, folder, in_place };
+        let place = ImagePlacement { cwd: &self.cwd, folder, in_place };
         let images = images::moved(&original, &disks, place)?;
         let mut argv = Vec::with_capacity(images.argv.len());
         let mut option = String::new();
@@ -152,7 +152,7 @@ impl Definition {
                 .collect(),
             aside: false,
         };
-        Ok(Rewritten { definition, copies: images.copies, notes: images.notes })
+        Ok(RewriteResult { definition, copies: images.copies, notes: images.notes })
     }
 
     /// Why no VM can be defined from it, with any options.
@@ -164,7 +164,7 @@ impl Definition {
             (disk.slot.clone(), PathBuf::from(format!("/outrider/{at}")))
         };
         let disks: Vec<_> = self.disks.iter().enumerate().map(restored).collect();
-        let wanted = Wanted {
+        let wanted = RewriteRequest {
             name: &self.name,
             uuid: self.uuid,
             sockets: Path::new("/"),
@@ -189,7 +189,7 @@ impl Definition {
     }
 
     /// Rewrites one argument; `option` is the option that precedes it.
-    fn argument(&self, option: &str, argument: &str, wanted: &Wanted<'_>) -> String {
+    fn argument(&self, option: &str, argument: &str, wanted: &RewriteRequest<'_>) -> String {
         if option == "-name" {
             return renamed(argument, &escaped(wanted.name));
         }
@@ -322,7 +322,7 @@ fn rename_files(text: &str, old: &str, new: &str) -> String {
 mod tests {
     use super::*;
 
-    fn definition(extra: &[&str]) -> Definition {
+    fn definition(extra: &[&str]) -> VmDefinition {
         let mut argv: Vec<String> = [
             "/usr/bin/qemu-system-x86_64", "-name", "guest=web,debug-threads=on", "-uuid",
             "11111111-2222-3333-4444-555555555555",
@@ -337,7 +337,7 @@ mod tests {
         .map(str::to_owned)
         .to_vec();
         argv.extend(extra.iter().map(|s| (*s).to_owned()));
-        Definition {
+        VmDefinition {
             format: FORMAT.into(),
             name: "web".into(),
             uuid: Uuid::parse_str("11111111-2222-3333-4444-555555555555").expect("a uuid"),
@@ -360,7 +360,7 @@ mod tests {
     {
         let disks = [("disk0".to_owned(), PathBuf::from("/new/a,b.qcow2"))];
         let uuid = Uuid::from_u128(7);
-        let wanted = Wanted {
+        let wanted = RewriteRequest {
             name: "web copy",
             uuid,
             sockets: Path::new("/run/b"),
@@ -387,12 +387,12 @@ mod tests {
         assert!(!line.contains("aa:bb:cc") && line.contains("mac=52:54:00:"), "{line}");
         assert_eq!(made.disks[0].path, "/new/a,b.qcow2");
         let text = serde_json::to_vec(&made).expect("written");
-        assert_eq!(Definition::parse(&text), Ok(made));
+        assert_eq!(VmDefinition::parse(&text), Ok(made));
     }
 
     #[test]
     fn files_passed_by_a_starter_cannot_be_passed_again() {
-        let wanted = Wanted {
+        let wanted = RewriteRequest {
             name: "web",
             uuid: Uuid::nil(),
             sockets: Path::new("/"),
@@ -408,11 +408,11 @@ mod tests {
         }
         // A connection of an adapter that cannot be recreated does not matter if adapters are
         // disconnected.
-        let alone = Wanted { disconnect: true, ..wanted };
+        let alone = RewriteRequest { disconnect: true, ..wanted };
         let made = definition(&["-netdev", "tap,fd=27,id=n0"]).rewritten(&alone).expect("made");
         let made = made.definition;
         assert!(made.argv.contains(&"hubport,hubid=1000,id=n0".to_owned()), "{:?}", made.argv);
-        assert!(Definition::parse(b"{}").is_err());
+        assert!(VmDefinition::parse(b"{}").is_err());
     }
 
     #[test]
@@ -420,7 +420,7 @@ mod tests {
         assert_eq!(definition(&[]).obstacle(), None);
         let of_libvirt = definition(&["-chardev", "socket,fd=3"]).obstacle();
         assert!(of_libvirt.is_some_and(|why| why.contains("libvirt")));
-        let unread = Definition { argv: Vec::new(), ..definition(&[]) };
+        let unread = VmDefinition { argv: Vec::new(), ..definition(&[]) };
         let why = unread.obstacle().expect("nothing to start");
         assert!(why.contains("/proc/PID/cmdline"), "{why}");
         let mut moved = definition(&[]);
@@ -436,7 +436,7 @@ mod tests {
         assert!(line.contains("/srv/web.qcow2") && line.contains("11111111"), "{line}");
         assert!(!line.contains("-incoming") && !line.contains("-daemonize"), "{line}");
         let text = serde_json::to_vec(&aside).expect("written");
-        assert_eq!(Definition::parse(&text), Ok(aside));
+        assert_eq!(VmDefinition::parse(&text), Ok(aside));
         assert!(definition(&["-netdev", "tap,fd=27"]).prepare_replacement().is_err());
     }
 }

@@ -13,15 +13,15 @@ use crate::definition::options::Options;
 use crate::definition::passable;
 use crate::error::QemuError;
 use crate::inventory::machine::{Machine, stem};
-use crate::monitor::blocks::Disk;
+use crate::monitor::blocks::BlockDisk;
 use crate::monitor::qmp::QmpError;
 use crate::restore::process::started_with;
 
 const AREA: &str = "VMs";
 /// Minimum free space in bytes for data that guests overwrite during a backup.
-const SCRATCH: u64 = 1 << 30;
+const MIN_SCRATCH_BYTES: u64 = 1 << 30;
 /// Timeout for closing a monitor.
-const GRACE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Programs that restores need.
 const TOOLS: [&str; 2] = ["qemu-img", "qemu-nbd"];
 
@@ -32,7 +32,7 @@ pub async fn examine(
     agent: Option<u32>,
 ) -> Vec<Finding> {
     let scratch = config.scratch.as_deref().unwrap_or(agent_scratch);
-    let mut out = vec![folder("scratch folder", scratch, SCRATCH)];
+    let mut out = vec![folder("scratch folder", scratch, MIN_SCRATCH_BYTES)];
     out.extend(config.images.iter().map(|images| folder("[qemu] images", images, 0)));
     out.extend(TOOLS.iter().map(|tool| installed(tool)));
     let monitors = match monitors(&config.sockets) {
@@ -99,19 +99,19 @@ fn monitors(sockets: &Path) -> Result<Vec<PathBuf>, Finding> {
 
 /// A QEMU process of this host.
 #[derive(Debug)]
-struct Process {
+struct QemuProcess {
     pid: i32,
     arguments: Vec<String>,
 }
 
-fn processes() -> Vec<Process> {
+fn processes() -> Vec<QemuProcess> {
     let ids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = ids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let all = ids.map(|pid| Process { pid, arguments: started_with(Some(pid)).0 });
-    all.filter(Process::is_vm).collect()
+    let all = ids.map(|pid| QemuProcess { pid, arguments: started_with(Some(pid)).0 });
+    all.filter(QemuProcess::is_vm).collect()
 }
 
-impl Process {
+impl QemuProcess {
     fn is_vm(&self) -> bool {
         let program = self.arguments.first().map(Path::new).and_then(Path::file_name);
         let program = program.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -172,16 +172,16 @@ async fn look_at(monitor: &Path) -> Finding {
         }
         Err(error) => Finding::new(AREA, stem(monitor), Verdict::Stops, error.to_string()),
     };
-    tasks.shutdown(GRACE).await;
+    tasks.shutdown(CLOSE_TIMEOUT).await;
     finding
 }
 
 async fn judged(machine: &Machine) -> Result<Finding, QemuError> {
     let mut disks = machine.disks().await?;
-    disks.retain(Disk::is_guest_disk);
+    disks.retain(BlockDisk::is_guest_disk);
     let found = |verdict, detail: String| Finding::new(AREA, machine.name.clone(), verdict, detail);
     let version = machine.qmp.version();
-    if version < crate::OLDEST {
+    if version < crate::MIN_VERSION {
         return Ok(found(Verdict::Stops, format!("{} (it is {version})", crate::TOO_OLD)));
     }
     let (left_out, kept): (Vec<_>, Vec<_>) = disks.iter().partition(|d| d.uncapturable.is_some());
@@ -221,8 +221,8 @@ async fn judged(machine: &Machine) -> Result<Finding, QemuError> {
 mod tests {
     use super::*;
 
-    fn process(line: &str) -> Process {
-        Process { pid: 7, arguments: line.split(' ').map(str::to_owned).collect() }
+    fn process(line: &str) -> QemuProcess {
+        QemuProcess { pid: 7, arguments: line.split(' ').map(str::to_owned).collect() }
     }
 
     #[test]

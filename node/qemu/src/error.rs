@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_hypervisor::{BackendError, Retry};
+use outrider_hypervisor::{BackendError, RetryHint};
 use outrider_proto::ids::VmGuid;
 
 use crate::monitor::qmp::{QmpError, Version};
@@ -46,7 +46,7 @@ pub enum QemuError {
         "the QEMU of VM {vm:?} serves NBD for another program (a backup of another product, or a storage migration): wait until \
          that has ended, or stop it with nbd-server-stop"
     )]
-    ServerTaken {
+    NbdServerInUse {
         /// Name of the VM.
         vm: String,
     },
@@ -124,7 +124,7 @@ pub enum QemuError {
     },
     /// The VM started, but ended before it answered any query.
     #[error("VM {vm:?} ended right after its start: {said}. Its output is in {}", log.display())]
-    EndedSoon {
+    ExitedEarly {
         /// Name of the VM.
         vm: String,
         /// The last line of QEMU's output.
@@ -140,7 +140,7 @@ pub enum QemuError {
     },
     /// A disk that runs from its recovery point could not be completed.
     #[error("disk {disk} could not be copied from the recovery point: {reason}")]
-    NotFilled {
+    HydrationFailed {
         /// Slot of the disk.
         disk: String,
         /// The reason, for the operator.
@@ -148,7 +148,7 @@ pub enum QemuError {
     },
     /// An operation exceeded its timeout.
     #[error("{doing} took longer than {waited:?}; check the VM on its host")]
-    TooLong {
+    Timeout {
         /// The operation.
         doing: String,
         /// The timeout.
@@ -157,12 +157,12 @@ pub enum QemuError {
 }
 
 impl BackendError for QemuError {
-    fn retry(&self) -> Retry {
+    fn retry(&self) -> RetryHint {
         match self {
-            Self::Busy { .. } | Self::ServerTaken { .. } => Retry::Later,
-            Self::TooLong { .. } => Retry::Inspect,
-            Self::Qmp(e) if !e.is_refusal() => Retry::Inspect,
-            _ => Retry::No,
+            Self::Busy { .. } | Self::NbdServerInUse { .. } => RetryHint::Later,
+            Self::Timeout { .. } => RetryHint::Inspect,
+            Self::Qmp(e) if !e.is_refusal() => RetryHint::Inspect,
+            _ => RetryHint::Never,
         }
     }
 

@@ -16,38 +16,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_disk::ReadDisk;
-use outrider_export::nbd::Nbd;
-use outrider_export::nbd::server::{self, Export, Server};
+use outrider_export::nbd::NbdClient;
+use outrider_export::nbd::server::{self, NbdExport, NbdServer};
 use outrider_files::PointDisk;
 use outrider_process::fs::{self, DirLock};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
 
 use crate::image::writer::missing;
-use crate::restore::instant_recovery::{LONGEST_SOCKET, create};
+use crate::restore::instant_recovery::{MAX_SOCKET_PATH, create};
 
 /// The file that names the point and the path for which the overlays were made.
 const ORIGIN: &str = "origin";
 /// NBD has no authentication: the rights of the folder decide who reads the disks.
 const PRIVATE: u32 = 0o700;
 /// How long `qemu-nbd` may take to listen, and to exit.
-const START: Duration = Duration::from_secs(30);
-const EXIT: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(25);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Serves disks until it is stopped or dropped.
 pub struct Gateway {
-    disks: Vec<Served>,
-    _point: Server,
+    disks: Vec<OverlayServer>,
+    _point: NbdServer,
     _lock: DirLock,
 }
 
-struct Served {
+struct OverlayServer {
     socket: PathBuf,
     /// `None` if an earlier gateway started it.
     process: Option<Child>,
     /// Keeps the process running between clients.
-    _client: Nbd,
+    _client: NbdClient,
 }
 
 impl Gateway {
@@ -69,7 +69,7 @@ impl Gateway {
                 fs::sync_dir(&dir).map_err(io::Error::other)?;
             }
             images.push(image);
-            exports.push(Export { name, disk: Arc::new(disk), last: 0.into() });
+            exports.push(NbdExport { name, disk: Arc::new(disk), last: 0.into() });
         }
         let server = server::serve(&below, exports)?;
         let mut disks = Vec::new();
@@ -88,7 +88,7 @@ impl Gateway {
     /// Waits until the overlays that no client uses are closed.
     pub async fn stop(self) {
         let processes: Vec<Child> = self.disks.into_iter().filter_map(|d| d.process).collect();
-        let until = Instant::now() + EXIT;
+        let until = Instant::now() + EXIT_TIMEOUT;
         for mut process in processes {
             // One that has clients continues.
             let _ = timeout_at(until, process.wait()).await;
@@ -101,7 +101,7 @@ impl Gateway {
 fn claim(dir: &Path, point: &str) -> io::Result<(PathBuf, DirLock)> {
     DirBuilder::new().recursive(true).mode(PRIVATE).create(dir)?;
     let dir = dir.canonicalize()?;
-    if dir.join("disk256.sock").to_str().is_none_or(|path| path.len() > LONGEST_SOCKET) {
+    if dir.join("disk256.sock").to_str().is_none_or(|path| path.len() > MAX_SOCKET_PATH) {
         return Err(io::Error::other(
             "its path is too long for a socket, or is not Unicode; choose another folder",
         ));
@@ -124,17 +124,17 @@ fn claim(dir: &Path, point: &str) -> io::Result<(PathBuf, DirLock)> {
 }
 
 /// Connects to the `qemu-nbd` of an image, and starts it if necessary.
-async fn serve(image: &Path) -> io::Result<Served> {
+async fn serve(image: &Path) -> io::Result<OverlayServer> {
     let (socket, log) = (image.with_extension("sock"), image.with_extension("log"));
-    let until = Instant::now() + START;
+    let until = Instant::now() + START_TIMEOUT;
     let mut process: Option<Child> = None;
     loop {
         let path = socket.clone();
-        let error = match tokio::task::spawn_blocking(move || Nbd::connect(&path, "", None)).await?
-        {
-            Ok(client) => return Ok(Served { socket, process, _client: client }),
-            Err(error) => error,
-        };
+        let error =
+            match tokio::task::spawn_blocking(move || NbdClient::connect(&path, "", None)).await? {
+                Ok(client) => return Ok(OverlayServer { socket, process, _client: client }),
+                Err(error) => error,
+            };
         let late = Instant::now() >= until;
         let Some(started) = &mut process else {
             process = Some(spawn(image, &socket, &log)?);
@@ -153,7 +153,7 @@ async fn serve(image: &Path) -> io::Result<Served> {
             }
             process = None;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

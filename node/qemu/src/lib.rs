@@ -33,12 +33,12 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use outrider_proto::model::Capabilities;
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet, ReadDisk};
 use outrider_process::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
+use outrider_proto::model::Capabilities;
 use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
@@ -47,30 +47,33 @@ pub use gateway::Gateway;
 pub use monitor::qmp::{QmpError, Version};
 
 use outrider_hypervisor::config::QemuConfig;
-use outrider_hypervisor::facts::{Access, Guest, GuestKind, Service, VmFacts, Volume, bytes_taken};
+use outrider_hypervisor::facts::{
+    GuestFacts, GuestKind, ServiceState, StorageVolume, VmFacts, VolumeAccess, allocated_bytes,
+};
 use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    BootCheck, Booting, Capture, Change, Checkpoint, CheckpointRequest, Defined, DiskSeen, BootTest, DirtyBitmaps, Hypervisor, Lending, VmOperation,
-    FrozenDisk as Frozen, FrozenSource, HostView, HypervisorError, Inventory, Lifecycle, NewDisk,
-    NewVm, ReferencePoint, SetAside, VmState,
+    BackupSource, BootCheck, BootReport, BootTest, Checkpoint, CheckpointRequest, DefinedVm,
+    DirtyBitmaps, FrozenDisk as Frozen, FrozenSource, HostInventory, Hypervisor, HypervisorError,
+    InstantRecovery, Inventory, InventoryEvent, NewDisk, NewVm, ReferencePoint, RestoreTarget,
+    VmDisk, VmOperation, VmState, VmToReplace,
 };
 
 use crate::checkpoint::freeze::GuestFreezer;
-use crate::checkpoint::{Broken, Checkpoints, Open, OpenDisk};
-use crate::image::nbd_disk::{Export, FrozenDisk, Pace, Rate};
+use crate::checkpoint::{BrokenCheckpoints, Checkpoints, OpenCheckpoint, OpenDisk};
+use crate::image::nbd_disk::{ExportInfo, NbdDisk, RateLimiter, ReadLimits};
 use crate::inventory::fleet::Fleet;
 use crate::inventory::machine::Machine;
-use crate::names::Bitmaps;
-use crate::restore::instant_recovery::Loans;
+use crate::names::BitmapNames;
+use crate::restore::instant_recovery::ExportServers;
 
 /// The oldest version that is tested. Since 7.1, copy-before-write can abandon a checkpoint instead
 /// of failing a guest's write.
-pub const OLDEST: Version = Version(7, 2, 0);
+pub const MIN_VERSION: Version = Version(7, 2, 0);
 /// Before this version, QEMU's NBD server crashes the whole VM when a client disconnects from an
 /// export whose disk is in an iothread (seen with 7.2: an assertion in
 /// `nbd_blockdev_client_closed`). Such VMs are not backed up.
-const IOTHREADS: Version = Version(9, 0, 0);
+const MIN_IOTHREAD_VERSION: Version = Version(9, 0, 0);
 const IN_IOTHREAD: &str = "the VM uses iothreads and its QEMU is older than 9.0, which crashes when a reader of such a disk leaves; \
                            update QEMU, or start the VM without iothreads";
 const TOO_OLD: &str = "its QEMU is older than 7.2; update QEMU and restart the VM";
@@ -83,18 +86,18 @@ pub struct Qemu {
     /// Dropping this value ends the tasks.
     _tasks: TaskGroup,
     /// Open exports, by the path under which jobs read them.
-    exports: Mutex<HashMap<PathBuf, Known>>,
+    exports: Mutex<HashMap<PathBuf, OpenExport>>,
     /// Limits of the read rate, by VM.
-    rates: Mutex<HashMap<VmGuid, Arc<Rate>>>,
-    loans: Loans,
+    rates: Mutex<HashMap<VmGuid, Arc<RateLimiter>>>,
+    loans: ExportServers,
 }
 
 #[derive(Clone)]
-struct Known {
+struct OpenExport {
     vm: VmGuid,
     checkpoint: CheckpointId,
     index: usize,
-    export: Export,
+    export: ExportInfo,
 }
 
 impl Qemu {
@@ -119,18 +122,19 @@ impl Qemu {
         let held = GuestFreezer {
             folder: agent_scratch.join("held"),
             freeze: config.freeze,
-            patience: config.guest_agent,
+            agent_timeout: config.guest_agent,
             tasks: tasks.spawner(),
         };
         let checkpoints = Checkpoints {
-            bitmaps: Bitmaps::of(fabric),
+            bitmaps: BitmapNames::of(fabric),
             scratch: scratch.clone(),
             scratch_limit: config.scratch_limit.0,
-            held,
-            broken: Broken::default(),
+            freezer: held,
+            broken: BrokenCheckpoints::default(),
         };
         let fleet = Fleet::start(config.sockets.clone(), checkpoints, &tasks).await;
-        let (exports, rates, loans) = (Mutex::default(), Mutex::default(), Loans::default());
+        let (exports, rates, loans) =
+            (Mutex::default(), Mutex::default(), ExportServers::default());
         Ok(Self { config, scratch, fleet, _tasks: tasks, exports, rates, loans })
     }
 
@@ -149,7 +153,7 @@ impl Qemu {
     async fn open_checkpoint(
         &self,
         checkpoint: &Checkpoint,
-    ) -> Result<(Arc<Machine>, Open), HypervisorError> {
+    ) -> Result<(Arc<Machine>, OpenCheckpoint), HypervisorError> {
         let gone = || HypervisorError::CheckpointGone { checkpoint: checkpoint.name.clone() };
         let vm = checkpoint.path.strip_prefix("qemu:").and_then(|p| p.split('/').next());
         let vm: VmGuid = vm.and_then(|v| v.parse().ok()).ok_or_else(gone)?;
@@ -163,7 +167,7 @@ impl Qemu {
     async fn exported(
         &self,
         disk: &Path,
-    ) -> Result<(Arc<Machine>, Open, OpenDisk), HypervisorError> {
+    ) -> Result<(Arc<Machine>, OpenCheckpoint, OpenDisk), HypervisorError> {
         let known = locked(&self.exports).get(disk).cloned();
         let lost = |reason: &str| HypervisorError::TrackingLost {
             disk: disk.to_owned(),
@@ -187,17 +191,17 @@ impl Qemu {
         Ok(())
     }
 
-    fn pace(&self, vm: VmGuid) -> Pace {
+    fn pace(&self, vm: VmGuid) -> ReadLimits {
         let rate = self.config.max_read_rate.map(|rate| {
             let mut rates = locked(&self.rates);
-            rates.entry(vm).or_insert_with(|| Arc::new(Rate::new(rate.0))).clone()
+            rates.entry(vm).or_insert_with(|| Arc::new(RateLimiter::new(rate.0))).clone()
         });
-        Pace { depth: self.config.read_depth.max(1), rate }
+        ReadLimits { depth: self.config.read_depth.max(1), rate }
     }
 }
 
 impl Hypervisor for Qemu {
-    fn instant_recovery(&self) -> Option<&dyn Lending> {
+    fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
         Some(self)
     }
 
@@ -211,14 +215,18 @@ impl Hypervisor for Qemu {
 }
 
 #[async_trait]
-impl HostView for Qemu {
+impl HostInventory for Qemu {
     fn name(&self) -> &'static str {
         "qemu"
     }
 
     fn capabilities(&self) -> Capabilities {
         // A VM is known by its process, which it lacks while it is off.
-        Capabilities { lists_stopped_vms: false, shared_storage: false, restores: vec![self.name().into()] }
+        Capabilities {
+            lists_stopped_vms: false,
+            shared_storage: false,
+            restores: vec![self.name().into()],
+        }
     }
 
     fn files(&self) -> Arc<dyn HostFiles> {
@@ -249,13 +257,13 @@ impl HostView for Qemu {
         self.fleet.set_original(vm, images);
     }
 
-    async fn watch(&self) -> Result<mpsc::Receiver<Change>, HypervisorError> {
+    async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
         Ok(self.fleet.listen())
     }
 
     async fn artifacts(
         &self,
-    ) -> Result<Vec<outrider_hypervisor::orphans::VmLeftovers>, HypervisorError> {
+    ) -> Result<Vec<outrider_hypervisor::orphans::VmArtifacts>, HypervisorError> {
         let mut vms = Vec::new();
         for machine in self.fleet.machines() {
             match self.checkpoints_of().artifacts(&machine).await {
@@ -278,7 +286,7 @@ impl HostView for Qemu {
             reason: e.to_string(),
         })?;
         let captured = seen.disks.iter().filter(|d| d.uncapturable.is_none());
-        let taken = captured.map(|d| bytes_taken(Path::new(&d.path), d.size)).sum();
+        let taken = captured.map(|d| allocated_bytes(Path::new(&d.path), d.size)).sum();
         Ok(VmState {
             vm: seen,
             busy: is_lent,
@@ -288,12 +296,12 @@ impl HostView for Qemu {
                 false => VmOperation::None,
             },
             facts: VmFacts { guest: guest(machine.agent_socket().is_some()), ..VmFacts::default() },
-            volumes: vec![Volume {
+            volumes: vec![StorageVolume {
                 folder: self.scratch.clone(),
                 free,
                 disk_bytes: taken,
-                access: Access::Unknown,
-                usual: Access::Unknown,
+                access: VolumeAccess::Unknown,
+                usual: VolumeAccess::Unknown,
             }],
         })
     }
@@ -305,7 +313,7 @@ impl HostView for Qemu {
 }
 
 #[async_trait]
-impl Capture for Qemu {
+impl BackupSource for Qemu {
     fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {
         let known = locked(&self.exports).get(path).cloned();
         let known = known.ok_or_else(|| DiskError::Io {
@@ -318,10 +326,8 @@ impl Capture for Qemu {
         })?;
         let broken = self.checkpoints_of().broken.clone();
         let unreadable = Box::new(move || broken.mark(known.checkpoint));
-        Ok(Box::new(FrozenDisk::open(known.export, self.pace(known.vm), unreadable)?))
+        Ok(Box::new(NbdDisk::open(known.export, self.pace(known.vm), unreadable)?))
     }
-
-
 
     async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
         let machine = self.machine(vm)?;
@@ -350,7 +356,7 @@ impl Capture for Qemu {
         for of in &open.disks {
             let export = open.export(&machine, of);
             let path = names::uri(&export.socket, &export.name);
-            let known = Known { vm: machine.vm, checkpoint: open.id, index: of.index, export };
+            let known = OpenExport { vm: machine.vm, checkpoint: open.id, index: of.index, export };
             locked(&self.exports).insert(path.clone(), known);
             disks.push(Frozen { slot: of.disk.slot.clone(), path });
         }
@@ -381,7 +387,6 @@ impl Capture for Qemu {
     ) -> Result<RangeSet, HypervisorError> {
         self.changes_below(disk, tracking_id, 0).await
     }
-
 
     async fn histories(
         &self,
@@ -455,7 +460,7 @@ impl Capture for Qemu {
 }
 
 #[async_trait]
-impl Lifecycle for Qemu {
+impl RestoreTarget for Qemu {
     fn create_disk(
         &self,
         path: &Path,
@@ -469,7 +474,7 @@ impl Lifecycle for Qemu {
         image::writer::resume(path)
     }
 
-    fn open_old_disk(&self, disk: &DiskSeen) -> Option<Box<dyn ReadDisk>> {
+    fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
         let opened = image::reader::open(Path::new(&disk.path), disk.size);
         opened.inspect_err(|error| tracing::info!(%error, "an old disk is not used")).ok()
     }
@@ -486,7 +491,7 @@ impl Lifecycle for Qemu {
         file.file_name().is_some_and(|n| n == definition::FILE)
     }
 
-    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<Defined, HypervisorError> {
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         lease.may_mutate()?;
         Ok(self.define(new)?)
     }
@@ -504,7 +509,7 @@ impl Lifecycle for Qemu {
         lease: &Lease,
         vm: VmGuid,
         _lost: &mut Vec<String>,
-    ) -> Result<SetAside, HypervisorError> {
+    ) -> Result<VmToReplace, HypervisorError> {
         lease.may_mutate()?;
         Ok(self.put_aside(lease, vm).await?)
     }
@@ -513,9 +518,6 @@ impl Lifecycle for Qemu {
         lease.may_mutate()?;
         Ok(self.power_on(vm).await?)
     }
-
-
-
 
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
         lease.may_mutate()?;
@@ -570,7 +572,7 @@ impl BootTest for Qemu {
         lease: &Lease,
         vm: VmGuid,
         check: &BootCheck,
-    ) -> Result<Booting, HypervisorError> {
+    ) -> Result<BootReport, HypervisorError> {
         lease.may_mutate()?;
         self.boot(lease, vm, check).await
     }
@@ -582,9 +584,9 @@ impl BootTest for Qemu {
 
 /// A guest agent freezes the mounted file systems. It does not report whether applications took
 /// part.
-fn guest(has_agent: bool) -> Guest {
-    let backup = if has_agent { Service::Works } else { Service::Silent };
-    Guest { kind: GuestKind::OfQemu, backup, ..Guest::default() }
+fn guest(has_agent: bool) -> GuestFacts {
+    let backup = if has_agent { ServiceState::Running } else { ServiceState::NoContact };
+    GuestFacts { kind: GuestKind::QemuAgent, backup, ..GuestFacts::default() }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

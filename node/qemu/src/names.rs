@@ -20,7 +20,7 @@ const NODE_DIGITS: usize = 12;
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Node {
+pub(crate) enum NodeRole {
     /// The exported node: the disk as it was.
     Access,
     /// The filter below the guest's device.
@@ -29,7 +29,7 @@ pub(crate) enum Node {
     Scratch,
 }
 
-impl Node {
+impl NodeRole {
     fn letter(self) -> char {
         match self {
             Self::Access => 'a',
@@ -40,18 +40,18 @@ impl Node {
 }
 
 /// The name of a node of a checkpoint.
-pub(crate) fn node(kind: Node, disk: usize, checkpoint: CheckpointId) -> String {
+pub(crate) fn node(kind: NodeRole, disk: usize, checkpoint: CheckpointId) -> String {
     format!("{PREFIX}{}{disk}-{}", kind.letter(), digits(checkpoint))
 }
 
 /// The parts of a node's name, if it is one of Outrider's: role, disk, and the first digits of the
 /// checkpoint's id.
-pub(crate) fn parse_node(name: &str) -> Option<(Node, usize, &str)> {
+pub(crate) fn parse_node(name: &str) -> Option<(NodeRole, usize, &str)> {
     let rest = name.strip_prefix(PREFIX)?;
     let kind = match rest.chars().next()? {
-        'a' => Node::Access,
-        'c' => Node::Filter,
-        's' => Node::Scratch,
+        'a' => NodeRole::Access,
+        'c' => NodeRole::Filter,
+        's' => NodeRole::Scratch,
         _ => return None,
     };
     let (disk, checkpoint) = rest[1..].split_once('-')?;
@@ -108,20 +108,20 @@ pub(crate) fn uri(socket: &Path, export: &str) -> PathBuf {
 
 /// The names of one fabric's bitmaps.
 #[derive(Debug, Clone)]
-pub(crate) struct Bitmaps {
+pub(crate) struct BitmapNames {
     prefix: String,
 }
 
 /// A bitmap of Outrider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ours {
+pub(crate) enum OwnBitmap {
     /// Records changes since this checkpoint.
     Since(CheckpointId),
     /// A copy for reading.
     Changes(CheckpointId),
 }
 
-impl Bitmaps {
+impl BitmapNames {
     pub(crate) fn of(fabric: FabricId) -> Self {
         Self { prefix: format!("{PREFIX}{}-", &fabric.0.simple().to_string()[..8]) }
     }
@@ -137,15 +137,15 @@ impl Bitmaps {
     }
 
     /// Identifies a bitmap of this fabric; `None` for any other.
-    pub(crate) fn parse(&self, name: &str) -> Option<Ours> {
+    pub(crate) fn parse(&self, name: &str) -> Option<OwnBitmap> {
         let rest = name.strip_prefix(&self.prefix)?;
         let id = |digits: &str| {
             let whole = digits.len() == 32;
             whole.then(|| Uuid::try_parse(digits).ok().map(CheckpointId)).flatten()
         };
         match rest.strip_suffix(CHANGES) {
-            Some(digits) => id(digits).map(Ours::Changes),
-            None => id(rest).map(Ours::Since),
+            Some(digits) => id(digits).map(OwnBitmap::Changes),
+            None => id(rest).map(OwnBitmap::Since),
         }
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn names_say_again_what_they_were_made_of_and_fit_into_qemus_bounds() {
         let id = CheckpointId::random();
-        for kind in [Node::Access, Node::Filter, Node::Scratch] {
+        for kind in [NodeRole::Access, NodeRole::Filter, NodeRole::Scratch] {
             let name = node(kind, 99, id);
             assert!(name.len() <= 31, "{name}");
             assert_eq!(parse_node(&name), Some((kind, 99, digits(id).as_str())));
@@ -166,15 +166,15 @@ mod tests {
         let export_id = export(12, id, name);
         assert!(export_id.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)));
         assert_eq!(parse_export(&export_id), Some((12, id, name.to_owned())));
-        let bitmaps = Bitmaps::of(FabricId::random());
-        assert_eq!(bitmaps.parse(&bitmaps.since(id)), Some(Ours::Since(id)));
-        assert_eq!(bitmaps.parse(&bitmaps.changes(id)), Some(Ours::Changes(id)));
+        let bitmaps = BitmapNames::of(FabricId::random());
+        assert_eq!(bitmaps.parse(&bitmaps.since(id)), Some(OwnBitmap::Since(id)));
+        assert_eq!(bitmaps.parse(&bitmaps.changes(id)), Some(OwnBitmap::Changes(id)));
     }
 
     #[test]
     fn what_others_made_is_not_taken_for_ours() {
-        let bitmaps = Bitmaps::of(FabricId::random());
-        let other = Bitmaps::of(FabricId::random());
+        let bitmaps = BitmapNames::of(FabricId::random());
+        let other = BitmapNames::of(FabricId::random());
         assert_eq!(bitmaps.parse(&other.since(CheckpointId::random())), None);
         for name in ["libvirt-3-format", "outrider-x", "outrider-", "#block123", "outrider-a-b", ""]
         {

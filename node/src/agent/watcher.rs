@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::{Change, HypervisorError};
+use outrider_hypervisor::{HypervisorError, InventoryEvent};
 use outrider_process::backoff::Backoff;
 use outrider_process::observability::Readiness;
 use outrider_proto::rpc::agent_up::What;
@@ -64,7 +64,7 @@ async fn watch_once(
             Some(message) => up.send(What::Change(message)).await.is_ok(),
             None => send_inventory(agent, wire, up).await?,
         };
-        if let Change::Gone(vm, _) = change {
+        if let InventoryEvent::VmRemoved(vm, _) = change {
             tracing::info!(%vm, "a VM left this host");
         }
         if !going_on {

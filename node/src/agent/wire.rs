@@ -1,7 +1,7 @@
 //! The agent's facts as messages.
 
-use outrider_hypervisor::orphans::{CheckpointKind, VmLeftovers};
-use outrider_hypervisor::{Change, Inventory, ReplicaRole, VmImages, VmSeen};
+use outrider_hypervisor::orphans::{CheckpointKind, VmArtifacts};
+use outrider_hypervisor::{Inventory, InventoryEvent, ReplicaRole, VmImages, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc;
 
@@ -21,7 +21,7 @@ impl Wire {
         rpc::VmKey::from(&VmKey { realm: self.realm.clone(), guid, role })
     }
 
-    fn facts(&self, vm: &VmSeen) -> rpc::VmFacts {
+    fn facts(&self, vm: &VmSummary) -> rpc::VmFacts {
         rpc::VmFacts {
             vm: Some(self.key(vm.guid, vm.replica)),
             name: vm.name.clone(),
@@ -44,8 +44,8 @@ impl Wire {
             notes: vm.notes.clone(),
             folders: vm.folders(),
             volumes: vm.volumes.clone(),
-            held_back: vm.held_back.as_ref().map(|held| held.why.clone()).unwrap_or_default(),
-            is_copy: vm.held_back.as_ref().is_some_and(|held| held.is_copy),
+            held_back: vm.blocker.as_ref().map(|held| held.reason.clone()).unwrap_or_default(),
+            is_copy: vm.blocker.as_ref().is_some_and(|held| held.is_clone),
             images: vm.images.as_ref().map(images),
         }
     }
@@ -58,7 +58,7 @@ impl Wire {
         }
     }
 
-    pub(super) fn artifacts(&self, vm: VmLeftovers) -> rpc::VmTraces {
+    pub(super) fn artifacts(&self, vm: VmArtifacts) -> rpc::VmTraces {
         rpc::VmTraces {
             vm: Some(self.key(vm.guid, vm.replica)),
             vm_name: vm.name,
@@ -97,17 +97,19 @@ impl Wire {
     }
 
     /// Returns `None` for [`Change::Lost`], which requires a full inventory.
-    pub(super) fn change(&self, change: &Change) -> Option<rpc::VmChange> {
+    pub(super) fn change(&self, change: &InventoryEvent) -> Option<rpc::VmChange> {
         use rpc::vm_change::What;
         let what = match change {
-            Change::Seen(vm) => What::Seen(self.facts(vm)),
-            Change::Gone(vm, role) => What::Gone(self.key(*vm, *role)),
-            Change::Owner(vm, owner) => What::Owner(rpc::OwnerChange {
+            InventoryEvent::VmChanged(vm) => What::Seen(self.facts(vm)),
+            InventoryEvent::VmRemoved(vm, role) => What::Gone(self.key(*vm, *role)),
+            InventoryEvent::OwnerChanged(vm, owner) => What::Owner(rpc::OwnerChange {
                 vm: Some(self.key(*vm, ReplicaRole::None)),
                 owner: owner.clone(),
             }),
-            Change::Host { host, up } => What::Host(rpc::HostState { host: host.clone(), up: *up }),
-            Change::Lost => return None,
+            InventoryEvent::HostChanged { host, up } => {
+                What::Host(rpc::HostState { host: host.clone(), up: *up })
+            }
+            InventoryEvent::EventsLost => return None,
         };
         Some(rpc::VmChange { what: Some(what) })
     }

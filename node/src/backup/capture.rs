@@ -81,7 +81,7 @@ pub(super) async fn run(
         Origin::Adopted(_) => {
             // The hypervisor does not change the disks of a checkpoint, so this cannot happen. If
             // it does, never mix the two.
-            return Err(JobError::Hypervisor(HypervisorError::Odd {
+            return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
                 doing: "go on with an earlier attempt's checkpoint".into(),
                 detail: "its disks are not those that the job's journal names".into(),
             }));

@@ -1,8 +1,8 @@
 //! The start of a checkpoint: prechecks, duty, creation and name.
 
 use outrider_hypervisor::{
-    CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, Power, ReferencePoint,
-    Retry, VmState, is_outrider_name,
+    CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, PowerState, ReferencePoint,
+    RetryHint, VmState, is_outrider_name,
 };
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
@@ -112,7 +112,7 @@ pub(super) async fn make(
         };
         settle(context, vm.guid, &duty, &error).await?;
         let JobError::Hypervisor(e) = &error else { return Err(error) };
-        if matches!(e, HypervisorError::Occupied { .. }) && rounds < ROUNDS {
+        if matches!(e, HypervisorError::ForeignCheckpoint { .. }) && rounds < ROUNDS {
             tracing::info!(reason = %e, "the checkpoint has to wait");
             rounds += 1;
         } else if let Some(collision) = collision(&state, e) {
@@ -158,11 +158,11 @@ async fn settle(
     if error.is_superseded() {
         return Ok(());
     }
-    let refused = matches!(error, JobError::Hypervisor(e) if e.has_made_nothing());
+    let refused = matches!(error, JobError::Hypervisor(e) if e.created_nothing());
     let hypervisor = &context.hypervisor;
     let nothing = refused || hypervisor.checkpoints(vm).await.is_ok_and(|all| all.is_empty());
     let runs = !may_have_saved(duty)
-        || hypervisor.vm(vm).await.is_ok_and(|state| state.vm.power == Power::Running);
+        || hypervisor.vm(vm).await.is_ok_and(|state| state.vm.power == PowerState::Running);
     if nothing && runs {
         update_duty(context, duty, rpc::DutyState::Done, None, None).await?;
     }
@@ -252,7 +252,7 @@ async fn until_possible(
 /// It is temporary.
 fn collision(state: &VmState, error: &HypervisorError) -> Option<precheck::Obstacle> {
     let refused = matches!(error, HypervisorError::Refused { .. });
-    let collides = refused && (error.is_guest_failure() || error.retry() == Retry::Later);
+    let collides = refused && (error.is_guest_failure() || error.retry() == RetryHint::Later);
     if collides { precheck::replica::collision(state, &error.to_string()) } else { None }
 }
 
@@ -294,7 +294,7 @@ impl Attempt<'_> {
         }
         Err(guest_failure.map_or_else(
             || {
-                JobError::Hypervisor(HypervisorError::Odd {
+                JobError::Hypervisor(HypervisorError::UnexpectedResponse {
                     doing: "create a checkpoint".into(),
                     detail: "the consistency plan holds no way".into(),
                 })
@@ -324,7 +324,7 @@ impl Attempt<'_> {
         };
         // The VM has to run again in any case. If resuming fails, the duty makes the next attempt
         // do it. A VM that was shut down meanwhile is not in the saved state, and stays off.
-        let off = hypervisor.vm(self.vm).await.is_ok_and(|state| state.vm.power == Power::Off);
+        let off = hypervisor.vm(self.vm).await.is_ok_and(|state| state.vm.power == PowerState::Off);
         let resumed = match off {
             true => Ok(()),
             false => saved_state.resume_vm(lease, self.vm).await,

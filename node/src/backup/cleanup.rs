@@ -16,7 +16,7 @@
 //! `left_by_conversion`.
 
 use outrider_hypervisor::VmOperation;
-use outrider_hypervisor::{Checkpoint, HypervisorError, Power, ReferencePoint};
+use outrider_hypervisor::{Checkpoint, HypervisorError, PowerState, ReferencePoint};
 use outrider_process::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, DutyState};
@@ -77,7 +77,7 @@ pub(super) async fn clear(
 
     if let Some(saved_state) = context.hypervisor.saved_state()
         && open.iter().any(|d| may_have_saved(d))
-        && context.hypervisor.vm(vm).await?.vm.power == Power::Saved
+        && context.hypervisor.vm(vm).await?.vm.power == PowerState::Saved
     {
         tracing::warn!(%vm, "starting a VM that an earlier attempt saved");
         saved_state.resume_vm(&context.lease, vm).await?;
@@ -160,7 +160,7 @@ async fn until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
         context.lease.check()?;
         let pause = backoff.next_wait();
         if Instant::now() + pause >= until {
-            return Err(JobError::Hypervisor(HypervisorError::TooLong {
+            return Err(JobError::Hypervisor(HypervisorError::Timeout {
                 doing: format!("finish what the hypervisor does with VM {vm}"),
                 waited: context.times.merge_wait,
             }));
@@ -199,7 +199,7 @@ pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(
         let pause = backoff.next_wait();
         if Instant::now() + pause >= until {
             let open = state.vm.disks.iter().filter(|d| ours(&d.path)).count();
-            return Err(JobError::Hypervisor(HypervisorError::TooLong {
+            return Err(JobError::Hypervisor(HypervisorError::Timeout {
                 doing: format!(
                     "merge the checkpoint of VM {:?} ({open} disks still on a child file)",
                     state.vm.name

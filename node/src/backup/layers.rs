@@ -137,7 +137,7 @@ async fn captured(
     let (steps, numbers) = layers.plan(context, begun).await?;
     layers.read(context, begun, &steps, &numbers).await?;
     if let Some(file) = find::written_meanwhile(context, &layers.disks).await? {
-        return Err(JobError::Hypervisor(HypervisorError::Odd {
+        return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
             doing: "read the VM's checkpoints".into(),
             detail: format!(
                 "{file} was written to meanwhile: a checkpoint was removed, perhaps; the next run keeps those that are left"

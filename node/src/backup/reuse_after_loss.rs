@@ -12,7 +12,7 @@
 use std::collections::HashMap;
 
 use outrider_disk::RangeSet;
-use outrider_hypervisor::history::{Continuity, DiskHistory};
+use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::ids::{CheckpointId, ChunkId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
@@ -110,7 +110,9 @@ pub(super) async fn reuse(
         };
         let lost = reusable.adopted.histories.get(i);
         let lost = lost.and_then(|text| serde_json::from_str::<DiskHistory>(text).ok());
-        if lost.is_none_or(|lost| history.since(Some(&lost), tracking) != Continuity::Intact) {
+        if lost
+            .is_none_or(|lost| history.since(Some(&lost), tracking) != TrackingContinuity::Intact)
+        {
             return Ok(Err(NotReusable::OtherImages(facts.slot.clone())));
         }
         match context.hypervisor.changes(path, facts.size, tracking).await {

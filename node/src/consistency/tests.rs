@@ -3,21 +3,22 @@
 
 use Consistency::{Application, Crash, FileSystem, Off, SavedState};
 use outrider_hypervisor::facts::{
-    Guest, Host, Replication, ReplicationHealth, ReplicationState, UserSnapshots,
+    GuestFacts, HostState, ReplicationHealth, ReplicationRelationship, ReplicationState,
+    UserCheckpointType,
 };
-use outrider_hypervisor::{ReplicaRole, VmSeen};
+use outrider_hypervisor::{ReplicaRole, VmSummary};
 use outrider_proto::ids::VmGuid;
 
 use super::*;
 
 /// A Windows guest on Server 2022.
-pub(crate) fn state(power: Power, guest_answers: bool) -> VmState {
-    let backup = if guest_answers { Service::Works } else { Service::Silent };
-    let guest = Guest { kind: GuestKind::Windows, backup, ..Guest::default() };
-    let host = Host { build: Some(20348), functional_level: Some(11), ..Host::default() };
+pub(crate) fn state(power: PowerState, guest_answers: bool) -> VmState {
+    let backup = if guest_answers { ServiceState::Running } else { ServiceState::NoContact };
+    let guest = GuestFacts { kind: GuestKind::Windows, backup, ..GuestFacts::default() };
+    let host = HostState { build: Some(20348), functional_level: Some(11), ..HostState::default() };
     VmState {
-        vm: VmSeen {
-            held_back: None,
+        vm: VmSummary {
+            blocker: None,
             images: None,
             guid: VmGuid::random(),
             name: "vm".into(),
@@ -49,7 +50,7 @@ fn on(build: u32) -> impl Fn(&mut VmState) {
 }
 
 fn with(changes: &[&dyn Fn(&mut VmState)]) -> VmState {
-    let mut vm = state(Power::Running, true);
+    let mut vm = state(PowerState::Running, true);
     for change in changes {
         change(&mut vm);
     }
@@ -58,8 +59,8 @@ fn with(changes: &[&dyn Fn(&mut VmState)]) -> VmState {
 
 fn replica(side: ReplicaSide) -> impl Fn(&mut VmState) {
     move |s| {
-        s.vm.power = Power::Off;
-        s.facts.replication = vec![Replication {
+        s.vm.power = PowerState::Off;
+        s.facts.replication = vec![ReplicationRelationship {
             side,
             state: ReplicationState::Replicating,
             health: ReplicationHealth::Ok,
@@ -96,7 +97,7 @@ fn table() -> Vec<Row> {
     let kind = |kind| move |s: &mut VmState| s.facts.guest.kind = kind;
     let no_scsi = |s: &mut VmState| s.facts.scsi = Some(false);
     let elsewhere = |s: &mut VmState| s.facts.checkpoints_beside_disks = Some(false);
-    let silent = backup(Service::Silent);
+    let silent = backup(ServiceState::NoContact);
     let asked = |wanted| Wanted { wanted, ..ASKED };
     let least = |minimum| Wanted { minimum, ..ASKED };
     let app = (Quiesce, Application);
@@ -111,7 +112,7 @@ fn table() -> Vec<Row> {
         ),
         row(
             "C1: the service may be older",
-            &[&backup(Service::WorksOlder)],
+            &[&backup(ServiceState::RunningOlderProtocol)],
             ASKED,
             &[app, crash],
             "",
@@ -119,7 +120,7 @@ fn table() -> Vec<Row> {
         row("C6, facts 10.2: no silent downgrade", &[], least(Application), &[app], "writers"),
         row(
             "C1, facts 10.3: service off",
-            &[&backup(Service::Off)],
+            &[&backup(ServiceState::Disabled)],
             ASKED,
             &[crash],
             "Enable-VMIntegrationService",
@@ -127,14 +128,14 @@ fn table() -> Vec<Row> {
         row("C1, facts 10.3: service absent", &[&silent], ASKED, &[crash], "does not answer"),
         row(
             "C1, facts 10.3: service too old",
-            &[&backup(Service::Incompatible)],
+            &[&backup(ServiceState::Incompatible)],
             ASKED,
             &[crash],
             "too old",
         ),
         row(
             "C1, facts 10.3: service lost",
-            &[&backup(Service::Lost)],
+            &[&backup(ServiceState::LostContact)],
             ASKED,
             &[crash],
             "stopped answering",
@@ -155,14 +156,14 @@ fn table() -> Vec<Row> {
         ),
         row(
             "C2: QEMU with the guest agent",
-            &[&kind(GuestKind::OfQemu)],
+            &[&kind(GuestKind::QemuAgent)],
             ASKED,
             &[(Quiesce, FileSystem), crash],
             "",
         ),
         row(
             "C2: QEMU without it: its own agent is named, not Hyper-V's",
-            &[&kind(GuestKind::OfQemu), &silent],
+            &[&kind(GuestKind::QemuAgent), &silent],
             ASKED,
             &[crash],
             "qemu-guest-agent",
@@ -191,41 +192,47 @@ fn table() -> Vec<Row> {
         row("facts 10.6: crash is asked for", &[], asked(Crash), &[crash], "asks for no more"),
         row(
             "facts 10.7: user checkpoints disabled change no plan",
-            &[&|s| s.facts.user_snapshots = UserSnapshots::Disabled],
+            &[&|s| s.facts.user_snapshots = UserCheckpointType::Disabled],
             ASKED,
             &[app, crash],
             "",
         ),
         row(
             "facts 10.8: nor does their type",
-            &[&|s| s.facts.user_snapshots = UserSnapshots::Standard],
+            &[&|s| s.facts.user_snapshots = UserCheckpointType::Standard],
             ASKED,
             &[app, crash],
             "",
         ),
-        row("facts 10.9: paused", &[&power(Power::Paused)], ASKED, &[crash], "paused"),
+        row("facts 10.9: paused", &[&power(PowerState::Paused)], ASKED, &[crash], "paused"),
         row(
             "C6, facts 10.9: paused, and more is insisted on",
-            &[&power(Power::Paused)],
+            &[&power(PowerState::Paused)],
             least(FileSystem),
             &[],
             "resume it",
         ),
         row(
             "facts 10.10: saved",
-            &[&power(Power::Saved)],
+            &[&power(PowerState::Saved)],
             ASKED,
             &[(AsItIs, SavedState)],
             "memory",
         ),
         row(
             "C6: saved is no application",
-            &[&power(Power::Saved)],
+            &[&power(PowerState::Saved)],
             least(Application),
             &[],
             "start it",
         ),
-        row("facts 10.11: off", &[&power(Power::Off)], least(Application), &[(AsItIs, Off)], "off"),
+        row(
+            "facts 10.11: off",
+            &[&power(PowerState::Off)],
+            least(Application),
+            &[(AsItIs, Off)],
+            "off",
+        ),
         row("C1, facts 10.12: 2012 R2, all conditions", &[&on(9600)], ASKED, &[app, crash], ""),
         row(
             "C1, C2, facts 10.13: 2012 R2 without SCSI",
@@ -282,7 +289,7 @@ fn table() -> Vec<Row> {
         row("C3: and never without being allowed", &[], asked(SavedState), &[], "--allow-offline"),
         row(
             "C3: a paused VM is not saved",
-            &[&power(Power::Paused)],
+            &[&power(PowerState::Paused)],
             Wanted { wanted: SavedState, ..OFFLINE },
             &[],
             "resume",
@@ -324,7 +331,7 @@ fn table() -> Vec<Row> {
         ),
         row(
             "P9: primary side",
-            &[&|s| replica(ReplicaSide::Primary)(s), &power(Power::Running)],
+            &[&|s| replica(ReplicaSide::Primary)(s), &power(PowerState::Running)],
             ASKED,
             &[app, crash],
             "",
@@ -401,10 +408,21 @@ fn a_refusal_lists_conditions_with_remedies() {
 /// to worst.
 #[test]
 fn no_plan_breaks_the_policy() {
-    let powers = [Power::Running, Power::Off, Power::Saved, Power::Paused, Power::Other];
-    let services =
-        [Service::Works, Service::WorksOlder, Service::Off, Service::Silent, Service::Unknown];
-    let kinds = [GuestKind::Windows, GuestKind::Unix, GuestKind::OfQemu, GuestKind::Unknown];
+    let powers = [
+        PowerState::Running,
+        PowerState::Off,
+        PowerState::Saved,
+        PowerState::Paused,
+        PowerState::Other,
+    ];
+    let services = [
+        ServiceState::Running,
+        ServiceState::RunningOlderProtocol,
+        ServiceState::Disabled,
+        ServiceState::NoContact,
+        ServiceState::Unknown,
+    ];
+    let kinds = [GuestKind::Windows, GuestKind::Unix, GuestKind::QemuAgent, GuestKind::Unknown];
     let levels = [Consistency::Unspecified, Crash, SavedState, FileSystem, Application];
     let mut plans = 0;
     for power in powers {

@@ -2,7 +2,7 @@
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::lease::LeaseLost;
-use outrider_hypervisor::{HypervisorError, Retry};
+use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_proto::error_code::{self, Class, ErrorCode};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
@@ -276,7 +276,7 @@ impl JobError {
             Self::Hypervisor(
                 HypervisorError::NoSuchVm { .. } | HypervisorError::CheckpointGone { .. },
             ) => true,
-            Self::Hypervisor(e) => e.retry() != Retry::No,
+            Self::Hypervisor(e) => e.retry() != RetryHint::Never,
             // Another program merged a checkpoint below the one that is read, and its files got other names.
             Self::Pipeline(PipelineError::Source(e)) | Self::Disk(e) if is_missing(e) => true,
             Self::Consistency(_) | Self::File { .. } => false,

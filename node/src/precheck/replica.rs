@@ -2,7 +2,9 @@
 //! while it works on the replica. Each of these states has its own message. All of them are
 //! temporary, although some need an administrator's action.
 
-use outrider_hypervisor::facts::{ReplicaSide, Replication, ReplicationHealth, ReplicationState};
+use outrider_hypervisor::facts::{
+    ReplicaSide, ReplicationHealth, ReplicationRelationship, ReplicationState,
+};
 use outrider_hypervisor::{ReplicaRole, VmState};
 use outrider_proto::error_code;
 use outrider_proto::ids::VmRole;
@@ -10,7 +12,7 @@ use outrider_proto::ids::VmRole;
 use super::Obstacle;
 
 pub(super) fn obstacle(state: &VmState) -> Option<Obstacle> {
-    let of = |r: &Replication| {
+    let of = |r: &ReplicationRelationship| {
         let (what, remedy) = if r.side.receives() { receiving(r)? } else { sending(r)? };
         let vm = &state.vm.name;
         let sentence = format!("VM {vm:?} cannot be backed up now: {what}; {remedy}");
@@ -49,7 +51,7 @@ pub(crate) fn other_role(state: &VmState, wanted: VmRole) -> Option<Obstacle> {
 
 /// Obstacles on the receiving side. Its backups are at best crash-consistent, and impossible in
 /// these states.
-fn receiving(r: &Replication) -> Option<(&'static str, &'static str)> {
+fn receiving(r: &ReplicationRelationship) -> Option<(&'static str, &'static str)> {
     Some(match r.state {
         ReplicationState::ReadyForInitial => (
             "its initial replication has not begun",
@@ -100,7 +102,7 @@ fn receiving(r: &Replication) -> Option<(&'static str, &'static str)> {
 }
 
 /// Obstacles on the sending side. It is captured like any other VM, except while it changes sides.
-fn sending(r: &Replication) -> Option<(&'static str, &'static str)> {
+fn sending(r: &ReplicationRelationship) -> Option<(&'static str, &'static str)> {
     match (r.side, r.state) {
         (ReplicaSide::Primary, ReplicationState::FailoverRunning) => {
             Some(("a planned failover of it is in progress", "wait until it has ended"))
@@ -113,7 +115,7 @@ fn sending(r: &Replication) -> Option<(&'static str, &'static str)> {
 }
 
 pub(super) fn warning(state: &VmState) -> Option<String> {
-    let ill = |r: &&Replication| {
+    let ill = |r: &&ReplicationRelationship| {
         r.side == ReplicaSide::Primary
             && (r.health == ReplicationHealth::Critical || r.state == ReplicationState::Critical)
     };

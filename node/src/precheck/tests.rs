@@ -1,7 +1,8 @@
 use outrider_hypervisor::facts::{
-    Group, Node, ReplicaSide, Replication, ReplicationHealth, ReplicationState, Volume,
+    ClusterGroupState, ClusterNodeState, ReplicaSide, ReplicationHealth, ReplicationRelationship,
+    ReplicationState, StorageVolume,
 };
-use outrider_hypervisor::{DiskSeen, Power};
+use outrider_hypervisor::{PowerState, VmDisk};
 use outrider_proto::ids::CheckpointId;
 
 use super::*;
@@ -10,7 +11,7 @@ use crate::consistency::tests::state;
 const GIB: u64 = 1 << 30;
 
 fn vm() -> VmState {
-    state(Power::Running, true)
+    state(PowerState::Running, true)
 }
 
 fn situation(require_all_disks: bool) -> Situation<'static> {
@@ -21,14 +22,20 @@ fn obstacle(state: &VmState) -> Option<Obstacle> {
     check(state, situation(false)).0
 }
 
-fn disk(path: &str, format: Format, uncapturable: Option<&'static str>) -> DiskSeen {
+fn disk(path: &str, format: DiskFileFormat, uncapturable: Option<&'static str>) -> VmDisk {
     let slot = "0\\1".to_owned();
-    DiskSeen { disk_id: None, size: 0, slot, path: path.to_owned(), format, uncapturable }
+    VmDisk { disk_id: None, size: 0, slot, path: path.to_owned(), format, uncapturable }
 }
 
-fn volume(free: u64, disk_bytes: u64) -> Volume {
+fn volume(free: u64, disk_bytes: u64) -> StorageVolume {
     let folder = "/csv/v1".into();
-    Volume { folder, free, disk_bytes, access: Access::Direct, usual: Access::Direct }
+    StorageVolume {
+        folder,
+        free,
+        disk_bytes,
+        access: VolumeAccess::Direct,
+        usual: VolumeAccess::Direct,
+    }
 }
 
 #[test]
@@ -75,8 +82,8 @@ fn space_follows_from_what_was_measured_unless_the_group_sets_it() {
 fn a_disk_that_cannot_be_captured_is_a_warning_unless_the_group_insists() {
     let mut vm = vm();
     vm.vm.disks = vec![
-        disk("PhysicalDrive2", Format::Device, Some("it is a pass-through disk")),
-        disk("FC0", Format::Device, Some("it is a virtual Fibre Channel adapter")),
+        disk("PhysicalDrive2", DiskFileFormat::Device, Some("it is a pass-through disk")),
+        disk("FC0", DiskFileFormat::Device, Some("it is a virtual Fibre Channel adapter")),
     ];
     let insisted = check(&vm, situation(true)).0.expect("an obstacle");
     assert_eq!((insisted.code, insisted.passes), (error_code::DISK_UNSUPPORTED, false));
@@ -89,7 +96,8 @@ fn a_disk_that_cannot_be_captured_is_a_warning_unless_the_group_insists() {
 #[test]
 fn a_vhd_set_is_refused_whatever_the_policy() {
     let mut vm = vm();
-    vm.vm.disks = vec![disk(r"C:\q.vhds", Format::VhdSet, Some("it is shared between VMs"))];
+    vm.vm.disks =
+        vec![disk(r"C:\q.vhds", DiskFileFormat::VhdSet, Some("it is shared between VMs"))];
     let found = obstacle(&vm).expect("an obstacle");
     assert!(!found.passes && found.sentence.contains("VHD set"), "{}", found.sentence);
 }
@@ -129,37 +137,55 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
         ("unnamed", |s| (s.busy, s.operation) = (true, VmOperation::None), true, "busy"),
         (
             "queued",
-            |s| s.facts.group = Some(Group { queued: true, ..Group::default() }),
+            |s| {
+                s.facts.group =
+                    Some(ClusterGroupState { queued: true, ..ClusterGroupState::default() })
+            },
             true,
             "queue",
         ),
         (
             "locked",
-            |s| s.facts.group = Some(Group { locked: true, ..Group::default() }),
+            |s| {
+                s.facts.group =
+                    Some(ClusterGroupState { locked: true, ..ClusterGroupState::default() })
+            },
             true,
             "locked",
         ),
         (
             "unmonitored",
-            |s| s.facts.group = Some(Group { unmonitored: true, ..Group::default() }),
+            |s| {
+                s.facts.group =
+                    Some(ClusterGroupState { unmonitored: true, ..ClusterGroupState::default() })
+            },
             true,
             "isolated",
         ),
         (
             "draining",
-            |s| s.facts.host.node = Node { draining: true, ..Node::default() },
+            |s| {
+                s.facts.host.node =
+                    ClusterNodeState { draining: true, ..ClusterNodeState::default() }
+            },
             true,
             "drained",
         ),
         (
             "isolated",
-            |s| s.facts.host.node = Node { isolated: true, ..Node::default() },
+            |s| {
+                s.facts.host.node =
+                    ClusterNodeState { isolated: true, ..ClusterNodeState::default() }
+            },
             true,
             "isolated",
         ),
         (
             "quarantined",
-            |s| s.facts.host.node = Node { quarantined: true, ..Node::default() },
+            |s| {
+                s.facts.host.node =
+                    ClusterNodeState { quarantined: true, ..ClusterNodeState::default() }
+            },
             true,
             "quarantine",
         ),
@@ -167,7 +193,7 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
         ("2012", |s| s.facts.host.build = Some(9200), false, "Server 2012:"),
         (
             "no access",
-            |s| s.volumes = vec![Volume { access: Access::None, ..volume(GIB, 0) }],
+            |s| s.volumes = vec![StorageVolume { access: VolumeAccess::None, ..volume(GIB, 0) }],
             true,
             "cannot be reached",
         ),
@@ -210,7 +236,7 @@ fn a_replica_is_refused_with_the_exact_reason() {
     ];
     let with = |side, state, health| {
         let mut vm = vm();
-        vm.facts.replication = vec![Replication { side, state, health }];
+        vm.facts.replication = vec![ReplicationRelationship { side, state, health }];
         vm
     };
     for side in [ReplicaSide::Replica, ReplicaSide::Extended] {
@@ -247,14 +273,14 @@ fn a_replica_is_refused_with_the_exact_reason() {
 #[test]
 fn a_redirected_volume_is_waited_for_only_when_that_is_not_its_normal_mode() {
     let mut vm = vm();
-    vm.volumes = vec![Volume { access: Access::Redirected, ..volume(GIB, 0) }];
+    vm.volumes = vec![StorageVolume { access: VolumeAccess::Redirected, ..volume(GIB, 0) }];
     let found = obstacle(&vm).expect("usually direct");
     assert!(found.passes && found.sentence.contains("redirected"), "{}", found.sentence);
     let later = Situation { redirected_waited: true, ..situation(false) };
     let (none, warnings) = check(&vm, later);
     assert_eq!(none, None);
     assert!(warnings[0].contains("redirected"));
-    vm.volumes[0].usual = Access::Redirected;
+    vm.volumes[0].usual = VolumeAccess::Redirected;
     assert_eq!(check(&vm, situation(false)), (None, vec![]));
 }
 
@@ -263,7 +289,7 @@ fn a_redirected_volume_is_waited_for_only_when_that_is_not_its_normal_mode() {
 #[test]
 fn disabled_checkpoints_are_a_warning() {
     let mut vm = vm();
-    vm.facts.user_snapshots = UserSnapshots::Disabled;
+    vm.facts.user_snapshots = UserCheckpointType::Disabled;
     vm.facts.shielded = true;
     let (none, warnings) = check(&vm, situation(false));
     assert_eq!(none, None);
@@ -317,7 +343,7 @@ fn a_run_for_one_side_of_a_replication_does_not_take_the_other() {
 #[test]
 fn a_disk_on_a_file_server_that_is_named_by_address_gets_a_warning() {
     let mut vm = vm();
-    vm.vm.disks = vec![disk(r"\\10.0.0.7\vms\a.vhdx", Format::Vhdx, None)];
+    vm.vm.disks = vec![disk(r"\\10.0.0.7\vms\a.vhdx", DiskFileFormat::Vhdx, None)];
     let (none, warnings) = check(&vm, situation(true));
     assert_eq!(none, None);
     assert!(warnings[0].contains("named by address"), "{warnings:?}");

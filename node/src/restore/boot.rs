@@ -26,7 +26,7 @@ pub(super) fn asked(work: &RestoreWork) -> Option<BootCheck> {
         ms => Duration::from_millis(ms).min(LONGEST),
     };
     let text = Some(check.text.trim().to_owned()).filter(|t| !t.is_empty());
-    Some(BootCheck { patience, text, screen: check.screen, port: check.port.parse().ok() })
+    Some(BootCheck { timeout: patience, text, screen: check.screen, port: check.port.parse().ok() })
 }
 
 /// Rejects a check that this hypervisor does not support, before anything is written.
@@ -56,12 +56,12 @@ impl Restore<'_> {
         let mut booting = test.boot_vm(&self.context.lease, vm, check).await?;
         if self.work.discard {
             // A picture beside the VM would be removed with it.
-            booting.picture = self.save_screenshot(vm).await;
+            booting.screenshot = self.save_screenshot(vm).await;
         }
         let sentence = booting.sentence(&self.target.name);
-        if booting.sign.is_some() {
+        if booting.evidence.is_some() {
             tracing::info!(%vm, sentence, "boot check");
-            self.summary = match booting.picture {
+            self.summary = match booting.screenshot {
                 Some(file) => format!("{sentence}; its screen is in {}", file.display()),
                 None => sentence,
             };
@@ -106,11 +106,11 @@ mod tests {
         let check = asked(&work(Some(check))).expect("asked");
         assert_eq!(
             check,
-            BootCheck { patience: PATIENCE, text: None, screen: true, port: "22".parse().ok() }
+            BootCheck { timeout: PATIENCE, text: None, screen: true, port: "22".parse().ok() }
         );
         let check =
             rpc::BootCheck { patience_ms: u64::MAX, text: "up".into(), ..Default::default() };
         let check = asked(&work(Some(check))).expect("asked");
-        assert_eq!((check.patience, check.text.as_deref()), (LONGEST, Some("up")));
+        assert_eq!((check.timeout, check.text.as_deref()), (LONGEST, Some("up")));
     }
 }

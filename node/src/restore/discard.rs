@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::{Power, VmSeen};
+use outrider_hypervisor::{PowerState, VmSummary};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
@@ -77,7 +77,7 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), Job
         ProgressFile::new(job, progress.point).keep(folder).await?;
     }
     let made = begun.as_ref().and_then(|(_, progress)| progress.made);
-    let is_test_vm = |vm: &&VmSeen| vm.name == work.target_name || Some(vm.guid) == made;
+    let is_test_vm = |vm: &&VmSummary| vm.name == work.target_name || Some(vm.guid) == made;
     for vm in hypervisor.inventory().await?.vms.iter().filter(is_test_vm) {
         let Some((folder, _)) = &begun else {
             return Err(JobError::TargetTaken(format!(
@@ -86,7 +86,7 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), Job
             )));
         };
         tracing::info!(vm = %vm.guid, folder = %folder.display(), "removing a test VM");
-        if vm.power != Power::Off {
+        if vm.power != PowerState::Off {
             hypervisor.stop_vm(lease, vm.guid).await?;
         }
         hypervisor.discard_vm(lease, vm.guid).await?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::FutureExt;
-use outrider_hypervisor::{DiskSeen, Hypervisor, NewDisk};
+use outrider_hypervisor::{Hypervisor, NewDisk, VmDisk};
 use outrider_proto::ids::ChunkId;
 use tokio::sync::watch;
 
@@ -34,7 +34,7 @@ impl Restore<'_> {
         disk::counted(reader, left, chunk_size, self.write_each(&files, &old)).await
     }
 
-    async fn write_each(&mut self, files: &[DiskFile], old: &[DiskSeen]) -> Result<(), JobError> {
+    async fn write_each(&mut self, files: &[DiskFile], old: &[VmDisk]) -> Result<(), JobError> {
         let paths = files::paths(files, &self.target.folder);
         for (file, path) in files.iter().zip(&paths) {
             self.context.lease.check()?;
@@ -44,7 +44,7 @@ impl Restore<'_> {
                 continue;
             }
             // Not every hypervisor lists the ids. A wrong disk would only be read in vain.
-            let is_it = |old: &&DiskSeen| match old.disk_id {
+            let is_it = |old: &&VmDisk| match old.disk_id {
                 Some(id) => id == file.disk.disk_id,
                 None => old.slot == file.slot,
             };
@@ -60,7 +60,7 @@ impl Restore<'_> {
 
     /// The disks of the VM that is replaced. A test restore shows that storage has everything, so it uses
     /// none of them.
-    async fn old_disks(&self) -> Vec<DiskSeen> {
+    async fn old_disks(&self) -> Vec<VmDisk> {
         let Some(old) = self.target.replaces.filter(|_| !self.work.discard) else {
             return Vec::new();
         };
@@ -82,7 +82,7 @@ impl Restore<'_> {
         file: &DiskFile,
         path: &Path,
         paths: &[PathBuf],
-        old: Option<&DiskSeen>,
+        old: Option<&VmDisk>,
     ) -> Result<u64, JobError> {
         let parent = file.over.and_then(|over| paths.get(over).cloned());
         let below = below(&self.files, file);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use outrider_files::{Cause, RecordSource};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Hypervisor, HypervisorError, Lending, LentDisk};
+use outrider_hypervisor::{ExportedDisk, Hypervisor, HypervisorError, InstantRecovery};
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
@@ -42,7 +42,7 @@ pub(super) fn check_supported(
     }
 }
 
-fn supported(hypervisor: &dyn Hypervisor) -> Result<&dyn Lending, JobError> {
+fn supported(hypervisor: &dyn Hypervisor) -> Result<&dyn InstantRecovery, JobError> {
     hypervisor.instant_recovery().ok_or_else(|| {
         JobError::Unfit("this host's hypervisor cannot run a VM from its recovery point: restore it without --instant".into())
     })
@@ -61,12 +61,12 @@ impl Restore<'_> {
         });
         let disks = outrider_files::disks(source, reader.sealer.clone(), self.manifest, MEMORY);
         let names: Vec<String> = self.files.iter().map(|file| file.name.clone()).collect();
-        let lent: Vec<LentDisk> = self
+        let lent: Vec<ExportedDisk> = self
             .images()
             .into_iter()
             .zip(&self.files)
             .zip(disks)
-            .map(|((image, file), source)| LentDisk {
+            .map(|((image, file), source)| ExportedDisk {
                 image,
                 create: (!self.progress.disks.contains(&file.name))
                     .then(|| (file.disk.clone(), self.work.keep_guid)),
@@ -163,7 +163,7 @@ impl Restore<'_> {
                 Ok(()) => break,
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(HypervisorError::NoSuchVm { .. }) => return Err(self.removed()),
-                Err(e @ HypervisorError::Abandoned { .. }) => {
+                Err(e @ HypervisorError::RemovedWhileExported { .. }) => {
                     self.progress.filled = true;
                     self.progress.keep(&self.target.folder).await?;
                     self.leave_loan().await?;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use outrider_hypervisor::{HypervisorError, VmSeen};
+use outrider_hypervisor::{HypervisorError, VmSummary};
 use outrider_proto::ids::VmGuid;
 
 use crate::job::JobContext;
@@ -23,7 +23,7 @@ pub(super) async fn realized_in(
     if let Some(planned) = context.hypervisor.planned_vms() {
         return planned.realized_in(folder).await;
     }
-    let is_in = |vm: &&VmSeen| {
+    let is_in = |vm: &&VmSummary| {
         vm.realized && vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder))
     };
     Ok(context.hypervisor.inventory().await?.vms.iter().find(is_in).map(|vm| vm.guid))

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::{Defined, Loan, Networks, NewVm, RestoredCheckpoint};
+use outrider_hypervisor::{DefinedVm, ExportGuard, NetworkMapping, NewVm, RestoredCheckpoint};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
@@ -47,7 +47,7 @@ pub(super) struct Restore<'a> {
     with_tree: bool,
     pub(super) files: Vec<DiskFile>,
     /// The disks of the recovery point, while the VM runs from them.
-    pub(super) loan: Option<Loan>,
+    pub(super) loan: Option<ExportGuard>,
     /// Notes for the report: what was adjusted, lost or removed.
     pub(super) notes: Vec<String>,
     /// The result of a boot check that passed.
@@ -149,7 +149,7 @@ impl<'a> Restore<'a> {
         lease.wait_to_mutate().await?;
         planned_vms::remove(context, &self.target.folder).await?;
         let new = self.new_vm(definition);
-        let Defined { vm, mended } = match self.target.replaces {
+        let DefinedVm { vm, adjustments: mended } = match self.target.replaces {
             Some(old) => self.swap(old, new).await?,
             None => context.hypervisor.define_vm(lease, &new).await?,
         };
@@ -251,11 +251,11 @@ impl<'a> Restore<'a> {
             keep_guid: self.work.keep_guid,
             replaces: self.target.replaces,
             disks: self.disks_of(None),
-            as_it_was: false,
+            from_own_files: false,
             clustered: self.work.highly_available,
-            lent: self.work.instant && !self.progress.filled,
+            exported: self.work.instant && !self.progress.filled,
             group: self.manifest.machine.group.clone(),
-            networks: Networks {
+            networks: NetworkMapping {
                 choices: self
                     .work
                     .switches

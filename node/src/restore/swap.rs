@@ -12,7 +12,9 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::{Defined, DiskAside, HypervisorError, NewVm, Power, SetAside};
+use outrider_hypervisor::{
+    DefinedVm, DiskToReplace, HypervisorError, NewVm, PowerState, VmToReplace,
+};
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::Manifest;
 
@@ -25,7 +27,7 @@ const TRACKING: [&str; 2] = ["rct", "mrt"];
 
 impl Restore<'_> {
     /// Replaces `old` with the new VM.
-    pub(super) async fn swap(&mut self, old: VmGuid, new: NewVm) -> Result<Defined, JobError> {
+    pub(super) async fn swap(&mut self, old: VmGuid, new: NewVm) -> Result<DefinedVm, JobError> {
         let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
         if self.progress.replaced.is_none() {
             // The rehearsal finds the host's objections to the new VM while the old one still runs.
@@ -88,7 +90,7 @@ impl Restore<'_> {
             return Ok(stopped.ran);
         }
         let ran = match self.context.hypervisor.vm(old).await {
-            Ok(state) => state.vm.power == Power::Running,
+            Ok(state) => state.vm.power == PowerState::Running,
             // Some hypervisors report no state for a VM that is off.
             Err(e) if e.is_absent() => false,
             Err(e) => return Err(e.into()),
@@ -120,7 +122,7 @@ impl Restore<'_> {
     async fn keep_definition(
         &self,
         vm: VmGuid,
-        aside: SetAside,
+        aside: VmToReplace,
         ran: bool,
     ) -> Result<Replaced, JobError> {
         let hypervisor = &self.context.hypervisor;
@@ -254,7 +256,7 @@ pub(super) fn as_it_was(replaced: &Replaced) -> Option<NewVm> {
         name: replaced.name.clone(),
         keep_guid: true,
         disks: replaced.disks.clone(),
-        as_it_was: true,
+        from_own_files: true,
         clustered: replaced.group.is_some(),
         group: replaced.group.clone(),
         ..NewVm::default()
@@ -317,11 +319,12 @@ fn removed(disks: &[(String, PathBuf)], replaced: &Replaced, copy: &Path) -> Vec
 /// another disk may now have the path of a disk of the point. A disk that was added after the
 /// point, or that points never contain (a shared one), may have no other copy. The same holds for a
 /// disk of unknown id.
-fn in_point(manifest: &Manifest, disks: &[DiskAside]) -> Vec<PathBuf> {
+fn in_point(manifest: &Manifest, disks: &[DiskToReplace]) -> Vec<PathBuf> {
     let held: Vec<DiskId> = manifest.disks.iter().map(|d| d.disk_id).collect();
     // A copy of a disk has the same id, for example an attached export. Such ids are ambiguous.
     let is_one = |id: DiskId| disks.iter().filter(|disk| disk.id == Some(id)).count() == 1;
-    let is_held = |disk: &&DiskAside| disk.id.is_some_and(|id| held.contains(&id) && is_one(id));
+    let is_held =
+        |disk: &&DiskToReplace| disk.id.is_some_and(|id| held.contains(&id) && is_one(id));
     disks.iter().filter(is_held).map(|disk| disk.file.clone()).collect()
 }
 
@@ -354,7 +357,7 @@ mod tests {
         let held = DiskId::random();
         manifest.disks = vec![crate::restore::files::tests::disk("0", &[1])];
         manifest.disks[0].disk_id = held;
-        let disk = |file: &str, id| DiskAside { slot: "0".into(), file: file.into(), id };
+        let disk = |file: &str, id| DiskToReplace { slot: "0".into(), file: file.into(), id };
         let disks = [
             disk("moved.vhdx", Some(held)),
             disk("in its slot.vhdx", Some(DiskId::random())),

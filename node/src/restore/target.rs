@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::{Inventory, ReplicaRole, VmSeen};
+use outrider_hypervisor::{Inventory, ReplicaRole, VmSummary};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
@@ -49,7 +49,7 @@ pub(super) fn choose(
     let original = inventory.vms.iter().find(|vm| vm.guid == manifest.vm.guid);
     let mut unfinished = false;
     if let Some((folder, mut progress)) = begun(work, &name, roots, job)? {
-        let ours = |vm: &&VmSeen| {
+        let ours = |vm: &&VmSummary| {
             !vm.disks.is_empty() && vm.disks.iter().all(|d| Path::new(&d.path).starts_with(&folder))
         };
         if progress.made.is_none()
@@ -133,7 +133,7 @@ fn in_the_way(
 ) -> Result<Option<VmGuid>, JobError> {
     // A VM that keeps its GUID replaces only itself, even if another VM has the same name.
     let itself = inventory.vms.iter().find(|vm| work.keep_guid && vm.guid == manifest.vm.guid);
-    let is_named = |vm: &&VmSeen| vm.guid.to_string().eq_ignore_ascii_case(&work.replace);
+    let is_named = |vm: &&VmSummary| vm.guid.to_string().eq_ignore_ascii_case(&work.replace);
     let mut namesakes = inventory.vms.iter().filter(|vm| vm.name == name);
     let namesake = namesakes.clone().find(is_named).or_else(|| namesakes.next());
     if let (true, None, Some(other)) = (work.keep_guid, itself, namesake) {
@@ -187,7 +187,7 @@ fn in_the_way(
 /// otherwise the one with the most free space.
 fn root_for(
     planned: &str,
-    original: Option<&VmSeen>,
+    original: Option<&VmSummary>,
     roots: &[(PathBuf, u64)],
 ) -> Result<PathBuf, JobError> {
     // It may have been removed since.
@@ -328,17 +328,17 @@ fn make(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
 pub(super) mod tests {
     use super::*;
     use crate::consistency::tests::state;
-    use outrider_hypervisor::facts::Format;
-    use outrider_hypervisor::{DiskSeen, Power};
+    use outrider_hypervisor::facts::DiskFileFormat;
+    use outrider_hypervisor::{PowerState, VmDisk};
     use outrider_proto::ids::{CheckpointId, JobId, PointId, VmIncarnation, VmKey, VmRole};
     use outrider_proto::manifest::{Machine, Tree};
 
     /// The manifest of a VM without disks.
     pub(in crate::restore) fn manifest() -> Manifest {
-        of(&state(Power::Running, true).vm)
+        of(&state(PowerState::Running, true).vm)
     }
 
-    fn of(vm: &VmSeen) -> Manifest {
+    fn of(vm: &VmSummary) -> Manifest {
         Manifest {
             point: PointId::random(),
             job: JobId::random(),
@@ -363,7 +363,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn an_existing_vm_is_only_replaced_when_that_was_asked_for() {
-        let vm = state(Power::Running, true).vm;
+        let vm = state(PowerState::Running, true).vm;
         let manifest = of(&vm);
         let inventory = Inventory { vms: vec![vm.clone()], ..Inventory::default() };
         let dir = tempfile::tempdir().expect("a directory");
@@ -381,7 +381,7 @@ pub(super) mod tests {
         );
         // It replaces itself, not a VM of the same name, even if that one is listed first or is the
         // only one.
-        let namesake = VmSeen { guid: VmGuid::random(), ..vm.clone() };
+        let namesake = VmSummary { guid: VmGuid::random(), ..vm.clone() };
         let both = Inventory { vms: vec![namesake.clone(), vm.clone()], ..Inventory::default() };
         let place = choose(&manifest, &work, &both, &roots, JobId::random());
         assert_eq!(place.expect("a place").replaces, Some(vm.guid));
@@ -410,15 +410,15 @@ pub(super) mod tests {
         let again = choose(&manifest, &work, &inventory, &roots, job).expect("a place");
         assert_eq!((again.folder, again.progress.is_some()), (begun.folder.clone(), true));
         // The VM that it made does not block it.
-        let disk = DiskSeen {
+        let disk = VmDisk {
             disk_id: None,
             size: 1,
             slot: "0".into(),
             path: begun.folder.join("os.vhdx").display().to_string(),
-            format: Format::Vhdx,
+            format: DiskFileFormat::Vhdx,
             uncapturable: None,
         };
-        let own = VmSeen { guid: VmGuid::random(), disks: vec![disk], ..vm.clone() };
+        let own = VmSummary { guid: VmGuid::random(), disks: vec![disk], ..vm.clone() };
         let made = Inventory { vms: vec![own.clone()], ..Inventory::default() };
         let plain = RestoreWork::default();
         let again = choose(&manifest, &plain, &made, &roots, job).expect("its own VM");
@@ -427,7 +427,7 @@ pub(super) mod tests {
         let other_job = choose(&manifest, &work, &inventory, &roots, JobId::random());
         assert_ne!(other_job.expect("a place").folder, begun.folder);
         // Restoring over a replica would mix both sets of writes.
-        let replica = VmSeen { replica: ReplicaRole::Replica, ..vm.clone() };
+        let replica = VmSummary { replica: ReplicaRole::Replica, ..vm.clone() };
         let there = Inventory { vms: vec![replica], ..Inventory::default() };
         let refused =
             choose(&manifest, &work, &there, &roots, JobId::random()).expect_err("a replica");

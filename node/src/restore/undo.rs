@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::paths::is_within;
-use outrider_hypervisor::{Inventory, Power, VmSeen};
+use outrider_hypervisor::{Inventory, PowerState, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::RestoreWork;
 
@@ -130,7 +130,7 @@ fn reachable(folder: &str, roots: &[(PathBuf, u64)]) -> Result<(), JobError> {
 /// A VM that is defined and has never run, on hypervisors that have no planned VMs.
 fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
     let is_in =
-        |vm: &&VmSeen| vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder));
+        |vm: &&VmSummary| vm.disks.iter().any(|disk| Path::new(&disk.path).starts_with(folder));
     inventory.vms.iter().find(is_in).map(|vm| vm.guid)
 }
 
@@ -178,7 +178,7 @@ async fn bring_back(
             replaced.name
         ));
     }
-    if ran && there.is_none_or(|vm| vm.power != Power::Running) {
+    if ran && there.is_none_or(|vm| vm.power != PowerState::Running) {
         hypervisor.start_vm(lease, old).await?;
         notes.push("the VM that was to be replaced runs again".into());
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use outrider_hyperv::HyperV;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Capture, Checkpoint, CheckpointRequest};
+use outrider_hypervisor::{BackupSource, Checkpoint, CheckpointRequest};
 use outrider_lab::MigrationKind;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};

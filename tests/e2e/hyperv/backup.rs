@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, times};
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_disk};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Capture, Change, CheckpointRequest, HostView, Inventory};
+use outrider_hypervisor::{
+    BackupSource, CheckpointRequest, HostInventory, Inventory, InventoryEvent,
+};
 use outrider_lab::{
     CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, GateSpec, GuestWrite, HoldSpec,
     MigrationKind, WaitFor, When,
@@ -322,7 +324,7 @@ async fn a_restore_under_another_name_defines_and_starts_a_vm_with_the_exact_dis
     let made = vms.iter().find(|vm| vm.name == "restored").expect("it is there");
     assert_ne!(made.guid, VmGuid(world.vm.id));
     assert_eq!(made.cluster_owner.as_deref(), Some("beta"));
-    assert_eq!(made.power, outrider_hypervisor::Power::Running);
+    assert_eq!(made.power, outrider_hypervisor::PowerState::Running);
     let checkpoint = commit.checkpoint_id.parse().expect("a GUID");
     for (index, disk) in made.disks.iter().enumerate() {
         let compared = world
@@ -347,8 +349,10 @@ async fn a_vm_that_is_made_is_seen_with_its_cluster_owner() {
     let both = async {
         while let Some(change) = changes.recv().await {
             match change {
-                Change::Seen(vm) if vm.guid == guid => seen = vm.realized && vm.disks.len() == 1,
-                Change::Owner(vm, host) if vm == guid => owner = host == "beta",
+                InventoryEvent::VmChanged(vm) if vm.guid == guid => {
+                    seen = vm.realized && vm.disks.len() == 1
+                }
+                InventoryEvent::OwnerChanged(vm, host) if vm == guid => owner = host == "beta",
                 _ => {}
             }
             if seen && owner {

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use crate::hyperv::fixture::{DEADLINE, World, times};
 use outrider_hypervisor::config::JobTimes;
-use outrider_hypervisor::{Change, HostView, VmSeen};
+use outrider_hypervisor::{HostInventory, InventoryEvent, VmSummary};
 use outrider_lab::{Fault, FaultKind, HostShape, MigrationKind};
 use outrider_proto::ids::VmGuid;
 use tokio::sync::mpsc::Receiver;
 
 /// A host's event subscription, started as the agent does it.
 struct Watch {
-    changes: Receiver<Change>,
+    changes: Receiver<InventoryEvent>,
     /// VMs in the host's first inventory.
-    vms: Vec<VmSeen>,
+    vms: Vec<VmSummary>,
     up: Vec<String>,
     down: Vec<String>,
 }
@@ -33,7 +33,7 @@ impl Watch {
     }
 
     /// Waits for the first matching change. Returns it with all changes before it.
-    async fn until(&mut self, wanted: impl Fn(&Change) -> bool) -> Vec<Change> {
+    async fn until(&mut self, wanted: impl Fn(&InventoryEvent) -> bool) -> Vec<InventoryEvent> {
         let mut all = Vec::new();
         let heard = async {
             while let Some(change) = self.changes.recv().await {
@@ -51,7 +51,7 @@ impl Watch {
     }
 
     /// Asserts that no matching change has arrived so far.
-    fn nothing_yet(&mut self, unwanted: impl Fn(&Change) -> bool) {
+    fn nothing_yet(&mut self, unwanted: impl Fn(&InventoryEvent) -> bool) {
         while let Ok(change) = self.changes.try_recv() {
             assert!(!unwanted(&change), "{change:?}");
         }
@@ -64,19 +64,19 @@ impl Watch {
     }
 }
 
-fn realized(vm: VmGuid) -> impl Fn(&Change) -> bool {
-    move |change| matches!(change, Change::Seen(seen) if seen.guid == vm && seen.realized)
+fn realized(vm: VmGuid) -> impl Fn(&InventoryEvent) -> bool {
+    move |change| matches!(change, InventoryEvent::VmChanged(seen) if seen.guid == vm && seen.realized)
 }
 
-fn gone(vm: VmGuid) -> impl Fn(&Change) -> bool {
-    move |change| matches!(change, Change::Gone(guid, _) if *guid == vm)
+fn gone(vm: VmGuid) -> impl Fn(&InventoryEvent) -> bool {
+    move |change| matches!(change, InventoryEvent::VmRemoved(guid, _) if *guid == vm)
 }
 
-fn owned_by(vm: VmGuid, host: &str) -> impl Fn(&Change) -> bool {
-    move |change| matches!(change, Change::Owner(guid, owner) if *guid == vm && owner == host)
+fn owned_by(vm: VmGuid, host: &str) -> impl Fn(&InventoryEvent) -> bool {
+    move |change| matches!(change, InventoryEvent::OwnerChanged(guid, owner) if *guid == vm && owner == host)
 }
 
-fn one(changes: &[Change], wanted: impl Fn(&Change) -> bool) {
+fn one(changes: &[InventoryEvent], wanted: impl Fn(&InventoryEvent) -> bool) {
     assert_eq!(changes.iter().filter(|c| wanted(c)).count(), 1, "{changes:?}");
 }
 
@@ -174,7 +174,7 @@ async fn events_that_come_late_tell_nothing_twice_and_nothing_old() {
         world.clear(held).await;
         // A later change arrives after all delayed events.
         world.lab.save_vm(&world.name()).await.expect("saved");
-        let saved = |c: &Change| matches!(c, Change::Seen(s) if s.power == outrider_hypervisor::Power::Saved);
+        let saved = |c: &InventoryEvent| matches!(c, InventoryEvent::VmChanged(s) if s.power == outrider_hypervisor::PowerState::Saved);
         heard.extend(target.until(saved).await);
         world.lab.start_vm(&world.name()).await.expect("runs");
         one(&heard, owned_by(vm, to));
@@ -209,9 +209,8 @@ async fn events_called_lost_ask_for_an_inventory() {
     let fault = Fault::new(FaultKind::OverflowEvents).on_host("alpha").times(1);
     world.lab.set_fault(fault).await.expect("in force");
     world.lab.save_vm(&world.name()).await.expect("saved");
-    alpha.until(|c| *c == Change::Lost).await;
-    let saved =
-        |c: &Change| matches!(c, Change::Seen(s) if s.power == outrider_hypervisor::Power::Saved);
+    alpha.until(|c| *c == InventoryEvent::EventsLost).await;
+    let saved = |c: &InventoryEvent| matches!(c, InventoryEvent::VmChanged(s) if s.power == outrider_hypervisor::PowerState::Saved);
     alpha.until(saved).await;
 }
 
@@ -252,8 +251,7 @@ async fn an_isolated_host_is_neither_up_nor_down_and_claims_nothing() {
     let vm = world.guid();
     let shape = |status| HostShape { status: Some(status), ..HostShape::default() };
     world.lab.shape_host("alpha", shape(1)).await.expect("isolated");
-    let silent =
-        |c: &Change| matches!(c, Change::Seen(s) if s.clustered && s.cluster_owner.is_none());
+    let silent = |c: &InventoryEvent| matches!(c, InventoryEvent::VmChanged(s) if s.clustered && s.cluster_owner.is_none());
     alpha.until(silent).await;
     let again = Watch::begin(&world, "alpha").await;
     assert!(again.up.is_empty() && again.down.is_empty());
@@ -263,10 +261,10 @@ async fn an_isolated_host_is_neither_up_nor_down_and_claims_nothing() {
     let seen = Watch::begin(&world, "beta").await;
     assert_eq!((seen.up.as_slice(), seen.down.as_slice()), (&["beta".into()][..], &[][..]));
     world.lab.shape_host("alpha", shape(0)).await.expect("back");
-    alpha.until(|c| matches!(c, Change::Seen(s) if s.guid == vm && s.cluster_owner.as_deref() == Some("alpha"))).await;
-    beta.nothing_yet(|c| matches!(c, Change::Host { up: false, .. }));
+    alpha.until(|c| matches!(c, InventoryEvent::VmChanged(s) if s.guid == vm && s.cluster_owner.as_deref() == Some("alpha"))).await;
+    beta.nothing_yet(|c| matches!(c, InventoryEvent::HostChanged { up: false, .. }));
     // A drain only pauses a node, which still counts as up.
     world.lab.drain_host("alpha").await.expect("drained");
     beta.until(realized(vm)).await;
-    beta.nothing_yet(|c| matches!(c, Change::Host { up: false, .. }));
+    beta.nothing_yet(|c| matches!(c, InventoryEvent::HostChanged { up: false, .. }));
 }

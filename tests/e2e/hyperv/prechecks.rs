@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use crate::hyperv::fixture::{self, DEADLINE, Job, MIB, World, work};
-use outrider_hypervisor::facts::{GuestKind, Release, Service};
+use outrider_hypervisor::HostInventory;
+use outrider_hypervisor::facts::{GuestKind, HyperVRelease, ServiceState};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{BootTest, FailoverCluster};
-use outrider_hypervisor::{HostView};
 use outrider_lab::{
     CheckpointOnMigration, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
     Relation, VmShape, WaitFor, When,
@@ -436,8 +436,11 @@ async fn the_facts_of_a_vm_come_through_in_words() {
     let facts = &state.facts;
     assert_eq!(facts.guest.kind, GuestKind::Windows);
     assert_eq!(facts.guest.os_version, "10.0.20348");
-    assert_eq!((facts.guest.backup, facts.guest.other_version), (Service::Works, Some(false)));
-    assert_eq!(facts.host.release(), Release::Server2016);
+    assert_eq!(
+        (facts.guest.backup, facts.guest.other_version),
+        (ServiceState::Running, Some(false))
+    );
+    assert_eq!(facts.host.release(), HyperVRelease::Server2016);
     assert_eq!(facts.host.functional_level, Some(11));
     assert_eq!(facts.scsi, Some(true));
     assert_eq!(facts.group.and_then(|g| g.offline_saves), Some(true));
@@ -446,8 +449,10 @@ async fn the_facts_of_a_vm_come_through_in_words() {
     let taken = state.volumes[0].disk_bytes;
     assert!(taken > 0 && taken < sizes, "thin disks count with what they take: {taken} of {sizes}");
     // Both value ranges of EnabledState, and one value whose meaning is uncertain.
-    use outrider_hypervisor::Power;
-    for (number, power) in [(32769, Power::Saved), (32768, Power::Paused), (32784, Power::Other)] {
+    use outrider_hypervisor::PowerState;
+    for (number, power) in
+        [(32769, PowerState::Saved), (32768, PowerState::Paused), (32784, PowerState::Other)]
+    {
         world.shape(VmShape { enabled_state: Some(number), ..VmShape::default() }).await;
         assert_eq!(hypervisor.vm(vm).await.expect("an answer").vm.power, power, "{number}");
     }
@@ -460,7 +465,7 @@ async fn the_facts_of_a_vm_come_through_in_words() {
     };
     world.shape(silent).await;
     let guest = hypervisor.vm(vm).await.expect("an answer").facts.guest;
-    assert_eq!((guest.kind, guest.exchange), (GuestKind::Windows, Service::Off));
+    assert_eq!((guest.kind, guest.exchange), (GuestKind::Windows, ServiceState::Disabled));
     assert_eq!(guest.other_version, Some(true));
 }
 
@@ -501,7 +506,7 @@ async fn the_doctor_tells_a_healthy_host_from_one_that_stops_backups() {
 /// A Hyper-V VM counts as booted only if its heartbeat service is in contact.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_without_a_heartbeat_is_never_called_booted() {
-    use outrider_hypervisor::{BootCheck, Sign};
+    use outrider_hypervisor::{BootCheck, BootEvidence};
     let world = World::small().await;
     let hypervisor = world.hypervisor("alpha").await;
     let clock = std::sync::Arc::new(SystemClock::new());
@@ -509,8 +514,8 @@ async fn a_vm_without_a_heartbeat_is_never_called_booted() {
     let lease = Lease::granted(JobId::random(), LeaseEpoch(1), hour, false, clock.clone());
     lease.renew(clock.monotonic());
     let vm = VmGuid(world.vm.id);
-    let check = BootCheck { patience: DEADLINE, text: None, screen: false, port: None };
-    let brief = BootCheck { patience: Duration::from_millis(50), ..check.clone() };
+    let check = BootCheck { timeout: DEADLINE, text: None, screen: false, port: None };
+    let brief = BootCheck { timeout: Duration::from_millis(50), ..check.clone() };
     let heartbeat = |enabled, status| VmShape {
         heartbeat_service: Some((enabled, [status, 2])),
         ..VmShape::default()
@@ -524,13 +529,13 @@ async fn a_vm_without_a_heartbeat_is_never_called_booted() {
         world.lab.stop_vm(&world.name()).await.expect("stopped");
         world.shape(shape).await;
         let seen = hypervisor.boot_vm(&lease, vm, &brief).await.expect("started");
-        assert_eq!(seen.sign, None, "{seen:?}");
+        assert_eq!(seen.evidence, None, "{seen:?}");
         assert!(seen.sentence("web").contains(says), "{says}: {}", seen.sentence("web"));
     }
     world.lab.stop_vm(&world.name()).await.expect("stopped");
     world.shape(heartbeat(2, 2)).await;
     let seen = hypervisor.boot_vm(&lease, vm, &check).await.expect("started");
-    assert_eq!(seen.sign, Some(Sign::Heartbeat), "{seen:?}");
+    assert_eq!(seen.evidence, Some(BootEvidence::Heartbeat), "{seen:?}");
     let text = BootCheck { text: Some("login:".into()), ..check.clone() };
     assert!(hypervisor.boot_obstacle(&text).is_some_and(|why| why.contains("--boot-text")));
     let screen = BootCheck { screen: true, ..check };

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 
-use super::USER;
-use super::pdu::{LONGEST, Pdu, at, op};
+use super::CHAP_USER;
+use super::pdu::{MAX_SEGMENT_BYTES, Pdu, at, op};
 
 /// Stages of a login.
 const SECURITY: u8 = 0;
@@ -14,14 +14,14 @@ const TRANSIT: u8 = 0x80;
 const CONTINUES: u8 = 0x40;
 
 /// Status of a refused login, with its meaning.
-type Refusal = (u16, &'static str);
-const MALFORMED: Refusal = (0x0200, "the request is malformed");
-const DENIED: Refusal = (0x0201, "the name or the secret is wrong");
-const NOT_FOUND: Refusal = (0x0203, "there is no such target");
+type LoginStatus = (u16, &'static str);
+const MALFORMED: LoginStatus = (0x0200, "the request is malformed");
+const DENIED: LoginStatus = (0x0201, "the name or the secret is wrong");
+const NOT_FOUND: LoginStatus = (0x0203, "there is no such target");
 
 /// The result of a login.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Agreed {
+pub(super) struct SessionParameters {
     /// The initiator only asks for the target's name.
     pub(super) discovery: bool,
     /// Most bytes of data in a message to the initiator.
@@ -33,9 +33,9 @@ pub(super) struct Agreed {
     pub(super) status: u32,
 }
 
-pub(super) enum Step {
+pub(super) enum LoginStep {
     Continue,
-    Done(Agreed),
+    Done(SessionParameters),
     Refused(&'static str),
 }
 
@@ -47,43 +47,48 @@ pub(super) struct Login<'a> {
     challenged: bool,
     authenticated: bool,
     declared: bool,
-    agreed: Agreed,
+    agreed: SessionParameters,
 }
 
 impl<'a> Login<'a> {
     pub(super) fn new(name: String, secret: &'a str, challenge: [u8; 17]) -> Self {
-        let agreed =
-            Agreed { discovery: false, segment: 8192, burst: LONGEST, request: 0, status: 0 };
+        let agreed = SessionParameters {
+            discovery: false,
+            segment: 8192,
+            burst: MAX_SEGMENT_BYTES,
+            request: 0,
+            status: 0,
+        };
         let (challenged, authenticated, declared) = (false, false, false);
         Self { name, secret, challenge, challenged, authenticated, declared, agreed }
     }
 
-    pub(super) fn answer(&mut self, request: &Pdu) -> (Pdu, Step) {
+    pub(super) fn answer(&mut self, request: &Pdu) -> (Pdu, LoginStep) {
         let (flags, number) = (request.header[1], request.number(at::NUMBER));
         let mut answer = request
-            .reply(op::LOGIN + op::ANSWER, flags & 0x0c)
+            .reply(op::LOGIN + op::RESPONSE, flags & 0x0c)
             .with(at::NUMBER, self.agreed.status)
-            .with(at::FIRST, number)
-            .with(at::LAST, number);
+            .with(at::EXP_CMD_SN, number)
+            .with(at::MAX_CMD_SN, number);
         let negotiated = self.negotiate(request, &mut answer);
         (self.agreed.request, self.agreed.status) = (number, self.agreed.status + 1);
         if let Err((status, why)) = negotiated {
             answer.data.clear();
-            return (answer.with(36, u32::from(status) << 16), Step::Refused(why));
+            return (answer.with(36, u32::from(status) << 16), LoginStep::Refused(why));
         }
         if flags & TRANSIT == 0 || !self.authenticated {
-            return (answer, Step::Continue);
+            return (answer, LoginStep::Continue);
         }
         answer.header[1] = flags;
         if flags & 3 != FULL_FEATURE {
-            return (answer, Step::Continue);
+            return (answer, LoginStep::Continue);
         }
         // The handle of the session, which must not be zero.
         answer.header[15] = 1;
-        (answer, Step::Done(self.agreed))
+        (answer, LoginStep::Done(self.agreed))
     }
 
-    fn negotiate(&mut self, request: &Pdu, answer: &mut Pdu) -> Result<(), Refusal> {
+    fn negotiate(&mut self, request: &Pdu, answer: &mut Pdu) -> Result<(), LoginStatus> {
         let flags = request.header[1];
         if request.code() != op::LOGIN || flags & CONTINUES != 0 {
             return Err(MALFORMED);
@@ -106,7 +111,7 @@ impl<'a> Login<'a> {
             return Err(DENIED);
         }
         if !std::mem::replace(&mut self.declared, true) {
-            answer.add("MaxRecvDataSegmentLength", LONGEST);
+            answer.add("MaxRecvDataSegmentLength", MAX_SEGMENT_BYTES);
         }
         for (key, value) in request.pairs() {
             if let Some(value) = self.choose(key, value)? {
@@ -120,7 +125,7 @@ impl<'a> Login<'a> {
         &mut self,
         find: impl Fn(&'static str) -> Option<&'r str>,
         answer: &mut Pdu,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), LoginStatus> {
         let offers = |list: &str, wanted| list.split(',').any(|one| one == wanted).then_some(());
         if let Some(methods) = find("AuthMethod") {
             let method = if self.agreed.discovery { "None" } else { "CHAP" };
@@ -137,7 +142,7 @@ impl<'a> Login<'a> {
             let (identifier, challenge) = self.challenge.split_at(1);
             let expected = md5::compute([identifier, self.secret.as_bytes(), challenge].concat());
             let matches = binary(response).is_some_and(|response| response == expected.0);
-            self.authenticated = self.challenged && find("CHAP_N") == Some(USER) && matches;
+            self.authenticated = self.challenged && find("CHAP_N") == Some(CHAP_USER) && matches;
         } else if !self.authenticated {
             return Err(DENIED);
         }
@@ -145,13 +150,13 @@ impl<'a> Login<'a> {
     }
 
     /// The answer to one offer, if it needs one.
-    fn choose(&mut self, key: &str, offer: &str) -> Result<Option<String>, Refusal> {
+    fn choose(&mut self, key: &str, offer: &str) -> Result<Option<String>, LoginStatus> {
         let length = || {
             let number = match offer.strip_prefix("0x") {
                 Some(digits) => usize::from_str_radix(digits, 16),
                 None => offer.parse(),
             };
-            number.ok().filter(|n| *n >= 512).map(|n| n.min(LONGEST)).ok_or(MALFORMED)
+            number.ok().filter(|n| *n >= 512).map(|n| n.min(MAX_SEGMENT_BYTES)).ok_or(MALFORMED)
         };
         Ok(Some(match key {
             "InitiatorName" | "InitiatorAlias" | "TargetName" | "SessionType" => return Ok(None),

@@ -5,22 +5,22 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Most bytes of data in a message that the target takes.
-pub(super) const LONGEST: usize = 256 << 10;
+pub(super) const MAX_SEGMENT_BYTES: usize = 256 << 10;
 /// In the flags: the last message of a sequence.
 pub(super) const FINAL: u8 = 0x80;
 /// In place of a tag.
 pub(super) const NO_TAG: u32 = u32::MAX;
 
-/// Codes of requests. The code of an answer is that of its request plus [`ANSWER`](op::ANSWER).
+/// Codes of requests. The code of an answer is that of its request plus [`RESPONSE`](op::ANSWER).
 pub(super) mod op {
-    pub(in super::super) const PING: u8 = 0;
+    pub(in super::super) const NOP: u8 = 0;
     pub(in super::super) const COMMAND: u8 = 1;
-    pub(in super::super) const MANAGE_TASKS: u8 = 2;
+    pub(in super::super) const TASK_MANAGEMENT: u8 = 2;
     pub(in super::super) const LOGIN: u8 = 3;
     pub(in super::super) const TEXT: u8 = 4;
     pub(in super::super) const DATA: u8 = 5;
     pub(in super::super) const LOGOUT: u8 = 6;
-    pub(in super::super) const ANSWER: u8 = 0x20;
+    pub(in super::super) const RESPONSE: u8 = 0x20;
     pub(in super::super) const READY_TO_TRANSFER: u8 = 0x31;
 }
 
@@ -32,8 +32,8 @@ pub(super) mod at {
     /// The number of a request, or of a status.
     pub(in super::super) const NUMBER: usize = 24;
     /// In an answer: the first and the last number of the requests that the target takes next.
-    pub(in super::super) const FIRST: usize = 28;
-    pub(in super::super) const LAST: usize = 32;
+    pub(in super::super) const EXP_CMD_SN: usize = 28;
+    pub(in super::super) const MAX_CMD_SN: usize = 32;
     pub(in super::super) const SEQUENCE: usize = 36;
     pub(in super::super) const OFFSET: usize = 40;
     pub(in super::super) const LENGTH: usize = 44;
@@ -84,7 +84,7 @@ impl Pdu {
         let mut header = [0; 48];
         from.read_exact(&mut header).await?;
         let len = u32::from_be_bytes([0, header[5], header[6], header[7]]) as usize;
-        if len > LONGEST {
+        if len > MAX_SEGMENT_BYTES {
             return Err(io::Error::other(format!("a message has {len} bytes of data")));
         }
         // Further headers hold nothing that this target supports.

@@ -1,9 +1,9 @@
 //! The SCSI commands of a disk without a write cache (SPC-3 and SBC-3; pure).
 
-use super::{Target, Unit, serial};
+use super::{IscsiTarget, LogicalUnit, serial};
 
 /// Most bytes that one command reads or writes.
-const LONGEST: u64 = 4 << 20;
+const MAX_TRANSFER_BYTES: u64 = 4 << 20;
 
 /// Why a command failed: sense key and additional sense code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Sense {
 
 /// What a command asks for. Offsets and lengths are in bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub(super) enum ScsiRequest {
     Answer(Vec<u8>),
     Read { lun: usize, offset: u64, len: usize },
     Write { lun: usize, offset: u64, len: usize },
@@ -38,12 +38,16 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 /// `address`: the eight bytes of the LUN. `cdb`: the 16 bytes of the command.
-pub(super) fn decode(target: &Target, address: &[u8], cdb: &[u8]) -> Result<Request, Sense> {
+pub(super) fn decode(
+    target: &IscsiTarget,
+    address: &[u8],
+    cdb: &[u8],
+) -> Result<ScsiRequest, Sense> {
     let lun = (number(&address[..2]) & 0x3fff) as usize;
     let unit = target.units.get(lun).filter(|_| number(&address[2..]) == 0);
     let answer = |mut bytes: Vec<u8>, most: &[u8]| {
         bytes.truncate(number(most) as usize);
-        Ok(Request::Answer(bytes))
+        Ok(ScsiRequest::Answer(bytes))
     };
     let unit = match (cdb[0], unit) {
         // REPORT LUNS
@@ -56,7 +60,7 @@ pub(super) fn decode(target: &Target, address: &[u8], cdb: &[u8]) -> Result<Requ
     let last = (unit.size() / u64::from(sector)).saturating_sub(1);
     match cdb[0] {
         // TEST UNIT READY, START STOP UNIT, PREVENT ALLOW MEDIUM REMOVAL, SYNCHRONIZE CACHE
-        0x00 | 0x1b | 0x1e | 0x35 | 0x91 => Ok(Request::Answer(Vec::new())),
+        0x00 | 0x1b | 0x1e | 0x35 | 0x91 => Ok(ScsiRequest::Answer(Vec::new())),
         // REQUEST SENSE: a failed command has delivered its sense already.
         0x03 => answer(Sense(0, 0).bytes().to_vec(), &cdb[4..5]),
         0x12 => answer(inquiry(cdb, &serial(target.id, lun), sector)?, &cdb[3..5]),
@@ -73,7 +77,7 @@ pub(super) fn decode(target: &Target, address: &[u8], cdb: &[u8]) -> Result<Requ
         // READ CAPACITY (10) and (16)
         0x25 => {
             let last = u32::try_from(last).unwrap_or(u32::MAX);
-            Ok(Request::Answer([last.to_be_bytes(), sector.to_be_bytes()].concat()))
+            Ok(ScsiRequest::Answer([last.to_be_bytes(), sector.to_be_bytes()].concat()))
         }
         0x9e if cdb[1] & 0x1f == 0x10 => {
             let exponent = (physical / sector).max(1).ilog2() as u8;
@@ -86,7 +90,7 @@ pub(super) fn decode(target: &Target, address: &[u8], cdb: &[u8]) -> Result<Requ
 }
 
 /// READ, WRITE and VERIFY, in their lengths of 6, 10, 12 and 16 bytes.
-fn transfer(cdb: &[u8], lun: usize, unit: &dyn Unit) -> Result<Request, Sense> {
+fn transfer(cdb: &[u8], lun: usize, unit: &dyn LogicalUnit) -> Result<ScsiRequest, Sense> {
     let (first, count) = match cdb[0] {
         0x08 | 0x0a => (number(&cdb[1..4]) & 0x1f_ffff, u64::from(cdb[4].wrapping_sub(1)) + 1),
         0x28 | 0x2a | 0x2f => (number(&cdb[2..6]), number(&cdb[7..9])),
@@ -105,10 +109,10 @@ fn transfer(cdb: &[u8], lun: usize, unit: &dyn Unit) -> Result<Request, Sense> {
     }
     let (offset, len) = (first * sector, (count * sector) as usize);
     match cdb[0] & 0x0f {
-        _ if verifies || len == 0 => Ok(Request::Answer(Vec::new())),
-        _ if len as u64 > LONGEST => Err(INVALID_FIELD),
-        0x08 => Ok(Request::Read { lun, offset, len }),
-        _ => Ok(Request::Write { lun, offset, len }),
+        _ if verifies || len == 0 => Ok(ScsiRequest::Answer(Vec::new())),
+        _ if len as u64 > MAX_TRANSFER_BYTES => Err(INVALID_FIELD),
+        0x08 => Ok(ScsiRequest::Read { lun, offset, len }),
+        _ => Ok(ScsiRequest::Write { lun, offset, len }),
     }
 }
 
@@ -141,7 +145,9 @@ fn inquiry(cdb: &[u8], serial: &str, sector: u32) -> Result<Vec<u8>, Sense> {
             [&local.concat()[..], &vendor, b"OUTRIDER", serial.as_bytes()].concat()
         }
         // Limits
-        (1, 0xb0) => [&[0; 4][..], &(LONGEST as u32 / sector).to_be_bytes(), &[0; 52]].concat(),
+        (1, 0xb0) => {
+            [&[0; 4][..], &(MAX_TRANSFER_BYTES as u32 / sector).to_be_bytes(), &[0; 52]].concat()
+        }
         _ => return Err(INVALID_FIELD),
     };
     Ok([&[0, cdb[2], 0, page.len() as u8], &page[..]].concat())

@@ -10,24 +10,24 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::JoinSet;
 
-use super::login::Agreed;
+use super::login::SessionParameters;
 use super::pdu::{FINAL, NO_TAG, Pdu, at, op};
-use super::scsi::{self, Request, Sense};
-use super::{Target, name};
+use super::scsi::{self, ScsiRequest, Sense};
+use super::{IscsiTarget, name};
 
 /// Number of requests that may be unanswered.
-const WINDOW: u32 = 32;
+const COMMAND_WINDOW: u32 = 32;
 
 /// A command with the bytes that it has read, or the reason why it failed.
-type Done = (Pdu, Result<Moved, Sense>);
+type Completion = (Pdu, Result<Transferred, Sense>);
 
-enum Moved {
+enum Transferred {
     In(Vec<u8>),
     Out(usize),
 }
 
 /// A write whose data has not all arrived.
-struct Arriving {
+struct PendingWrite {
     /// The command, with the data so far.
     command: Pdu,
     lun: usize,
@@ -39,26 +39,26 @@ struct Arriving {
 }
 
 struct Session<'a> {
-    target: &'a Target,
+    target: &'a IscsiTarget,
     address: SocketAddr,
-    agreed: Agreed,
+    agreed: SessionParameters,
     to: OwnedWriteHalf,
     /// The number of the last request that the target takes.
     last: u32,
-    arriving: HashMap<u32, Arriving>,
-    running: JoinSet<Done>,
+    arriving: HashMap<u32, PendingWrite>,
+    running: JoinSet<Completion>,
 }
 
 /// Serves a connection until it ends or `replaced` completes. Returns when no write runs any more.
 pub(super) async fn run(
     stream: TcpStream,
     address: SocketAddr,
-    target: &Target,
-    agreed: Agreed,
+    target: &IscsiTarget,
+    agreed: SessionParameters,
     replaced: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let (from, to) = stream.into_split();
-    let last = agreed.request.wrapping_add(WINDOW - 1);
+    let last = agreed.request.wrapping_add(COMMAND_WINDOW - 1);
     let (arriving, running) = Default::default();
     let mut session = Session { target, address, agreed, to, last, arriving, running };
     // As a stream, a message that is read in part is not lost when a command ends meanwhile.
@@ -97,13 +97,13 @@ impl Session<'_> {
             }
             self.agreed.request = next.wrapping_add(1);
         }
-        let mut answer = request.reply(request.code() + op::ANSWER, FINAL);
+        let mut answer = request.reply(request.code() + op::RESPONSE, FINAL);
         match request.code() {
             op::COMMAND if !self.agreed.discovery => {
                 return self.command(request).await.map(|()| true);
             }
-            op::PING if request.number(at::TASK) == NO_TAG => return Ok(true),
-            op::PING => {
+            op::NOP if request.number(at::TASK) == NO_TAG => return Ok(true),
+            op::NOP => {
                 answer = answer.with(at::TRANSFER, NO_TAG);
                 answer.data.extend(request.data.iter().take(self.agreed.segment));
             }
@@ -114,7 +114,7 @@ impl Session<'_> {
                     answer.add("TargetAddress", format!("{},1", self.address));
                 }
             }
-            op::MANAGE_TASKS | op::LOGOUT => {
+            op::TASK_MANAGEMENT | op::LOGOUT => {
                 answer.header[8..16].fill(0);
                 answer.header[2] = self.end_tasks(&request).await?;
             }
@@ -130,12 +130,13 @@ impl Session<'_> {
         const NO_SUCH_TASK: u8 = 1;
         const ABORT_TASK: u8 = 1;
         const TARGET_RESET: u8 = 6;
-        let is_meant = |task: &u32, write: &mut Arriving| match request.header[1] & 0x7f {
+        let is_meant = |task: &u32, write: &mut PendingWrite| match request.header[1] & 0x7f {
             ABORT_TASK => *task == request.number(at::TRANSFER),
             TARGET_RESET.. => true,
             _ => write.command.header[8..16] == request.header[8..16],
         };
-        let is_abort = request.code() == op::MANAGE_TASKS && request.header[1] & 0x7f == ABORT_TASK;
+        let is_abort =
+            request.code() == op::TASK_MANAGEMENT && request.header[1] & 0x7f == ABORT_TASK;
         let mut response = if is_abort { NO_SUCH_TASK } else { 0 };
         for (_, write) in self.arriving.extract_if(is_meant) {
             response = 0;
@@ -148,29 +149,29 @@ impl Session<'_> {
     }
 
     async fn command(&mut self, command: Pdu) -> io::Result<()> {
-        if self.arriving.len() + self.running.len() > 2 * WINDOW as usize {
+        if self.arriving.len() + self.running.len() > 2 * COMMAND_WINDOW as usize {
             return Err(io::Error::other("too many commands at once"));
         }
         let expected = command.number(at::TRANSFER) as usize;
         let result = match scsi::decode(self.target, &command.header[8..16], &command.header[32..])
         {
-            Ok(Request::Read { lun, offset, len }) => {
+            Ok(ScsiRequest::Read { lun, offset, len }) => {
                 let unit = self.target.units[lun].clone();
                 self.running.spawn_blocking(move || {
                     let mut bytes = vec![0; len];
-                    let read = unit.read(offset, &mut bytes).map(|()| Moved::In(bytes));
+                    let read = unit.read(offset, &mut bytes).map(|()| Transferred::In(bytes));
                     (command, read.map_err(|error| failed(&error, scsi::READ_FAILED)))
                 });
                 return Ok(());
             }
-            Ok(Request::Write { lun, offset, len }) if len == expected => {
+            Ok(ScsiRequest::Write { lun, offset, len }) if len == expected => {
                 let asked = command.data.len();
                 return self
-                    .write(Arriving { command, lun, offset, len, asked, messages: 0 })
+                    .write(PendingWrite { command, lun, offset, len, asked, messages: 0 })
                     .await;
             }
-            Ok(Request::Write { .. }) => Err(scsi::INVALID_FIELD),
-            Ok(Request::Answer(bytes)) => Ok(Moved::In(bytes)),
+            Ok(ScsiRequest::Write { .. }) => Err(scsi::INVALID_FIELD),
+            Ok(ScsiRequest::Answer(bytes)) => Ok(Transferred::In(bytes)),
             Err(sense) => Err(sense),
         };
         self.complete((command, result)).await
@@ -187,7 +188,7 @@ impl Session<'_> {
     }
 
     /// Starts a write that has all its data, or waits for more.
-    async fn write(&mut self, mut write: Arriving) -> io::Result<()> {
+    async fn write(&mut self, mut write: PendingWrite) -> io::Result<()> {
         let (have, task) = (write.command.data.len(), write.command.number(at::TASK));
         if have > write.asked.min(write.len) {
             return Err(io::Error::other("more data arrived than was asked for"));
@@ -197,7 +198,7 @@ impl Session<'_> {
             self.running.spawn_blocking(move || {
                 let written = unit.write(write.offset, &write.command.data);
                 let written = written.map_err(|error| failed(&error, scsi::WRITE_FAILED));
-                (write.command, written.map(|()| Moved::Out(have)))
+                (write.command, written.map(|()| Transferred::Out(have)))
             });
             return Ok(());
         }
@@ -217,20 +218,20 @@ impl Session<'_> {
     }
 
     /// Sends the data and the status of a command.
-    async fn complete(&mut self, (command, result): Done) -> io::Result<()> {
+    async fn complete(&mut self, (command, result): Completion) -> io::Result<()> {
         const READS: u8 = 0x40;
         const OVERFLOW: u8 = 4;
         const UNDERFLOW: u8 = 2;
         const CHECK_CONDITION: u8 = 2;
         let expected = command.number(at::TRANSFER) as usize;
-        let mut status = command.reply(op::COMMAND + op::ANSWER, FINAL);
+        let mut status = command.reply(op::COMMAND + op::RESPONSE, FINAL);
         status.header[8..16].fill(0);
         let moved = match result {
-            Ok(Moved::In(bytes)) => {
+            Ok(Transferred::In(bytes)) => {
                 let room = if command.header[1] & READS != 0 { expected } else { 0 };
                 let size = self.agreed.segment.min(self.agreed.burst);
                 for (number, part) in (0..).zip(bytes[..room.min(bytes.len())].chunks(size)) {
-                    let data = (command.reply(op::DATA + op::ANSWER, FINAL))
+                    let data = (command.reply(op::DATA + op::RESPONSE, FINAL))
                         .with(at::TRANSFER, NO_TAG)
                         .with(at::SEQUENCE, number)
                         .with(at::OFFSET, number * size as u32);
@@ -239,7 +240,7 @@ impl Session<'_> {
                 }
                 bytes.len()
             }
-            Ok(Moved::Out(len)) => len,
+            Ok(Transferred::Out(len)) => len,
             Err(sense) => {
                 status.header[3] = CHECK_CONDITION;
                 status.data = [&[0, 18][..], &sense.bytes()].concat();
@@ -260,7 +261,8 @@ impl Session<'_> {
     }
 
     async fn send(&mut self, message: Pdu) -> io::Result<()> {
-        let message = message.with(at::FIRST, self.agreed.request).with(at::LAST, self.last);
+        let message =
+            message.with(at::EXP_CMD_SN, self.agreed.request).with(at::MAX_CMD_SN, self.last);
         message.write(&mut self.to).await
     }
 }

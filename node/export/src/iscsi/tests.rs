@@ -10,7 +10,7 @@ const SECRET: &str = "0123456789abcdef";
 
 struct Memory(Mutex<Vec<u8>>);
 
-impl Unit for Memory {
+impl LogicalUnit for Memory {
     fn size(&self) -> u64 {
         self.0.lock().expect("a lock").len() as u64
     }
@@ -34,7 +34,7 @@ struct Served {
     id: uuid::Uuid,
     address: SocketAddr,
     disks: [Arc<Memory>; 2],
-    _server: Server,
+    _server: IscsiServer,
 }
 
 impl Served {
@@ -47,7 +47,7 @@ impl Served {
         let (id, address) = (uuid::Uuid::new_v4(), listener.local_addr().expect("an address"));
         let disks = [8, 12].map(|mib| Arc::new(Memory(Mutex::new(vec![0; mib << 20]))));
         let units = disks.iter().map(|disk| disk.clone() as _).collect();
-        let _server = serve(listener, Target { id, secret: SECRET.into(), units });
+        let _server = serve(listener, IscsiTarget { id, secret: SECRET.into(), units });
         Some(Self { id, address, disks, _server })
     }
 
@@ -56,7 +56,7 @@ impl Served {
     }
 
     fn disk(&self, lun: usize) -> String {
-        self.url(&format!("{USER}%{SECRET}@"), lun)
+        self.url(&format!("{CHAP_USER}%{SECRET}@"), lun)
     }
 }
 
@@ -71,7 +71,9 @@ async fn anyone_finds_the_target_and_only_the_secret_opens_it() {
     let Some(served) = Served::new().await else { return };
     let found = run("iscsi-ls", &[&format!("iscsi://{}", served.address)]).await.expect("listed");
     assert!(found.contains(&format!("{} Portal:{},1", name(served.id), served.address)), "{found}");
-    for login in [String::new(), format!("{USER}%fedcba9876543210@"), format!("other%{SECRET}@")] {
+    for login in
+        [String::new(), format!("{CHAP_USER}%fedcba9876543210@"), format!("other%{SECRET}@")]
+    {
         let refused = run("iscsi-inq", &[&served.url(&login, 0)]).await.expect_err("refused");
         assert!(refused.contains("Authentication failure"), "{refused}");
     }

@@ -18,13 +18,13 @@ pub(super) const STRUCTURED: u32 = 0x668e_33ef;
 /// Fixed newstyle, no padding.
 const CLIENT_FLAGS: u32 = 3;
 /// Maximum length of an answer to an option, and of a reply chunk besides its data, in bytes.
-pub(super) const LONGEST: u32 = 64 << 10;
+pub(super) const MAX_REPLY_BYTES: u32 = 64 << 10;
 /// Maximum number of extents in one answer.
-const MOST_EXTENTS: u32 = 1 << 20;
+const MAX_EXTENTS: u32 = 1 << 20;
 /// How long the server may be silent. A disk that takes longer is considered lost.
-const SILENCE: Duration = Duration::from_secs(120);
+const IO_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum length of one read or write request, in bytes.
-pub const LONGEST_IO: usize = 32 << 20;
+pub const MAX_IO_BYTES: usize = 32 << 20;
 
 pub(super) mod option {
     pub(in super::super) const ABORT: u32 = 2;
@@ -50,20 +50,20 @@ pub const DIRTY: u32 = 1;
 
 /// A connection in transmission phase.
 #[derive(Debug)]
-pub struct Nbd {
+pub struct NbdClient {
     stream: UnixStream,
     size: u64,
     /// Id of the requested meta context.
     context: Option<u32>,
     handle: u64,
     /// How long the server may be silent.
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Nbd {
+impl NbdClient {
     /// Connects to an export. Fails if `context` is given and the export lacks that meta context.
     pub fn connect(socket: &Path, export: &str, context: Option<&str>) -> io::Result<Self> {
-        Self::connect_with(socket, export, context, SILENCE)
+        Self::connect_with(socket, export, context, IO_TIMEOUT)
     }
 
     fn connect_with(
@@ -75,7 +75,7 @@ impl Nbd {
         let stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(patience))?;
         stream.set_write_timeout(Some(patience))?;
-        let mut nbd = Self { stream, size: 0, context: None, handle: 0, patience };
+        let mut nbd = Self { stream, size: 0, context: None, handle: 0, timeout: patience };
         nbd.negotiate(export, context).map_err(|e| {
             io::Error::new(e.kind(), format!("NBD export {export:?} at {}: {e}", socket.display()))
         })?;
@@ -90,7 +90,7 @@ impl Nbd {
     /// Fills `buf` from `offset` on.
     pub fn read(&mut self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let mut done = 0;
-        for part in buf.chunks_mut(LONGEST_IO) {
+        for part in buf.chunks_mut(MAX_IO_BYTES) {
             self.read_part(offset + done, part)?;
             done += part.len() as u64;
         }
@@ -104,12 +104,12 @@ impl Nbd {
         loop {
             let chunk = self.chunk()?;
             match chunk.kind {
-                Chunk::SIMPLE => {
+                ReplyChunk::SIMPLE => {
                     self.stream.read_exact(buf)?;
                     filled = buf.len();
                 }
-                Chunk::NONE => {}
-                Chunk::DATA => {
+                ReplyChunk::NONE => {}
+                ReplyChunk::DATA => {
                     let start = self.offset_within(offset, buf.len())?;
                     let len = (chunk.length as usize)
                         .checked_sub(8)
@@ -118,7 +118,7 @@ impl Nbd {
                     self.stream.read_exact(&mut buf[start..start + len])?;
                     filled += len;
                 }
-                Chunk::HOLE => {
+                ReplyChunk::HOLE => {
                     let start = self.offset_within(offset, buf.len())?;
                     let len = self.u32()? as usize;
                     if chunk.length != 12 || len > buf.len() - start {
@@ -127,7 +127,7 @@ impl Nbd {
                     buf[start..start + len].fill(0);
                     filled += len;
                 }
-                kind if kind & Chunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
+                kind if kind & ReplyChunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
                 kind => return Err(odd(&format!("a reply of unknown type {kind}"))),
             }
             if chunk.done {
@@ -152,10 +152,10 @@ impl Nbd {
         loop {
             let chunk = self.chunk()?;
             match chunk.kind {
-                Chunk::SIMPLE | Chunk::NONE => {}
-                Chunk::STATUS => {
+                ReplyChunk::SIMPLE | ReplyChunk::NONE => {}
+                ReplyChunk::STATUS => {
                     let count = chunk.length.saturating_sub(4) / 8;
-                    if chunk.length % 8 != 4 || count > MOST_EXTENTS {
+                    if chunk.length % 8 != 4 || count > MAX_EXTENTS {
                         return Err(odd("a block status of an odd length"));
                     }
                     let context = self.u32()?;
@@ -166,7 +166,7 @@ impl Nbd {
                         }
                     }
                 }
-                kind if kind & Chunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
+                kind if kind & ReplyChunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
                 kind => return Err(odd(&format!("a reply of unknown type {kind}"))),
             }
             if chunk.done {
@@ -183,7 +183,7 @@ impl Nbd {
     /// Writes bytes.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut done = 0;
-        for part in bytes.chunks(LONGEST_IO) {
+        for part in bytes.chunks(MAX_IO_BYTES) {
             self.request(command::WRITE, offset + done, length(part.len())?)?;
             self.stream.write_all(part)?;
             self.acknowledged()?;
@@ -198,7 +198,7 @@ impl Nbd {
         self.request(command::FLUSH, 0, 0)?;
         self.stream.set_read_timeout(None)?;
         let flushed = self.acknowledged();
-        self.stream.set_read_timeout(Some(self.patience))?;
+        self.stream.set_read_timeout(Some(self.timeout))?;
         flushed
     }
 
@@ -212,8 +212,8 @@ impl Nbd {
         loop {
             let chunk = self.chunk()?;
             match chunk.kind {
-                Chunk::SIMPLE | Chunk::NONE => {}
-                kind if kind & Chunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
+                ReplyChunk::SIMPLE | ReplyChunk::NONE => {}
+                kind if kind & ReplyChunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
                 kind => return Err(odd(&format!("a reply of unknown type {kind}"))),
             }
             if chunk.done {
@@ -234,7 +234,7 @@ impl Nbd {
         self.stream.write_all(&bytes)
     }
 
-    fn chunk(&mut self) -> io::Result<Chunk> {
+    fn chunk(&mut self) -> io::Result<ReplyChunk> {
         let magic = self.u32()?;
         let chunk = match magic {
             SIMPLE => {
@@ -243,12 +243,12 @@ impl Nbd {
                 if error != 0 {
                     return Err(refused(error, ""));
                 }
-                return Ok(Chunk { kind: Chunk::SIMPLE, length: 0, done: true });
+                return Ok(ReplyChunk { kind: ReplyChunk::SIMPLE, length: 0, done: true });
             }
             STRUCTURED => {
                 let (flags, kind) = (self.u16()?, self.u16()?);
                 self.check_handle()?;
-                Chunk { kind, length: self.u32()?, done: flags & 1 != 0 }
+                ReplyChunk { kind, length: self.u32()?, done: flags & 1 != 0 }
             }
             _ => return Err(odd(&format!("a reply that begins with {magic:#x}"))),
         };
@@ -271,7 +271,7 @@ impl Nbd {
     }
 
     fn error(&mut self, length: u32) -> io::Result<io::Error> {
-        if !(6..=LONGEST).contains(&length) {
+        if !(6..=MAX_REPLY_BYTES).contains(&length) {
             return Err(odd("an error of an odd length"));
         }
         let (code, text_len) = (self.u32()?, u32::from(self.u16()?));
@@ -341,7 +341,7 @@ impl Nbd {
                 return Err(odd("an answer to another option"));
             }
             let (kind, length) = (self.u32()?, self.u32()?);
-            if length > LONGEST {
+            if length > MAX_REPLY_BYTES {
                 return Err(odd("an answer that is too long"));
             }
             let data = self.bytes(length)?;
@@ -383,13 +383,13 @@ impl Nbd {
 }
 
 /// The header of a reply.
-pub(super) struct Chunk {
+pub(super) struct ReplyChunk {
     kind: u16,
     length: u32,
     done: bool,
 }
 
-impl Chunk {
+impl ReplyChunk {
     pub(super) const NONE: u16 = 0;
     pub(super) const DATA: u16 = 1;
     const HOLE: u16 = 2;
@@ -479,7 +479,7 @@ mod tests {
         let (go, may_go) = mpsc::sync_channel(1);
         slow(&socket, may_go);
         let patience = Duration::from_millis(50);
-        let mut nbd = Nbd::connect_with(&socket, "", None, patience).expect("connected");
+        let mut nbd = NbdClient::connect_with(&socket, "", None, patience).expect("connected");
         let answering = std::thread::spawn(move || {
             std::thread::sleep(10 * patience);
             go.send(()).expect("it waits");

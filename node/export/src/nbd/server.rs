@@ -2,7 +2,7 @@
 //! read-only exports.
 //!
 //! The images of a restored VM that runs already read from it what they lack. QEMU is its only
-//! client ([`super::Nbd`] is the client for QEMU's own server).
+//! client ([`super::NbdClient`] is the client for QEMU's own server).
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -18,8 +18,8 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
 
 use super::client::{
-    ALLOCATION, Chunk, LONGEST, LONGEST_IO, MAGIC, OPTION, OPTION_REPLY, REQUEST, STRUCTURED, ZERO,
-    command, option,
+    ALLOCATION, MAGIC, MAX_IO_BYTES, MAX_REPLY_BYTES, OPTION, OPTION_REPLY, REQUEST, ReplyChunk,
+    STRUCTURED, ZERO, command, option,
 };
 
 /// Fixed newstyle; zeros after the answer to an old option are left out.
@@ -43,13 +43,13 @@ const EPERM: u32 = 1;
 const EIO: u32 = 5;
 const EINVAL: u32 = 22;
 /// Requests of one connection that are answered at the same time.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// How far ahead of a sequential reader chunks are fetched, and how many such fetches run at once.
-const AHEAD: u64 = 4 << 20;
-const FETCHES: usize = 4;
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+const MAX_READ_AHEADS: usize = 4;
 
 /// A disk under the name by which clients ask for it.
-pub struct Export {
+pub struct NbdExport {
     /// The export name.
     pub name: String,
     /// Its content.
@@ -59,12 +59,12 @@ pub struct Export {
 }
 
 /// A running server. Dropping it ends all connections.
-pub struct Server {
+pub struct NbdServer {
     socket: PathBuf,
     _accepting: JoinSet<()>,
 }
 
-impl Drop for Server {
+impl Drop for NbdServer {
     fn drop(&mut self) {
         // Clients reconnect at the same path as soon as the next attempt serves it.
         let _ = std::fs::remove_file(&self.socket);
@@ -72,13 +72,13 @@ impl Drop for Server {
 }
 
 /// Listens at `socket`, which an earlier attempt may have left.
-pub fn serve(socket: &Path, exports: Vec<Export>) -> io::Result<Server> {
+pub fn serve(socket: &Path, exports: Vec<NbdExport>) -> io::Result<NbdServer> {
     match std::fs::remove_file(socket) {
         Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
         _ => {}
     }
     let listener = UnixListener::bind(socket)?;
-    let exports: Arc<[Export]> = exports.into();
+    let exports: Arc<[NbdExport]> = exports.into();
     let mut accepting = JoinSet::new();
     accepting.spawn(async move {
         let mut sessions = JoinSet::new();
@@ -97,10 +97,10 @@ pub fn serve(socket: &Path, exports: Vec<Export>) -> io::Result<Server> {
             }
         }
     });
-    Ok(Server { socket: socket.to_owned(), _accepting: accepting })
+    Ok(NbdServer { socket: socket.to_owned(), _accepting: accepting })
 }
 
-async fn session(stream: UnixStream, exports: Arc<[Export]>) {
+async fn session(stream: UnixStream, exports: Arc<[NbdExport]>) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     let ended = match negotiate(&mut read, &mut write, &exports).await {
@@ -120,7 +120,7 @@ async fn session(stream: UnixStream, exports: Arc<[Export]>) {
 async fn negotiate(
     read: &mut BufReader<OwnedReadHalf>,
     write: &mut OwnedWriteHalf,
-    exports: &[Export],
+    exports: &[NbdExport],
 ) -> io::Result<Option<usize>> {
     write.write_u64(MAGIC).await?;
     write.write_u64(OPTION).await?;
@@ -131,7 +131,7 @@ async fn negotiate(
             return Err(odd("an option without its magic number"));
         }
         let (asked, len) = (read.read_u32().await?, read.read_u32().await?);
-        if len > LONGEST {
+        if len > MAX_REPLY_BYTES {
             return Err(odd("an option that is too long"));
         }
         let mut data = vec![0; len as usize];
@@ -161,7 +161,7 @@ async fn negotiate(
                 reply(write, asked, INFORMATION, &size).await?;
                 if wanted.contains(&BLOCK_SIZE) {
                     let mut sizes = BLOCK_SIZE.to_be_bytes().to_vec();
-                    for size in [1_u32, 4096, u32::try_from(LONGEST_IO).unwrap_or(u32::MAX)] {
+                    for size in [1_u32, 4096, u32::try_from(MAX_IO_BYTES).unwrap_or(u32::MAX)] {
                         sizes.extend(size.to_be_bytes());
                     }
                     reply(write, asked, INFORMATION, &sizes).await?;
@@ -200,7 +200,7 @@ async fn reply(write: &mut OwnedWriteHalf, option: u32, kind: u32, data: &[u8]) 
 
 /// One request for an export.
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct NbdRequest {
     command: u16,
     handle: u64,
     offset: u64,
@@ -210,18 +210,19 @@ struct Asked {
 async fn transmit(
     read: &mut BufReader<OwnedReadHalf>,
     write: OwnedWriteHalf,
-    exports: &Arc<[Export]>,
+    exports: &Arc<[NbdExport]>,
     chosen: usize,
 ) -> io::Result<()> {
-    let (write, free) = (Arc::new(Mutex::new(write)), Arc::new(Semaphore::new(AT_ONCE)));
-    let fetches = Arc::new(Semaphore::new(FETCHES));
+    let (write, free) =
+        (Arc::new(Mutex::new(write)), Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS)));
+    let fetches = Arc::new(Semaphore::new(MAX_READ_AHEADS));
     let mut answers = JoinSet::new();
     loop {
         if read.read_u32().await? != REQUEST {
             return Err(odd("a request without its magic number"));
         }
         read.read_u16().await?;
-        let asked = Asked {
+        let asked = NbdRequest {
             command: read.read_u16().await?,
             handle: read.read_u64().await?,
             offset: read.read_u64().await?,
@@ -257,7 +258,12 @@ async fn transmit(
 }
 
 /// Fetches what a sequential reader will ask for next.
-fn read_ahead(exports: &Arc<[Export]>, chosen: usize, asked: Asked, fetches: &Arc<Semaphore>) {
+fn read_ahead(
+    exports: &Arc<[NbdExport]>,
+    chosen: usize,
+    asked: NbdRequest,
+    fetches: &Arc<Semaphore>,
+) {
     let end = asked.offset.saturating_add(asked.len.into());
     let sequential = exports[chosen].last.swap(end, Ordering::Relaxed) == asked.offset;
     let Some(permit) = sequential.then(|| fetches.clone().try_acquire_owned().ok()).flatten()
@@ -268,22 +274,22 @@ fn read_ahead(exports: &Arc<[Export]>, chosen: usize, asked: Asked, fetches: &Ar
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
         // An error appears again when the client reads this range.
-        if let Err(error) = exports[chosen].disk.prefetch(end, AHEAD) {
+        if let Err(error) = exports[chosen].disk.prefetch(end, READ_AHEAD_BYTES) {
             tracing::debug!(%error, "nothing was read ahead");
         }
     });
 }
 
 /// The complete answer to a request. Blocks.
-fn answer(export: &Export, asked: Asked) -> Vec<u8> {
+fn answer(export: &NbdExport, asked: NbdRequest) -> Vec<u8> {
     let (size, len) = (export.disk.info().size, u64::from(asked.len));
     let inside = asked.offset.checked_add(len).is_some_and(|end| end <= size);
     match asked.command {
-        command::READ if !inside || asked.len as usize > LONGEST_IO => {
+        command::READ if !inside || asked.len as usize > MAX_IO_BYTES => {
             failed(asked, EINVAL, "the range is outside of the disk")
         }
         command::READ => {
-            let mut bytes = head(asked, Chunk::DATA, 8 + asked.len);
+            let mut bytes = head(asked, ReplyChunk::DATA, 8 + asked.len);
             bytes.extend(asked.offset.to_be_bytes());
             let start = bytes.len();
             bytes.resize(start + asked.len as usize, 0);
@@ -297,7 +303,7 @@ fn answer(export: &Export, asked: Asked) -> Vec<u8> {
         }
         command::BLOCK_STATUS => match export.disk.extent(asked.offset, len) {
             Ok((len, has_data)) => {
-                let mut bytes = head(asked, Chunk::STATUS, 12);
+                let mut bytes = head(asked, ReplyChunk::STATUS, 12);
                 bytes.extend(0_u32.to_be_bytes());
                 bytes.extend(u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
                 bytes.extend(if has_data { 0 } else { HOLE | ZERO }.to_be_bytes());
@@ -305,19 +311,19 @@ fn answer(export: &Export, asked: Asked) -> Vec<u8> {
             }
             Err(e) => unreadable(export, asked, &e),
         },
-        command::FLUSH => head(asked, Chunk::NONE, 0),
+        command::FLUSH => head(asked, ReplyChunk::NONE, 0),
         _ => failed(asked, EPERM, "the disk is read-only"),
     }
 }
 
-fn unreadable(export: &Export, asked: Asked, error: &dyn std::error::Error) -> Vec<u8> {
+fn unreadable(export: &NbdExport, asked: NbdRequest, error: &dyn std::error::Error) -> Vec<u8> {
     tracing::error!(disk = export.name, offset = asked.offset, %error, "a VM cannot read from its recovery point");
     failed(asked, EIO, "the recovery point cannot be read here")
 }
 
-fn failed(asked: Asked, code: u32, text: &str) -> Vec<u8> {
+fn failed(asked: NbdRequest, code: u32, text: &str) -> Vec<u8> {
     let len = u16::try_from(text.len()).unwrap_or_default();
-    let mut bytes = head(asked, Chunk::ERROR | 1, 6 + u32::from(len));
+    let mut bytes = head(asked, ReplyChunk::ERROR | 1, 6 + u32::from(len));
     bytes.extend(code.to_be_bytes());
     bytes.extend(len.to_be_bytes());
     bytes.extend(&text.as_bytes()[..len.into()]);
@@ -325,7 +331,7 @@ fn failed(asked: Asked, code: u32, text: &str) -> Vec<u8> {
 }
 
 /// The header of an answer that has a single chunk.
-fn head(asked: Asked, kind: u16, len: u32) -> Vec<u8> {
+fn head(asked: NbdRequest, kind: u16, len: u32) -> Vec<u8> {
     let mut bytes = STRUCTURED.to_be_bytes().to_vec();
     bytes.extend(DONE.to_be_bytes());
     bytes.extend(kind.to_be_bytes());

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Networks, NewVm, RestoredCheckpoint};
+use outrider_hypervisor::{NetworkMapping, NewVm, RestoredCheckpoint};
 use outrider_process::shell::quote;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Switch;
@@ -48,7 +48,7 @@ impl HyperV {
         let mut mended = Vec::new();
         let beside = self.is_beside_original(new).await?;
 
-        let disks = slots::assign(&parts, &new.disks, new.as_it_was)?;
+        let disks = slots::assign(&parts, &new.disks, new.from_own_files)?;
         self.modify(lease, "set the disks of the planned VM", &disks.set).await?;
         self.take_out(lease, "take disks out of the planned VM", &disks.out).await?;
         mended.extend(disks.out.iter().map(|disk| slots::describe(disk, "the VM")));
@@ -276,7 +276,7 @@ fn find<'a>(switches: &'a [Switch], wanted: &str) -> Option<&'a Switch> {
 fn way<'a>(
     asked: &Switch,
     switches: &'a [Switch],
-    networks: &Networks,
+    networks: &NetworkMapping,
 ) -> Result<Way<'a>, HypervisorError> {
     if networks.disconnect {
         return Ok(Way::Off);
@@ -401,27 +401,27 @@ mod tests {
     fn a_switch_is_chosen_else_found_by_id_else_by_name_else_left_off() {
         let switch = |id: &str, name: &str| Switch { id: id.into(), name: name.into() };
         let here = [switch("A1", "LAN"), switch("B2", "Storage")];
-        let none = Networks::default();
-        let chosen = |asked: &Switch, networks: &Networks| {
+        let none = NetworkMapping::default();
+        let chosen = |asked: &Switch, networks: &NetworkMapping| {
             way(asked, &here, networks).map_err(|e| e.to_string())
         };
         assert_eq!(chosen(&switch("a1", "old"), &none), Ok(Way::Same));
         assert_eq!(chosen(&switch("X", "LAN"), &none), Ok(Way::To(&here[0])));
         assert_eq!(chosen(&switch("X", "DMZ"), &none), Ok(Way::Off));
         assert_eq!(chosen(&switch("X", ""), &none), Ok(Way::Off), "no name is no name");
-        let choices = Networks {
+        let choices = NetworkMapping {
             choices: vec![("DMZ".into(), "b2".into()), ("A1".into(), "Nowhere".into())],
             disconnect: false,
         };
         assert_eq!(chosen(&switch("X", "DMZ"), &choices), Ok(Way::To(&here[1])));
         chosen(&switch("A1", "LAN"), &choices).expect_err("no such switch here");
-        let rest = Networks {
+        let rest = NetworkMapping {
             choices: vec![("*".into(), "LAN".into()), ("DMZ".into(), "B2".into())],
             disconnect: false,
         };
         assert_eq!(chosen(&switch("X", "Storage"), &rest), Ok(Way::To(&here[0])));
         assert_eq!(chosen(&switch("X", "DMZ"), &rest), Ok(Way::To(&here[1])));
-        let off = Networks { disconnect: true, ..Networks::default() };
+        let off = NetworkMapping { disconnect: true, ..NetworkMapping::default() };
         assert_eq!(chosen(&switch("A1", "LAN"), &off), Ok(Way::Off));
     }
 

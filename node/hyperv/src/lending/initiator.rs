@@ -59,7 +59,7 @@ impl HyperV {
             args.extend([
                 ("NodeAddress", iscsi::name(lease.job().0).into()),
                 ("AuthenticationType", "ONEWAYCHAP".into()),
-                ("ChapUsername", iscsi::USER.into()),
+                ("ChapUsername", iscsi::CHAP_USER.into()),
                 ("ChapSecret", secret.into()),
                 ("IsPersistent", false.into()),
             ]);

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use outrider_hypervisor::{Change, ReplicaRole, VmSeen};
+use outrider_hypervisor::{InventoryEvent, ReplicaRole, VmSummary};
 use outrider_proto::ids::VmGuid;
 
 use super::recheck::SETTLED;
@@ -13,7 +13,7 @@ use crate::cluster::ClusterView;
 #[derive(Debug)]
 pub(super) struct Reported {
     /// VMs that are realized on this host.
-    vms: HashMap<VmGuid, VmSeen>,
+    vms: HashMap<VmGuid, VmSummary>,
     view: ClusterView,
     /// VMs that a read did not find although no event reported their deletion, with the time of
     /// that read.
@@ -25,7 +25,7 @@ type Missing = Vec<VmGuid>;
 
 impl Reported {
     /// Starts from an inventory.
-    pub(super) fn new(vms: Vec<VmSeen>, view: ClusterView) -> Self {
+    pub(super) fn new(vms: Vec<VmSummary>, view: ClusterView) -> Self {
         let here = vms.into_iter().filter(|vm| vm.realized).map(|vm| (vm.guid, vm));
         Self { vms: here.collect(), view, missing: HashMap::new() }
     }
@@ -36,17 +36,17 @@ impl Reported {
     }
 
     /// Handles a read of the cluster. An isolated host reports no changes from it.
-    pub(super) fn cluster(&mut self, now: ClusterView) -> Vec<Change> {
+    pub(super) fn cluster(&mut self, now: ClusterView) -> Vec<InventoryEvent> {
         let mut changes = Vec::new();
         if now.speaks {
             for (vm, owner) in &now.owners {
                 if self.view.owners.get(vm) != Some(owner) {
-                    changes.push(Change::Owner(*vm, owner.clone()));
+                    changes.push(InventoryEvent::OwnerChanged(*vm, owner.clone()));
                 }
             }
             for (host, up) in &now.hosts {
                 if self.view.hosts.get(host) != Some(up) {
-                    changes.push(Change::Host { host: host.clone(), up: *up });
+                    changes.push(InventoryEvent::HostChanged { host: host.clone(), up: *up });
                 }
             }
         }
@@ -60,7 +60,7 @@ impl Reported {
                 vm.cluster_group = group.cloned();
                 vm.clustered = clustered;
                 vm.cluster_owner = owner.map(str::to_owned);
-                changes.push(Change::Seen(Box::new(vm.clone())));
+                changes.push(InventoryEvent::VmChanged(Box::new(vm.clone())));
             }
         }
         if !self.view.speaks {
@@ -86,7 +86,7 @@ impl Reported {
     }
 
     /// Handles a read of everything.
-    pub(super) fn all(&mut self, vms: Vec<VmSeen>) -> (Vec<Change>, Missing) {
+    pub(super) fn all(&mut self, vms: Vec<VmSummary>) -> (Vec<InventoryEvent>, Missing) {
         let mut changes = Vec::new();
         let mut missing: Missing = self.vms.keys().copied().collect();
         for vm in vms.into_iter().filter(|vm| vm.realized) {
@@ -100,9 +100,9 @@ impl Reported {
     /// result.
     pub(super) fn some(
         &mut self,
-        looked: Vec<(VmGuid, bool, Option<VmSeen>)>,
+        looked: Vec<(VmGuid, bool, Option<VmSummary>)>,
         now: Instant,
-    ) -> (Vec<Change>, Missing) {
+    ) -> (Vec<InventoryEvent>, Missing) {
         let (mut changes, mut missing) = (Vec::new(), Missing::new());
         let absent =
             |guid: &VmGuid| looked.iter().any(|(vm, _, seen)| vm == guid && seen.is_none());
@@ -119,10 +119,12 @@ impl Reported {
                     if settled || deleted && !doubtful {
                         self.missing.remove(&guid);
                         match self.vms.remove(&guid) {
-                            Some(was) => changes.push(Change::Gone(guid, was.replica)),
+                            Some(was) => changes.push(InventoryEvent::VmRemoved(guid, was.replica)),
                             // It appeared and disappeared between two reads, but the reader's
                             // inventory may contain it.
-                            None if deleted => changes.push(Change::Gone(guid, ReplicaRole::None)),
+                            None if deleted => {
+                                changes.push(InventoryEvent::VmRemoved(guid, ReplicaRole::None))
+                            }
                             None => {}
                         }
                     } else if known {
@@ -136,7 +138,7 @@ impl Reported {
         (changes, missing)
     }
 
-    fn seen(&mut self, vm: VmSeen, changes: &mut Vec<Change>) {
+    fn seen(&mut self, vm: VmSummary, changes: &mut Vec<InventoryEvent>) {
         self.missing.remove(&vm.guid);
         let before = self.vms.insert(vm.guid, vm.clone());
         if before.as_ref() == Some(&vm) {
@@ -144,28 +146,28 @@ impl Reported {
         }
         // A VM in another role is a different VM with a separate history.
         if let Some(before) = before.filter(|before| before.replica != vm.replica) {
-            changes.push(Change::Gone(before.guid, before.replica));
+            changes.push(InventoryEvent::VmRemoved(before.guid, before.replica));
         }
-        changes.push(Change::Seen(Box::new(vm)));
+        changes.push(InventoryEvent::VmChanged(Box::new(vm)));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use outrider_hypervisor::Power;
+    use outrider_hypervisor::PowerState;
 
     fn guid(n: u128) -> VmGuid {
         VmGuid(uuid::Uuid::from_u128(n))
     }
 
-    fn vm(n: u128) -> VmSeen {
-        VmSeen {
-            held_back: None,
+    fn vm(n: u128) -> VmSummary {
+        VmSummary {
+            blocker: None,
             images: None,
             guid: guid(n),
             name: format!("vm{n}"),
-            power: Power::Running,
+            power: PowerState::Running,
             replica: ReplicaRole::None,
             realized: true,
             clustered: true,
@@ -215,7 +217,7 @@ mod tests {
     #[test]
     fn a_vm_that_is_called_deleted_and_not_there_is_gone_at_once() {
         let (changes, _) = reported().some(vec![(guid(1), true, None)], Instant::now());
-        assert_eq!(changes, [Change::Gone(guid(1), ReplicaRole::None)]);
+        assert_eq!(changes, [InventoryEvent::VmRemoved(guid(1), ReplicaRole::None)]);
     }
 
     /// Events are ahead of reads: the read after the deletion still shows the VM, the next one does
@@ -228,7 +230,7 @@ mod tests {
         let (changes, missing) = reported.some(vec![(guid(1), false, None)], start);
         assert_eq!((changes, missing), (vec![], vec![guid(1)]));
         let (changes, missing) = reported.some(vec![(guid(1), false, None)], start + SETTLED);
-        assert_eq!(changes, [Change::Gone(guid(1), ReplicaRole::None)]);
+        assert_eq!(changes, [InventoryEvent::VmRemoved(guid(1), ReplicaRole::None)]);
         assert!(missing.is_empty());
     }
 
@@ -256,9 +258,9 @@ mod tests {
     #[test]
     fn a_look_at_everything_finds_what_events_did_not_tell() {
         let mut reported = reported();
-        let renamed = VmSeen { name: "other".into(), ..vm(2) };
+        let renamed = VmSummary { name: "other".into(), ..vm(2) };
         let (changes, missing) = reported.all(vec![renamed.clone(), vm(3)]);
-        let seen = |vm| Change::Seen(Box::new(vm));
+        let seen = |vm| InventoryEvent::VmChanged(Box::new(vm));
         assert_eq!(changes, [seen(renamed), seen(vm(3))]);
         assert_eq!(missing, [guid(1)]);
     }
@@ -268,18 +270,22 @@ mod tests {
         let mut reported = reported();
         let changes =
             reported.cluster(view(&[(1, "hv2"), (2, "hv1")], &[("hv1", true), ("hv2", false)]));
-        let moved = VmSeen { cluster_owner: Some("hv2".into()), ..vm(1) };
+        let moved = VmSummary { cluster_owner: Some("hv2".into()), ..vm(1) };
         assert_eq!(
             changes,
             [
-                Change::Owner(guid(1), "hv2".into()),
-                Change::Host { host: "hv2".into(), up: false },
-                Change::Seen(Box::new(moved)),
+                InventoryEvent::OwnerChanged(guid(1), "hv2".into()),
+                InventoryEvent::HostChanged { host: "hv2".into(), up: false },
+                InventoryEvent::VmChanged(Box::new(moved)),
             ]
         );
         let changes = reported.cluster(view(&[(2, "hv1")], &[("hv1", true)]));
-        let alone = VmSeen { clustered: false, cluster_owner: None, ..vm(1) };
-        assert_eq!(changes, [Change::Seen(Box::new(alone))], "its cluster role was removed");
+        let alone = VmSummary { clustered: false, cluster_owner: None, ..vm(1) };
+        assert_eq!(
+            changes,
+            [InventoryEvent::VmChanged(Box::new(alone))],
+            "its cluster role was removed"
+        );
     }
 
     /// Facts, section 4.3: only the cluster's own view counts, and an isolated host lacks it.
@@ -292,27 +298,31 @@ mod tests {
         };
         let mut changes = reported.cluster(cut_off);
         changes.sort_by_key(|c| match c {
-            Change::Seen(vm) => vm.guid,
+            InventoryEvent::VmChanged(vm) => vm.guid,
             other => panic!("{other:?}"),
         });
-        let silent = |n| Change::Seen(Box::new(VmSeen { cluster_owner: None, ..vm(n) }));
+        let silent =
+            |n| InventoryEvent::VmChanged(Box::new(VmSummary { cluster_owner: None, ..vm(n) }));
         assert_eq!(changes, [silent(1), silent(2)], "clustered still, and of no known owner");
         let back =
             reported.cluster(view(&[(1, "hv1"), (2, "hv2")], &[("hv1", true), ("hv2", true)]));
-        assert!(back.contains(&Change::Owner(guid(2), "hv2".into())), "{back:?}");
-        assert!(back.contains(&Change::Seen(Box::new(vm(1)))), "{back:?}");
+        assert!(back.contains(&InventoryEvent::OwnerChanged(guid(2), "hv2".into())), "{back:?}");
+        assert!(back.contains(&InventoryEvent::VmChanged(Box::new(vm(1)))), "{back:?}");
     }
 
     /// Rule F1: a primary becomes the replica of its former replica.
     #[test]
     fn a_vm_in_another_role_is_another_vm() {
         let mut reported = reported();
-        let replica = VmSeen { replica: ReplicaRole::Replica, ..vm(1) };
+        let replica = VmSummary { replica: ReplicaRole::Replica, ..vm(1) };
         let (changes, _) =
             reported.some(vec![(guid(1), false, Some(replica.clone()))], Instant::now());
-        let expected = [Change::Gone(guid(1), ReplicaRole::None), Change::Seen(Box::new(replica))];
+        let expected = [
+            InventoryEvent::VmRemoved(guid(1), ReplicaRole::None),
+            InventoryEvent::VmChanged(Box::new(replica)),
+        ];
         assert_eq!(changes, expected);
         let (changes, _) = reported.some(vec![(guid(1), true, None)], Instant::now());
-        assert_eq!(changes, [Change::Gone(guid(1), ReplicaRole::Replica)]);
+        assert_eq!(changes, [InventoryEvent::VmRemoved(guid(1), ReplicaRole::Replica)]);
     }
 }

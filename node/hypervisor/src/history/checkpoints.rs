@@ -9,7 +9,7 @@ use outrider_proto::journal::FileStamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::Continuity;
+use super::TrackingContinuity;
 
 /// Maximum number of ranges in a list, which keeps manifests small. Longer lists are made coarser.
 const MAX_RANGES: usize = 512;
@@ -60,17 +60,18 @@ impl CheckpointHistory {
         Ok(())
     }
 
-    pub(super) fn since_unrecorded(&self) -> Continuity {
+    pub(super) fn since_unrecorded(&self) -> TrackingContinuity {
         match self.applied {
-            Some(id) => Continuity::Broken(format!(
+            Some(id) => TrackingContinuity::Broken(format!(
                 "checkpoint {id} was applied, possibly since the previous backup"
             )),
-            None => Continuity::Intact,
+            None => TrackingContinuity::Intact,
         }
     }
 
-    pub(super) fn since(&self, base: &Self) -> Continuity {
-        let broken = |why: String| Continuity::Broken(format!("{why} since the previous backup"));
+    pub(super) fn since(&self, base: &Self) -> TrackingContinuity {
+        let broken =
+            |why: String| TrackingContinuity::Broken(format!("{why} since the previous backup"));
         if let Some(id) = self.applied.filter(|id| base.applied != Some(*id)) {
             return broken(format!("checkpoint {id} was applied"));
         }
@@ -78,7 +79,7 @@ impl CheckpointHistory {
         if base.files.iter().chain(&self.files).any(|file| file.sequence == 0) {
             return match base.files.first().filter(|leaf| self.named(leaf).is_none()) {
                 Some(leaf) => broken(format!("{} has left the disk's chain", leaf.name)),
-                None => Continuity::Intact,
+                None => TrackingContinuity::Intact,
             };
         }
         let mut removed = Vec::new();
@@ -112,13 +113,13 @@ impl CheckpointHistory {
         }
         // Deleting a checkpoint leaves the same chain whether or not it was applied before.
         match removed.as_slice() {
-            [] => Continuity::Intact,
+            [] => TrackingContinuity::Intact,
             // What another branch held is unknown, so it cannot be compared.
             _ if base.branches.iter().any(|id| !self.branches.contains(id)) => {
                 broken("a checkpoint of another branch was applied or deleted".into())
             }
-            [0] => Continuity::Merged(ranges(&base.in_leaf)),
-            _ => Continuity::Merged(ranges(&base.in_children)),
+            [0] => TrackingContinuity::Merged(ranges(&base.in_leaf)),
+            _ => TrackingContinuity::Merged(ranges(&base.in_children)),
         }
     }
 
@@ -164,11 +165,14 @@ mod tests {
     #[test]
     fn ordinary_changes_of_a_chain_keep_the_base() {
         let base = chain(&[("leaf", 2), ("middle", 2), ("base", 2)]);
-        let merged = |len| Continuity::Merged(RangeSet::single(0, len));
+        let merged = |len| TrackingContinuity::Merged(RangeSet::single(0, len));
         for (now, expected) in [
-            (chain(&[("leaf", 4), ("middle", 2), ("base", 2)]), Continuity::Intact),
-            (chain(&[("LEAF", 4), ("middle", 2), ("renamed", 2)]), Continuity::Intact),
-            (chain(&[("new", 1), ("leaf", 4), ("middle", 2), ("base", 2)]), Continuity::Intact),
+            (chain(&[("leaf", 4), ("middle", 2), ("base", 2)]), TrackingContinuity::Intact),
+            (chain(&[("LEAF", 4), ("middle", 2), ("renamed", 2)]), TrackingContinuity::Intact),
+            (
+                chain(&[("new", 1), ("leaf", 4), ("middle", 2), ("base", 2)]),
+                TrackingContinuity::Intact,
+            ),
             (chain(&[("middle", 4), ("base", 2)]), merged(1)),
             (chain(&[("leaf", 4), ("base", 4)]), merged(2)),
             (chain(&[("leaf", 4), ("base", 2)]), merged(2)),
@@ -177,8 +181,8 @@ mod tests {
             assert_eq!(now.since(&base), expected, "{now:?}");
         }
         let applied = CheckpointHistory { applied: Some(CheckpointId::random()), ..base.clone() };
-        assert_eq!(applied.since(&applied), Continuity::Intact, "applied before the base");
-        assert_eq!(base.since_unrecorded(), Continuity::Intact);
+        assert_eq!(applied.since(&applied), TrackingContinuity::Intact, "applied before the base");
+        assert_eq!(base.since_unrecorded(), TrackingContinuity::Intact);
     }
 
     #[test]
@@ -195,9 +199,12 @@ mod tests {
             (&branched, chain(&[("base", 4)]), "another branch"),
         ] {
             let found = now.since(then);
-            assert!(matches!(&found, Continuity::Broken(text) if text.contains(why)), "{found:?}");
+            assert!(
+                matches!(&found, TrackingContinuity::Broken(text) if text.contains(why)),
+                "{found:?}"
+            );
         }
-        assert!(matches!(applied.since_unrecorded(), Continuity::Broken(_)));
+        assert!(matches!(applied.since_unrecorded(), TrackingContinuity::Broken(_)));
     }
 
     #[test]

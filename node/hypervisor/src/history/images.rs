@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::Continuity;
+use super::TrackingContinuity;
 
 /// The history of a disk at a checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,18 +65,19 @@ impl ImageFile {
 impl ImageHistory {
     /// Without a record, the lowest image with a bitmap of that name is taken for the one that got
     /// it.
-    pub(super) fn since_unrecorded(&self, tracking_id: &str) -> Continuity {
+    pub(super) fn since_unrecorded(&self, tracking_id: &str) -> TrackingContinuity {
         let has_bitmap = |image: &ImageFile| image.bitmaps.iter().any(|id| id == tracking_id);
         below_overlays(self.images.iter().rposition(has_bitmap).unwrap_or(0))
     }
 
-    pub(super) fn since(&self, base: &Self) -> Continuity {
+    pub(super) fn since(&self, base: &Self) -> TrackingContinuity {
         if self.raw && base.raw {
-            return Continuity::Intact;
+            return TrackingContinuity::Intact;
         }
-        let broken = |why: String| Continuity::Broken(format!("{why} since the previous backup"));
+        let broken =
+            |why: String| TrackingContinuity::Broken(format!("{why} since the previous backup"));
         let Some((tracked, backing)) = base.images.split_first() else {
-            return Continuity::Broken("the previous backup recorded no image".into());
+            return TrackingContinuity::Broken("the previous backup recorded no image".into());
         };
         let watched = self.jobs.connection == base.jobs.connection;
         let committed = watched && self.jobs.commits > base.jobs.commits;
@@ -112,8 +113,8 @@ impl ImageHistory {
     }
 }
 
-fn below_overlays(count: usize) -> Continuity {
-    if count == 0 { Continuity::Intact } else { Continuity::Overlays(count) }
+fn below_overlays(count: usize) -> TrackingContinuity {
+    if count == 0 { TrackingContinuity::Intact } else { TrackingContinuity::Overlays(count) }
 }
 
 #[cfg(test)]
@@ -148,18 +149,26 @@ mod tests {
     fn snapshots_observed_merges_renames_and_restarts_keep_the_base() {
         let base = chain(&[3, 2, 1]);
         for (what, now, expected) in [
-            ("restart", with(&[3, 2, 1], |h| h.jobs.connection = Uuid::max()), Continuity::Intact),
-            ("rename", with(&[3, 2, 1], |h| h.images[0].path = "/x".into()), Continuity::Intact),
-            ("two snapshots", chain(&[5, 4, 3, 2, 1]), Continuity::Overlays(2)),
-            ("commit of the top", after(1, 0, &[2, 1]), Continuity::Intact),
-            ("commit, then snapshot", after(1, 0, &[4, 1]), Continuity::Overlays(1)),
-            ("commit of a backing file", after(1, 0, &[3, 1]), Continuity::Intact),
-            ("pull into the tracked image", after(0, 1, &[3]), Continuity::Intact),
+            (
+                "restart",
+                with(&[3, 2, 1], |h| h.jobs.connection = Uuid::max()),
+                TrackingContinuity::Intact,
+            ),
+            (
+                "rename",
+                with(&[3, 2, 1], |h| h.images[0].path = "/x".into()),
+                TrackingContinuity::Intact,
+            ),
+            ("two snapshots", chain(&[5, 4, 3, 2, 1]), TrackingContinuity::Overlays(2)),
+            ("commit of the top", after(1, 0, &[2, 1]), TrackingContinuity::Intact),
+            ("commit, then snapshot", after(1, 0, &[4, 1]), TrackingContinuity::Overlays(1)),
+            ("commit of a backing file", after(1, 0, &[3, 1]), TrackingContinuity::Intact),
+            ("pull into the tracked image", after(0, 1, &[3]), TrackingContinuity::Intact),
         ] {
             assert_eq!(now.since(&base), expected, "{what}");
         }
         let raw = |inode| with(&[inode], |h| h.raw = true);
-        assert_eq!(raw(2).since(&raw(1)), Continuity::Intact, "migrated with its storage");
+        assert_eq!(raw(2).since(&raw(1)), TrackingContinuity::Intact, "migrated with its storage");
     }
 
     #[test]
@@ -178,7 +187,7 @@ mod tests {
             ("backing file dropped", chain(&[3, 1])),
             ("backing file written", with(&[3, 2, 1], |h| h.images[2].modified_ns = 9)),
         ] {
-            assert!(matches!(now.since(&base), Continuity::Broken(_)), "{what}");
+            assert!(matches!(now.since(&base), TrackingContinuity::Broken(_)), "{what}");
         }
     }
 
@@ -187,6 +196,6 @@ mod tests {
         let now = with(&[3, 2, 1], |h| {
             h.images[..2].iter_mut().for_each(|image| image.bitmaps = vec!["id".into()]);
         });
-        assert_eq!(now.since_unrecorded("id"), Continuity::Overlays(1));
+        assert_eq!(now.since_unrecorded("id"), TrackingContinuity::Overlays(1));
     }
 }

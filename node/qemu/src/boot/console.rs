@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use outrider_hypervisor::CONSOLE_LINES;
 
 /// Longest line that is kept, in characters.
-const LONGEST_LINE: usize = 400;
+const MAX_LINE_CHARS: usize = 400;
 /// Devices whose character device is a console.
-const SERIAL: [&str; 7] = [
+const SERIAL_DEVICES: [&str; 7] = [
     "isa-serial",
     "pci-serial",
     "usb-serial",
@@ -21,7 +21,7 @@ const SERIAL: [&str; 7] = [
 
 /// Where a console's output is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Console {
+pub(crate) enum SerialConsole {
     /// A file. With `appends`, it keeps its content when the VM starts.
     File { path: PathBuf, appends: bool },
     /// The ring buffer of this character device. Reading it empties it.
@@ -29,7 +29,7 @@ pub(crate) enum Console {
 }
 
 /// The readable consoles of a command line.
-pub(crate) fn consoles(argv: &[String], cwd: &Path) -> Vec<Console> {
+pub(crate) fn consoles(argv: &[String], cwd: &Path) -> Vec<SerialConsole> {
     let mut chardevs: HashMap<String, HashMap<String, String>> = HashMap::new();
     let mut used = Vec::new();
     let mut found = Vec::new();
@@ -47,12 +47,13 @@ pub(crate) fn consoles(argv: &[String], cwd: &Path) -> Vec<Console> {
                 if let Some(id) = value.strip_prefix("chardev:") {
                     used.push(id.to_owned());
                 } else if let Some(path) = value.strip_prefix("file:") {
-                    found.push(Console::File { path: cwd.join(path), appends: false });
+                    found.push(SerialConsole::File { path: cwd.join(path), appends: false });
                 }
             }
             "device" => {
                 let options = options(value, "driver");
-                let is_serial = options.get("driver").is_some_and(|d| SERIAL.contains(&d.as_str()));
+                let is_serial =
+                    options.get("driver").is_some_and(|d| SERIAL_DEVICES.contains(&d.as_str()));
                 used.extend(options.get("chardev").filter(|_| is_serial).cloned());
             }
             _ => {}
@@ -65,10 +66,10 @@ pub(crate) fn consoles(argv: &[String], cwd: &Path) -> Vec<Console> {
         };
         let file = |key: &str, appends: &str| {
             let path = cwd.join(options.get(key)?);
-            Some(Console::File { path, appends: is_on(appends) })
+            Some(SerialConsole::File { path, appends: is_on(appends) })
         };
         let kept = match options.get("backend").map(String::as_str) {
-            Some("ringbuf" | "memory") => Some(Console::Ring { chardev: id.clone() }),
+            Some("ringbuf" | "memory") => Some(SerialConsole::Ring { chardev: id.clone() }),
             Some("file") => file("path", "append"),
             _ => file("logfile", "logappend"),
         };
@@ -96,14 +97,14 @@ fn options(text: &str, first: &str) -> HashMap<String, String> {
 
 /// The output of a console so far: its last lines, and the first line that is a sign of a boot.
 #[derive(Debug, Default)]
-pub(crate) struct Transcript {
+pub(crate) struct ConsoleTranscript {
     lines: VecDeque<String>,
     /// The text after the last line feed.
     open: String,
     sign: Option<String>,
 }
 
-impl Transcript {
+impl ConsoleTranscript {
     /// Adds new output. `wanted` is the text that counts as a sign; a login prompt if absent.
     pub(crate) fn take(&mut self, bytes: &[u8], wanted: Option<&str>) {
         for c in String::from_utf8_lossy(bytes).chars() {
@@ -116,7 +117,7 @@ impl Transcript {
                 if self.lines.len() > CONSOLE_LINES {
                     self.lines.pop_front();
                 }
-            } else if self.open.len() < LONGEST_LINE {
+            } else if self.open.len() < MAX_LINE_CHARS {
                 self.open.push(c);
             }
         }
@@ -176,14 +177,14 @@ fn plain(line: &str) -> String {
 mod tests {
     use super::*;
 
-    fn found(line: &str) -> Vec<Console> {
+    fn found(line: &str) -> Vec<SerialConsole> {
         let argv: Vec<String> = line.split(' ').map(str::to_owned).collect();
         consoles(&argv, Path::new("/vm"))
     }
 
     #[test]
     fn consoles_that_are_kept_are_found_however_they_are_written() {
-        let file = |path: &str, appends| Console::File { path: path.into(), appends };
+        let file = |path: &str, appends| SerialConsole::File { path: path.into(), appends };
         assert_eq!(
             found(
                 "qemu -chardev file,id=c,append=on,path=/l/a,,b -serial chardev:c -serial file:own.txt"
@@ -198,7 +199,7 @@ mod tests {
         );
         assert_eq!(
             found("qemu -chardev ringbuf,id=r,size=65536 -device virtconsole,chardev=r"),
-            [Console::Ring { chardev: "r".into() }]
+            [SerialConsole::Ring { chardev: "r".into() }]
         );
         for unread in [
             "qemu -chardev pty,id=s -serial chardev:s",
@@ -212,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_prompt_or_the_text_wanted_is_a_sign_and_nothing_else() {
-        let mut seen = Transcript::default();
+        let mut seen = ConsoleTranscript::default();
         seen.take(b"[ 0.1] login: is a word here\r\nDebian 12 web ttyS0\r\n\r\nweb lo", None);
         assert_eq!(seen.sign(), None);
         seen.take(b"gin: \x1b[0;1m", None);
@@ -226,14 +227,14 @@ mod tests {
         ] {
             assert_eq!(is_login_prompt(line), is, "{line}");
         }
-        let mut seen = Transcript::default();
+        let mut seen = ConsoleTranscript::default();
         seen.take("a\n\x1b[32mservices are up\x1b[0m\nKernel panic\n".as_bytes(), Some("are up"));
         assert_eq!(seen.sign(), Some("services are up"));
         assert_eq!(seen.last(), ["a", "services are up", "Kernel panic"]);
-        let mut seen = Transcript::default();
+        let mut seen = ConsoleTranscript::default();
         seen.take("line\n".repeat(100).as_bytes(), Some("login:"));
         seen.take(&[b'x'; 100_000], None);
         assert_eq!((seen.last().len(), seen.sign()), (CONSOLE_LINES + 1, None));
-        assert!(seen.last().iter().all(|l| l.len() <= LONGEST_LINE));
+        assert!(seen.last().iter().all(|l| l.len() <= MAX_LINE_CHARS));
     }
 }

@@ -6,7 +6,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use outrider_hypervisor::Sign;
+use outrider_hypervisor::BootEvidence;
 use outrider_proto::model::GuestPort;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -15,21 +15,21 @@ use tokio::time::Instant;
 use crate::inventory::machine::Machine;
 use crate::monitor::qmp::QmpError;
 
-const STACK: &str = "outrider-probe";
-const PLUG: &str = "outrider-probe-plug";
+const NETDEV_ID: &str = "outrider-probe";
+const HUB_PORT_ID: &str = "outrider-probe-plug";
 /// The address that a guest gets by DHCP.
-const OFFERED: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
+const GUEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
 /// How long a connection may take. QEMU would repeat it only after ever longer pauses.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) struct Probe {
+pub(crate) struct PortProbe {
     guest: GuestPort,
     /// The port of the host that leads to the guest.
     forwarded: u16,
     connection: Option<(TcpStream, Instant)>,
 }
 
-impl Probe {
+impl PortProbe {
     /// # Errors
     /// Why the port cannot be checked.
     pub(crate) async fn plug_in(machine: &Machine, guest: GuestPort) -> Result<Self, String> {
@@ -40,7 +40,8 @@ impl Probe {
                 return Ok(None);
             };
             machine.qmp.execute("netdev_add", stack(guest)).await?;
-            let plug = json!({ "type": "hubport", "id": PLUG, "hubid": hub, "netdev": STACK });
+            let plug =
+                json!({ "type": "hubport", "id": HUB_PORT_ID, "hubid": hub, "netdev": NETDEV_ID });
             machine.qmp.execute("netdev_add", plug).await?;
             Ok::<_, QmpError>(
                 sockets(&monitor(machine, "info usernet").await?, "HOST_FORWARD").next(),
@@ -53,8 +54,8 @@ impl Probe {
     }
 
     /// Whether the guest has accepted the last connection. Begins another one if it is time.
-    pub(crate) async fn sign(&mut self, machine: &Machine) -> Option<Sign> {
-        if self.connection.as_ref().is_none_or(|(_, begun)| begun.elapsed() > ATTEMPT) {
+    pub(crate) async fn sign(&mut self, machine: &Machine) -> Option<BootEvidence> {
+        if self.connection.as_ref().is_none_or(|(_, begun)| begun.elapsed() > CONNECT_TIMEOUT) {
             let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.forwarded)).await;
             self.connection = stream.ok().map(|stream| (stream, Instant::now()));
         }
@@ -62,7 +63,7 @@ impl Probe {
         let table = monitor(machine, "info usernet").await.unwrap_or_default();
         let states = ["ESTABLISHED", "CLOSE_WAIT"].into_iter();
         let mut ports = states.flat_map(|state| sockets(&table, state)).map(|(_, port)| port);
-        ports.find(|port| *port == self.guest.port).map(Sign::Port)
+        ports.find(|port| *port == self.guest.port).map(BootEvidence::Port)
     }
 
     pub(crate) fn in_vain(&self) -> String {
@@ -77,7 +78,7 @@ impl Probe {
 }
 
 pub(crate) async fn unplug(machine: &Machine) {
-    for id in [PLUG, STACK] {
+    for id in [HUB_PORT_ID, NETDEV_ID] {
         // Fails if it is not there.
         let _ = machine.qmp.execute("netdev_del", json!({ "id": id })).await;
     }
@@ -91,11 +92,11 @@ async fn monitor(machine: &Machine, line: &str) -> Result<String, QmpError> {
 
 /// The stack takes its addresses from the guest's block of eight, which is inside of any usual subnet.
 fn stack(guest: GuestPort) -> Value {
-    let address = guest.address.unwrap_or(OFFERED);
+    let address = guest.address.unwrap_or(GUEST_ADDRESS);
     let near = |last: u32| Ipv4Addr::from_bits(address.to_bits() & !7 | last);
     let mut free = (1..7).map(near).filter(|other| *other != address);
     json!({
-        "type": "user", "id": STACK, "restrict": true, "ipv6": false, "ipv4": true,
+        "type": "user", "id": NETDEV_ID, "restrict": true, "ipv6": false, "ipv4": true,
         "net": format!("{}/24", Ipv4Addr::from_bits(address.to_bits() & !0xff)),
         "host": free.next(), "dns": free.next(), "dhcpstart": address,
         "hostfwd": [{ "str": format!("tcp:127.0.0.1:0-{address}:{}", guest.port) }],
@@ -105,12 +106,12 @@ fn stack(guest: GuestPort) -> Value {
 /// The first hub of a disconnected adapter in the output of `info network`.
 fn first_hub(text: &str) -> Option<usize> {
     let hubs = text.lines().filter_map(|line| line.trim().strip_prefix("hub ")?.parse().ok());
-    hubs.filter(|hub| *hub >= crate::definition::network::ALONE).min()
+    hubs.filter(|hub| *hub >= crate::definition::network::FIRST_ISOLATED_HUB).min()
 }
 
 /// The ports of host and guest of the stack's TCP sockets in a state, from `info usernet`.
 fn sockets<'a>(table: &'a str, state: &'a str) -> impl Iterator<Item = (u16, u16)> + 'a {
-    let own = table.split("Hub ").filter(|part| part.contains(&format!("({STACK})")));
+    let own = table.split("Hub ").filter(|part| part.contains(&format!("({NETDEV_ID})")));
     own.flat_map(str::lines).filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [kind, _, _, host, _, guest, ..] = fields[..] else { return None };

@@ -12,23 +12,23 @@ use crate::inventory::machine::Machine;
 use crate::monitor::qmp::QmpError;
 
 /// Largest accepted picture, in bytes.
-const LARGEST: usize = 256 << 20;
+const MAX_SCREENSHOT_BYTES: usize = 256 << 20;
 /// How long a picture has to stay unchanged to count as settled.
-const SETTLED: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Pixels per thousand that may differ, because a cursor may blink or a clock may change.
-const RESTLESS: usize = 10;
+const MAX_CHANGED_PER_MILLE: usize = 10;
 /// Text modes in which firmware reports that it found nothing to boot.
 const TEXT_MODES: [(u32, u32); 3] = [(720, 400), (640, 400), (640, 350)];
 
 /// A picture with three bytes per pixel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Picture {
+pub(crate) struct Screenshot {
     pub(crate) width: u32,
     pub(crate) height: u32,
     pixels: Vec<u8>,
 }
 
-impl Picture {
+impl Screenshot {
     /// Parses a PPM file as QEMU writes it.
     fn parse(ppm: &[u8]) -> Option<Self> {
         // P6, width, height, 255, one whitespace character, pixels.
@@ -59,20 +59,20 @@ impl Picture {
         }
         let pairs = self.pixels.chunks_exact(3).zip(other.pixels.chunks_exact(3));
         let differing = pairs.filter(|(a, b)| a != b).count();
-        differing * 1000 <= RESTLESS * (self.pixels.len() / 3)
+        differing * 1000 <= MAX_CHANGED_PER_MILLE * (self.pixels.len() / 3)
     }
 }
 
 /// Detects when a picture no longer changes.
 #[derive(Debug, Default)]
-pub(crate) struct Settling(Option<(Picture, Instant)>);
+pub(crate) struct SettleDetector(Option<(Screenshot, Instant)>);
 
-impl Settling {
+impl SettleDetector {
     /// Adds the current picture; returns its size once it has settled.
-    pub(crate) fn take(&mut self, now: Picture, at: Instant) -> Option<(u32, u32)> {
+    pub(crate) fn take(&mut self, now: Screenshot, at: Instant) -> Option<(u32, u32)> {
         match &self.0 {
             Some((first, since)) if first.is_like(&now) => {
-                let settled = at.saturating_duration_since(*since) >= SETTLED;
+                let settled = at.saturating_duration_since(*since) >= SETTLE_TIME;
                 (settled && first.shows_something()).then_some((first.width, first.height))
             }
             _ => {
@@ -84,13 +84,16 @@ impl Settling {
 }
 
 /// The current picture; `None` when the VM has no screen.
-pub(crate) async fn look(machine: &Machine, scratch: &Path) -> Result<Option<Picture>, QmpError> {
+pub(crate) async fn look(
+    machine: &Machine,
+    scratch: &Path,
+) -> Result<Option<Screenshot>, QmpError> {
     let path = scratch.join(format!("screen-{}", uuid::Uuid::new_v4().simple()));
     let drawn = draw(machine, &path, "ppm").await;
     let read = std::fs::read(&path).unwrap_or_default();
     let _ = std::fs::remove_file(&path);
     match drawn {
-        Ok(true) if read.len() <= LARGEST => Ok(Picture::parse(&read)),
+        Ok(true) if read.len() <= MAX_SCREENSHOT_BYTES => Ok(Screenshot::parse(&read)),
         Ok(_) => Ok(None),
         Err(e) => Err(e),
     }
@@ -142,21 +145,21 @@ async fn draw(machine: &Machine, path: &Path, format: &str) -> Result<bool, QmpE
 mod tests {
     use super::*;
 
-    fn picture(width: u32, height: u32, ink: usize) -> Picture {
+    fn picture(width: u32, height: u32, ink: usize) -> Screenshot {
         let mut ppm = format!("P6\n{width} {height}\n255\n").into_bytes();
         let size = (width * height * 3) as usize;
         ppm.extend((0..size).map(|at| u8::from(at < ink * 3) * 200));
-        Picture::parse(&ppm).expect("a picture")
+        Screenshot::parse(&ppm).expect("a picture")
     }
 
     #[test]
     fn a_picture_counts_when_it_stays_and_is_neither_blank_nor_firmwares_text() {
         let start = Instant::now();
-        let settles = |first: &Picture, second: &Picture| {
-            let mut settling = Settling::default();
+        let settles = |first: &Screenshot, second: &Screenshot| {
+            let mut settling = SettleDetector::default();
             assert_eq!(settling.take(first.clone(), start), None, "at once it is not settled");
-            assert_eq!(settling.take(second.clone(), start + SETTLED / 2), None, "nor soon");
-            settling.take(second.clone(), start + SETTLED)
+            assert_eq!(settling.take(second.clone(), start + SETTLE_TIME / 2), None, "nor soon");
+            settling.take(second.clone(), start + SETTLE_TIME)
         };
         let login = picture(100, 100, 500);
         assert_eq!(settles(&login, &login), Some((100, 100)));
@@ -167,7 +170,7 @@ mod tests {
         assert_eq!(settles(&bios, &bios), None, "\"No bootable device.\" is no sign");
         for bad in ["", "P6\n", "P6\n1 1\n255\n", "P5\n1 1\n255\nabc", "P6\n99999 99999\n255\nabc"]
         {
-            assert_eq!(Picture::parse(bad.as_bytes()), None, "{bad:?}");
+            assert_eq!(Screenshot::parse(bad.as_bytes()), None, "{bad:?}");
         }
     }
 }

@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use outrider_disk::RangeSet;
-use outrider_export::nbd::{self, Nbd};
+use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::history::ImageHistory;
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::ids::CheckpointId;
 use serde_json::{Value, json};
 
 use crate::checkpoint::exports;
-use crate::checkpoint::{Checkpoints, Open, OpenDisk};
+use crate::checkpoint::{Checkpoints, OpenCheckpoint, OpenDisk};
 use crate::error::QemuError;
 use crate::image::nbd_disk::extents;
 use crate::inventory::chain::modified_ns;
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::Disk;
+use crate::monitor::blocks::BlockDisk;
 use crate::monitor::qmp::QmpError;
-use crate::names::{self, Node, Ours};
+use crate::names::{self, NodeRole, OwnBitmap};
 
 /// Granularity of Outrider's bitmaps and their copies, in bytes.
 const GRANULARITY: u64 = 64 << 10;
@@ -31,7 +31,7 @@ impl Checkpoints {
     pub(crate) async fn add_bitmap(
         &self,
         machine: &Machine,
-        disk: &Disk,
+        disk: &BlockDisk,
         id: CheckpointId,
     ) -> Result<(), QemuError> {
         let bitmap = json!({
@@ -53,7 +53,7 @@ impl Checkpoints {
         let mut found: BTreeMap<CheckpointId, Vec<(String, String)>> = BTreeMap::new();
         for disk in machine.disks().await? {
             for bitmap in &disk.bitmaps {
-                let Some(Ours::Since(id)) = self.bitmaps.parse(&bitmap.name) else { continue };
+                let Some(OwnBitmap::Since(id)) = self.bitmaps.parse(&bitmap.name) else { continue };
                 if open.contains(&id) {
                     continue;
                 }
@@ -77,7 +77,7 @@ impl Checkpoints {
     pub(crate) async fn history(
         &self,
         machine: &Machine,
-        disk: &Disk,
+        disk: &BlockDisk,
     ) -> Result<ImageHistory, QmpError> {
         let jobs = machine.block_jobs();
         let mut images = Vec::new();
@@ -87,8 +87,8 @@ impl Checkpoints {
                 image.modified_ns = modified_ns(image.path.clone()).await;
             }
             let ours = link.bitmaps.iter().filter_map(|b| match self.bitmaps.parse(&b.name)? {
-                Ours::Since(id) => Some(id.to_string()),
-                Ours::Changes(_) => None,
+                OwnBitmap::Since(id) => Some(id.to_string()),
+                OwnBitmap::Changes(_) => None,
             });
             image.bitmaps = ours.collect();
             images.push(image);
@@ -104,7 +104,7 @@ impl Checkpoints {
     pub(crate) async fn changes(
         &self,
         machine: &Machine,
-        open: &Open,
+        open: &OpenCheckpoint,
         of: &OpenDisk,
         since: &str,
         overlays: usize,
@@ -135,7 +135,7 @@ impl Checkpoints {
         ] });
         machine.qmp.execute("transaction", copied).await.map_err(QemuError::from)?;
         let export = json!({
-            "node-name": names::node(Node::Access, of.index, open.id), "bitmaps": [{ "node": node, "name": copy }],
+            "node-name": names::node(NodeRole::Access, of.index, open.id), "bitmaps": [{ "node": node, "name": copy }],
         });
         let context = format!("qemu:dirty-bitmap:{copy}");
         let is_dirty = |flags| flags & nbd::DIRTY != 0;
@@ -165,7 +165,7 @@ impl Checkpoints {
     async fn read_map(
         &self,
         machine: &Machine,
-        open: &Open,
+        open: &OpenCheckpoint,
         of: &OpenDisk,
         mut export: Value,
         context: String,
@@ -180,7 +180,7 @@ impl Checkpoints {
         machine.qmp.execute("block-export-add", export).await?;
         let socket = exports::socket(machine);
         let read = tokio::task::spawn_blocking(move || {
-            let mut nbd = Nbd::connect(&socket, &name, Some(&context))?;
+            let mut nbd = NbdClient::connect(&socket, &name, Some(&context))?;
             let changed = extents(&mut nbd, wanted)?;
             nbd.disconnect()?;
             Ok::<_, std::io::Error>(changed)
@@ -229,7 +229,7 @@ impl Checkpoints {
 
     /// Removes copies that an interrupted read left.
     pub(crate) async fn remove_copies(&self, machine: &Machine) -> Result<(), QemuError> {
-        let copy = |name: &str| matches!(self.bitmaps.parse(name), Some(Ours::Changes(_)));
+        let copy = |name: &str| matches!(self.bitmaps.parse(name), Some(OwnBitmap::Changes(_)));
         self.remove_bitmaps(machine, &copy).await
     }
 }

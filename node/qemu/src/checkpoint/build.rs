@@ -11,11 +11,11 @@ use crate::checkpoint::exports;
 use crate::checkpoint::scratch;
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::Disk;
-use crate::names::{self, Node};
+use crate::monitor::blocks::BlockDisk;
+use crate::names::{self, NodeRole};
 
 /// Timeout of one write to the scratch file, after which the checkpoint is abandoned, in seconds.
-const SCRATCH_PATIENCE: u64 = 15;
+const SCRATCH_TIMEOUT_SECS: u64 = 15;
 impl Checkpoints {
     /// Creates all parts of a checkpoint.
     pub(crate) async fn build(
@@ -23,7 +23,7 @@ impl Checkpoints {
         machine: &Arc<Machine>,
         id: CheckpointId,
         name: &str,
-        disks: &[Disk],
+        disks: &[BlockDisk],
     ) -> Result<(), QemuError> {
         exports::ensure(machine).await?;
         let qmp = &machine.qmp;
@@ -31,9 +31,9 @@ impl Checkpoints {
             let file = scratch::file(&self.scratch, disk.size)?;
             self.add_scratch(machine, index, id, file).await?;
             let filter = json!({
-                "driver": "copy-before-write", "node-name": names::node(Node::Filter, index, id),
-                "file": disk.base, "target": names::node(Node::Scratch, index, id),
-                "on-cbw-error": "break-snapshot", "cbw-timeout": SCRATCH_PATIENCE,
+                "driver": "copy-before-write", "node-name": names::node(NodeRole::Filter, index, id),
+                "file": disk.base, "target": names::node(NodeRole::Scratch, index, id),
+                "on-cbw-error": "break-snapshot", "cbw-timeout": SCRATCH_TIMEOUT_SECS,
             });
             qmp.execute("blockdev-add", filter).await?;
         }
@@ -42,9 +42,9 @@ impl Checkpoints {
         }
         self.insert(machine, id, disks).await?;
         for index in 0..disks.len() {
-            let access = names::node(Node::Access, index, id);
+            let access = names::node(NodeRole::Access, index, id);
             let node = json!({
-                "driver": "snapshot-access", "node-name": access, "file": names::node(Node::Filter, index, id),
+                "driver": "snapshot-access", "node-name": access, "file": names::node(NodeRole::Filter, index, id),
             });
             qmp.execute("blockdev-add", node).await?;
             let export = json!({
@@ -63,7 +63,7 @@ impl Checkpoints {
         id: CheckpointId,
         file: OwnedFd,
     ) -> Result<(), QemuError> {
-        let opaque = names::node(Node::Scratch, index, id);
+        let opaque = names::node(NodeRole::Scratch, index, id);
         let added = machine.qmp.execute_with("add-fd", json!({ "opaque": opaque }), file).await?;
         let set = added["fdset-id"].as_u64().unwrap_or_default();
         let node = json!({
@@ -78,16 +78,16 @@ impl Checkpoints {
         &self,
         machine: &Arc<Machine>,
         id: CheckpointId,
-        disks: &[Disk],
+        disks: &[BlockDisk],
     ) -> Result<(), QemuError> {
-        let set = |(index, disk): (usize, &Disk)| {
-            let filter = names::node(Node::Filter, index, id);
+        let set = |(index, disk): (usize, &BlockDisk)| {
+            let filter = names::node(NodeRole::Filter, index, id);
             ("qom-set", json!({ "path": disk.device, "property": "drive", "value": filter }))
         };
         let commands: Vec<(&str, Value)> = disks.iter().enumerate().map(set).collect();
         let answers = match commands.len() {
             0 | 1 => machine.qmp.execute_all(commands).await,
-            _ => self.held.while_still(machine, commands).await?,
+            _ => self.freezer.while_still(machine, commands).await?,
         };
         answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(())

@@ -13,7 +13,7 @@ use crate::inventory::machine::Machine;
 use crate::monitor::qmp::QmpError;
 
 /// Name under which the listening socket is passed.
-const PASSED: &str = "outrider-nbd";
+const LISTENER_FD_NAME: &str = "outrider-nbd";
 
 /// The socket of this QEMU's server: beside the monitor, with a short name, because the length of a
 /// socket's path is limited.
@@ -36,18 +36,23 @@ pub(crate) async fn ensure(machine: &Machine) -> Result<(), QemuError> {
     };
     remove(&path);
     let listener = UnixListener::bind(&path).map_err(failed)?;
-    machine.qmp.execute_with("getfd", json!({ "fdname": PASSED }), OwnedFd::from(listener)).await?;
-    let address = json!({ "addr": { "type": "fd", "data": { "str": PASSED } } });
+    machine
+        .qmp
+        .execute_with("getfd", json!({ "fdname": LISTENER_FD_NAME }), OwnedFd::from(listener))
+        .await?;
+    let address = json!({ "addr": { "type": "fd", "data": { "str": LISTENER_FD_NAME } } });
     match machine.qmp.execute("nbd-server-start", address).await {
         Ok(_) => Ok(()),
         Err(e) => {
             remove(&path);
-            if let Err(e) = machine.qmp.execute("closefd", json!({ "fdname": PASSED })).await {
+            if let Err(e) =
+                machine.qmp.execute("closefd", json!({ "fdname": LISTENER_FD_NAME })).await
+            {
                 tracing::debug!(vm = machine.name, error = %e, "the passed socket is closed already");
             }
             match e {
                 QmpError::Refused { desc, .. } if desc.contains("already running") => {
-                    Err(QemuError::ServerTaken { vm: machine.name.clone() })
+                    Err(QemuError::NbdServerInUse { vm: machine.name.clone() })
                 }
                 e => Err(e.into()),
             }

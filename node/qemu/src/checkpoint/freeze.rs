@@ -21,7 +21,7 @@ use crate::monitor::guest_agent::GuestAgent;
 use crate::monitor::qmp::QmpError;
 
 /// Pause before the next attempt to thaw a guest.
-const AGAIN: Duration = Duration::from_millis(500);
+const THAW_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Freezes and stops guests, and releases them again.
 #[derive(Debug, Clone)]
@@ -31,19 +31,19 @@ pub(crate) struct GuestFreezer {
     /// Maximum duration of a freeze.
     pub(crate) freeze: Duration,
     /// Timeout of calls to the guest agent.
-    pub(crate) patience: Duration,
+    pub(crate) agent_timeout: Duration,
     pub(crate) tasks: TaskSpawner,
 }
 
-/// A frozen guest. It is thawed by [`Frozen::thaw`], on drop, and after the maximum duration.
-pub(crate) struct Frozen {
+/// A frozen guest. It is thawed by [`FrozenGuest::thaw`], on drop, and after the maximum duration.
+pub(crate) struct FrozenGuest {
     vm: String,
     patience: Duration,
     done: oneshot::Sender<()>,
     thawed: oneshot::Receiver<Result<(), String>>,
 }
 
-impl Frozen {
+impl FrozenGuest {
     /// Thaws the guest.
     ///
     /// # Errors
@@ -66,7 +66,7 @@ impl GuestFreezer {
     ///
     /// # Errors
     /// [`QemuError::Guest`]: the guest was not frozen, or has been thawed again.
-    pub(crate) async fn freeze(&self, machine: &Arc<Machine>) -> Result<Frozen, QemuError> {
+    pub(crate) async fn freeze(&self, machine: &Arc<Machine>) -> Result<FrozenGuest, QemuError> {
         let vm = machine.name.clone();
         let failed = |reason: String| QemuError::Guest { vm: vm.clone(), reason };
         let (frozen_in, frozen) = oneshot::channel();
@@ -77,7 +77,7 @@ impl GuestFreezer {
             held.freeze_and_thaw(&of, frozen_in, is_done, thawed_in).await;
         });
         match frozen.await {
-            Ok(Ok(())) => Ok(Frozen { vm, patience: 2 * self.patience, done, thawed }),
+            Ok(Ok(())) => Ok(FrozenGuest { vm, patience: 2 * self.agent_timeout, done, thawed }),
             Ok(Err(reason)) => Err(failed(reason)),
             Err(_) => Err(failed("was lost while it was to be frozen".into())),
         }
@@ -131,8 +131,8 @@ impl GuestFreezer {
         let socket = machine
             .agent_socket()
             .ok_or("has no socket NAME.qga beside the monitor: see docs/qemu.md")?;
-        let mut agent = GuestAgent::connect(&socket, self.patience).await?;
-        let status = agent.execute("guest-fsfreeze-status", self.patience).await?;
+        let mut agent = GuestAgent::connect(&socket, self.agent_timeout).await?;
+        let status = agent.execute("guest-fsfreeze-status", self.agent_timeout).await?;
         if status.as_str() != Some("thawed") {
             return Err(
                 "says that its file systems are frozen by another program; thaw them or wait"
@@ -164,7 +164,7 @@ impl GuestFreezer {
                 // checks the record.
                 return count;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(THAW_RETRY_INTERVAL).await;
         }
     }
 
@@ -177,11 +177,11 @@ impl GuestFreezer {
             Some(agent) => agent,
             None => {
                 let socket = machine.agent_socket().ok_or("its socket is gone")?;
-                GuestAgent::connect(&socket, self.patience).await?
+                GuestAgent::connect(&socket, self.agent_timeout).await?
             }
         };
-        let count = agent.execute("guest-fsfreeze-thaw", self.patience).await?;
-        let status = agent.execute("guest-fsfreeze-status", self.patience).await?;
+        let count = agent.execute("guest-fsfreeze-thaw", self.agent_timeout).await?;
+        let status = agent.execute("guest-fsfreeze-status", self.agent_timeout).await?;
         Ok((count.as_u64().unwrap_or(0), status.as_str() == Some("thawed")))
     }
 
@@ -285,7 +285,7 @@ impl GuestFreezer {
                 // The next connection checks the record.
                 return;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(THAW_RETRY_INTERVAL).await;
         }
     }
 

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports::{self, export_ids};
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::Disk;
+use crate::monitor::blocks::BlockDisk;
 use crate::monitor::qmp::QmpError;
-use crate::names::{self, Node};
+use crate::names::{self, NodeRole};
 
 /// Timeout for the removal of an export.
-const EXPORT_PATIENCE: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const EXPORT_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Checkpoints {
     /// Removes a checkpoint from between the guest and its disks; its bitmaps remain. Missing parts
@@ -31,7 +31,7 @@ impl Checkpoints {
     async fn take_down_named(&self, machine: &Machine, digits: &str) -> Result<(), QmpError> {
         let qmp = &machine.qmp;
         let of_this = |name: &str| names::parse_node(name).is_some_and(|(_, _, d)| d == digits);
-        let devices: Vec<Disk> =
+        let devices: Vec<BlockDisk> =
             machine.disks().await?.into_iter().filter(|d| of_this(&d.root)).collect();
         let exports = qmp.execute("query-block-exports", Value::Null).await?;
         let exports: Vec<String> = export_ids(&exports)
@@ -51,10 +51,10 @@ impl Checkpoints {
         let mut nodes = self.nodes_of(machine, &of_this).await?;
         nodes.sort();
         let (access, below): (Vec<_>, Vec<_>) =
-            nodes.into_iter().partition(|(kind, _)| *kind == Node::Access);
+            nodes.into_iter().partition(|(kind, _)| *kind == NodeRole::Access);
         // While a filter is being read through, it blocks other writes to the disk. So remove the
         // reading node first, then reconnect the device to its disk, then remove the filter.
-        let delete = |(_, name): (Node, String)| ("blockdev-del", json!({ "node-name": name }));
+        let delete = |(_, name): (NodeRole, String)| ("blockdev-del", json!({ "node-name": name }));
         let mut commands: Vec<(&str, Value)> = access.into_iter().map(delete).collect();
         for disk in &devices {
             let value = json!({ "path": disk.device, "property": "drive", "value": disk.base });
@@ -83,7 +83,7 @@ impl Checkpoints {
         &self,
         machine: &Machine,
         wanted: &(dyn Fn(&str) -> bool + Sync),
-    ) -> Result<Vec<(Node, String)>, QmpError> {
+    ) -> Result<Vec<(NodeRole, String)>, QmpError> {
         let nodes = machine.nodes().await?;
         let names = nodes.as_array().into_iter().flatten().filter_map(|n| n["node-name"].as_str());
         let ours = names.filter(|n| wanted(n));
@@ -95,13 +95,13 @@ impl Checkpoints {
         machine: &Machine,
         wanted: &[String],
     ) -> Result<(), QmpError> {
-        let until = Instant::now() + EXPORT_PATIENCE;
+        let until = Instant::now() + EXPORT_REMOVAL_TIMEOUT;
         loop {
             let left = export_ids(&machine.qmp.execute("query-block-exports", Value::Null).await?);
             if !left.iter().any(|id| wanted.contains(id)) || Instant::now() >= until {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -8,10 +8,10 @@ use rustix::fs::{Mode, OFlags};
 use serde_json::Value;
 
 use crate::error::QemuError;
-use crate::names::{self, Node};
+use crate::names::{self, NodeRole};
 
 /// Bytes that always stay free in the scratch folder.
-const RESERVE: u64 = 256 << 20;
+const RESERVED_BYTES: u64 = 256 << 20;
 
 /// Creates an empty file without a name, with the size of a disk.
 pub(crate) fn file(folder: &Path, size: u64) -> Result<OwnedFd, QemuError> {
@@ -63,7 +63,7 @@ pub(crate) fn used(nodes: &Value) -> u64 {
         n["node-name"]
             .as_str()
             .and_then(names::parse_node)
-            .is_some_and(|(k, ..)| k == Node::Scratch)
+            .is_some_and(|(k, ..)| k == NodeRole::Scratch)
     };
     let all = nodes.as_array().into_iter().flatten();
     all.filter(ours).filter_map(|n| n["image"]["actual-size"].as_u64()).sum()
@@ -79,7 +79,7 @@ pub(crate) fn too_much(folder: &Path, used: u64, limit: u64) -> Option<String> {
         ));
     }
     let free = free(folder).ok()?;
-    (free < RESERVE).then(|| {
+    (free < RESERVED_BYTES).then(|| {
         format!(
             "{} has only {} MiB left; free space there or name another folder as [qemu] scratch",
             folder.display(),

@@ -33,7 +33,7 @@ impl Checkpoints {
     /// Cleans up after a monitor was connected: thaws what an earlier agent left frozen, and
     /// removes incomplete checkpoints. A complete checkpoint is kept for the job with its duty.
     pub(crate) async fn take_stock(&self, machine: &Arc<Machine>) {
-        self.held.release(machine).await;
+        self.freezer.release(machine).await;
         let _one = machine.graph.lock().await;
         let stock = async {
             let open = self.list(machine).await?;

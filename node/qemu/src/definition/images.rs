@@ -14,7 +14,7 @@ use crate::definition::options::{Options, last};
 
 /// A disk that was captured, and the file that it was restored to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moved<'a> {
+pub(crate) struct RestoredImage<'a> {
     pub(crate) slot: &'a str,
     pub(crate) from: &'a str,
     pub(crate) to: &'a str,
@@ -24,7 +24,7 @@ pub(crate) struct Moved<'a> {
 
 /// Where the images of a restored VM are placed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct ImagePlacement<'a> {
     /// Working directory, for relative paths.
     pub(crate) cwd: &'a Path,
     /// Folder of the restored VM.
@@ -35,7 +35,7 @@ pub(crate) struct Place<'a> {
 
 /// A command line with new images.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Images {
+pub(crate) struct ImageRewrite {
     pub(crate) argv: Vec<String>,
     /// Files to copy before its first use, as (from, to).
     pub(crate) copies: Vec<(PathBuf, PathBuf)>,
@@ -44,10 +44,10 @@ pub(crate) struct Images {
 }
 
 /// Drivers whose images are not files of this host.
-const REMOTE: [&str; 11] =
+const REMOTE_DRIVERS: [&str; 11] =
     ["nbd", "rbd", "iscsi", "ssh", "http", "https", "ftp", "ftps", "gluster", "nfs", "nvme"];
 /// Keys that refer to another image below.
-const BELOW: [&str; 2] = ["backing", "data-file"];
+const BACKING_KEYS: [&str; 2] = ["backing", "data-file"];
 
 /// Replaces the captured disks in a command line with the restored ones.
 ///
@@ -55,16 +55,16 @@ const BELOW: [&str; 2] = ["backing", "data-file"];
 /// A sentence that explains why a captured disk was not found in the command line.
 pub(crate) fn moved(
     argv: &[String],
-    disks: &[Moved<'_>],
-    place: Place<'_>,
-) -> Result<Images, String> {
-    let mut line = Line::parse(argv);
+    disks: &[RestoredImage<'_>],
+    place: ImagePlacement<'_>,
+) -> Result<ImageRewrite, String> {
+    let mut line = CommandLine::parse(argv);
     let mut captured = BTreeSet::new();
     for disk in disks {
         let at = line.replace(disk, place.cwd);
         let above = line.above(at);
         if !line.has_device(&above) {
-            let Moved { slot, from, .. } = disk;
+            let RestoredImage { slot, from, .. } = disk;
             return Err(format!(
                 "its disk {slot} was on {from} when it was backed up, and its command line attaches no such image: the disk was \
                  plugged in, or got another image (a snapshot, a mirror), after the VM was started. Restore the disks alone \
@@ -81,7 +81,7 @@ pub(crate) fn moved(
     }
     let idle = line.unused();
     line.stand_alone(&captured);
-    let mut made = Images::default();
+    let mut made = ImageRewrite::default();
     for at in line.unused() {
         if idle.contains(&at) {
             made.notes.push(format!("{} was left out: no device of it uses it", line.describe(at)));
@@ -117,25 +117,25 @@ pub(crate) fn moved(
     Ok(made)
 }
 
-enum Item {
+enum Argument {
     Word(String),
     /// `-device`.
     Device(String, Options),
-    Block(Block),
+    Block(BlockOption),
     Gone,
 }
 
 /// An option that opens images.
-struct Block {
+struct BlockOption {
     option: String,
     /// Whether the value has the form `key=value,...`; otherwise it is a path.
     keyed: bool,
     options: Options,
 }
 
-struct Line(Vec<Item>);
+struct CommandLine(Vec<Argument>);
 
-impl Line {
+impl CommandLine {
     fn parse(argv: &[String]) -> Self {
         let mut items = Vec::with_capacity(argv.len());
         let mut words = argv.iter();
@@ -156,17 +156,19 @@ impl Line {
             );
             let value = if keyed || plain || option == "-device" { words.next() } else { None };
             let Some(value) = value else {
-                items.push(Item::Word(word.clone()));
+                items.push(Argument::Word(word.clone()));
                 continue;
             };
             let option = option.to_owned();
             items.push(match (keyed, plain) {
-                (false, false) => Item::Device(option, Options::parse(value)),
-                (true, _) => Item::Block(Block { option, keyed, options: Options::parse(value) }),
+                (false, false) => Argument::Device(option, Options::parse(value)),
+                (true, _) => {
+                    Argument::Block(BlockOption { option, keyed, options: Options::parse(value) })
+                }
                 _ => {
                     let mut options = Options::parse("file=");
                     options.pairs = vec![("file".into(), Value::from(value.as_str()))];
-                    Item::Block(Block { option, keyed, options })
+                    Argument::Block(BlockOption { option, keyed, options })
                 }
             });
         }
@@ -175,21 +177,21 @@ impl Line {
 
     fn text(self) -> Vec<String> {
         let words = |item| match item {
-            Item::Word(word) => vec![word],
-            Item::Device(option, options) => vec![option, options.text()],
-            Item::Block(block) if block.keyed => vec![block.option, block.options.text()],
-            Item::Block(block) => {
+            Argument::Word(word) => vec![word],
+            Argument::Device(option, options) => vec![option, options.text()],
+            Argument::Block(block) if block.keyed => vec![block.option, block.options.text()],
+            Argument::Block(block) => {
                 let path = block.options.get("file").unwrap_or_default().to_owned();
                 vec![block.option, path]
             }
-            Item::Gone => Vec::new(),
+            Argument::Gone => Vec::new(),
         };
         self.0.into_iter().flat_map(words).collect()
     }
 
-    fn block(&self, at: usize) -> Option<&Block> {
+    fn block(&self, at: usize) -> Option<&BlockOption> {
         match self.0.get(at) {
-            Some(Item::Block(block)) => Some(block),
+            Some(Argument::Block(block)) => Some(block),
             _ => None,
         }
     }
@@ -200,23 +202,23 @@ impl Line {
 
     fn devices(&self) -> impl Iterator<Item = (usize, &Options)> {
         self.0.iter().enumerate().filter_map(|(at, item)| match item {
-            Item::Device(_, options) => Some((at, options)),
+            Argument::Device(_, options) => Some((at, options)),
             _ => None,
         })
     }
 
     fn remove(&mut self, at: usize) {
         if let Some(item) = self.0.get_mut(at) {
-            *item = Item::Gone;
+            *item = Argument::Gone;
         }
     }
 
     /// Gives a disk its new file wherever it is opened directly, but not where it is only a backing
     /// image.
-    fn replace(&mut self, disk: &Moved<'_>, cwd: &Path) -> BTreeSet<usize> {
+    fn replace(&mut self, disk: &RestoredImage<'_>, cwd: &Path) -> BTreeSet<usize> {
         let mut found = BTreeSet::new();
         for (at, item) in self.0.iter_mut().enumerate() {
-            let Item::Block(block) = item else { continue };
+            let Argument::Block(block) = item else { continue };
             for key in block.files() {
                 if is_below(&key) || !block.names_file(&key, disk.from, cwd) {
                     continue;
@@ -252,7 +254,7 @@ impl Line {
     }
 
     fn names(&self, of: &BTreeSet<usize>) -> BTreeSet<String> {
-        of.iter().filter_map(|at| self.block(*at)).flat_map(Block::names).collect()
+        of.iter().filter_map(|at| self.block(*at)).flat_map(BlockOption::names).collect()
     }
 
     /// The devices that use these items.
@@ -264,7 +266,7 @@ impl Line {
 
     fn has_device(&self, of: &BTreeSet<usize>) -> bool {
         // Options other than `-blockdev` create their own device, unless they have `if=none`.
-        let own = |b: &Block| b.option != "-blockdev" && b.options.get("if") != Some("none");
+        let own = |b: &BlockOption| b.option != "-blockdev" && b.options.get("if") != Some("none");
         of.iter().any(|at| self.block(*at).is_some_and(own)) || !self.used_by(of).is_empty()
     }
 
@@ -272,7 +274,7 @@ impl Line {
     fn read_as_qcow2(&mut self, of: &BTreeSet<usize>) -> bool {
         let mut reads = false;
         for at in of {
-            let Some(Item::Block(block)) = self.0.get_mut(*at) else { continue };
+            let Some(Argument::Block(block)) = self.0.get_mut(*at) else { continue };
             let options = &mut block.options;
             if options.get("offset").is_some() || options.get("size").is_some() {
                 return false;
@@ -293,7 +295,7 @@ impl Line {
     /// Removes the references to images below the captured disks.
     fn stand_alone(&mut self, captured: &BTreeSet<usize>) {
         for at in captured {
-            if let Some(Item::Block(block)) = self.0.get_mut(*at) {
+            if let Some(Argument::Block(block)) = self.0.get_mut(*at) {
                 block.options.pairs.retain(|(key, _)| !is_below(key));
             }
         }
@@ -307,12 +309,12 @@ impl Line {
                 let names = self.names(&BTreeSet::from([at]));
                 self.0.iter().enumerate().any(|(other, item)| match item {
                     _ if other == at || unused.contains(&other) => false,
-                    Item::Word(word) => {
+                    Argument::Word(word) => {
                         word.split([',', '=', '"', ':', ' ']).any(|part| names.contains(part))
                     }
-                    Item::Device(_, options) => refers_to(options, &names, true),
-                    Item::Block(block) => block.refers_to(&names, true),
-                    Item::Gone => false,
+                    Argument::Device(_, options) => refers_to(options, &names, true),
+                    Argument::Block(block) => block.refers_to(&names, true),
+                    Argument::Gone => false,
                 })
             };
             let next = self.blocks().into_iter().find(|at| {
@@ -327,14 +329,14 @@ impl Line {
     }
 
     /// Whether it opens an image other than the restored ones.
-    fn is_foreign(&self, at: usize, disks: &[Moved<'_>]) -> bool {
+    fn is_foreign(&self, at: usize, disks: &[RestoredImage<'_>]) -> bool {
         self.block(at).is_some_and(|block| {
             let other = |key: &String| {
                 let value = block.options.get(key).unwrap_or_default();
                 !value.is_empty() && disks.iter().all(|d| d.to != value)
             };
             let remote = |(key, value): &(String, Value)| {
-                last(key) == "driver" && value.as_str().is_some_and(|d| REMOTE.contains(&d))
+                last(key) == "driver" && value.as_str().is_some_and(|d| REMOTE_DRIVERS.contains(&d))
             };
             block.files().iter().any(other) || block.options.pairs.iter().any(remote)
         })
@@ -342,12 +344,12 @@ impl Line {
 
     fn is_only_read(&self, at: usize) -> bool {
         let above = self.above(BTreeSet::from([at]));
-        let read_only = |block: &Block| {
+        let read_only = |block: &BlockOption| {
             ["read-only", "readonly", "snapshot"].iter().any(|key| block.options.is_on(key))
                 || block.options.get("media") == Some("cdrom")
         };
         let is_cd = |at: usize| match &self.0[at] {
-            Item::Device(_, options) => driver(options).ends_with("-cd"),
+            Argument::Device(_, options) => driver(options).ends_with("-cd"),
             _ => false,
         };
         above.iter().any(|at| self.block(*at).is_some_and(read_only))
@@ -357,11 +359,11 @@ impl Line {
     /// Whether the image belongs to the firmware (pflash).
     fn is_firmware(&self, at: usize) -> bool {
         let above = self.above(BTreeSet::from([at]));
-        let own = |b: &Block| b.option == "-pflash" || b.options.get("if") == Some("pflash");
+        let own = |b: &BlockOption| b.option == "-pflash" || b.options.get("if") == Some("pflash");
         let names = self.names(&above);
         above.iter().any(|at| self.block(*at).is_some_and(own))
             || self.0.iter().any(|item| match item {
-                Item::Word(word) => Options::parse(word).pairs.iter().any(|(key, value)| {
+                Argument::Word(word) => Options::parse(word).pairs.iter().any(|(key, value)| {
                     key.starts_with("pflash") && value.as_str().is_some_and(|v| names.contains(v))
                 }),
                 _ => false,
@@ -369,9 +371,9 @@ impl Line {
     }
 
     /// Replaces its files with copies in `place`; returns the copies that have to be made.
-    fn copied(&mut self, at: usize, place: Place<'_>) -> Vec<(PathBuf, PathBuf)> {
+    fn copied(&mut self, at: usize, place: ImagePlacement<'_>) -> Vec<(PathBuf, PathBuf)> {
         let mut copies = Vec::new();
-        if let Some(Item::Block(block)) = self.0.get_mut(at) {
+        if let Some(Argument::Block(block)) = self.0.get_mut(at) {
             for key in block.files() {
                 let from = place.cwd.join(plain(block.options.get(&key).unwrap_or_default()));
                 let to = place.folder.join(from.file_name().unwrap_or_default());
@@ -397,7 +399,7 @@ impl Line {
         let file = files.iter().find_map(|key| block.options.get(key)).unwrap_or("of the network");
         let devices = self.used_by(&self.above(BTreeSet::from([at])));
         let device = devices.first().and_then(|at| match &self.0[*at] {
-            Item::Device(_, options) => options.get("id"),
+            Argument::Device(_, options) => options.get("id"),
             _ => None,
         });
         match device {
@@ -407,7 +409,7 @@ impl Line {
     }
 }
 
-impl Block {
+impl BlockOption {
     fn names(&self) -> Vec<String> {
         let named = |(key, _): &&(String, Value)| key == "id" || last(key) == "node-name";
         let names = self.options.pairs.iter().filter(named).filter_map(|(_, v)| v.as_str());
@@ -448,7 +450,7 @@ fn refers_to(options: &Options, names: &BTreeSet<String>, also_below: bool) -> b
 }
 
 fn is_below(key: &str) -> bool {
-    key.split('.').any(|part| BELOW.contains(&part))
+    key.split('.').any(|part| BACKING_KEYS.contains(&part))
 }
 
 /// The driver of a device.

@@ -11,19 +11,19 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::definition::options::{Options, last};
-use crate::definition::{Definition, bare};
+use crate::definition::{VmDefinition, bare};
 
 /// Options whose value describes a character device in the short form, such as `unix:PATH,server=on`.
-const SHORT: [&str; 7] =
+const SHORT_CHARDEV_OPTIONS: [&str; 7] =
     ["-serial", "-parallel", "-monitor", "-qmp", "-qmp-pretty", "-debugcon", "-gdb"];
 /// Longest path of a socket, in bytes.
-const LONGEST_SOCKET: usize = 107;
+const MAX_SOCKET_PATH: usize = 107;
 /// Number of further displays that a copy tries.
-const DISPLAYS: u32 = 100;
+const MAX_EXTRA_DISPLAYS: u32 = 100;
 
 /// How a QEMU uses a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum PathUsage {
     /// Listens at it.
     Binds,
     /// Writes a log or a console to it.
@@ -38,8 +38,8 @@ enum Use {
 
 /// A path in the value of an option.
 #[derive(Debug)]
-struct Named {
-    how: Use,
+struct OptionPath {
+    how: PathUsage,
     /// Its place among the pairs of the value.
     at: usize,
     /// What stands before it, if the path is in the key.
@@ -54,7 +54,7 @@ struct Named {
 /// A sentence that explains what the copy would take from the original.
 pub(crate) fn separate(
     argv: &mut [String],
-    original: &Definition,
+    original: &VmDefinition,
     folder: &Path,
     is_folder: impl Fn(&Path) -> bool,
 ) -> Result<Vec<String>, String> {
@@ -77,20 +77,20 @@ pub(crate) fn separate(
         for found in named(&option, &options) {
             let path = cwd.join(&found.path);
             // Nothing is kept in `/dev/null` and its like.
-            let is_kept = found.how != Use::Writes || !path.starts_with("/dev");
+            let is_kept = found.how != PathUsage::Writes || !path.starts_with("/dev");
             if !theirs.contains(&path) || !is_kept {
                 continue;
             }
             let shown = path.display();
             let own = match found.how {
-                Use::Asks => {
+                PathUsage::Asks => {
                     return Err(format!(
                         "its command line uses {shown} ({option} {}), which serves the original: a copy would disturb it. Restore the VM \
                          in its own place (--keep-guid, with --overwrite if it still exists), or export its disks",
                         argv[at]
                     ));
                 }
-                Use::Shares => {
+                PathUsage::Shares => {
                     options.pairs.push(("readonly".into(), "on".into()));
                     notes.push(format!(
                         "the guest may only read {shown}, which the original shares with its host"
@@ -99,13 +99,13 @@ pub(crate) fn separate(
                     continue;
                 }
                 // In a folder, QEMU makes a file without a name.
-                Use::Memory if is_folder(&path) => continue,
-                Use::Memory => path.parent().unwrap_or(folder).to_owned(),
-                Use::Binds | Use::Writes => free(folder, &path, &mut taken),
+                PathUsage::Memory if is_folder(&path) => continue,
+                PathUsage::Memory => path.parent().unwrap_or(folder).to_owned(),
+                PathUsage::Binds | PathUsage::Writes => free(folder, &path, &mut taken),
             };
-            if found.how == Use::Binds && own.as_os_str().len() > LONGEST_SOCKET {
+            if found.how == PathUsage::Binds && own.as_os_str().len() > MAX_SOCKET_PATH {
                 return Err(format!(
-                    "its socket {} would have a path of more than {LONGEST_SOCKET} bytes: restore to a shorter folder (--folder)",
+                    "its socket {} would have a path of more than {MAX_SOCKET_PATH} bytes: restore to a shorter folder (--folder)",
                     own.display()
                 ));
             }
@@ -152,8 +152,8 @@ fn written(option: &str, options: &Options) -> String {
 }
 
 /// The paths that a QEMU binds, writes or asks because of an option.
-fn named(option: &str, options: &Options) -> Vec<Named> {
-    if SHORT.contains(&option) || option == "-vnc" {
+fn named(option: &str, options: &Options) -> Vec<OptionPath> {
+    if SHORT_CHARDEV_OPTIONS.contains(&option) || option == "-vnc" {
         return short(option, options).into_iter().collect();
     }
     let kind = match options.pairs.first() {
@@ -164,44 +164,50 @@ fn named(option: &str, options: &Options) -> Vec<Named> {
             .unwrap_or_default(),
     };
     let serves = options.is_on("server");
-    let socket = if serves { Use::Binds } else { Use::Asks };
+    let socket = if serves { PathUsage::Binds } else { PathUsage::Asks };
     let how = |key: &str| match (option, kind, last(key)) {
-        ("-D", ..) => Some(Use::Writes),
-        ("-mem-path", ..) | ("-object", "memory-backend-file", "mem-path") => Some(Use::Memory),
+        ("-D", ..) => Some(PathUsage::Writes),
+        ("-mem-path", ..) | ("-object", "memory-backend-file", "mem-path") => {
+            Some(PathUsage::Memory)
+        }
         ("-chardev", _, "logfile")
         | ("-chardev", "file", "path")
         | ("-object", "filter-dump", "file")
         | ("-audiodev", "wav", "path")
-        | ("-trace", _, "file") => Some(Use::Writes),
+        | ("-trace", _, "file") => Some(PathUsage::Writes),
         ("-chardev", "socket", "path") => Some(socket),
-        ("-chardev", "pipe" | "serial" | "tty" | "parallel" | "parport", "path") => Some(Use::Asks),
+        ("-chardev", "pipe" | "serial" | "tty" | "parallel" | "parport", "path") => {
+            Some(PathUsage::Asks)
+        }
         // A copy is on the network of the original, but does not serve it.
-        ("-netdev", _, "path") if serves => Some(Use::Binds),
-        ("-spice", _, "addr") if options.is_on("unix") => Some(Use::Binds),
-        ("-fsdev" | "-virtfs", "local", "path") if !options.is_on("readonly") => Some(Use::Shares),
+        ("-netdev", _, "path") if serves => Some(PathUsage::Binds),
+        ("-spice", _, "addr") if options.is_on("unix") => Some(PathUsage::Binds),
+        ("-fsdev" | "-virtfs", "local", "path") if !options.is_on("readonly") => {
+            Some(PathUsage::Shares)
+        }
         _ => None,
     };
     let pairs = options.pairs.iter().enumerate();
     let found = pairs.filter_map(|(at, (key, value))| {
-        Some(Named { how: how(key)?, at, prefix: None, path: value.as_str()?.to_owned() })
+        Some(OptionPath { how: how(key)?, at, prefix: None, path: value.as_str()?.to_owned() })
     });
     found.collect()
 }
 
-fn short(option: &str, options: &Options) -> Option<Named> {
+fn short(option: &str, options: &Options) -> Option<OptionPath> {
     let first = &options.pairs.first()?.0;
     let serves = option == "-vnc" || options.is_on("server");
-    let socket = if serves { Use::Binds } else { Use::Asks };
+    let socket = if serves { PathUsage::Binds } else { PathUsage::Asks };
     let forms = [
         ("unix:", socket),
         ("mon:unix:", socket),
-        ("file:", Use::Writes),
-        ("mon:file:", Use::Writes),
-        ("pipe:", Use::Asks),
+        ("file:", PathUsage::Writes),
+        ("mon:file:", PathUsage::Writes),
+        ("pipe:", PathUsage::Asks),
     ];
     forms.into_iter().find_map(|(prefix, how)| {
         let path = first.strip_prefix(prefix)?.to_owned();
-        Some(Named { how, at: 0, prefix: Some(prefix), path })
+        Some(OptionPath { how, at: 0, prefix: Some(prefix), path })
     })
 }
 
@@ -210,7 +216,10 @@ fn next_display(option: &str, value: &str) -> Option<String> {
     let options = Options::parse(value);
     let (_, display) = options.pairs.first().filter(|_| option == "-vnc")?.0.rsplit_once(':')?;
     let display: u32 = display.parse().ok()?;
-    options.get("to").is_none().then(|| format!("{value},to={}", display.saturating_add(DISPLAYS)))
+    options
+        .get("to")
+        .is_none()
+        .then(|| format!("{value},to={}", display.saturating_add(MAX_EXTRA_DISPLAYS)))
 }
 
 /// A file in the copy's folder that no other path of the original was moved to.
@@ -227,7 +236,7 @@ mod tests {
 
     fn copy(line: &str) -> Result<(String, Vec<String>), String> {
         let mut argv: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let original = Definition {
+        let original = VmDefinition {
             format: String::new(),
             name: "web".into(),
             uuid: uuid::Uuid::nil(),

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 /// First number of the hubs for disconnected adapters. QEMU itself uses hub 0.
-pub(crate) const ALONE: usize = 1000;
+pub(crate) const FIRST_ISOLATED_HUB: usize = 1000;
 
 /// Gives a copy of a VM its own hardware addresses, so that they do not conflict with the
 /// original's.
@@ -35,7 +35,7 @@ pub(crate) fn with_own_mac(argument: &str, uuid: Uuid) -> String {
 /// connection.
 pub(crate) fn disconnected(argv: &[String]) -> Vec<String> {
     let mut out: Vec<String> = Vec::with_capacity(argv.len());
-    let mut hub = ALONE;
+    let mut hub = FIRST_ISOLATED_HUB;
     let mut arguments = argv.iter().peekable();
     while let Some(argument) = arguments.next() {
         let option = argument.trim_start_matches('-');

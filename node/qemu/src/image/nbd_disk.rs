@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use outrider_disk::{DiskError, DiskInfo, DiskKind, RangeSet, ReadDisk};
-use outrider_export::nbd::{self, Nbd};
+use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::FrozenSource;
 use outrider_proto::ids::DiskId;
 
@@ -18,7 +18,7 @@ const STATUS_SPAN: u64 = 1 << 30;
 
 /// The facts about an export before it is opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Export {
+pub(crate) struct ExportInfo {
     pub(crate) socket: PathBuf,
     pub(crate) name: String,
     pub(crate) disk: DiskId,
@@ -31,22 +31,22 @@ pub(crate) struct Export {
 
 /// Limits for reading a VM's disks.
 #[derive(Debug, Clone)]
-pub(crate) struct Pace {
+pub(crate) struct ReadLimits {
     /// Concurrent reads of one disk.
     pub(crate) depth: usize,
     /// The rate limit, shared by all disks of a VM.
-    pub(crate) rate: Option<Arc<Rate>>,
+    pub(crate) rate: Option<Arc<RateLimiter>>,
 }
 
 /// A rate limit in bytes per second, shared by all readers.
 #[derive(Debug)]
-pub(crate) struct Rate {
+pub(crate) struct RateLimiter {
     bytes_per_second: u64,
     /// When the bytes granted so far will have been used at this rate.
     free_at: Mutex<Instant>,
 }
 
-impl Rate {
+impl RateLimiter {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second: bytes_per_second.max(1), free_at: Mutex::new(Instant::now()) }
     }
@@ -64,9 +64,9 @@ impl Rate {
 
 /// Bytes whose wait is over but that have not been read yet.
 #[derive(Debug, Default)]
-struct Paid(AtomicU64);
+struct PrepaidBytes(AtomicU64);
 
-impl Paid {
+impl PrepaidBytes {
     /// Uses up to `wanted` of these bytes; returns how many.
     fn spend(&self, wanted: u64) -> u64 {
         let left = |paid: u64| Some(paid.saturating_sub(wanted));
@@ -76,34 +76,34 @@ impl Paid {
 }
 
 /// An open export.
-pub(crate) struct FrozenDisk {
-    export: Export,
+pub(crate) struct NbdDisk {
+    export: ExportInfo,
     info: DiskInfo,
-    pace: Pace,
+    pace: ReadLimits,
     pool: Mutex<Connections>,
     returned: Condvar,
-    paid: Paid,
+    paid: PrepaidBytes,
     /// Called when a read has failed.
     unreadable: Box<dyn Fn() + Send + Sync>,
 }
 
 struct Connections {
-    idle: Vec<Nbd>,
+    idle: Vec<NbdClient>,
     /// Number of connections that may still be opened.
     unopened: usize,
 }
 
-impl FrozenDisk {
+impl NbdDisk {
     /// Opens the first connection.
     ///
     /// # Errors
     /// [`DiskError`].
     pub(crate) fn open(
-        export: Export,
-        pace: Pace,
+        export: ExportInfo,
+        pace: ReadLimits,
         unreadable: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Self, DiskError> {
-        let first = Nbd::connect(&export.socket, &export.name, Some(nbd::ALLOCATION))
+        let first = NbdClient::connect(&export.socket, &export.name, Some(nbd::ALLOCATION))
             .map_err(|e| failed(&export.file, "open", e))?;
         if first.size() != export.size {
             return Err(failed(
@@ -124,7 +124,7 @@ impl FrozenDisk {
         };
         let unopened = pace.depth.saturating_sub(1);
         let pool = Mutex::new(Connections { idle: vec![first], unopened });
-        let (returned, paid) = (Condvar::new(), Paid::default());
+        let (returned, paid) = (Condvar::new(), PrepaidBytes::default());
         Ok(Self { export, info, pace, pool, returned, paid, unreadable })
     }
 
@@ -132,7 +132,7 @@ impl FrozenDisk {
     fn with<T>(
         &self,
         op: &'static str,
-        work: impl FnOnce(&mut Nbd) -> io::Result<T>,
+        work: impl FnOnce(&mut NbdClient) -> io::Result<T>,
     ) -> Result<T, DiskError> {
         let mut connection = self.connection().map_err(|e| failed(&self.export.file, op, e))?;
         let result = work(&mut connection);
@@ -149,7 +149,7 @@ impl FrozenDisk {
         result.map_err(|e| failed(&self.export.file, op, explained(e)))
     }
 
-    fn connection(&self) -> io::Result<Nbd> {
+    fn connection(&self) -> io::Result<NbdClient> {
         let mut pool = locked(&self.pool);
         loop {
             if let Some(idle) = pool.idle.pop() {
@@ -158,8 +158,11 @@ impl FrozenDisk {
             if pool.unopened > 0 {
                 pool.unopened -= 1;
                 drop(pool);
-                let opened =
-                    Nbd::connect(&self.export.socket, &self.export.name, Some(nbd::ALLOCATION));
+                let opened = NbdClient::connect(
+                    &self.export.socket,
+                    &self.export.name,
+                    Some(nbd::ALLOCATION),
+                );
                 if opened.is_err() {
                     locked(&self.pool).unopened += 1;
                     self.returned.notify_one();
@@ -171,7 +174,7 @@ impl FrozenDisk {
     }
 }
 
-impl ReadDisk for FrozenDisk {
+impl ReadDisk for NbdDisk {
     fn info(&self) -> &DiskInfo {
         &self.info
     }
@@ -200,14 +203,14 @@ impl ReadDisk for FrozenDisk {
     }
 }
 
-impl FrozenSource for FrozenDisk {
+impl FrozenSource for NbdDisk {
     fn files(&self) -> Vec<PathBuf> {
         vec![self.export.file.clone()]
     }
 }
 
 /// The ranges of an export with the requested flags.
-pub(crate) fn extents(nbd: &mut Nbd, wanted: impl Fn(u32) -> bool) -> io::Result<RangeSet> {
+pub(crate) fn extents(nbd: &mut NbdClient, wanted: impl Fn(u32) -> bool) -> io::Result<RangeSet> {
     let size = nbd.size();
     let mut found = RangeSet::new();
     let mut offset = 0;
@@ -252,13 +255,13 @@ mod tests {
 
     #[test]
     fn what_was_waited_for_is_not_waited_for_again() {
-        let paid = Paid(AtomicU64::new(100));
+        let paid = PrepaidBytes(AtomicU64::new(100));
         assert_eq!((paid.spend(60), paid.spend(60), paid.spend(60)), (60, 40, 0));
     }
 
     #[test]
     fn a_rate_hands_out_no_more_than_it_has() {
-        let rate = Rate::new(1000);
+        let rate = RateLimiter::new(1000);
         let _ = rate.take(500);
         let second = rate.take(1000);
         let third = rate.take(1);

@@ -7,16 +7,16 @@ use outrider_disk::{DiskError, DiskInfo, RangeSet, RawDisk, ReadDisk};
 use outrider_proto::ids::DiskId;
 use uuid::Uuid;
 
-use crate::image::nbd_disk::{Export, FrozenDisk, Pace};
-use crate::image::writer::Server;
+use crate::image::nbd_disk::{ExportInfo, NbdDisk, ReadLimits};
+use crate::image::writer::QemuNbd;
 
 /// Connections to the server of an image.
-const READERS: usize = 4;
+const CONNECTIONS: usize = 4;
 
 /// A qcow2 image, behind a server of its own.
-struct Image {
-    disk: FrozenDisk,
-    _server: Server,
+struct ImageReader {
+    disk: NbdDisk,
+    _server: QemuNbd,
 }
 
 /// Opens a disk beside the VM that uses it. Blocks.
@@ -28,12 +28,12 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskErro
     // `qemu-nbd` takes the lock of the image otherwise, which the VM holds.
     let image =
         format!("driver=qcow2,force-share=on,file.driver=file,file.filename={}", quoted(path));
-    let shared = format!("--shared={}", READERS + 1);
+    let shared = format!("--shared={}", CONNECTIONS + 1);
     let options = ["--read-only", "--persistent", &shared, "--image-opts"];
-    let (server, first) = Server::start(&options, image.as_ref()).map_err(failed)?;
+    let (server, first) = QemuNbd::start(&options, image.as_ref()).map_err(failed)?;
     let size = if size == 0 { first.size() } else { size };
     first.disconnect().map_err(failed)?;
-    let export = Export {
+    let export = ExportInfo {
         socket: server.socket(),
         name: String::new(),
         disk: DiskId(Uuid::nil()),
@@ -41,8 +41,9 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskErro
         file: PathBuf::from(path),
         cluster: 64 << 10,
     };
-    let disk = FrozenDisk::open(export, Pace { depth: READERS, rate: None }, Box::new(|| {}))?;
-    Ok(Box::new(Image { disk, _server: server }))
+    let disk =
+        NbdDisk::open(export, ReadLimits { depth: CONNECTIONS, rate: None }, Box::new(|| {}))?;
+    Ok(Box::new(ImageReader { disk, _server: server }))
 }
 
 /// A path in QEMU's list of options, where a comma ends a value.
@@ -50,7 +51,7 @@ fn quoted(path: &Path) -> String {
     path.to_string_lossy().replace(',', ",,")
 }
 
-impl ReadDisk for Image {
+impl ReadDisk for ImageReader {
     fn info(&self) -> &DiskInfo {
         self.disk.info()
     }

@@ -10,30 +10,30 @@ use std::time::{Duration, Instant};
 
 use outrider_disk::DiskError;
 use outrider_disk::block_file::BlockFile;
-use outrider_export::nbd::Nbd;
+use outrider_export::nbd::NbdClient;
 use outrider_hypervisor::NewDisk;
 use outrider_proto::manifest::DiskManifest;
 
 /// Formats that QEMU's tools write, by the extensions of their files.
-const SERVED: [&str; 2] = ["qcow2", "vmdk"];
+const NBD_FORMATS: [&str; 2] = ["qcow2", "vmdk"];
 /// Name of a server's socket in its folder.
 const SOCKET: &str = "s";
 /// Timeout for `qemu-nbd` to listen, and to end.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes written between two flushes. Bounds the data that the server or the system keeps in memory
 /// and has to write at the end.
-const UNFLUSHED: u64 = 1 << 30;
+const FLUSH_INTERVAL_BYTES: u64 = 1 << 30;
 
 /// Creates an empty disk. The extension of the file name determines the format.
 pub fn create(path: &Path, disk: &DiskManifest) -> Result<Box<dyn NewDisk>, DiskError> {
     let failed = |source| DiskError::Io { path: path.to_owned(), op: "make", source };
-    let format = path.extension().and_then(OsStr::to_str).filter(|e| SERVED.contains(e));
+    let format = path.extension().and_then(OsStr::to_str).filter(|e| NBD_FORMATS.contains(e));
     if let Some(format) = format {
-        Ok(Box::new(Image::create(path, format, disk).map_err(failed)?))
+        Ok(Box::new(ImageWriter::create(path, format, disk).map_err(failed)?))
     } else {
         let file = BlockFile::create_new(path)?;
         file.set_len(disk.size)?;
-        Ok(Box::new(Raw { file, written: Written::default() }))
+        Ok(Box::new(RawWriter { file, written: FlushCounter::default() }))
     }
 }
 
@@ -43,18 +43,21 @@ pub(crate) fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError>
     if path.extension().is_some_and(|e| e == "qcow2") {
         return Ok(None);
     }
-    Ok(Some(Box::new(Raw { file: BlockFile::open_writable(path)?, written: Written::default() })))
+    Ok(Some(Box::new(RawWriter {
+        file: BlockFile::open_writable(path)?,
+        written: FlushCounter::default(),
+    })))
 }
 
 /// Counts the bytes written since the last flush.
 #[derive(Default)]
-struct Written(u64);
+struct FlushCounter(u64);
 
-impl Written {
+impl FlushCounter {
     /// Adds `more` bytes; returns whether a flush is due.
     fn is_much(&mut self, more: usize) -> bool {
         self.0 += more as u64;
-        let much = self.0 >= UNFLUSHED;
+        let much = self.0 >= FLUSH_INTERVAL_BYTES;
         if much {
             self.0 = 0;
         }
@@ -62,12 +65,12 @@ impl Written {
     }
 }
 
-struct Raw {
+struct RawWriter {
     file: BlockFile,
-    written: Written,
+    written: FlushCounter,
 }
 
-impl NewDisk for Raw {
+impl NewDisk for RawWriter {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.file.write_all_at(offset, bytes)?;
         if self.written.is_much(bytes.len()) { self.file.sync() } else { Ok(()) }
@@ -87,24 +90,24 @@ impl NewDisk for Raw {
 }
 
 /// An image that `qemu-nbd` writes.
-struct Image {
+struct ImageWriter {
     path: PathBuf,
     /// `None` once the disk is finished.
-    nbd: Option<Nbd>,
-    written: Written,
-    server: Server,
+    nbd: Option<NbdClient>,
+    written: FlushCounter,
+    server: QemuNbd,
 }
 
 /// A `qemu-nbd` process that ends with this value.
-pub(crate) struct Server {
+pub(crate) struct QemuNbd {
     child: Child,
     /// Folder of its socket, which is removed with this value.
     folder: tempfile_folder::Folder,
 }
 
-impl Server {
+impl QemuNbd {
     /// Serves an image, and connects to it.
-    pub(crate) fn start(options: &[&str], image: &OsStr) -> io::Result<(Self, Nbd)> {
+    pub(crate) fn start(options: &[&str], image: &OsStr) -> io::Result<(Self, NbdClient)> {
         let folder = tempfile_folder::Folder::new()?;
         let socket = folder.path().join(SOCKET);
         let child = Command::new("qemu-nbd")
@@ -126,7 +129,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for QemuNbd {
     fn drop(&mut self) {
         // Fails if the process has already ended normally.
         let _ = self.child.kill();
@@ -134,7 +137,7 @@ impl Drop for Server {
     }
 }
 
-impl Image {
+impl ImageWriter {
     fn create(path: &Path, format: &str, disk: &DiskManifest) -> io::Result<Self> {
         if path.exists() {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -149,7 +152,7 @@ impl Image {
         run(make.arg(path).arg(disk.size.to_string()))?;
         let format = format!("--format={format}");
         let options = [&format, "--cache=writeback", "--discard=unmap"];
-        let (server, nbd) = Server::start(&options, path.as_os_str())?;
+        let (server, nbd) = QemuNbd::start(&options, path.as_os_str())?;
         if nbd.size() != disk.size {
             return Err(io::Error::other(format!(
                 "qemu-img made {} bytes of {}",
@@ -157,7 +160,7 @@ impl Image {
                 disk.size
             )));
         }
-        let written = Written::default();
+        let written = FlushCounter::default();
         Ok(Self { path: path.to_owned(), nbd: Some(nbd), written, server })
     }
 
@@ -166,7 +169,7 @@ impl Image {
         nbd.flush()?;
         nbd.disconnect()?;
         // The server closes the image and ends after its only client has disconnected.
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + SERVER_TIMEOUT;
         loop {
             match self.server.child.try_wait()? {
                 Some(status) if status.success() => break,
@@ -181,7 +184,7 @@ impl Image {
     }
 }
 
-impl NewDisk for Image {
+impl NewDisk for ImageWriter {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let written = match &mut self.nbd {
             Some(nbd) if self.written.is_much(bytes.len()) => {
@@ -199,10 +202,10 @@ impl NewDisk for Image {
     }
 }
 
-fn connect(socket: &Path, child: &mut Child) -> io::Result<Nbd> {
-    let until = Instant::now() + PATIENCE;
+fn connect(socket: &Path, child: &mut Child) -> io::Result<NbdClient> {
+    let until = Instant::now() + SERVER_TIMEOUT;
     loop {
-        match Nbd::connect(socket, "", None) {
+        match NbdClient::connect(socket, "", None) {
             Ok(nbd) => return Ok(nbd),
             Err(e) if Instant::now() > until => return Err(e),
             Err(_) => {}
@@ -269,7 +272,7 @@ mod tests {
 
     #[test]
     fn memory_holds_a_gib_and_no_more() {
-        let mut written = Written::default();
+        let mut written = FlushCounter::default();
         let flushes = (0..5 * 1024).filter(|_| written.is_much(1 << 20)).count();
         assert_eq!(flushes, 5);
     }

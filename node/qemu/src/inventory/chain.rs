@@ -9,7 +9,7 @@ use outrider_hypervisor::history::ImageFile;
 use serde_json::Value;
 
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::{self, Bitmap, Disk};
+use crate::monitor::blocks::{self, BlockDisk, DirtyBitmap};
 use crate::monitor::qmp::QmpError;
 
 /// Timeout for reading a file's attributes. Its volume may not answer.
@@ -19,11 +19,11 @@ const MAX_DEPTH: usize = 1024;
 
 /// An image of a backing chain, as QEMU reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct ChainLink {
     pub(crate) node: String,
     /// As QEMU opened it: possibly relative, or not a file at all.
     pub(crate) file: String,
-    pub(crate) bitmaps: Vec<Bitmap>,
+    pub(crate) bitmaps: Vec<DirtyBitmap>,
 }
 
 /// The block nodes of a QEMU and their links, at one moment.
@@ -34,7 +34,7 @@ pub(crate) struct BlockGraph {
 
 impl BlockGraph {
     /// The images of a disk, top first.
-    pub(crate) fn chain(&self, disk: &Disk) -> Vec<Link> {
+    pub(crate) fn chain(&self, disk: &BlockDisk) -> Vec<ChainLink> {
         walk(&disk.base, &self.nodes, &self.links)
     }
 }
@@ -47,7 +47,7 @@ impl Machine {
 
     /// The identity of an image. It is read once per node, because the path may name another file
     /// later, while QEMU keeps the one that it opened.
-    pub(crate) async fn identify(&self, link: &Link) -> ImageFile {
+    pub(crate) async fn identify(&self, link: &ChainLink) -> ImageFile {
         let key = (link.node.clone(), link.file.clone());
         let mut known = self.identities.lock().await;
         if let Some(image) = known.get(&key) {
@@ -100,7 +100,7 @@ fn resolve(pid: Option<i32>, file: PathBuf) -> PathBuf {
 }
 
 /// Follows the backing links from a node, and skips filters. Pure.
-fn walk(top: &str, nodes: &Value, graph: &Value) -> Vec<Link> {
+fn walk(top: &str, nodes: &Value, graph: &Value) -> Vec<ChainLink> {
     let (backing, files) = (blocks::edges(graph, "backing"), blocks::edges(graph, "file"));
     let child = |edges: &[(String, String)], parent: &str| {
         edges.iter().find(|(from, _)| from == parent).map(|(_, to)| to.clone())
@@ -115,7 +115,11 @@ fn walk(top: &str, nodes: &Value, graph: &Value) -> Vec<Link> {
         if blocks::is_filter(node["drv"].as_str().unwrap_or_default()) {
             next = next.or_else(|| child(&files, &name));
         } else {
-            links.push(Link { node: name, file: file_of(node), bitmaps: blocks::bitmaps(node) });
+            links.push(ChainLink {
+                node: name,
+                file: file_of(node),
+                bitmaps: blocks::bitmaps(node),
+            });
         }
     }
     links

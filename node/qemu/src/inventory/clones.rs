@@ -10,18 +10,18 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use outrider_hypervisor::HeldBack;
+use outrider_hypervisor::BackupBlocker;
 use outrider_process::fs::write_atomic;
 use outrider_proto::ids::VmGuid;
 use uuid::{Builder, Uuid};
 
-use crate::definition::{self, Definition};
+use crate::definition::{self, VmDefinition};
 
 /// File in the scratch folder with the images of the copies, by the UUID that they were started with.
 const FILE: &str = "copies.json";
 
 /// The known copies of this host.
-pub(crate) struct Twins {
+pub(crate) struct CloneRegistry {
     scratch: PathBuf,
     images: Mutex<BTreeMap<Uuid, Vec<PathBuf>>>,
     /// The images of originals, as the coordinators have named them.
@@ -30,14 +30,14 @@ pub(crate) struct Twins {
 
 /// Which of two VMs with one UUID is the copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Copy {
+pub(crate) enum CloneSide {
     /// Neither: one VM moves from one process to the other.
     None,
     New,
     Other,
 }
 
-impl Twins {
+impl CloneRegistry {
     /// Loads the known copies. Without the file, copies are found again when they run beside their
     /// original.
     pub(crate) fn open(scratch: &Path) -> Self {
@@ -90,27 +90,27 @@ impl Twins {
     /// The images that the last backup of a VM read.
     pub(crate) fn backed_up(&self, vm: VmGuid) -> Vec<PathBuf> {
         let file = self.scratch.join("definitions").join(vm.to_string()).join(definition::FILE);
-        let definition = std::fs::read(file).ok().and_then(|text| Definition::parse(&text).ok());
+        let definition = std::fs::read(file).ok().and_then(|text| VmDefinition::parse(&text).ok());
         let disks = definition.map(|definition| definition.disks).unwrap_or_default();
         disks.into_iter().map(|disk| disk.path.into()).collect()
     }
 }
 
 /// Why a copy is not backed up.
-pub(crate) fn held_back() -> HeldBack {
+pub(crate) fn held_back() -> BackupBlocker {
     let why = "it was started with the UUID of another VM, whose history its backups would continue; start it with a -uuid of its \
                own. If it takes the place of that VM, run `outrider vm inherit`";
-    HeldBack { why: why.to_owned(), is_copy: true }
+    BackupBlocker { reason: why.to_owned(), is_clone: true }
 }
 
 /// Compares a VM that appears with one that is there. `original`: the original's images.
-pub(crate) fn copy_of(new: &[PathBuf], other: &[PathBuf], original: &[PathBuf]) -> Copy {
+pub(crate) fn copy_of(new: &[PathBuf], other: &[PathBuf], original: &[PathBuf]) -> CloneSide {
     if new.is_empty() || other.is_empty() || has_one_of(new, other) {
-        Copy::None
+        CloneSide::None
     } else if has_one_of(new, original) && !has_one_of(other, original) {
-        Copy::Other
+        CloneSide::Other
     } else {
-        Copy::New
+        CloneSide::New
     }
 }
 
@@ -142,19 +142,19 @@ mod tests {
     #[test]
     fn the_original_is_the_one_that_was_backed_up_else_the_one_that_was_there() {
         let (shop, test) = (paths(["/i/shop", "/i/data"]), paths(["/i/test", "/i/test2"]));
-        assert_eq!(copy_of(&test, &shop, &shop), Copy::New);
-        assert_eq!(copy_of(&shop, &test, &shop), Copy::Other);
-        assert_eq!(copy_of(&shop, &test, &[]), Copy::New);
-        assert_eq!(copy_of(&shop, &shop[..1], &[]), Copy::None, "it migrates on this host");
-        assert_eq!(copy_of(&[], &shop, &[]), Copy::None);
+        assert_eq!(copy_of(&test, &shop, &shop), CloneSide::New);
+        assert_eq!(copy_of(&shop, &test, &shop), CloneSide::Other);
+        assert_eq!(copy_of(&shop, &test, &[]), CloneSide::New);
+        assert_eq!(copy_of(&shop, &shop[..1], &[]), CloneSide::None, "it migrates on this host");
+        assert_eq!(copy_of(&[], &shop, &[]), CloneSide::None);
     }
 
     #[test]
     fn copies_are_remembered_by_uuid_and_image() {
         let dir = tempfile::tempdir().expect("a folder");
         let (vm, images) = (VmGuid::random(), paths(["/i/test"]));
-        Twins::open(dir.path()).note(vm, &images);
-        let twins = Twins::open(dir.path());
+        CloneRegistry::open(dir.path()).note(vm, &images);
+        let twins = CloneRegistry::open(dir.path());
         assert!(twins.knows(vm, &images) && !twins.knows(VmGuid::random(), &images));
         assert!(!twins.knows(vm, &paths(["/i/shop"])));
         assert_eq!(stand_in(vm.0, &images), stand_in(vm.0, &images));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use outrider_hypervisor::{Change, HeldBack, Power, ReplicaRole, VmSeen};
+use outrider_hypervisor::{BackupBlocker, InventoryEvent, PowerState, ReplicaRole, VmSummary};
 use outrider_process::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::VmGuid;
 use tokio::sync::{mpsc, watch};
@@ -18,30 +18,30 @@ use tokio::sync::{mpsc, watch};
 use crate::checkpoint::Checkpoints;
 use crate::error::QemuError;
 use crate::inventory::chain::blocking;
-use crate::inventory::clones::{self, Copy, Twins};
+use crate::inventory::clones::{self, CloneRegistry, CloneSide};
 use crate::inventory::machine::{Machine, is_leaving, stem, top_images};
-use crate::inventory::unmonitored::{self, Unmonitored};
+use crate::inventory::unmonitored::{self, MissedScans};
 use crate::monitor::qmp::{QmpError, QmpEvent};
 
 /// How often the folder is checked, and a socket without a listener is retried.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the host's processes are searched for VMs whose monitor is out of reach.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the scratch files of an open checkpoint are checked.
-const SCRATCH: Duration = Duration::from_secs(1);
+const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the start waits for the first answers. The agent then continues without the VMs that
 /// have not answered.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the queue of changes.
-const CHANGES: usize = 256;
+const EVENT_QUEUE_CAPACITY: usize = 256;
 
 /// All QEMU processes.
 #[derive(Clone)]
 pub(crate) struct Fleet {
-    inner: Arc<Inner>,
+    inner: Arc<FleetState>,
 }
 
-struct Inner {
+struct FleetState {
     folder: PathBuf,
     /// Whether the folder could not be read the last time, so that the error is logged only once.
     unreadable: AtomicBool,
@@ -49,12 +49,12 @@ struct Inner {
     machines: Mutex<BTreeMap<PathBuf, Arc<Machine>>>,
     /// All open monitors, with the images of their VMs when they were opened.
     open: tokio::sync::Mutex<Vec<(Arc<Machine>, Vec<PathBuf>)>>,
-    twins: Twins,
+    twins: CloneRegistry,
     /// VMs without a UUID, by socket.
-    without_uuid: Mutex<BTreeMap<PathBuf, VmSeen>>,
+    without_uuid: Mutex<BTreeMap<PathBuf, VmSummary>>,
     /// VMs whose monitor is out of reach.
-    unmonitored: Mutex<Vec<VmSeen>>,
-    listeners: Mutex<Vec<mpsc::Sender<Change>>>,
+    unmonitored: Mutex<Vec<VmSummary>>,
+    listeners: Mutex<Vec<mpsc::Sender<InventoryEvent>>>,
     /// Sockets with a task, and whether each has been tried at least once.
     watched: watch::Sender<BTreeMap<PathBuf, bool>>,
     tasks: TaskSpawner,
@@ -67,10 +67,10 @@ impl Fleet {
         checkpoints: Checkpoints,
         tasks: &TaskGroup,
     ) -> Self {
-        let inner = Inner {
+        let inner = FleetState {
             folder,
             open: tokio::sync::Mutex::default(),
-            twins: Twins::open(&checkpoints.scratch),
+            twins: CloneRegistry::open(&checkpoints.scratch),
             without_uuid: Mutex::default(),
             unmonitored: Mutex::default(),
             unreadable: AtomicBool::new(false),
@@ -88,14 +88,14 @@ impl Fleet {
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
                 looking.look();
             }
         });
         let (scanning, stop) = (fleet.clone(), tasks.token());
         tasks.spawn("processes", async move {
-            let mut unmonitored = Unmonitored::default();
+            let mut unmonitored = MissedScans::default();
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -106,7 +106,7 @@ impl Fleet {
         });
         let mut watched = fleet.inner.watched.subscribe();
         let all_tried = watched.wait_for(|w| w.values().all(|tried| *tried));
-        if tokio::time::timeout(FIRST_LOOK, all_tried).await.is_err() {
+        if tokio::time::timeout(STARTUP_TIMEOUT, all_tried).await.is_err() {
             tracing::warn!("not every QEMU of this host has answered yet");
         }
         fleet
@@ -192,7 +192,7 @@ impl Fleet {
             self.tried(socket);
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
         if let Some(missing) = missing.filter(|_| !stop.is_cancelled()) {
@@ -222,11 +222,11 @@ impl Fleet {
         if !is_copy && is_twin && machine.is_here().await {
             for (other, theirs) in open.iter().filter(|(other, _)| other.vm == vm) {
                 let copy = clones::copy_of(&images, theirs, &twins.original(vm));
-                if copy == Copy::None || !other.is_here().await {
+                if copy == CloneSide::None || !other.is_here().await {
                     continue;
                 }
                 tracing::warn!(%vm, new = machine.name, other = other.name, ?copy, "two VMs were started with one UUID");
-                if copy == Copy::New {
+                if copy == CloneSide::New {
                     twins.note(vm, &images);
                     is_copy = true;
                 } else {
@@ -266,12 +266,12 @@ impl Fleet {
         others.filter_map(|other| other.last()).any(|other| {
             let stays =
                 other.realized && other.images.as_ref().is_some_and(|theirs| !theirs.leaving);
-            stays && clones::copy_of(&images, &top_images(&other), &[]) != Copy::None
+            stays && clones::copy_of(&images, &top_images(&other), &[]) != CloneSide::None
         })
     }
 
     /// Shows the VMs whose monitor is out of reach, and reports those that have ended as gone.
-    async fn show_unmonitored(&self, unmonitored: &mut Unmonitored) {
+    async fn show_unmonitored(&self, unmonitored: &mut MissedScans) {
         let folder = self.inner.folder.clone();
         let Some(processes) = blocking(move || unmonitored::scan(&folder)).await else { return };
         let mut connected: BTreeMap<PathBuf, Option<i32>> =
@@ -282,34 +282,34 @@ impl Fleet {
             let place = [process.socket, process.pid.to_string().into()];
             unreachable_vm(&place, process.name, why)
         });
-        let now: Vec<VmSeen> = now.collect();
+        let now: Vec<VmSummary> = now.collect();
         let before = std::mem::replace(&mut *locked(&self.inner.unmonitored), now.clone());
         for ended in before.iter().filter(|vm| now.iter().all(|other| other.guid != vm.guid)) {
-            self.tell(Change::Gone(ended.guid, ReplicaRole::None));
+            self.tell(InventoryEvent::VmRemoved(ended.guid, ReplicaRole::None));
         }
         for seen in now.into_iter().filter(|vm| !before.contains(vm)) {
-            self.tell(Change::Seen(Box::new(seen)));
+            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
         }
     }
 
     /// Shows a VM that has no UUID.
     fn has_no_uuid(&self, socket: &Path, why: &QemuError) {
-        let why = HeldBack { why: why.to_string(), is_copy: false };
+        let why = BackupBlocker { reason: why.to_string(), is_clone: false };
         let seen = unreachable_vm(&[socket.to_owned()], stem(socket), why);
         if locked(&self.inner.without_uuid).insert(socket.to_owned(), seen.clone()).is_none() {
-            self.tell(Change::Seen(Box::new(seen)));
+            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
         }
     }
 
     /// The VM of this socket has a UUID, or is gone.
     fn has_uuid(&self, socket: &Path) {
         if let Some(seen) = locked(&self.inner.without_uuid).remove(socket) {
-            self.tell(Change::Gone(seen.guid, ReplicaRole::None));
+            self.tell(InventoryEvent::VmRemoved(seen.guid, ReplicaRole::None));
         }
     }
 
     /// VMs that cannot be backed up because they have no UUID, or their monitor is out of reach.
-    pub(crate) fn without_machine(&self) -> Vec<VmSeen> {
+    pub(crate) fn without_machine(&self) -> Vec<VmSummary> {
         let mut all = locked(&self.inner.unmonitored).clone();
         all.extend(locked(&self.inner.without_uuid).values().cloned());
         all
@@ -319,8 +319,8 @@ impl Fleet {
         tracing::info!(vm = machine.name, guid = %machine.vm, "a VM's QEMU has ended");
         // Another process of this host may run the VM now, after a migration within the host.
         match self.find(machine.vm).and_then(|other| other.last()) {
-            Some(other) => self.tell(Change::Seen(Box::new(other))),
-            None => self.tell(Change::Gone(machine.vm, ReplicaRole::None)),
+            Some(other) => self.tell(InventoryEvent::VmChanged(Box::new(other))),
+            None => self.tell(InventoryEvent::VmRemoved(machine.vm, ReplicaRole::None)),
         }
     }
 
@@ -345,13 +345,13 @@ impl Fleet {
         self.tell_news(machine).await;
         locked(&self.inner.machines).insert(socket.clone(), machine.clone());
         if let Some(seen) = machine.last() {
-            self.tell(Change::Seen(Box::new(seen)));
+            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
         }
         self.tried(&socket);
         hint_at_bitmaps(machine).await;
         let is_here = || machine.last().is_some_and(|seen| seen.realized);
         let mut is_arriving = !is_here();
-        let mut tick = tokio::time::interval(SCRATCH);
+        let mut tick = tokio::time::interval(SCRATCH_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -428,7 +428,7 @@ impl Fleet {
             Ok(Some(seen)) => {
                 let known = locked(&self.inner.machines).contains_key(machine.qmp.socket());
                 if known {
-                    self.tell(Change::Seen(Box::new(seen)));
+                    self.tell(InventoryEvent::VmChanged(Box::new(seen)));
                 }
             }
             Ok(None) => {}
@@ -440,13 +440,13 @@ impl Fleet {
 
     /// Sends a change to all listeners. A listener whose queue is full is dropped: its channel
     /// closes, and it takes a full inventory.
-    pub(crate) fn tell(&self, change: Change) {
+    pub(crate) fn tell(&self, change: InventoryEvent) {
         locked(&self.inner.listeners).retain(|l| l.try_send(change.clone()).is_ok());
     }
 
     /// Changes from now on.
-    pub(crate) fn listen(&self) -> mpsc::Receiver<Change> {
-        let (sender, receiver) = mpsc::channel(CHANGES);
+    pub(crate) fn listen(&self) -> mpsc::Receiver<InventoryEvent> {
+        let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         locked(&self.inner.listeners).push(sender);
         receiver
     }
@@ -481,11 +481,11 @@ impl Fleet {
 }
 
 /// A running VM whose disks are unknown, under an id that follows from `place`.
-fn unreachable_vm(place: &[PathBuf], name: String, why: HeldBack) -> VmSeen {
-    VmSeen {
+fn unreachable_vm(place: &[PathBuf], name: String, why: BackupBlocker) -> VmSummary {
+    VmSummary {
         guid: clones::stand_in(uuid::Uuid::nil(), place),
         name,
-        power: Power::Running,
+        power: PowerState::Running,
         replica: ReplicaRole::None,
         realized: true,
         clustered: false,
@@ -496,7 +496,7 @@ fn unreachable_vm(place: &[PathBuf], name: String, why: HeldBack) -> VmSeen {
         disks: Vec::new(),
         volumes: Vec::new(),
         notes: String::new(),
-        held_back: Some(why),
+        blocker: Some(why),
         images: None,
     }
 }

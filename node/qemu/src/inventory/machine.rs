@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use outrider_hypervisor::facts::Format;
+use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::history::{BlockJobs, ImageFile};
-use outrider_hypervisor::notes;
-use outrider_hypervisor::{DiskSeen, HeldBack, Power, ReplicaRole, VmImages, VmSeen};
+use outrider_hypervisor::truncate_notes;
+use outrider_hypervisor::{BackupBlocker, PowerState, ReplicaRole, VmDisk, VmImages, VmSummary};
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::VmGuid;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::error::QemuError;
 use crate::inventory::mounts;
-use crate::monitor::blocks::{self, Disk};
+use crate::monitor::blocks::{self, BlockDisk};
 use crate::monitor::qmp::{Qmp, QmpError, QmpEvent};
 use crate::names;
 
@@ -40,14 +40,14 @@ pub(crate) struct Machine {
     /// Whether a checkpoint of Outrider may be open.
     has_checkpoint: AtomicBool,
     /// Set if the VM has the UUID of another one. `vm` is then an id that only Outrider uses.
-    held_back: Option<HeldBack>,
+    held_back: Option<BackupBlocker>,
     /// As [`VmImages::process`].
     process: String,
     /// As [`VmImages::arrived`].
     arrived: AtomicBool,
     /// As [`VmImages::previous_missing`].
     pub(crate) previous_missing: bool,
-    last: Mutex<Option<VmSeen>>,
+    last: Mutex<Option<VmSummary>>,
     /// The identities of its images, by node and file name.
     pub(crate) identities: tokio::sync::Mutex<HashMap<(String, String), ImageFile>>,
     jobs: Mutex<BlockJobs>,
@@ -131,7 +131,7 @@ impl Machine {
     }
 
     /// Shows the VM under an id of its own, and as one that cannot be backed up.
-    pub(crate) fn hold_back(&mut self, id: VmGuid, why: HeldBack) {
+    pub(crate) fn hold_back(&mut self, id: VmGuid, why: BackupBlocker) {
         self.vm = id;
         self.held_back = Some(why);
     }
@@ -182,7 +182,7 @@ impl Machine {
     }
 
     /// The current disks.
-    pub(crate) async fn disks(&self) -> Result<Vec<Disk>, QmpError> {
+    pub(crate) async fn disks(&self) -> Result<Vec<BlockDisk>, QmpError> {
         let devices = self.qmp.execute("query-block", Value::Null).await?;
         let nodes = self.nodes().await?;
         // Only filters of Outrider require the block graph, to find the images below them.
@@ -202,7 +202,7 @@ impl Machine {
         if self.held_back.is_some() {
             disks.iter_mut().for_each(|disk| disk.uncapturable = Some(SAME_UUID));
         }
-        if self.qmp.version() < crate::IOTHREADS && self.has_iothreads().await? {
+        if self.qmp.version() < crate::MIN_IOTHREAD_VERSION && self.has_iothreads().await? {
             for disk in &mut disks {
                 disk.uncapturable.get_or_insert(crate::IN_IOTHREAD);
             }
@@ -228,30 +228,30 @@ impl Machine {
     }
 
     /// The VM's facts for the coordinators.
-    pub(crate) async fn seen(&self) -> Result<VmSeen, QmpError> {
+    pub(crate) async fn seen(&self) -> Result<VmSummary, QmpError> {
         Ok(self.summary_and_export().await?.0)
     }
 
     /// [`Self::seen`], and whether a disk still reads data from a recovery point.
-    pub(crate) async fn summary_and_export(&self) -> Result<(VmSeen, bool), QmpError> {
+    pub(crate) async fn summary_and_export(&self) -> Result<(VmSummary, bool), QmpError> {
         let state = self.run_state().await?;
         let disks = self.disks().await?;
         let is_lent = disks.iter().any(|disk| disk.lent);
         let images = self.images(&disks, &state).await?;
         let version = self.qmp.version();
-        let too_old = version < crate::OLDEST;
+        let too_old = version < crate::MIN_VERSION;
         // Until the VM is resumed here, it may still resume at the source.
         let holds_disks = disks.iter().all(|d| d.active);
         let volumes = mounts::volumes(disks.iter().map(|disk| disk.image.as_path()));
-        let disks = disks.into_iter().filter(Disk::is_guest_disk).map(|d| DiskSeen {
+        let disks = disks.into_iter().filter(BlockDisk::is_guest_disk).map(|d| VmDisk {
             disk_id: Some(d.id(self.vm)),
             size: d.size,
             path: d.image.display().to_string(),
             uncapturable: d.uncapturable.or(too_old.then_some(crate::TOO_OLD)),
             slot: d.slot,
-            format: Format::Image,
+            format: DiskFileFormat::Image,
         });
-        let seen = VmSeen {
+        let seen = VmSummary {
             guid: self.vm,
             name: self.name.clone(),
             power: power(&state),
@@ -265,14 +265,14 @@ impl Machine {
             disks: disks.collect(),
             volumes,
             notes: self.notes(),
-            held_back: self.held_back.clone(),
+            blocker: self.held_back.clone(),
             images: Some(images),
         };
         Ok((seen, is_lent))
     }
 
     /// The identities of the disks' images. `state` is the run state.
-    async fn images(&self, disks: &[Disk], state: &str) -> Result<VmImages, QmpError> {
+    async fn images(&self, disks: &[BlockDisk], state: &str) -> Result<VmImages, QmpError> {
         let mut images = VmImages {
             process: self.process.clone(),
             clone_of: (self.uuid != self.vm).then_some(self.uuid),
@@ -296,7 +296,7 @@ impl Machine {
         let file = self.qmp.socket().with_extension("notes");
         let bytes = std::fs::read(file).unwrap_or_default();
         let text = outrider_process::text::decode(bytes.clone());
-        notes(&text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
+        truncate_notes(&text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     /// Whether the notes differ from those last reported.
@@ -305,7 +305,7 @@ impl Machine {
     }
 
     /// [`Self::seen`], if it differs from the last reported state.
-    pub(crate) async fn news(&self) -> Result<Option<VmSeen>, QmpError> {
+    pub(crate) async fn news(&self) -> Result<Option<VmSummary>, QmpError> {
         let seen = self.seen().await?;
         let mut last = locked(&self.last);
         if last.as_ref() == Some(&seen) {
@@ -316,7 +316,7 @@ impl Machine {
     }
 
     /// The last reported state.
-    pub(crate) fn last(&self) -> Option<VmSeen> {
+    pub(crate) fn last(&self) -> Option<VmSummary> {
         locked(&self.last).clone()
     }
 }
@@ -330,7 +330,7 @@ fn process_id(pid: i32) -> Option<String> {
 }
 
 /// The paths of the images that a VM writes to.
-pub(crate) fn top_images(seen: &VmSeen) -> Vec<PathBuf> {
+pub(crate) fn top_images(seen: &VmSummary) -> Vec<PathBuf> {
     seen.images
         .iter()
         .flat_map(|images| &images.top)
@@ -356,13 +356,13 @@ fn is_realized(run_state: &str) -> bool {
     !matches!(run_state, "inmigrate" | "postmigrate")
 }
 
-fn power(run_state: &str) -> Power {
+fn power(run_state: &str) -> PowerState {
     match run_state {
-        "running" => Power::Running,
-        "shutdown" => Power::Off,
+        "running" => PowerState::Running,
+        "shutdown" => PowerState::Off,
         "paused" | "prelaunch" | "debug" | "io-error" | "watchdog" | "guest-panicked"
-        | "internal-error" | "suspended" => Power::Paused,
-        _ => Power::Other,
+        | "internal-error" | "suspended" => PowerState::Paused,
+        _ => PowerState::Other,
     }
 }
 
@@ -388,7 +388,7 @@ mod tests {
             assert!(is_realized(here), "{here}");
         }
         assert!(!is_realized("inmigrate") && !is_realized("postmigrate"));
-        assert_eq!(power("shutdown"), Power::Off);
+        assert_eq!(power("shutdown"), PowerState::Off);
         assert!(
             is_leaving("setup") && is_leaving("active") && !is_leaving("failed") && !is_leaving("")
         );

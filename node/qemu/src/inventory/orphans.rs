@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use outrider_hypervisor::ReplicaRole;
 use outrider_hypervisor::orphans::{
-    CheckpointKind, FoundChain, FoundCheckpoint, FoundPoint, VmLeftovers,
+    ChainArtifact, CheckpointArtifact, CheckpointKind, TrackingArtifact, VmArtifacts,
 };
 use outrider_proto::ids::CheckpointId;
 use serde_json::Value;
@@ -13,29 +13,29 @@ use serde_json::Value;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::exports::export_ids;
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::{Disk, is_filter};
+use crate::monitor::blocks::{BlockDisk, is_filter};
 use crate::monitor::qmp::QmpError;
 use crate::names;
 
 impl Checkpoints {
     /// All leftovers of one VM.
-    pub(crate) async fn artifacts(&self, machine: &Machine) -> Result<VmLeftovers, QmpError> {
+    pub(crate) async fn artifacts(&self, machine: &Machine) -> Result<VmArtifacts, QmpError> {
         let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
         let disks = machine.disks().await?;
-        let mut found = VmLeftovers::of(machine.vm, &machine.name, ReplicaRole::None);
+        let mut found = VmArtifacts::of(machine.vm, &machine.name, ReplicaRole::None);
         found.checkpoints = exported(&export_ids(&exports));
         let open: BTreeSet<&str> = found.checkpoints.iter().map(|c| c.id.as_str()).collect();
-        let mut points: Vec<FoundPoint> = Vec::new();
+        let mut points: Vec<TrackingArtifact> = Vec::new();
         for bitmap in disks.iter().flat_map(|d| &d.bitmaps) {
             let ours = match self.bitmaps.parse(&bitmap.name) {
-                Some(names::Ours::Since(id)) => Some(id),
+                Some(names::OwnBitmap::Since(id)) => Some(id),
                 // A copy that an interrupted read left; the next checkpoint removes it.
-                Some(names::Ours::Changes(_)) => continue,
+                Some(names::OwnBitmap::Changes(_)) => continue,
                 None => None,
             };
             let id = ours.map_or_else(|| bitmap.name.clone(), |id| id.to_string());
             if !open.contains(id.as_str()) && points.iter().all(|p| p.id != id) {
-                points.push(FoundPoint {
+                points.push(TrackingArtifact {
                     id,
                     name: bitmap.name.clone(),
                     ours: Some(ours.is_some()),
@@ -50,8 +50,8 @@ impl Checkpoints {
 
 /// Finds checkpoints by their exports. An export of another program belongs to its backup or to a
 /// storage migration.
-fn exported(ids: &[String]) -> Vec<FoundCheckpoint> {
-    let mut found: Vec<FoundCheckpoint> = Vec::new();
+fn exported(ids: &[String]) -> Vec<CheckpointArtifact> {
+    let mut found: Vec<CheckpointArtifact> = Vec::new();
     for id in ids {
         let ours: Option<(usize, CheckpointId, String)> = names::parse_export(id);
         let (id, name, ours) = match ours {
@@ -60,15 +60,15 @@ fn exported(ids: &[String]) -> Vec<FoundCheckpoint> {
         };
         if found.iter().all(|c| c.id != id) {
             let kind = CheckpointKind::Recovery;
-            found.push(FoundCheckpoint { id, name, kind, created_unix_ms: None, ours });
+            found.push(CheckpointArtifact { id, name, kind, created_unix_ms: None, ours });
         }
     }
     found
 }
 
 /// A filter of another program between the VM and its image.
-fn filtered(disk: &Disk) -> Option<FoundChain> {
-    is_filter(&disk.format).then(|| FoundChain {
+fn filtered(disk: &BlockDisk) -> Option<ChainArtifact> {
+    is_filter(&disk.format).then(|| ChainArtifact {
         slot: disk.slot.clone(),
         files: vec![format!("{} ({})", disk.base, disk.format), disk.image.display().to_string()],
         broken: None,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::HeldBack;
+use outrider_hypervisor::BackupBlocker;
 
 use crate::definition::options::Options;
 use crate::inventory::machine::stem;
@@ -18,7 +18,7 @@ const SCANS: u32 = 15;
 
 /// A QEMU process that the agent should back up.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Process {
+pub(crate) struct UnmonitoredProcess {
     pub(crate) pid: i32,
     pub(crate) name: String,
     pub(crate) socket: PathBuf,
@@ -28,16 +28,16 @@ pub(crate) struct Process {
 
 /// For how many scans in a row each process has been out of reach.
 #[derive(Debug, Default)]
-pub(crate) struct Unmonitored(BTreeMap<i32, u32>);
+pub(crate) struct MissedScans(BTreeMap<i32, u32>);
 
-impl Unmonitored {
+impl MissedScans {
     /// The processes to show, with the reason. `connected` has the sockets that the agent uses, with
     /// the id of the process behind each, if known. Pure.
     pub(crate) fn update(
         &mut self,
-        processes: &[Process],
+        processes: &[UnmonitoredProcess],
         connected: &BTreeMap<PathBuf, Option<i32>>,
-    ) -> Vec<(Process, HeldBack)> {
+    ) -> Vec<(UnmonitoredProcess, BackupBlocker)> {
         let before = std::mem::take(&mut self.0);
         let mut shown = Vec::new();
         for process in processes {
@@ -68,7 +68,10 @@ impl Unmonitored {
                 ),
             };
             if is_shown {
-                shown.push((process.clone(), HeldBack { why, is_copy: other.is_some() }));
+                shown.push((
+                    process.clone(),
+                    BackupBlocker { reason: why, is_clone: other.is_some() },
+                ));
             }
         }
         shown
@@ -77,7 +80,7 @@ impl Unmonitored {
 
 /// The QEMU processes whose command lines name a monitor in this folder, and libvirt domains
 /// without any monitor for an agent. Blocks.
-pub(crate) fn scan(folder: &Path) -> Vec<Process> {
+pub(crate) fn scan(folder: &Path) -> Vec<UnmonitoredProcess> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let is_qemu = |pid: &i32| {
@@ -87,7 +90,7 @@ pub(crate) fn scan(folder: &Path) -> Vec<Process> {
     pids.filter(is_qemu).filter_map(|pid| parse(pid, &started_with(Some(pid)).0, folder)).collect()
 }
 
-fn parse(pid: i32, arguments: &[String], folder: &Path) -> Option<Process> {
+fn parse(pid: i32, arguments: &[String], folder: &Path) -> Option<UnmonitoredProcess> {
     let words = arguments.iter().flat_map(|argument| argument.split(','));
     let mut paths =
         words.filter_map(|word| word.strip_prefix("path=").or(word.strip_prefix("unix:")));
@@ -104,18 +107,23 @@ fn parse(pid: i32, arguments: &[String], folder: &Path) -> Option<Process> {
         });
     if let Some(socket) = socket {
         let name = name.unwrap_or_else(|| stem(&socket));
-        return Some(Process { pid, name, socket, has_monitor: true });
+        return Some(UnmonitoredProcess { pid, name, socket, has_monitor: true });
     }
     let has = |text: &str| arguments.iter().any(|argument| argument.contains(text));
     let name = name.filter(|_| has("id=charmonitor") && !has(".qmp"))?;
-    Some(Process { pid, socket: folder.join(format!("{name}.qmp")), name, has_monitor: false })
+    Some(UnmonitoredProcess {
+        pid,
+        socket: folder.join(format!("{name}.qmp")),
+        name,
+        has_monitor: false,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn process(pid: i32, line: &str) -> Option<Process> {
+    fn process(pid: i32, line: &str) -> Option<UnmonitoredProcess> {
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
         parse(pid, &arguments, Path::new("/vms"))
     }
@@ -126,10 +134,13 @@ mod tests {
         assert_eq!(process(1, &format!("{line} -qmp unix:/other/db.qmp")), None);
         assert_eq!(process(1, "qemu -name db"), None);
         let domains = [process(1, line).expect("a domain")];
-        let mut unmonitored = Unmonitored::default();
+        let mut unmonitored = MissedScans::default();
         let shown: Vec<_> =
             (0..SCANS).flat_map(|_| unmonitored.update(&domains, &BTreeMap::new())).collect();
-        assert!(matches!(&shown[..], [(_, held)] if held.why.contains("/vms/db.qmp")), "{shown:?}");
+        assert!(
+            matches!(&shown[..], [(_, held)] if held.reason.contains("/vms/db.qmp")),
+            "{shown:?}"
+        );
     }
 
     #[test]
@@ -138,8 +149,8 @@ mod tests {
         let line = "qemu -name guest=copy,debug-threads=on -chardev socket,id=o,path=/vms/web.qmp";
         let copy = process(2, line).expect("a monitor");
         assert_eq!(process(3, "qemu -qmp unix:/vms/other/web.qmp"), None);
-        let mut unmonitored = Unmonitored::default();
-        let mut shown = |processes: &[Process], peer: Option<i32>| -> Vec<String> {
+        let mut unmonitored = MissedScans::default();
+        let mut shown = |processes: &[UnmonitoredProcess], peer: Option<i32>| -> Vec<String> {
             let connected = peer.map(|pid| (web.socket.clone(), Some(pid))).into_iter().collect();
             unmonitored.update(processes, &connected).into_iter().map(|(p, _)| p.name).collect()
         };

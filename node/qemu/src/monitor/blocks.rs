@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use outrider_proto::ids::{DiskId, VmGuid};
 use serde_json::Value;
 
-use crate::restore::instant_recovery::EXPORT;
+use crate::restore::instant_recovery::EXPORT_PREFIX;
 
 /// A dirty bitmap of a block node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Bitmap {
+pub(crate) struct DirtyBitmap {
     pub(crate) name: String,
     /// Whether it records the guest's writes.
     pub(crate) recording: bool,
@@ -19,7 +19,7 @@ pub(crate) struct Bitmap {
 
 /// A disk of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Disk {
+pub(crate) struct BlockDisk {
     /// Id of its device; otherwise the name of its node or drive.
     pub(crate) slot: String,
     /// The device's path in QEMU's object tree.
@@ -36,7 +36,7 @@ pub(crate) struct Disk {
     pub(crate) cluster: Option<u32>,
     /// Whether the image can store bitmaps.
     pub(crate) persistent: bool,
-    pub(crate) bitmaps: Vec<Bitmap>,
+    pub(crate) bitmaps: Vec<DirtyBitmap>,
     /// Whether this QEMU has activated the image. It has not while a VM that arrived by migration
     /// has not resumed yet. QEMU reports this since 10.0; older versions do not.
     pub(crate) active: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Disk {
     pub(crate) uncapturable: Option<&'static str>,
 }
 
-impl Disk {
+impl BlockDisk {
     /// A name for the file of this disk in a recovery point; its extension shows the format.
     pub(crate) fn file_name(&self) -> PathBuf {
         let stem = self.image.file_stem().map_or_else(|| "disk".into(), |s| s.to_string_lossy());
@@ -87,11 +87,11 @@ pub(crate) fn disk_id(vm: VmGuid, slot: &str) -> DiskId {
 
 /// The disks of a VM, from `query-block` and `query-named-block-nodes`. `below` has the pairs
 /// (parent, child) of `x-debug-query-block-graph`, to find the image below filters.
-pub(crate) fn disks(devices: &Value, nodes: &Value, below: &[(String, String)]) -> Vec<Disk> {
+pub(crate) fn disks(devices: &Value, nodes: &Value, below: &[(String, String)]) -> Vec<BlockDisk> {
     let empty = Vec::new();
     let nodes = nodes.as_array().unwrap_or(&empty);
     let find = |name: &str| nodes.iter().find(|n| n["node-name"].as_str() == Some(name));
-    let mut found: Vec<Disk> = Vec::new();
+    let mut found: Vec<BlockDisk> = Vec::new();
     for device in devices.as_array().unwrap_or(&empty) {
         let inserted = &device["inserted"];
         // Skip drives without a medium, and removable read-only media such as CD-ROMs.
@@ -120,11 +120,11 @@ pub(crate) fn disks(devices: &Value, nodes: &Value, below: &[(String, String)]) 
     found
 }
 
-fn one(device: &Value, node: &Value, root: String, base: String) -> Disk {
+fn one(device: &Value, node: &Value, root: String, base: String) -> BlockDisk {
     let image = &node["image"];
     let format = text(&node["drv"]);
     let compat = image["format-specific"]["data"]["compat"].as_str().unwrap_or_default();
-    let mut disk = Disk {
+    let mut disk = BlockDisk {
         slot: String::new(),
         device: path_of(device),
         root,
@@ -135,7 +135,7 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> Disk {
         persistent: format == "qcow2" && compat != "0.10",
         bitmaps: bitmaps(node),
         active: node["active"].as_bool() != Some(false),
-        lent: node["backing_file"].as_str().is_some_and(|file| file.contains(EXPORT)),
+        lent: node["backing_file"].as_str().is_some_and(|file| file.contains(EXPORT_PREFIX)),
         read_only: device["inserted"]["ro"].as_bool() == Some(true),
         uncapturable: None,
         format,
@@ -161,10 +161,10 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> Disk {
     disk
 }
 
-pub(crate) fn bitmaps(node: &Value) -> Vec<Bitmap> {
+pub(crate) fn bitmaps(node: &Value) -> Vec<DirtyBitmap> {
     let list = node["dirty-bitmaps"].as_array().map(Vec::as_slice).unwrap_or_default();
     let one = |b: &Value| {
-        Some(Bitmap {
+        Some(DirtyBitmap {
             name: b["name"].as_str()?.to_owned(),
             recording: b["recording"].as_bool() == Some(true),
             inconsistent: b["inconsistent"].as_bool() == Some(true),
@@ -182,7 +182,7 @@ fn path_of(device: &Value) -> String {
     }
 }
 
-fn slot(device: &Value, disk: &Disk) -> Option<String> {
+fn slot(device: &Value, disk: &BlockDisk) -> Option<String> {
     let named = disk.device.strip_prefix("/machine/peripheral/").and_then(|p| p.split('/').next());
     let own = |name: &str| (!name.is_empty() && !name.starts_with('#')).then(|| name.to_owned());
     named
@@ -314,9 +314,9 @@ mod tests {
         let nodes =
             json!([node("code", "raw", ""), node("seed", "raw", ""), node("disk0", "raw", "")]);
         let found = disks(&devices, &nodes, &[]);
-        let own: Vec<bool> = found.iter().map(Disk::is_own).collect();
+        let own: Vec<bool> = found.iter().map(BlockDisk::is_own).collect();
         assert_eq!(own, [false, false, true]);
-        let of_guest: Vec<bool> = found.iter().map(Disk::is_guest_disk).collect();
+        let of_guest: Vec<bool> = found.iter().map(BlockDisk::is_guest_disk).collect();
         assert_eq!(of_guest, [false, true, true]);
     }
 }

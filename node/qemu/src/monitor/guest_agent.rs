@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 /// Longest accepted answer in bytes.
-const LONGEST: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Precedes the answer to a delimited sync.
 const DELIMITER: u8 = 0xff;
 
@@ -95,7 +95,7 @@ impl GuestAgent {
                     }
                 }
             }
-            if self.read.len() > LONGEST {
+            if self.read.len() > MAX_RESPONSE_BYTES {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "its answer is too long"));
             }
             if self.stream.read_buf(&mut self.read).await? == 0 {

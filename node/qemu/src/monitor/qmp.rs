@@ -24,15 +24,15 @@ use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum length of a line from QEMU, in bytes.
-const LONGEST_LINE: usize = 32 << 20;
+const MAX_LINE_BYTES: usize = 32 << 20;
 /// Capacity of the queue of requests.
-const WAITING: usize = 64;
+const REQUEST_QUEUE_CAPACITY: usize = 64;
 /// Capacity of the queue of events. If the reader falls behind further, the monitor is closed.
-const EVENTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 /// Timeout for the greeting.
-const GREETING: Duration = Duration::from_secs(2);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for an answer.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An error of a QMP request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -163,8 +163,8 @@ impl Qmp {
             .map_err(|e| QmpError::Connect { socket: socket.to_owned(), reason: e.to_string() })?;
         let peer = stream.peer_cred().ok().and_then(|c| c.pid());
         let (read, write) = stream.into_split();
-        let mut lines = FramedRead::new(read, LinesCodec::new_with_max_length(LONGEST_LINE));
-        let greeting = match tokio::time::timeout(GREETING, lines.next()).await {
+        let mut lines = FramedRead::new(read, LinesCodec::new_with_max_length(MAX_LINE_BYTES));
+        let greeting = match tokio::time::timeout(GREETING_TIMEOUT, lines.next()).await {
             Err(_) => return Err(QmpError::NoGreeting { socket: socket.to_owned() }),
             Ok(Some(Ok(line))) => line,
             Ok(_) => return Err(QmpError::Closed { socket: socket.to_owned() }),
@@ -174,8 +174,8 @@ impl Qmp {
             command: "connecting".into(),
             detail: format!("the greeting is {:?}", greeting.chars().take(200).collect::<String>()),
         })?;
-        let (requests, asked) = mpsc::channel(WAITING);
-        let (events, happened) = mpsc::channel(EVENTS);
+        let (requests, asked) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let (events, happened) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let stop = tasks.token().child_token();
         let owner = serve(lines, write, asked, events, stop.clone());
         tasks.spawn(&format!("monitor {}", socket.display()), owner);
@@ -265,13 +265,13 @@ impl Qmp {
             self.requests.send(request).await.map_err(|_| closed())?;
             answered.await.map_err(|_| closed())
         };
-        let mut answer = match tokio::time::timeout(ANSWER, asking).await {
+        let mut answer = match tokio::time::timeout(RESPONSE_TIMEOUT, asking).await {
             Ok(answer) => answer?,
             Err(_) => {
                 return Err(QmpError::TimedOut {
                     socket: self.socket.to_path_buf(),
                     command: command.to_owned(),
-                    waited: ANSWER,
+                    waited: RESPONSE_TIMEOUT,
                 });
             }
         };

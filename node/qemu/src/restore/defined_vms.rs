@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use outrider_hypervisor::facts::Format;
+use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    Change, Defined, DiskAside, DiskSeen, HypervisorError, NewVm, Power, ReplicaRole, SetAside,
-    VmSeen,
+    DefinedVm, DiskToReplace, HypervisorError, InventoryEvent, NewVm, PowerState, ReplicaRole,
+    VmDisk, VmSummary, VmToReplace,
 };
 use outrider_proto::ids::VmGuid;
 use rustix::io::Errno;
@@ -17,37 +17,41 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use crate::Qemu;
-use crate::boot::console::{Console, consoles};
-use crate::checkpoint::Open;
+use crate::boot::console::{SerialConsole, consoles};
+use crate::checkpoint::OpenCheckpoint;
 use crate::definition::isolation;
-use crate::definition::{self, DefinedDisk, Definition, FORMAT, Rewritten, Wanted};
+use crate::definition::{self, DefinedDisk, FORMAT, RewriteRequest, RewriteResult, VmDefinition};
 use crate::error::QemuError;
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::{self, Disk};
+use crate::monitor::blocks::{self, BlockDisk};
 use crate::restore::process;
 
 /// Timeout for a QEMU to appear after its start, and to end.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Qemu {
     /// Writes the definition of a VM for its recovery point.
     pub(crate) fn write_definition(
         &self,
         machine: &Machine,
-        open: &Open,
+        open: &OpenCheckpoint,
     ) -> Result<PathBuf, QemuError> {
         let definition = self.definition_of(machine, open);
         self.write_down(machine.vm, &definition)
     }
 
     /// The definition of a running VM, with the disks of a checkpoint.
-    pub(crate) fn definition_of(&self, machine: &Machine, open: &Open) -> Definition {
+    pub(crate) fn definition_of(&self, machine: &Machine, open: &OpenCheckpoint) -> VmDefinition {
         self.running(machine, open.disks.iter().map(|of| &of.disk))
     }
 
     /// The definition of a running VM.
-    fn running<'a>(&self, machine: &Machine, disks: impl Iterator<Item = &'a Disk>) -> Definition {
+    fn running<'a>(
+        &self,
+        machine: &Machine,
+        disks: impl Iterator<Item = &'a BlockDisk>,
+    ) -> VmDefinition {
         let (argv, cwd) = process::started_with(machine.qmp.peer());
         let disks = disks.map(|disk| DefinedDisk {
             slot: disk.slot.clone(),
@@ -56,7 +60,7 @@ impl Qemu {
             size: disk.size,
         });
         let qmp = machine.qmp.socket().to_owned();
-        Definition {
+        VmDefinition {
             format: FORMAT.into(),
             name: machine.name.clone(),
             uuid: machine.vm.0,
@@ -69,7 +73,7 @@ impl Qemu {
         }
     }
 
-    fn write_down(&self, vm: VmGuid, definition: &Definition) -> Result<PathBuf, QemuError> {
+    fn write_down(&self, vm: VmGuid, definition: &VmDefinition) -> Result<PathBuf, QemuError> {
         let folder = self.scratch.join("definitions").join(vm.to_string());
         let path = folder.join(definition::FILE);
         std::fs::create_dir_all(&folder)
@@ -79,11 +83,11 @@ impl Qemu {
     }
 
     /// The definitions in the sockets folder.
-    fn definitions(&self) -> Vec<(PathBuf, Definition)> {
+    fn definitions(&self) -> Vec<(PathBuf, VmDefinition)> {
         let files = std::fs::read_dir(self.fleet.folder()).into_iter().flatten().flatten();
         let files = files.map(|f| f.path()).filter(|p| p.extension().is_some_and(|e| e == "json"));
         files
-            .filter_map(|path| match std::fs::read(&path).map(|text| Definition::parse(&text)) {
+            .filter_map(|path| match std::fs::read(&path).map(|text| VmDefinition::parse(&text)) {
                 Ok(Ok(definition)) => Some((path, definition)),
                 Ok(Err(reason)) => {
                     tracing::warn!(file = %path.display(), reason, "a VM definition cannot be read");
@@ -94,19 +98,19 @@ impl Qemu {
             .collect()
     }
 
-    pub(crate) fn definition(&self, vm: VmGuid) -> Option<(PathBuf, Definition)> {
+    pub(crate) fn definition(&self, vm: VmGuid) -> Option<(PathBuf, VmDefinition)> {
         self.definitions().into_iter().find(|(_, d)| d.uuid == vm.0)
     }
 
     /// VMs that are defined on this host but not running. They do not count as being here, because
     /// their process may be on another host.
-    pub(crate) fn defined_only(&self, running: &[VmSeen]) -> Vec<VmSeen> {
+    pub(crate) fn defined_only(&self, running: &[VmSummary]) -> Vec<VmSummary> {
         let all = self.definitions().into_iter().map(|(_, d)| d);
         all.filter(|d| running.iter().all(|vm| vm.guid.0 != d.uuid))
-            .map(|d| VmSeen {
+            .map(|d| VmSummary {
                 guid: VmGuid(d.uuid),
                 name: d.name,
-                power: Power::Off,
+                power: PowerState::Off,
                 replica: ReplicaRole::None,
                 realized: false,
                 clustered: false,
@@ -119,18 +123,18 @@ impl Qemu {
                 disks: d
                     .disks
                     .into_iter()
-                    .map(|disk| DiskSeen {
+                    .map(|disk| VmDisk {
                         disk_id: None,
                         size: disk.size,
                         slot: disk.slot,
                         path: disk.path,
-                        format: Format::Image,
+                        format: DiskFileFormat::Image,
                         uncapturable: Some(
                             "the VM does not run: QEMU reads its disks only while it does",
                         ),
                     })
                     .collect(),
-                held_back: None,
+                blocker: None,
                 images: None,
             })
             .collect()
@@ -140,16 +144,16 @@ impl Qemu {
     ///
     /// # Errors
     /// Every error that [`Self::define`] would return.
-    pub(crate) fn plan(&self, new: &NewVm) -> Result<Rewritten, QemuError> {
+    pub(crate) fn plan(&self, new: &NewVm) -> Result<RewriteResult, QemuError> {
         let unusable =
             |reason: String| QemuError::Definition { path: new.definition.clone(), reason };
         let text = std::fs::read(&new.definition).map_err(failed("read", &new.definition))?;
-        let original = Definition::parse(&text).map_err(unusable)?;
+        let original = VmDefinition::parse(&text).map_err(unusable)?;
         let planned = if original.aside {
-            Rewritten { definition: original, copies: Vec::new(), notes: Vec::new() }
+            RewriteResult { definition: original, copies: Vec::new(), notes: Vec::new() }
         } else {
             let uuid = if new.keep_guid { original.uuid } else { Uuid::new_v4() };
-            let wanted = Wanted {
+            let wanted = RewriteRequest {
                 name: &new.name,
                 uuid,
                 sockets: self.fleet.folder(),
@@ -195,17 +199,17 @@ impl Qemu {
     }
 
     /// Creates a VM's definition from that of a recovery point.
-    pub(crate) fn define(&self, new: &NewVm) -> Result<Defined, QemuError> {
-        let Rewritten { definition, copies, notes } = self.plan(new)?;
+    pub(crate) fn define(&self, new: &NewVm) -> Result<DefinedVm, QemuError> {
+        let RewriteResult { definition, copies, notes } = self.plan(new)?;
         for (from, to) in &copies {
             std::fs::copy(from, to).map_err(failed("copy the firmware's variables to", to))?;
         }
         write_new(&definition)?;
         let vm = VmGuid(definition.uuid);
         if let Some(seen) = self.defined_only(&[]).into_iter().find(|seen| seen.guid == vm) {
-            self.fleet.tell(Change::Seen(Box::new(seen)));
+            self.fleet.tell(InventoryEvent::VmChanged(Box::new(seen)));
         }
-        Ok(Defined { vm, mended: notes })
+        Ok(DefinedVm { vm, adjustments: notes })
     }
 
     /// Stops a VM that is to be replaced. Writes its definition first, so that it can be started
@@ -214,15 +218,15 @@ impl Qemu {
         &self,
         lease: &Lease,
         vm: VmGuid,
-    ) -> Result<SetAside, HypervisorError> {
+    ) -> Result<VmToReplace, HypervisorError> {
         let known = self.definition(vm).map(|(_, definition)| definition);
         let Some(machine) = self.fleet.find(vm) else {
             let known = known.ok_or(HypervisorError::NoSuchVm { vm })?;
             let disks = known.disks.iter().map(|d| aside(vm, &d.slot, Path::new(&d.path)));
             let (disks, name) = (disks.collect(), known.name.clone());
-            let kept = Definition { aside: true, ..known };
+            let kept = VmDefinition { aside: true, ..known };
             let config = vec![self.write_down(vm, &kept)?];
-            return Ok(SetAside { config, disks, name, ..SetAside::default() });
+            return Ok(VmToReplace { config, disks, name, ..VmToReplace::default() });
         };
         let found = machine.disks().await.map_err(QemuError::from)?;
         let ran = machine.run_state().await.map_err(QemuError::from)? == "running";
@@ -243,7 +247,7 @@ impl Qemu {
             return Err(e.into());
         }
         let disks = found.iter().map(|d| aside(vm, &d.slot, &d.image)).collect();
-        Ok(SetAside { config, disks, name, ran, ..SetAside::default() })
+        Ok(VmToReplace { config, disks, name, was_running: ran, ..VmToReplace::default() })
     }
 
     /// Starts a defined VM and waits until it runs.
@@ -261,7 +265,7 @@ impl Qemu {
             if !self.wait_for("see a started VM", started).await? {
                 let log = definition.qmp.with_extension("log");
                 let said = process::last_line(&log);
-                return Err(QemuError::EndedSoon { vm: definition.name, said, log });
+                return Err(QemuError::ExitedEarly { vm: definition.name, said, log });
             }
         }
         let machine = self.fleet.find(vm).ok_or(QemuError::NotRunning { vm })?;
@@ -323,8 +327,10 @@ impl Qemu {
         });
         let recorded = consoles(&definition.argv, &definition.cwd).into_iter();
         let recorded = recorded.filter_map(|console| match console {
-            Console::File { path, .. } => Some(path).filter(|path| name(path).contains(&stem)),
-            Console::Ring { .. } => None,
+            SerialConsole::File { path, .. } => {
+                Some(path).filter(|path| name(path).contains(&stem))
+            }
+            SerialConsole::Ring { .. } => None,
         });
         for file in beside.chain(recorded) {
             match std::fs::remove_file(&file) {
@@ -343,25 +349,29 @@ impl Qemu {
                 if let Some(seen) = look() {
                     return seen;
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let late = |_| QemuError::TooLong { doing: doing.to_owned(), waited: PATIENCE };
-        tokio::time::timeout(PATIENCE, seen).await.map_err(late)
+        let late = |_| QemuError::Timeout { doing: doing.to_owned(), waited: PROCESS_TIMEOUT };
+        tokio::time::timeout(PROCESS_TIMEOUT, seen).await.map_err(late)
     }
 }
 
-fn aside(vm: VmGuid, slot: &str, file: &Path) -> DiskAside {
-    DiskAside { slot: slot.to_owned(), file: file.to_owned(), id: Some(blocks::disk_id(vm, slot)) }
+fn aside(vm: VmGuid, slot: &str, file: &Path) -> DiskToReplace {
+    DiskToReplace {
+        slot: slot.to_owned(),
+        file: file.to_owned(),
+        id: Some(blocks::disk_id(vm, slot)),
+    }
 }
 
 /// The file of a definition in the sockets folder.
-fn file_of(definition: &Definition) -> PathBuf {
+fn file_of(definition: &VmDefinition) -> PathBuf {
     definition.qmp.with_extension("json")
 }
 
 /// Writes a definition durably into the sockets folder, where [`Qemu::power_on`] finds it.
-fn write_new(definition: &Definition) -> Result<(), QemuError> {
+fn write_new(definition: &VmDefinition) -> Result<(), QemuError> {
     let path = file_of(definition);
     let mut options = std::fs::File::options();
     let mut file = match options.write(true).create_new(true).open(&path) {
@@ -376,7 +386,7 @@ fn write_new(definition: &Definition) -> Result<(), QemuError> {
         .map_err(failed("write", &path))
 }
 
-fn as_text(definition: &Definition) -> Vec<u8> {
+fn as_text(definition: &VmDefinition) -> Vec<u8> {
     // Serializing plain strings and numbers cannot fail.
     serde_json::to_vec_pretty(definition).unwrap_or_default()
 }

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use outrider_export::nbd::server::{self, Export, Server};
+use outrider_export::nbd::server::{self, NbdExport, NbdServer};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, Lending, LentDisk, Loan};
+use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError, InstantRecovery};
 use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use serde_json::{Value, json};
@@ -23,21 +23,21 @@ use crate::error::QemuError;
 use crate::image::writer::missing;
 use crate::inventory::machine::Machine;
 use crate::locked;
-use crate::monitor::blocks::Disk;
+use crate::monitor::blocks::BlockDisk;
 use crate::monitor::qmp::QmpError;
 
 /// Begins the names of exports, by which disks are recognized that still need theirs.
-pub(crate) const EXPORT: &str = "outrider-lent-";
+pub(crate) const EXPORT_PREFIX: &str = "outrider-lent-";
 /// Begins the ids of the jobs in QEMU that copy the data.
-const JOB: &str = "outrider-fill-";
+const JOB_PREFIX: &str = "outrider-fill-";
 /// How long reads of a VM wait for an agent that restarts, in seconds.
-const RECONNECT: u32 = 3600;
+const RECONNECT_TIMEOUT_SECS: u32 = 3600;
 /// Longest path of a Unix socket, in bytes.
-pub(crate) const LONGEST_SOCKET: usize = 107;
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+pub(crate) const MAX_SOCKET_PATH: usize = 107;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[async_trait]
-impl Lending for Qemu {
+impl InstantRecovery for Qemu {
     fn resumes_saved_state(&self) -> bool {
         // Its recovery points hold none.
         true
@@ -51,8 +51,8 @@ impl Lending for Qemu {
         &self,
         lease: &Lease,
         _folder: &Path,
-        disks: Vec<LentDisk>,
-    ) -> Result<Loan, HypervisorError> {
+        disks: Vec<ExportedDisk>,
+    ) -> Result<ExportGuard, HypervisorError> {
         lease.may_mutate()?;
         let job = lease.job();
         // The images name this path, so it is the same in each attempt of the job.
@@ -62,19 +62,19 @@ impl Lending for Qemu {
             path: path.to_owned(),
             reason,
         };
-        if socket.as_os_str().len() > LONGEST_SOCKET {
+        if socket.as_os_str().len() > MAX_SOCKET_PATH {
             let reason = format!(
-                "the path is longer than {LONGEST_SOCKET} bytes; choose a shorter [qemu] sockets"
+                "the path is longer than {MAX_SOCKET_PATH} bytes; choose a shorter [qemu] sockets"
             );
             return Err(failed("listen at", &socket, reason).into());
         }
-        let name = |at: usize| format!("{EXPORT}{at}");
+        let name = |at: usize| format!("{EXPORT_PREFIX}{at}");
         for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.create.is_some()) {
             let size = outrider_disk::ReadDisk::info(&*disk.source).size;
             let made = create(&disk.image, size, &socket, &name(at)).await;
             made.map_err(|e| failed("create", &disk.image, e.to_string()))?;
         }
-        let exports = disks.into_iter().enumerate().map(|(at, disk)| Export {
+        let exports = disks.into_iter().enumerate().map(|(at, disk)| NbdExport {
             name: name(at),
             disk: disk.source,
             last: 0.into(),
@@ -84,7 +84,7 @@ impl Lending for Qemu {
         let server = server::serve(&socket, exports.collect());
         let server = server.map_err(|e| failed("listen at", &socket, e.to_string()))?;
         locked(&self.loans.0).insert(job, server);
-        Ok(Loan::new(Lent { loans: self.loans.clone(), lease: lease.clone(), job }))
+        Ok(ExportGuard::new(ServerGuard { loans: self.loans.clone(), lease: lease.clone(), job }))
     }
 
     async fn hydrate(
@@ -103,7 +103,7 @@ impl Lending for Qemu {
                 if self.hydrate_offline(images).await? {
                     return Ok(());
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             match hydrate_online(&machine, left).await {
@@ -113,7 +113,7 @@ impl Lending for Qemu {
                 Ok(false) => {}
                 Err(e) => return Err(e.into()),
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -145,9 +145,9 @@ impl Qemu {
 
 /// The servers of lent disks, by job.
 #[derive(Clone, Default)]
-pub(crate) struct Loans(Arc<Mutex<HashMap<JobId, Server>>>);
+pub(crate) struct ExportServers(Arc<Mutex<HashMap<JobId, NbdServer>>>);
 
-impl Loans {
+impl ExportServers {
     pub(crate) fn end(&self, job: JobId) {
         let ended = locked(&self.0).remove(&job);
         drop(ended);
@@ -155,13 +155,13 @@ impl Loans {
 }
 
 /// Ends the server of a job's disks, unless the job stopped because it lost its coordinators.
-struct Lent {
-    loans: Loans,
+struct ServerGuard {
+    loans: ExportServers,
     lease: Lease,
     job: JobId,
 }
 
-impl Drop for Lent {
+impl Drop for ServerGuard {
     fn drop(&mut self) {
         if self.lease.check().is_ok() || self.lease.was_ended() {
             self.loans.end(self.job);
@@ -175,13 +175,13 @@ impl Drop for Lent {
 async fn hydrate_online(machine: &Machine, left: &(dyn Fn(u64) + Sync)) -> Result<bool, QemuError> {
     let _one = machine.graph.lock().await;
     let (disks, qmp) = (machine.disks().await?, &machine.qmp);
-    let lent: Vec<(usize, &Disk)> = disks.iter().enumerate().filter(|(_, d)| d.lent).collect();
+    let lent: Vec<(usize, &BlockDisk)> = disks.iter().enumerate().filter(|(_, d)| d.lent).collect();
     if lent.is_empty() {
         return Ok(true);
     }
     let jobs = qmp.execute("query-block-jobs", Value::Null).await?;
     let job_of = |at: usize| {
-        let id = format!("{JOB}{at}");
+        let id = format!("{JOB_PREFIX}{at}");
         (jobs.as_array().into_iter().flatten().find(|job| job["device"] == id.as_str()), id)
     };
     left(lent.iter().map(|(at, disk)| job_of(*at).0.map_or(disk.size, bytes_left)).sum());
@@ -209,7 +209,10 @@ async fn hydrate_online(machine: &Machine, left: &(dyn Fn(u64) + Sync)) -> Resul
             _ => "an input or output error",
         };
         qmp.execute("block-job-resume", json!({ "device": id })).await?;
-        return Err(QemuError::NotFilled { disk: disk.slot.clone(), reason: reason.to_owned() });
+        return Err(QemuError::HydrationFailed {
+            disk: disk.slot.clone(),
+            reason: reason.to_owned(),
+        });
     }
     Ok(false)
 }
@@ -221,7 +224,7 @@ fn bytes_left(job: &Value) -> u64 {
 }
 
 /// Makes everything durable that was written to an image.
-async fn flush(machine: &Machine, disk: &Disk) -> Result<(), QmpError> {
+async fn flush(machine: &Machine, disk: &BlockDisk) -> Result<(), QmpError> {
     let line = format!("qemu-io \"{}\" \"flush\"", disk.base);
     let said =
         machine.qmp.execute("human-monitor-command", json!({ "command-line": line })).await?;
@@ -240,7 +243,7 @@ pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str)
     let below = json!({
         "driver": "raw",
         "file": {
-            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT,
+            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT_TIMEOUT_SECS,
         },
     });
     let mut make = Command::new("qemu-img");
@@ -255,7 +258,7 @@ async fn is_lent(image: &Path) -> io::Result<bool> {
     let mut info = Command::new("qemu-img");
     let said = run(info.args(["info", "-U", "-f", "qcow2", "--output=json"]).arg(image)).await?;
     let info: Value = serde_json::from_slice(&said)?;
-    Ok(info["backing-filename"].as_str().is_some_and(|file| file.contains(EXPORT)))
+    Ok(info["backing-filename"].as_str().is_some_and(|file| file.contains(EXPORT_PREFIX)))
 }
 
 async fn run(command: &mut Command) -> io::Result<Vec<u8>> {

@@ -15,13 +15,13 @@ use std::time::Duration;
 use outrider_process::tasks::TaskSpawner;
 use uuid::Uuid;
 
-use crate::definition::Definition;
+use crate::definition::VmDefinition;
 use crate::error::QemuError;
 
 /// How often to check whether the process is alive while waiting for its monitor.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for a QEMU to open its monitor.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The arguments and the working directory of a process; empty if the system does not provide them.
 pub(crate) fn started_with(pid: Option<i32>) -> (Vec<String>, PathBuf) {
@@ -40,7 +40,7 @@ pub(crate) fn started_with(pid: Option<i32>) -> (Vec<String>, PathBuf) {
 /// returned value becomes true when the process has ended. (Do not connect to the monitor to find
 /// that out: QEMU accepts one client at a time, and the next one waits.)
 pub(crate) async fn start(
-    definition: &Definition,
+    definition: &VmDefinition,
     tasks: &TaskSpawner,
 ) -> Result<Arc<AtomicBool>, QemuError> {
     let log = definition.qmp.with_extension("log");
@@ -49,7 +49,7 @@ pub(crate) async fn start(
         reason,
         log: log.clone(),
     };
-    let mut started = Started::new(definition, &log).map_err(|e| failed(e.to_string()))?;
+    let mut started = StartingVm::new(definition, &log).map_err(|e| failed(e.to_string()))?;
     let began = tokio::time::Instant::now();
     loop {
         if let Ok(Some(status)) = started.child.try_wait() {
@@ -58,13 +58,15 @@ pub(crate) async fn start(
         if tokio::net::UnixStream::connect(&definition.qmp).await.is_ok() {
             break;
         }
-        if began.elapsed() > START {
-            let reason =
-                format!("its monitor {} did not come within {START:?}", definition.qmp.display());
+        if began.elapsed() > START_TIMEOUT {
+            let reason = format!(
+                "its monitor {} did not come within {START_TIMEOUT:?}",
+                definition.qmp.display()
+            );
             started.end();
             return Err(failed(reason));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Wait for the process, so that it does not become a zombie. It does not end with the agent.
     let name = definition.name.clone();
@@ -92,14 +94,14 @@ pub(crate) async fn start(
 }
 
 /// A VM that is starting.
-struct Started {
+struct StartingVm {
     /// QEMU itself, or the `systemd-run` that waits for its unit.
     child: Child,
     unit: Option<String>,
 }
 
-impl Started {
-    fn new(definition: &Definition, log: &Path) -> std::io::Result<Self> {
+impl StartingVm {
+    fn new(definition: &VmDefinition, log: &Path) -> std::io::Result<Self> {
         let output = std::fs::File::create(log)?;
         let unit = systemd_starts().then(|| unit_of(definition.uuid, Uuid::new_v4()));
         let folder =
@@ -161,7 +163,7 @@ fn unit_of(vm: Uuid, start: Uuid) -> String {
 }
 
 /// Arguments of `systemd-run`, which waits for the VM's end and returns its exit status.
-fn as_unit(definition: &Definition, unit: &str, folder: &Path, log: &Path) -> Vec<String> {
+fn as_unit(definition: &VmDefinition, unit: &str, folder: &Path, log: &Path) -> Vec<String> {
     let options = [
         "--quiet".to_owned(),
         "--wait".to_owned(),
@@ -196,7 +198,7 @@ mod tests {
             "format": "outrider-qemu-vm/1", "name": "web", "uuid": Uuid::nil(), "cwd": "/", "qmp": "/s/web.qmp",
             "qga": "/s/web.qga", "disks": [], "argv": ["/usr/bin/qemu-system-x86_64", "-name", "$web,a=b c"],
         });
-        let definition = Definition::parse(text.to_string().as_bytes()).expect("a definition");
+        let definition = VmDefinition::parse(text.to_string().as_bytes()).expect("a definition");
         let unit = unit_of(definition.uuid, Uuid::max());
         assert_eq!(unit, "outrider-vm-00000000-0000-0000-0000-000000000000-ffffffff.service");
         let line = as_unit(&definition, &unit, Path::new("/srv/a b"), Path::new("/s/web.log"));

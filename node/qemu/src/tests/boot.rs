@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::{BootCheck, BootTest, Booting, Lifecycle, Networks, NewVm, Sign};
+use outrider_hypervisor::{
+    BootCheck, BootEvidence, BootReport, BootTest, NetworkMapping, NewVm, RestoreTarget,
+};
 use outrider_proto::ids::{FabricId, VmGuid};
 use serde_json::json;
 
@@ -103,14 +105,14 @@ impl Restored {
             name: "web".into(),
             disks: vec![("disk0".into(), disk)],
             // QEMU itself verifies the rewritten adapters.
-            networks: Networks { disconnect: true, ..Networks::default() },
+            networks: NetworkMapping { disconnect: true, ..NetworkMapping::default() },
             ..NewVm::default()
         };
         let vm = agent.define_vm(&lease(), &new).await.expect("defined").vm;
         Self { agent, vm, console }
     }
 
-    async fn boot(&self, check: BootCheck) -> Booting {
+    async fn boot(&self, check: BootCheck) -> BootReport {
         assert_eq!(self.agent.boot_obstacle(&check), None);
         self.agent.boot_vm(&lease(), self.vm, &check).await.expect("it starts")
     }
@@ -121,11 +123,11 @@ impl Restored {
 }
 
 fn check() -> BootCheck {
-    BootCheck { patience: DEADLINE, text: None, screen: false, port: None }
+    BootCheck { timeout: DEADLINE, text: None, screen: false, port: None }
 }
 
 fn brief() -> BootCheck {
-    BootCheck { patience: Duration::from_secs(5), ..check() }
+    BootCheck { timeout: Duration::from_secs(5), ..check() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,18 +141,18 @@ async fn a_disk_that_boots_is_reason_of_its_console_and_one_that_does_not_is_nev
     std::fs::write(&good.console, "old login: \n").expect("written");
     let other = BootCheck { text: Some("database is up".into()), ..brief() };
     let seen = good.boot(other).await;
-    assert_eq!(seen.sign, None, "only the text counts: {seen:?}");
+    assert_eq!(seen.evidence, None, "only the text counts: {seen:?}");
     assert!(seen.sentence("web").contains("database is up"), "{seen:?}");
     good.end().await;
     let seen = good.boot(check()).await;
-    let Some(Sign::Console(line)) = &seen.sign else { panic!("{seen:?}") };
+    let Some(BootEvidence::Console(line)) = &seen.evidence else { panic!("{seen:?}") };
     assert!(line.starts_with("web login:"), "{seen:?}");
-    assert!(seen.watched < DEADLINE);
+    assert!(seen.elapsed < DEADLINE);
     good.end().await;
 
     let bad = Restored::new(&dir.path().join("bad"), &[0; 512], &[]).await;
-    let seen = bad.boot(BootCheck { patience: Duration::from_secs(20), ..check() }).await;
-    assert_eq!(seen.sign, None, "{seen:?}");
+    let seen = bad.boot(BootCheck { timeout: Duration::from_secs(20), ..check() }).await;
+    assert_eq!(seen.evidence, None, "{seen:?}");
     assert!(seen.ended.is_none(), "it runs: {seen:?}");
     let reported = seen.sentence("web");
     for part in ["not seen to boot", "no login prompt", "no guest agent", "No bootable device"] {
@@ -169,18 +171,18 @@ async fn a_screen_counts_only_when_asked_for_and_never_with_firmwares_own_words(
     let screen = BootCheck { screen: true, ..check() };
     let good = Restored::new(&dir.path().join("good"), &draws(), &vga).await;
     let seen = good.boot(brief()).await;
-    assert_eq!(seen.sign, None, "nobody asked for the screen: {seen:?}");
-    let picture = std::fs::read(seen.picture.expect("a picture for the report")).expect("kept");
+    assert_eq!(seen.evidence, None, "nobody asked for the screen: {seen:?}");
+    let picture = std::fs::read(seen.screenshot.expect("a picture for the report")).expect("kept");
     assert!(picture.starts_with(b"\x89PNG") || picture.starts_with(b"P6"), "a picture");
     let seen = good.boot(screen.clone()).await;
-    assert_eq!(seen.sign, Some(Sign::Screen { width: 640, height: 480 }), "{seen:?}");
+    assert_eq!(seen.evidence, Some(BootEvidence::Screen { width: 640, height: 480 }), "{seen:?}");
     let kept = good.agent.save_screenshot(good.vm, &dir.path().join("web.1")).await.expect("kept");
     assert_eq!(kept.with_extension(""), dir.path().join("web.1"));
     assert!(std::fs::metadata(kept).expect("a file").len() > 0);
     good.end().await;
     let bad = Restored::new(&dir.path().join("bad"), &[0; 512], &vga).await;
-    let seen = bad.boot(BootCheck { patience: Duration::from_secs(20), ..screen }).await;
-    assert_eq!(seen.sign, None, "{seen:?}");
+    let seen = bad.boot(BootCheck { timeout: Duration::from_secs(20), ..screen }).await;
+    assert_eq!(seen.evidence, None, "{seen:?}");
     assert!(seen.sentence("web").contains("firmware"), "{seen:?}");
     bad.end().await;
 }
@@ -199,8 +201,8 @@ async fn a_vm_that_ends_while_it_is_watched_is_reported_at_once() {
     ]);
     let vm = Restored::new(dir.path(), &resets, &["-no-reboot"]).await;
     let seen = vm.boot(check()).await;
-    assert_eq!(seen.sign, None, "{seen:?}");
-    assert!(seen.watched < DEADLINE, "{seen:?}");
+    assert_eq!(seen.evidence, None, "{seen:?}");
+    assert!(seen.elapsed < DEADLINE, "{seen:?}");
     let reported = seen.sentence("web");
     assert!(reported.contains("did not boot") && reported.contains("its QEMU ended"), "{reported}");
     // What is removed after a test restore. The files of other VMs stay.
@@ -234,10 +236,13 @@ async fn a_port_counts_only_while_the_guest_accepts_connections_on_it() {
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let number = socket.local_addr().expect("an address").port();
     let port = format!("10.9.0.50:{number}").parse().ok();
-    let seen = vm.boot(BootCheck { port, patience: Duration::from_secs(2), ..check() }).await;
-    assert!(seen.sign.is_none() && seen.sentence("web").contains("no connection"), "{seen:?}");
+    let seen = vm.boot(BootCheck { port, timeout: Duration::from_secs(2), ..check() }).await;
+    assert!(seen.evidence.is_none() && seen.sentence("web").contains("no connection"), "{seen:?}");
     let _listening = socket.listen(8).expect("it listens");
-    assert_eq!(vm.boot(BootCheck { port, ..check() }).await.sign, Some(Sign::Port(number)));
+    assert_eq!(
+        vm.boot(BootCheck { port, ..check() }).await.evidence,
+        Some(BootEvidence::Port(number))
+    );
     let line = json!({ "command-line": "info network" });
     let left = machine.qmp.execute("human-monitor-command", line).await.expect("answered");
     assert!(!left.to_string().contains("outrider-probe"), "{left}");

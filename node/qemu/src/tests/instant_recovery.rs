@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use outrider_files::{Cause, RecordSource};
 use outrider_hypervisor::{
-    HostView, HypervisorError, Lending, LentDisk, Lifecycle, NewVm, Power, VmOperation,
+    ExportedDisk, HostInventory, HypervisorError, InstantRecovery, NewVm, PowerState,
+    RestoreTarget, VmOperation,
 };
 use outrider_node::fakes::{MemoryStore, sealer};
 use outrider_node::pipeline::TreeReader;
@@ -73,7 +74,9 @@ impl Stored {
     async fn running(&self) -> VmGuid {
         until("the restored VM runs", || async {
             let vms = self.agent.inventory().await.expect("listed").vms;
-            vms.iter().find(|vm| vm.name == "copy" && vm.power == Power::Running).map(|vm| vm.guid)
+            vms.iter()
+                .find(|vm| vm.name == "copy" && vm.power == PowerState::Running)
+                .map(|vm| vm.guid)
         })
         .await
     }
@@ -137,7 +140,7 @@ async fn a_vm_runs_from_its_point_before_its_disks_are_there_and_outlives_the_ag
     world.store.withhold([]);
     world.ends_well(second).await;
     let state = stored.agent.vm(vm).await.expect("it is there");
-    assert!(!state.busy && state.vm.power == Power::Running, "{state:?}");
+    assert!(!state.busy && state.vm.power == PowerState::Running, "{state:?}");
     stored.agent.stop_vm(&lease(), vm).await.expect("it ends");
     stored.judge();
 }
@@ -220,7 +223,7 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
     std::fs::create_dir_all(images[0].parent().expect("a folder")).expect("made");
     let source = Arc::new(Reads(world.store.clone(), Handle::current()));
     let disks = outrider_files::disks(source, sealer(), &stored.manifest, 1 << 20);
-    let lent = images.iter().zip(disks).map(|(image, disk)| LentDisk {
+    let lent = images.iter().zip(disks).map(|(image, disk)| ExportedDisk {
         image: image.clone(),
         create: Some((stored.manifest.disks[0].clone(), false)),
         source: Arc::new(disk),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::config::{ByteCount, JobTimes};
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{Capture, Lifecycle};
+use outrider_hypervisor::{BackupSource, RestoreTarget};
 use outrider_node::agent::attempt;
 use outrider_node::commands::CommandReports;
 use outrider_node::config::Limits;

@@ -10,7 +10,8 @@ use outrider_disk::{RangeSet, ReadDisk};
 use outrider_hypervisor::config::{ByteCount, QemuConfig};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    Capture, DirtyBitmaps, Change, Checkpoint, CheckpointRequest, HostView, HypervisorError, ReplicaRole, Retry,
+    BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, HostInventory, HypervisorError,
+    InventoryEvent, ReplicaRole, RetryHint,
 };
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::tasks::TaskGroup;
@@ -258,7 +259,7 @@ async fn a_checkpoint_stays_what_it_was_and_the_next_one_knows_what_changed() {
     let first = agent.create_checkpoint(&lease, vm.guid, NAME, PLAIN).await.expect("a checkpoint");
     assert_eq!(agent.checkpoints(vm.guid).await.expect("listed"), std::slice::from_ref(&first));
     let again = agent.create_checkpoint(&lease, vm.guid, "Outrider other 1 1", PLAIN).await;
-    assert!(matches!(again, Err(HypervisorError::Occupied { name, .. }) if name == NAME));
+    assert!(matches!(again, Err(HypervisorError::ForeignCheckpoint { name, .. }) if name == NAME));
     // The guest continues to write.
     vm.write(0, 2, MIB / 2, MIB).await;
     vm.write(1, 2, 9_999_360, 1024).await;
@@ -324,8 +325,8 @@ async fn an_agent_that_was_killed_finds_its_checkpoint_again_and_removes_what_wa
     // As if the agent was killed while it created a checkpoint: a node without an export.
     agent.destroy_checkpoint(&lease, vm.guid, &made).await.expect("gone");
     drop(agent);
-    let half = names::node(names::Node::Filter, 0, made.id);
-    let scratch = names::node(names::Node::Scratch, 0, made.id);
+    let half = names::node(names::NodeRole::Filter, 0, made.id);
+    let scratch = names::node(names::NodeRole::Scratch, 0, made.id);
     let file = dir.path().join("half.raw");
     raw(&file, 20 * MIB);
     vm.ask("blockdev-add", json!({ "driver": "file", "node-name": scratch, "filename": file }))
@@ -403,7 +404,7 @@ async fn a_checkpoint_gives_way_to_a_migration_and_its_bitmap_travels() {
         })
         .await;
         let refused = here.create_checkpoint(&lease, guid, NAME, PLAIN).await.expect_err("not now");
-        assert_eq!(refused.retry(), Retry::Later, "{refused}");
+        assert_eq!(refused.retry(), RetryHint::Later, "{refused}");
         source.write(0, 2, 4 * MIB, 4096).await;
         source.ask("migrate-set-parameters", json!({ "max-bandwidth": 1_000_000_000 })).await;
         // The target was started paused. From QEMU 10.0 on it does not activate its disks before it
@@ -417,7 +418,7 @@ async fn a_checkpoint_gives_way_to_a_migration_and_its_bitmap_travels() {
         let arrived = async {
             loop {
                 match changes.recv().await {
-                    Some(Change::Seen(vm)) if vm.realized => return vm,
+                    Some(InventoryEvent::VmChanged(vm)) if vm.realized => return vm,
                     Some(_) => {}
                     None => panic!("the watch ended"),
                 }
@@ -465,7 +466,7 @@ async fn a_killed_qemu_means_lost_tracking_and_a_clean_end_keeps_it() {
     let mut changes = agent.watch().await.expect("watched");
     vm.end().await;
     let gone = tokio::time::timeout(DEADLINE, changes.recv()).await.expect("an answer");
-    assert_eq!(gone, Some(Change::Gone(guid, ReplicaRole::None)));
+    assert_eq!(gone, Some(InventoryEvent::VmRemoved(guid, ReplicaRole::None)));
     assert!(matches!(agent.vm(guid).await, Err(HypervisorError::NoSuchVm { .. })));
 
     let vm = Vm::start(&host, guid, &[&a], &[]).await;
@@ -534,7 +535,7 @@ async fn a_vm_with_iothreads_is_captured_where_its_qemu_survives_that_and_refuse
     let version = agent.fleet.find(vm.guid).expect("seen").qmp.version();
     let made = agent.create_checkpoint(&lease(), vm.guid, NAME, PLAIN).await;
     println!("{version}: {made:?}");
-    if version < crate::IOTHREADS {
+    if version < crate::MIN_IOTHREAD_VERSION {
         assert!(made.expect_err("refused").to_string().contains("iothreads"));
         vm.end().await;
         return;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_hypervisor::{HostView, Lifecycle, NewVm, Power};
+use outrider_hypervisor::{HostInventory, NewVm, PowerState, RestoreTarget};
 use outrider_proto::ids::{FabricId, JobId, VmGuid};
 use outrider_proto::rpc::{CommitRequest, FinishRequest, RestoreWork, job_lease::Work};
 use serde_json::{Value, json};
@@ -92,12 +92,12 @@ async fn a_restore_in_place_removes_the_files_that_it_replaces_and_keeps_other_d
     assert!(later.exists() && says("does not hold", &later), "{warnings:?}");
     let restored = disks_of(&agent.vm(world.guid).await.expect("it runs").vm);
     assert_eq!(restored, [host.folder.join("web/Virtual Hard Disks/a.qcow2")]);
-    assert_eq!(agent.vm(world.guid).await.expect("it runs").vm.power, Power::Running);
+    assert_eq!(agent.vm(world.guid).await.expect("it runs").vm.power, PowerState::Running);
     agent.stop_vm(&lease(), world.guid).await.expect("it ends");
     vm.end().await;
 }
 
-fn disks_of(vm: &outrider_hypervisor::VmSeen) -> Vec<PathBuf> {
+fn disks_of(vm: &outrider_hypervisor::VmSummary) -> Vec<PathBuf> {
     vm.disks.iter().map(|d| PathBuf::from(&d.path)).collect()
 }
 
@@ -117,7 +117,7 @@ async fn a_vm_that_was_set_aside_comes_back_as_it_was_also_where_no_restore_had_
     seen(&agent, guid).await;
     let lease = lease();
     let aside = agent.prepare_replacement(&lease, guid, &mut Vec::new()).await.expect("set aside");
-    assert!(aside.ran && aside.name == "web", "{aside:?}");
+    assert!(aside.was_running && aside.name == "web", "{aside:?}");
     assert!(aside.config.iter().all(|file| agent.is_definition(file)), "{aside:?}");
     let files: Vec<_> = aside.disks.iter().map(|d| (d.slot.clone(), d.file.clone())).collect();
     assert_eq!(files, [("disk0".to_owned(), image.clone())]);
@@ -140,7 +140,7 @@ async fn a_vm_that_was_set_aside_comes_back_as_it_was_also_where_no_restore_had_
     agent.define_vm(&lease, &back).await.expect("brought back");
     agent.start_vm(&lease, guid).await.expect("it runs");
     let now = agent.vm(guid).await.expect("it is here").vm;
-    assert_eq!((now.power, disks_of(&now)), (Power::Running, vec![image]));
+    assert_eq!((now.power, disks_of(&now)), (PowerState::Running, vec![image]));
     agent.stop_vm(&lease, guid).await.expect("it ends");
     vm.end().await;
 }
@@ -159,8 +159,11 @@ async fn a_vm_that_only_its_starter_can_start_is_not_stopped_for_a_restore() {
         Vm::start(&host, VmGuid::random(), &[&image], &["-smbios", "type=11,value=fd=7"]).await;
     let agent = host.agent().await;
     let guid = agent.inventory().await.expect("listed").vms[0].guid;
-    let refused =
-        agent.prepare_replacement(&lease(), guid, &mut Vec::new()).await.expect_err("refused").to_string();
+    let refused = agent
+        .prepare_replacement(&lease(), guid, &mut Vec::new())
+        .await
+        .expect_err("refused")
+        .to_string();
     assert!(refused.contains("could not be brought back"), "{refused}");
     assert!(agent.fleet.find(guid).is_some() && !host.folder.join("web.json").exists());
     vm.ask("query-status", Value::Null).await;

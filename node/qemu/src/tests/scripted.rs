@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use outrider_hypervisor::{Capture, CheckpointRequest, HostView, HypervisorError, Retry};
+use outrider_hypervisor::{
+    BackupSource, CheckpointRequest, HostInventory, HypervisorError, RetryHint,
+};
 use outrider_process::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use serde_json::{Value, json};
@@ -13,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::real::{Host, NAME, lease, until};
 use crate::Qemu;
 use crate::monitor::qmp::{Qmp, QmpError};
-use crate::names::Bitmaps;
+use crate::names::BitmapNames;
 
 const QUIET: CheckpointRequest = CheckpointRequest { quiesce: true, truncate_logs: false };
 const PLAIN: CheckpointRequest = CheckpointRequest { quiesce: false, truncate_logs: false };
@@ -230,7 +232,7 @@ async fn a_qemu_that_is_too_old_is_reported_with_what_to_do() {
         agent.create_checkpoint(&lease(), peer.guid, NAME, PLAIN).await.expect_err("refused");
     let text = refused.to_string();
     assert!(text.contains("6.2.0") && text.contains("Update QEMU"), "{text}");
-    assert_eq!(refused.retry(), Retry::No);
+    assert_eq!(refused.retry(), RetryHint::Never);
     let disk = agent.inventory().await.expect("listed").vms[0].disks[0].clone();
     assert!(
         disk.uncapturable.is_some_and(|why| why.contains("older")),
@@ -257,7 +259,7 @@ async fn a_socket_that_goes_in_the_middle_leaves_a_thawed_guest() {
     let guest = Guest::new(false);
     let agent = world.with(&peer, Some(&guest)).await;
     let failed = agent.create_checkpoint(&lease(), peer.guid, NAME, QUIET).await.expect_err("lost");
-    assert_eq!(failed.retry(), Retry::Inspect, "{failed}");
+    assert_eq!(failed.retry(), RetryHint::Inspect, "{failed}");
     assert!(guest.received("guest-fsfreeze-freeze"));
     until("it is thawed", || async { (!guest.is_frozen()).then_some(()) }).await;
 }
@@ -344,7 +346,7 @@ async fn nbd_served_for_another_program_is_waited_for_and_an_odd_answer_is_repor
     let agent = world.with(&peer, None).await;
     let refused =
         agent.create_checkpoint(&lease(), peer.guid, NAME, PLAIN).await.expect_err("refused");
-    assert_eq!(refused.retry(), Retry::Later);
+    assert_eq!(refused.retry(), RetryHint::Later);
     assert!(refused.to_string().contains("another program"), "{refused}");
     let left = std::fs::read_dir(&world.folder).expect("read").flatten();
     assert!(
@@ -403,19 +405,19 @@ async fn a_disk_that_takes_no_bitmap_is_captured_all_the_same() {
 #[tokio::test]
 async fn a_vm_that_arrived_and_was_not_let_go_on_is_not_here_yet_and_its_disks_are_not_touched() {
     let world = World::new();
-    let bitmap = Bitmaps::of(world.host.fabric).since(CheckpointId::random());
+    let bitmap = BitmapNames::of(world.host.fabric).since(CheckpointId::random());
     let peer = Peer { inactive: true, bitmap: Some(bitmap), ..Peer::new((10, 0)) };
     let agent = world.with(&peer, None).await;
     let vm = agent.inventory().await.expect("listed").vms.remove(0);
     assert!(!vm.realized && vm.disks[0].uncapturable.is_none(), "{vm:?}");
     let refused = agent.create_checkpoint(&lease(), peer.guid, NAME, PLAIN).await;
     let refused = refused.expect_err("not now");
-    assert_eq!(refused.retry(), Retry::Later, "{refused}");
+    assert_eq!(refused.retry(), RetryHint::Later, "{refused}");
     assert!(refused.to_string().contains("inactive"), "{refused}");
     // QEMU may crash when such a disk is written to, and removing its bitmap would do that.
     let point = agent.reference_points(peer.guid).await.expect("listed").remove(0);
     let refused = agent.destroy_reference_point(&lease(), peer.guid, &point).await;
-    assert_eq!(refused.expect_err("not now").retry(), Retry::Later);
+    assert_eq!(refused.expect_err("not now").retry(), RetryHint::Later);
     for never in ["nbd-server-start", "blockdev-add", "block-dirty-bitmap-remove"] {
         assert!(!peer.received(never), "{never}");
     }

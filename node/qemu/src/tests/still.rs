@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use outrider_hypervisor::{BackendError, Retry};
+use outrider_hypervisor::{BackendError, RetryHint};
 use outrider_process::tasks::TaskGroup;
 use outrider_proto::ids::VmGuid;
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ impl Scene {
         let held = GuestFreezer {
             folder: dir.path().join("held"),
             freeze: Duration::from_secs(5),
-            patience: Duration::from_secs(5),
+            agent_timeout: Duration::from_secs(5),
             tasks: tasks.spawner(),
         };
         Self { _dir: dir, tasks, monitor, gate, held, machine: Arc::new(machine) }
@@ -146,7 +146,7 @@ async fn a_vm_that_cannot_go_on_at_once_is_reported_and_tried_again_and_not_take
     let failed = scene.held.while_still(&scene.machine, vec![CHANGE]).await.expect_err("an error");
     assert!(failed.to_string().contains("not now"), "{failed}");
     let next = scene.held.while_still(&scene.machine, vec![CHANGE]).await.expect_err("not now");
-    assert!(next.retry() == Retry::Later, "{next}");
+    assert!(next.retry() == RetryHint::Later, "{next}");
     assert_eq!(scene.recorded(), 1, "an agent that dies now leaves word");
     until("it continues", || async { (scene.now(|m| m.state) == "running").then_some(()) }).await;
     scene.idle().await;

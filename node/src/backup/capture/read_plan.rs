@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use outrider_disk::{RangeSet, ReadDisk};
 use outrider_hypervisor::HypervisorError;
-use outrider_hypervisor::history::{Continuity, DiskHistory};
+use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
 use outrider_proto::ids::{ChunkId, DiskId};
 use outrider_proto::journal::{JournalDisk, JournalStart};
 use outrider_proto::manifest::Manifest;
@@ -179,7 +179,7 @@ async fn checked_changes(
     deadline: Option<Instant>,
 ) -> Result<Result<RangeSet, String>, JobError> {
     let Attempt { context, message, stats, .. } = attempt;
-    if let Continuity::Broken(why) = &base.continuity {
+    if let TrackingContinuity::Broken(why) = &base.continuity {
         return Ok(Err(why.clone()));
     }
     let mut changed = match base.changes(attempt, disk, excluded).await {
@@ -204,7 +204,7 @@ async fn checked_changes(
         stats,
         rate: 0,
     };
-    if let Continuity::Merged(held) = &base.continuity {
+    if let TrackingContinuity::Merged(held) = &base.continuity {
         let found = comparer.compare(&held.align_out(chunk_size.into(), size), None).await?;
         if found.mismatch.is_some() || !found.stale.is_empty() {
             return Ok(

@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 
 use outrider_disk::RangeSet;
-use outrider_hypervisor::history::{Continuity, DiskHistory};
+use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
 use outrider_proto::backup_options::COMPARE_WITHIN_MS;
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
@@ -39,7 +39,7 @@ pub(super) struct DiskBase {
     pub(super) root: ChunkId,
     /// The ranges that the base excluded.
     excluded: RangeSet,
-    pub(super) continuity: Continuity,
+    pub(super) continuity: TrackingContinuity,
     pub(super) coverage: Coverage,
     /// The ranges that this attempt has compared with the base.
     pub(super) compared: RangeSet,
@@ -191,7 +191,7 @@ impl DiskBase {
     ) -> Result<RangeSet, HypervisorError> {
         let (hypervisor, size) = (&attempt.context.hypervisor, disk.facts.size);
         let changed = match self.continuity {
-            Continuity::Overlays(count) => {
+            TrackingContinuity::Overlays(count) => {
                 let bitmaps =
                     hypervisor.dirty_bitmaps().ok_or_else(|| HypervisorError::TrackingLost {
                         disk: disk.path.clone(),
@@ -216,10 +216,10 @@ impl DiskBase {
     ) -> Result<RangeSet, JobError> {
         let found = self.mismatch.map_or_else(RangeSet::new, |offset| RangeSet::single(offset, 1));
         let is_comparable = match self.continuity {
-            Continuity::Intact | Continuity::Overlays(_) => true,
+            TrackingContinuity::Intact | TrackingContinuity::Overlays(_) => true,
             // Unless the merge was verified, differences may come from an applied checkpoint.
-            Continuity::Merged(_) => self.mismatch.is_some(),
-            Continuity::Broken(_) => false,
+            TrackingContinuity::Merged(_) => self.mismatch.is_some(),
+            TrackingContinuity::Broken(_) => false,
         };
         if !is_comparable {
             return Ok(found);
@@ -297,7 +297,7 @@ fn base_of(
         Some(Err(error)) => {
             let why =
                 format!("the previous backup's record of its history cannot be read: {error}");
-            (Continuity::Broken(why), unknown())
+            (TrackingContinuity::Broken(why), unknown())
         }
         None => (history.since(None, &tracking_id), unknown()),
     };

@@ -1,15 +1,15 @@
 use super::*;
 
-const DISK: Moved<'_> =
-    Moved { slot: "disk0", from: "/srv/web.qcow2", to: "/new/web.qcow2", to_qcow2: false };
+const DISK: RestoredImage<'_> =
+    RestoredImage { slot: "disk0", from: "/srv/web.qcow2", to: "/new/web.qcow2", to_qcow2: false };
 
-fn realized_in(line: &[&str], in_place: bool) -> Result<Images, String> {
+fn realized_in(line: &[&str], in_place: bool) -> Result<ImageRewrite, String> {
     let argv: Vec<String> = line.iter().map(|a| (*a).to_owned()).collect();
-    let place = Place { cwd: Path::new("/srv"), folder: Path::new("/new"), in_place };
+    let place = ImagePlacement { cwd: Path::new("/srv"), folder: Path::new("/new"), in_place };
     moved(&argv, &[DISK], place)
 }
 
-fn made(line: &[&str]) -> Images {
+fn made(line: &[&str]) -> ImageRewrite {
     realized_in(line, false).expect("made")
 }
 
@@ -153,8 +153,9 @@ fn what_is_only_read_stays_and_the_firmwares_variables_are_copied() {
 fn a_raw_disk_that_comes_back_as_qcow2_is_read_as_such() {
     let reads = |parts: &[&str]| {
         let argv: Vec<String> = line(parts).iter().map(|a| (*a).to_owned()).collect();
-        let place = Place { cwd: Path::new("/srv"), folder: Path::new("/new"), in_place: false };
-        let disk = Moved { from: "/srv/web.raw", to_qcow2: true, ..DISK };
+        let place =
+            ImagePlacement { cwd: Path::new("/srv"), folder: Path::new("/new"), in_place: false };
+        let disk = RestoredImage { from: "/srv/web.raw", to_qcow2: true, ..DISK };
         moved(&argv, &[disk], place).map(|made| made.argv.join(" "))
     };
     let node =
