@@ -1,187 +1,16 @@
 //! Alarms: conditions that an operator must act on now.
 //!
 //! Each part of this member reports its alarms under its own name ([`Board::set`]). Alarms that
-//! follow from the replicated state and from the attached members are derived in [`state`].
+//! follow from the replicated state and from the attached members are derived in `outrider_control::alarm_rules`.
 //! `outrider status` shows both, the metric `outrider_coordinator_alarms` counts them by code, and
 //! the log has a line when an alarm begins and when it ends.
 
-pub(crate) mod backups;
-pub(crate) mod comparisons;
-pub(crate) mod damage;
 pub(crate) mod members;
-pub(crate) mod proofs;
-pub(crate) mod retention;
-pub(crate) mod state;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use outrider_proto::rpc;
-
-/// Declares the codes once: the type, its text, and the list that the manual is checked against.
-macro_rules! codes {
-    ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// Kind of an alarm. The texts are stable because scripts and alert rules use them.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Code { $($(#[$doc])* $name,)* }
-
-        impl Code {
-            /// All codes. `docs/operations/alarms.md` explains each.
-            pub(crate) const ALL: &'static [Self] = &[$(Self::$name,)*];
-
-            pub fn as_str(self) -> &'static str {
-                match self { $(Self::$name => $text,)* }
-            }
-        }
-    };
-}
-
-codes! {
-    /// No majority of the coordinators answers.
-    NoMajority = "no-majority",
-    /// The configuration lists a coordinator that does not belong to the fabric.
-    MemberUnknown = "member-unknown",
-    MemberUnreachable = "member-unreachable",
-    /// Another coordinator answers at this one's address.
-    MemberMixedUp = "member-mixed-up",
-    /// The coordinator's database was empty or damaged, and the other members are filling it.
-    MemberEmpty = "member-empty",
-    MemberBehind = "member-behind",
-    /// The coordinator's release cannot read what the others write.
-    MemberOutdated = "member-outdated",
-    /// A coordinator's data folder is running out of space.
-    DiskSpace = "disk-space",
-    CertificateEnds = "certificate-ends",
-    AuthorityEnds = "authority-ends",
-    /// The clocks of members differ.
-    ClockOff = "clock-off",
-    /// Two processes use one identity.
-    IdentityShared = "identity-shared",
-    /// The storage nodes have no recent copy of the state.
-    StateCopyOld = "state-copy-old",
-    /// Storage nodes hold a fabric that this coordinator does not know.
-    FabricLost = "fabric-lost",
-    /// Storage holds recovery points that no known key decrypts.
-    KeysMissing = "keys-missing",
-    /// No operator has confirmed a recovered state.
-    RecoveryUnconfirmed = "recovery-unconfirmed",
-    /// Too few storage nodes have joined for a first layout.
-    NoLayout = "no-layout",
-    StorageOffline = "storage-offline",
-    /// Some data is only on storage nodes that are offline.
-    StorageUnreadable = "storage-unreadable",
-    StorageFull = "storage-full",
-    /// A storage node will be full within days.
-    StorageFills = "storage-fills",
-    StorageReadOnly = "storage-read-only",
-    /// A storage node has joined, and the layout gives it no data.
-    StorageUnused = "storage-unused",
-    /// Data cannot be copied to its new place because the only nodes that have it are offline.
-    CopiesMissing = "copies-missing",
-    /// Deleted recovery points still take space.
-    SpaceNotCollected = "space-not-collected",
-    /// Recovery points keep the retention policy of a former group until an operator accepts the new one.
-    RetentionUnconfirmed = "retention-unconfirmed",
-    HostDown = "host-down",
-    /// The host is up, but its agent is not attached.
-    HostSilent = "host-silent",
-    /// Cleanup jobs fail.
-    HostNotClean = "host-not-clean",
-    /// The last run of a VM failed.
-    BackupFailing = "backup-failing",
-    /// The newest recovery point of a VM is older than its schedule allows.
-    BackupLate = "backup-late",
-    /// A run was due, but the VM has no recovery point. Or the VM left its group by itself.
-    BackupMissing = "backup-missing",
-    /// A VM has missed several runs because its group is paused, or it is off or gone.
-    BackupStopped = "backup-stopped",
-    /// The newest recovery point of a VM lacks a disk, or no VM can be created from it.
-    BackupIncomplete = "backup-incomplete",
-    /// The last test restore or verification of a VM failed.
-    ProofFailed = "proof-failed",
-    /// The last successful test restore of a VM is older than twice the interval of its group.
-    ProofLate = "proof-late",
-    /// A part of a recovery point is lost on all storage nodes.
-    PointDamaged = "point-damaged",
-    /// A comparison with the source found a change that change tracking missed.
-    TrackingMismatch = "tracking-mismatch",
-    /// Two hosts run a VM of one identity.
-    VmTwice = "vm-twice",
-    /// A VM was deleted during a backup.
-    VmDeleted = "vm-deleted",
-    /// A backup's checkpoint is too old.
-    CheckpointOld = "checkpoint-old",
-    /// Notifications about alarms are not delivered.
-    AlertsFailing = "alerts-failing",
-    /// A merge does not finish.
-    MergeStuck = "merge-stuck",
-    /// The VM has child disk files that no checkpoint explains.
-    ChainGrows = "chain-grows",
-}
-
-impl Code {
-    /// Whether VMs are not protected, or data is in danger. Such alarms are sent at once.
-    /// `charts/outrider/rules/outrider.yaml` calls the same codes critical.
-    pub(crate) fn is_urgent(self) -> bool {
-        matches!(
-            self,
-            Self::NoMajority
-                | Self::FabricLost
-                | Self::KeysMissing
-                | Self::NoLayout
-                | Self::StorageUnreadable
-                | Self::StorageFull
-                | Self::StorageReadOnly
-                | Self::CopiesMissing
-                | Self::PointDamaged
-                | Self::BackupFailing
-                | Self::BackupLate
-                | Self::BackupMissing
-                | Self::TrackingMismatch
-        )
-    }
-}
-
-/// A condition that an operator must act on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Alarm {
-    pub code: Code,
-    /// The affected object: `storage/s1`, `host/hv-1`, `coordinator/2`, `vm/...`, `fabric`.
-    pub object: String,
-    /// What happened, as a clause that names the object.
-    pub(crate) what: String,
-    /// What the operator should do next.
-    pub(crate) next: String,
-}
-
-impl Alarm {
-    pub(crate) fn new(
-        code: Code,
-        object: impl Into<String>,
-        what: impl Into<String>,
-        next: impl Into<String>,
-    ) -> Self {
-        Self { code, object: object.into(), what: what.into(), next: next.into() }
-    }
-}
-
-impl fmt::Display for Alarm {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.what, self.next)
-    }
-}
-
-impl From<&Alarm> for rpc::Alarm {
-    fn from(alarm: &Alarm) -> Self {
-        Self {
-            code: alarm.code.as_str().to_owned(),
-            object: alarm.object.clone(),
-            what: alarm.what.clone(),
-            next: alarm.next.clone(),
-        }
-    }
-}
+use outrider_control::alarm::{Alarm, Code};
 
 /// Collects the alarms that parts of this member report. Clones share the same board.
 #[derive(Debug, Clone, Default)]
@@ -234,8 +63,6 @@ impl Changes {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn alarm(code: Code, object: &str, what: &str) -> Alarm {
@@ -260,29 +87,5 @@ mod tests {
         assert_eq!(changes.take(vec![first.clone()]), (vec![first], vec![]));
         assert_eq!(changes.take(vec![later.clone()]), (vec![], vec![]));
         assert_eq!(changes.take(vec![]), (vec![], vec![later]));
-    }
-
-    #[test]
-    fn the_rules_of_prometheus_call_the_same_alarms_critical() {
-        let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/outrider/rules/outrider.yaml");
-        let rules = std::fs::read_to_string(rules).expect("the rules");
-        let urgent = Code::ALL.iter().filter(|code| code.is_urgent()).map(|code| code.as_str());
-        let urgent = urgent.collect::<Vec<_>>().join("|");
-        for sign in ["=~", "!~"] {
-            assert!(rules.contains(&format!("code{sign}\"{urgent}\"")), "code{sign}\"{urgent}\"");
-        }
-    }
-
-    #[test]
-    fn the_manual_explains_each_alarm() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations/alarms.md");
-        let page = std::fs::read_to_string(page).expect("the page of alarms");
-        let explained: BTreeSet<&str> = page
-            .lines()
-            .filter_map(|line| line.strip_prefix("| `")?.split_once('`'))
-            .map(|(code, _)| code)
-            .collect();
-        let declared: BTreeSet<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
-        assert_eq!(explained, declared, "one row for each code in docs/operations/alarms.md");
     }
 }

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use news::{Coverage, Message, Standing};
+use outrider_control::alarm::{Alarm, Code};
 use outrider_process::backoff::Backoff;
 use outrider_state::Change;
 use outrider_state::coordinators::notifications::Sent;
@@ -34,7 +35,6 @@ pub use receiver::all as receivers;
 use receiver::{NotSent, Receiver};
 use tokio_util::sync::CancellationToken;
 
-use crate::alarms::{Alarm, Code};
 use crate::config::{AlertsConfig, ProxyConfig};
 use crate::leader::Leader;
 

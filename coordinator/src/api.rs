@@ -10,7 +10,6 @@ pub(crate) mod guard;
 mod members;
 pub mod operator;
 pub(crate) mod storage;
-pub mod wire;
 
 use outrider_proto::{error_code, status};
 use outrider_raft::ProposeError;

@@ -4,6 +4,10 @@
 
 use std::sync::Arc;
 
+use outrider_control::receipts::{
+    Claims, Evidence, Lacking, WindowClaim, fold as fold_claims, verify,
+};
+use outrider_control::wire;
 use outrider_proto::ids::{JobId, LeaseEpoch, PgId, PlacementEpoch, PointId, Window};
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
@@ -13,10 +17,8 @@ use outrider_state::points::comparisons::{Comparison, Mismatch};
 use outrider_state::{Change, Outcome, Refusal, State, levels};
 use tokio::sync::Semaphore;
 
-use crate::api::wire;
 use crate::leader::Leader;
 use crate::metrics::Word;
-use crate::receipts::{Claims, Evidence, Lacking, WindowClaim, fold as fold_claims, verify};
 
 /// Maximum number of requests whose signatures are checked at the same time. A check takes about 50
 /// microseconds, and a request of an agent that does not fold may have 300,000.

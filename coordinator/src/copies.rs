@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::state_copy::CopyName;
 use outrider_state::access::keys::Keys;
@@ -20,7 +21,6 @@ use outrider_storage_client::transport::ChunkTransport;
 use tokio::sync::{Notify, watch};
 pub(crate) use writer::Copier;
 
-use crate::alarms::{Alarm, Code};
 use crate::leader::Leader;
 use crate::leader::admission::Objection;
 use crate::recovery::seal::{CopySealer, keys_digest};

@@ -36,6 +36,10 @@ use std::time::Duration;
 
 use batches::Batches;
 pub(crate) use clocks::{Offset, taken_ms};
+use outrider_control::follow::{Event, Follow};
+use outrider_control::orphans::{Bounds, Watch};
+use outrider_control::schedule::{Decision, Limits, Live, Planner};
+use outrider_control::settings::{LeaseConfig, RetentionConfig, StorageConfig};
 use outrider_process::identity::Life;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::ids::{DutyId, FabricId, GroupId, JobId, PointId, VmKey};
@@ -58,14 +62,10 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::progress::{Outlook, Progress};
 use crate::acting::{describe, out_of_scope, with_audit_entry};
 use crate::alarms::Board;
-use crate::config::{LeaseConfig, RetentionConfig, StorageConfig};
 use crate::copies::Copies;
-use crate::follow::{Event, Follow};
 use crate::keys::KeyRing;
 use crate::lease::Holds;
-use crate::leftovers::{Bounds, Watch};
 use crate::metrics::{Metrics, gauge};
-use crate::schedule::{Decision, Limits, Live, Planner};
 
 /// Events of agents that wait for a decision. When the queue is full, the agents' streams are not
 /// read.
@@ -397,10 +397,9 @@ impl Leader {
         // A storage node is in the state before it has a session, and only that shows its data.
         if self.with_term(|term| !term.storage.is_empty()).unwrap_or_default()
             && self.holders_of_lost_data().is_empty()
-            && let Some(layout) = self
-                .member
-                .replica()
-                .read(|state| crate::layout::plan(&state.storage, &self.settings.storage))
+            && let Some(layout) = self.member.replica().read(|state| {
+                outrider_control::layout::plan(&state.storage, &self.settings.storage)
+            })
         {
             self.propose(Change::SetLayout(Box::new(layout))).await?;
         }

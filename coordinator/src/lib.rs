@@ -2,8 +2,6 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `follow` | decides where each VM runs, from what agents report; pure |
-//! | `schedule` | decides what to start now; pure |
 //! | `receipts`, `commit` | commit a recovery point only when all of it is durable |
 //! | `lease` | limits how long a holder may act, by the leader's clock |
 //! | `leader` | what only the leader knows and does |
@@ -12,12 +10,9 @@
 //! | `folder` | ties a data folder to its member |
 //! | [`doctor`] | checks whether a coordinator can run on this machine |
 //! | `listeners` | share one port between members with mutual TLS and machines that join |
-//! | `layout` | computes the first storage layout, and its later changes |
 //! | `alarms` | conditions that an operator must act on now |
 //! | `copies` | copies of the state on storage nodes: no job writes with a key that only coordinators have |
 //! | `recovery` | rebuilds lost coordinators and their recovery points from storage nodes and the recovery kit |
-//! | `capacity` | how fast the backups of each group fill storage; pure |
-//! | `leftovers` | finds what backups left on hosts, whose it is, and what lasts too long; pure |
 //! | `sizing` | estimates the cost of a state of a given size |
 //! | `api` | the gRPC services, and who may call them |
 //! | `acting` | records who asked for a change, for the audit log |
@@ -34,29 +29,23 @@ pub mod acting;
 pub mod alarms;
 pub mod alerts;
 pub mod api;
-mod capacity;
 mod commit;
 pub mod config;
 mod copies;
 pub mod doctor;
 mod enrolment;
 mod folder;
-mod follow;
 pub mod frontend;
 mod keys;
-mod layout;
 pub mod leader;
 mod lease;
-mod leftovers;
 mod listeners;
 mod metrics;
 pub mod outgoing;
 pub mod passwords;
-mod receipts;
 pub mod recovery;
 mod replica_count;
 mod run;
-pub mod schedule;
 pub mod scope;
 pub mod sizing;
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_control::schedule::Limits;
 use outrider_process::clock::{Clock, SystemClock};
 use outrider_process::config::ByteSize;
 use outrider_process::fs::{self, DirLock, FsError};
@@ -47,7 +48,6 @@ use crate::listeners;
 use crate::metrics::Metrics;
 use crate::recovery::Returning;
 use crate::recovery::seal::CopySealer;
-use crate::schedule::Limits;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.
@@ -418,7 +418,7 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
         },
         retention: config.retention.clone(),
         look_every: config.leftovers.every,
-        bearable: crate::leftovers::Bounds {
+        bearable: outrider_control::orphans::Bounds {
             checkpoint_ms: millis(config.leftovers.checkpoint_age),
             merge_ms: millis(config.leftovers.merge),
         },

@@ -84,6 +84,7 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
+    use outrider_control::protection::Overview;
     use outrider_proto::ids::JobId;
     use outrider_state::facts::BackupKind;
     use outrider_state::groups::change::Pause;
@@ -92,7 +93,6 @@ mod tests {
     use outrider_state::testing::{World, backed_up};
 
     use super::*;
-    use crate::schedule::protection::Overview;
 
     #[test]
     fn an_excerpt_judges_its_vms_like_the_whole_and_has_no_trace_of_others() {

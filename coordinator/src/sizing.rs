@@ -6,6 +6,8 @@
 use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
+use outrider_control::schedule::{Decision, Limits, Live, Planner};
+use outrider_control::settings::RetentionConfig;
 use outrider_proto::ids::{
     ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
@@ -16,10 +18,8 @@ use outrider_state::points::Point;
 use outrider_state::retention::policy::{Candidate, Rule, Verdict, judge};
 use outrider_state::{Change, Command, State};
 
-use crate::config::RetentionConfig;
 use crate::leader::backup;
 use crate::leader::collecting::interval;
-use crate::schedule::{Decision, Limits, Live, Planner};
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -7,6 +7,8 @@
 
 mod scene;
 
+use outrider_control::alarm::Code;
+use outrider_control::alarm::Code::*;
 use outrider_proto::error_code as error;
 use outrider_proto::ids::VmKey;
 use outrider_state::Change;
@@ -15,8 +17,6 @@ use outrider_state::inventory::vms::Sighting;
 use outrider_state::jobs::{Report, Work};
 use outrider_state::testing::{attempt, sighting};
 use scene::{DAY, HOUR, Scene};
-
-use crate::alarms::Code::{self, *};
 
 type Harm = fn(&mut Scene);
 

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use outrider_control::alarm::Alarm;
+use outrider_control::protection::{Condition, Overview, Summary};
 use outrider_state::State;
 use outrider_state::coordinators::notifications::Known;
 use serde_json::{Value, json};
-
-use crate::alarms::Alarm;
-use crate::schedule::protection::{Condition, Overview, Summary};
 
 /// Maximum number of alarms that a notification names.
 pub(super) const NAMED: usize = 50;
@@ -211,8 +210,9 @@ impl Message {
 
 #[cfg(test)]
 mod tests {
+    use outrider_control::alarm::Code;
+
     use super::*;
-    use crate::alarms::Code;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

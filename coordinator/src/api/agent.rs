@@ -3,6 +3,8 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use outrider_control::follow::Event;
+use outrider_control::{schedule, wire};
 use outrider_process::identity::{Life, PeerName, Role};
 use outrider_process::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
@@ -25,10 +27,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
-use super::{departures, wire};
-use crate::follow::Event;
+use super::departures;
+use crate::commit;
 use crate::leader::{AgentSession, Leader, Progress, refusal, taken_ms};
-use crate::{commit, schedule};
 
 pub(crate) struct AgentService {
     leader: Arc<Leader>,

@@ -1,10 +1,10 @@
 //! Draining and removing hosts, for operators and for the hosts themselves.
 
+use outrider_control::orphans::{Known, Owner, orphans};
 use outrider_state::{Change, Outcome};
 use tonic::Status;
 
 use crate::leader::Leader;
-use crate::leftovers::{Known, Owner, orphans};
 
 /// Removes a host from the fabric. It must be clean, unless the operator forces the removal.
 pub(super) async fn forget(

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use access::join_tokens;
 use inventory::orphans;
 use names::NameError;
+use outrider_control::wire;
 use outrider_process::identity::{PeerName, Role};
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::{DutyId, GroupId};
@@ -35,7 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 pub use view::job as job_view;
 
-use super::{departures, guard, members, wire};
+use super::{departures, guard, members};
 use crate::acting::{noted, scope};
 use crate::leader::Leader;
 

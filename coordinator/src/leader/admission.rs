@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use outrider_control::alarm::{Alarm, Code};
 use outrider_process::causes::with_causes;
 use outrider_proto::layout::StorageNode;
 use outrider_state::State;
 
 use super::{AttachError, Leader};
-use crate::alarms::{Alarm, Code};
 use crate::recovery::nodes::Nodes;
 
 const RECOVER: &str = "stop the coordinators, move their data_dir away, and run `outrider coordinator recover --kit FILE --config \

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
+use outrider_control::alarm_rules::{backups, damage, fabric, test_restores};
 use tokio_util::sync::CancellationToken;
 
 use super::Leader;
-use crate::alarms::{Alarm, Changes, Code, backups, damage, members, proofs, state};
+use crate::alarms::{Changes, members};
 use crate::metrics::{AlarmCode, gauge};
 
 /// Interval between two checks.
@@ -43,11 +45,11 @@ impl Leader {
         let overview = self.protection();
         let now_ms = self.member().clock().unix_millis();
         self.member().replica().read(|state| {
-            alarms.extend(state::seen(state, &live, &storage, settled));
+            alarms.extend(fabric::seen(state, &live, &storage, settled));
             alarms.extend(backups::seen(state, &overview));
-            alarms.extend(proofs::seen(state, &overview, now_ms));
+            alarms.extend(test_restores::seen(state, &overview, now_ms));
             alarms.extend(damage::seen(state));
-            alarms.extend(crate::alarms::comparisons::seen(state));
+            alarms.extend(outrider_control::alarm_rules::comparisons::seen(state));
         });
         alarms.extend(self.certificate_alarms());
         alarms.extend(self.rival_alarms());

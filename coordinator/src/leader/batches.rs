@@ -3,10 +3,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use outrider_control::follow::Event;
 use outrider_proto::ids::VmGuid;
 use tokio::sync::mpsc;
-
-use crate::follow::Event;
 
 /// Maximum number of reports in one batch.
 const MOST: usize = 128;

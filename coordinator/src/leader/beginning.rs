@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
+use outrider_control::schedule::crash_check;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_state::State;
 use outrider_state::jobs::Work;
 
 use super::Leader;
-use crate::alarms::{Alarm, Code};
-use crate::schedule::crash_check;
 
 impl Leader {
     /// Storage nodes that hold data of this fabric although the state has never had a layout. The

@@ -3,12 +3,12 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_rfc3339_seconds;
+use outrider_control::alarm::{Alarm, Code};
 use outrider_process::identity::{Life, PeerName, Role, unix_now};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::Leader;
-use crate::alarms::{Alarm, Code};
 
 /// Remedy for a coordinator's certificate.
 const COORDINATOR: &str = "run `outrider fabric renew --dir DIR`, which lets it renew by itself: see docs/operations/certificates.md";

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
 use outrider_proto::rpc;
 
 use super::Leader;
 use super::sessions::{AgentSession, StorageSession};
-use crate::alarms::{Alarm, Code};
 
 /// Interval between two questions.
 const EVERY: Duration = Duration::from_secs(30);

@@ -19,6 +19,9 @@ mod unlisted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
+use outrider_control::capacity::added_per_day;
+use outrider_control::settings::RetentionConfig;
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::root::Root;
@@ -31,9 +34,6 @@ use outrider_state::{Change, State, levels};
 use self::payload::Payload;
 use super::Leader;
 use super::sessions::Storage;
-use crate::alarms::{Alarm, Code};
-use crate::capacity::added_per_day;
-use crate::config::RetentionConfig;
 
 /// Why collection waits while data moves: it must not miss a copy in transit and remove the old
 /// one. The wait ends by itself, or [`Leader::stalled_repair`] says why it does not.

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_control::alarm::Alarm;
+use outrider_control::alarm_rules::retention;
 use outrider_proto::ids::{DutyId, PointId, WriterId};
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
@@ -16,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Leader;
 use super::sessions::StorageSession;
-use crate::alarms::{Alarm, retention};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Maximum number of points in one command, and of removal records in one message.

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
+use outrider_control::layout::steps::{Report, Reports, next};
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
 use outrider_raft::ProposeError;
@@ -14,8 +16,6 @@ use outrider_state::{Change, Outcome, levels};
 
 use super::Leader;
 use super::repair::Stall;
-use crate::alarms::{Alarm, Code};
-use crate::layout::steps::{Report, Reports, next};
 use crate::metrics::gauge;
 
 /// How long PGs that are ready wait for others. Each layout step makes running jobs repeat their

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
+use outrider_control::schedule::{Limits, Live};
 use outrider_proto::ids::JobId;
 use outrider_state::facts::Stats;
 use tokio::sync::watch;
 
 use super::Leader;
-use crate::schedule::{Limits, Live};
 
 /// What the leader adds to the state when operators look at jobs.
 #[derive(Debug)]

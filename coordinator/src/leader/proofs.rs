@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use outrider_control::schedule::Live;
+use outrider_control::test_restores::due;
+use outrider_control::test_restores::due::Due;
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
 use outrider_raft::ProposeError;
 use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
@@ -9,8 +12,6 @@ use outrider_state::points::test_restores::{TestRestore, test_vm_name};
 use outrider_state::{Change, levels};
 
 use super::{Leader, new_job};
-use crate::schedule::Live;
-use crate::schedule::proofs::{self, Due};
 
 /// Interval between two looks at the age of all proofs.
 const EVERY: Duration = Duration::from_secs(2);
@@ -36,7 +37,7 @@ impl Leader {
         }
         let overview = self.protection();
         let now_ms = self.member.clock().unix_millis();
-        let due = self.member.replica().read(|state| proofs::due(state, &overview, live, now_ms));
+        let due = self.member.replica().read(|state| due::due(state, &overview, live, now_ms));
         for due in due {
             tracing::info!(vm = %due.vm, point = %due.point, host = due.host, "a test restore starts");
             let Due { vm, group, point, manifest, host, folder, boot } = due;

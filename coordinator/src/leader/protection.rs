@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use outrider_control::protection::{Condition, Overview, flaws};
+use outrider_control::test_restores::due;
 use outrider_state::State;
 
 use super::Leader;
 use super::alarms::SETTLING;
 use crate::metrics::{InCondition, InGroup, Metrics, gauge};
-use crate::schedule::proofs;
-use crate::schedule::protection::{Condition, Overview, flaws};
 
 /// A result is reused for this many times as long as it took to compute, so that computing takes at
 /// most a fiftieth of the time.
@@ -101,7 +101,7 @@ impl Leader {
         self.member.replica().read(|state| {
             let oldest = [
                 (point_age, overview.oldest_by_group()),
-                (proof_age, proofs::oldest_by_group(state, &overview)),
+                (proof_age, due::oldest_by_group(state, &overview)),
             ];
             for (ages, oldest) in oldest {
                 ages.clear();

@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use outrider_control::schedule::backup_window::Gates;
+use outrider_control::schedule::churn;
+use outrider_control::wire;
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::job_lease::Work as WireWork;
@@ -13,11 +16,8 @@ use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
 
 use super::sessions::{Agent, Offered, Storage};
 use super::{Leader, LeaderTerm};
-use crate::api::wire;
 use crate::keys::OpenDomain;
 use crate::lease::Held;
-use crate::schedule::churn;
-use crate::schedule::hours::Gates;
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;

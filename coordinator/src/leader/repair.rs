@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use outrider_control::layout::steps::blocked;
 use outrider_process::shell::quote;
 use outrider_proto::ids::PointId;
 use outrider_state::State;
 use outrider_state::retention::moment;
 
 use super::Leader;
-use crate::layout::steps::blocked;
 
 /// Maximum number of abandoned points in a layout, which has to fit into one message.
 const MAX_ABANDONED: usize = 20_000;

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
 use outrider_process::identity::PeerName;
 use outrider_proto::error_code::IDENTITY_SHARED;
 use outrider_proto::status::status;
 use tonic::Status;
 
 use super::{Leader, LeaderTerm};
-use crate::alarms::{Alarm, Code};
 
 /// After a change of leader, processes that the state does not know wait this long, so that known
 /// ones attach first.

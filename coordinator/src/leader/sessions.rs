@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::follow::Event;
 use outrider_proto::ids::{JobId, LeaseEpoch, NodeIncarnation};
 use outrider_proto::layout::StorageNode;
 use outrider_proto::rpc;
@@ -18,7 +19,6 @@ use super::admission::Objection;
 use super::clocks::Clock;
 use super::rivals::Holder;
 use super::{Leader, LeaderTerm, Progress};
-use crate::follow::Event;
 use crate::lease::Held;
 
 /// Length of an agent's message queue. An agent that stops reading is disconnected and attaches

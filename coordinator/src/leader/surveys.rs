@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::alarm::Alarm;
+use outrider_control::follow::{Event, MOST_SOUGHT, Searched};
+use outrider_control::orphans::{VmLeftovers, from_message};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
@@ -12,9 +15,6 @@ use tokio::sync::oneshot;
 
 use super::sessions::AgentSession;
 use super::{Leader, LeaderTerm};
-use crate::alarms::Alarm;
-use crate::follow::{Event, MOST_SOUGHT, Searched};
-use crate::leftovers::{VmLeftovers, from_message};
 
 /// Time limit for an answer. A host may have hundreds of VMs and a hypervisor under load.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
+use outrider_control::follow::Event;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
@@ -9,8 +11,6 @@ use outrider_raft::ProposeError;
 use outrider_state::{Change, State, levels};
 
 use super::Leader;
-use crate::alarms::{Alarm, Code};
-use crate::follow::Event;
 
 /// A migration may show a VM on both hosts for as long.
 const TRAVELS: Duration = Duration::from_secs(60);

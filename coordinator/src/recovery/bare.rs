@@ -3,12 +3,12 @@
 //! Root records then supply the recovery points. The layout is unknown, so any node may hold any
 //! chunk.
 
+use outrider_control::settings::StorageConfig;
 use outrider_proto::layout::StorageNode;
 use outrider_state::State;
 use outrider_state::storage::Slots;
 
 use super::nodes::{Holdings, Nodes};
-use crate::config::StorageConfig;
 
 /// A state with the keys and the nodes that answer, and a layout for reading. `None` if there is no
 /// key record.
@@ -51,7 +51,7 @@ pub(super) fn lay_out(state: &mut State, configured: &StorageConfig) {
         min_durable: configured.min_durable.min(replicas),
         ..configured.clone()
     };
-    if let Some(planned) = crate::layout::plan(&state.storage, &wanted) {
+    if let Some(planned) = outrider_control::layout::plan(&state.storage, &wanted) {
         state.storage.layout = planned.0;
     }
     state.gather_from_all(found.epoch);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_control::alarm::{Alarm, Code};
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::StorageNode;
@@ -26,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::nodes::{Nodes, Roots};
 use super::points::{RootKeys, from_root};
-use crate::alarms::{Alarm, Code};
 use crate::keys::KeyRing;
 use crate::leader::Leader;
 

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_control::settings::{LeaseConfig, StorageConfig};
 use outrider_coordinator::config::{
-    ConsoleConfig, CopiesConfig, EnrolmentConfig, LeaseConfig, LimitsConfig, MemberConfig,
-    RaftConfig, SpaceConfig, StorageConfig,
+    ConsoleConfig, CopiesConfig, EnrolmentConfig, LimitsConfig, MemberConfig, RaftConfig,
+    SpaceConfig,
 };
 use outrider_coordinator::{Config, CoordinatorError, run};
 use outrider_process::identity::ca::FabricCa;
@@ -173,7 +174,7 @@ impl Fabric {
             alerts: outrider_coordinator::config::AlertsConfig::default(),
             proxy: outrider_coordinator::config::ProxyConfig::default(),
             copies: CopiesConfig { every: Duration::ZERO, look: Duration::ZERO },
-            retention: outrider_coordinator::config::RetentionConfig::default(),
+            retention: outrider_control::settings::RetentionConfig::default(),
             leftovers: outrider_coordinator::config::LeftoversConfig::default(),
             limits: LimitsConfig { back_off: Duration::from_millis(50), ..LimitsConfig::default() },
             observability: None,

@@ -17,11 +17,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["outrider-proto", "outrider-process", "outrider-format", "outrider-storage-client"],
     ),
     ("outrider-state", &["outrider-proto", "outrider-process"]),
+    ("outrider-control", &["outrider-proto", "outrider-process", "outrider-state"]),
     ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (
         "outrider-coordinator",
         &[
             "outrider-state",
+            "outrider-control",
             "outrider-raft",
             "outrider-proto",
             "outrider-process",
@@ -35,6 +37,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-proto",
             "outrider-process",
             "outrider-state",
+            "outrider-control",
             "outrider-raft",
             "outrider-coordinator",
         ],
@@ -120,6 +123,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const BANNED: &[(&str, &str, &str)] = &[
     ("outrider-proto", "quinn", "contracts do no I/O"),
     ("outrider-format", "tokio-util", "the offline tools read segments without a runtime"),
+    ("outrider-control", "tokio", "controllers decide, and the runner waits"),
+    ("outrider-control", "openraft", "controllers propose changes through the runner"),
     ("outrider-state", "tokio", "the state is pure"),
     ("outrider-state", "openraft", "the state does not know how it is replicated"),
     ("outrider-format", "sled", "the segments are the truth, not an index"),

@@ -7,8 +7,8 @@ mod policy;
 mod retention;
 
 use axum::http::StatusCode;
-use outrider_coordinator::api::wire;
-use outrider_coordinator::schedule::timing;
+use outrider_control::schedule::timing;
+use outrider_control::wire;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc::groups_server::Groups;
 use outrider_proto::rpc::operator_server::Operator;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use outrider_control::alarm::Code;
+use outrider_control::protection::{Condition, Summary};
 use outrider_coordinator::acting::scope;
-use outrider_coordinator::alarms::Code;
 use outrider_coordinator::api::operator::Sight;
-use outrider_coordinator::schedule::protection::{Condition, Summary};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_proto::{json, rpc};

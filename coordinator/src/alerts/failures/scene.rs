@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_control::alarm::Alarm;
+use outrider_control::alarm_rules;
+use outrider_control::orphans::{Bounds, Chain, Checkpoint, Kind, VmLeftovers, Watch};
+use outrider_control::protection::{Condition, Overview, flaws};
+use outrider_control::schedule::Live;
 use outrider_proto::error_code::ErrorCode;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::StorageStatus;
@@ -14,14 +19,11 @@ use outrider_state::points::test_restores::ProofRule;
 use outrider_state::testing::{World, attempt, backed_up, test_restore};
 use outrider_state::{Change, Outcome};
 
-use crate::alarms::{self, Alarm};
+use crate::alarms;
 use crate::alerts::news::Standing;
 use crate::alerts::{LOOK, Pace};
 use crate::config::AlertsConfig;
 use crate::leader::Offset;
-use crate::leftovers::{Bounds, Chain, Checkpoint, Kind, VmLeftovers, Watch};
-use crate::schedule::Live;
-use crate::schedule::protection::{Condition, Overview, flaws};
 
 pub(super) const HOUR: u64 = 3_600_000;
 pub(super) const DAY: u64 = 24 * HOUR;
@@ -107,10 +109,10 @@ impl Scene {
         let overview = self.overview();
         [
             alarms::members::seen(&self.members, 1, LEVEL, true, |free| free == 0),
-            alarms::state::seen(state, &self.live, &self.storage, true),
-            alarms::backups::seen(state, &overview),
-            alarms::proofs::seen(state, &overview, now),
-            alarms::damage::seen(state),
+            alarm_rules::fabric::seen(state, &self.live, &self.storage, true),
+            alarm_rules::backups::seen(state, &overview),
+            alarm_rules::test_restores::seen(state, &overview, now),
+            alarm_rules::damage::seen(state),
             self.watch.alarms(state, &Bounds { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
             Vec::from_iter(Offset { ms: self.host_clock_ms, give_ms: 1 }.alarm("host/hv1")),
         ]

@@ -8,6 +8,8 @@ mod schedules;
 
 use std::sync::Arc;
 
+use outrider_control::schedule::timing;
+use outrider_control::wire;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::backup_options::BackupOptions;
 use outrider_proto::ids::{GroupId, VmKey};
@@ -27,9 +29,8 @@ use super::names::{self, NameError};
 use super::refusals::{named, refuse_replica};
 use super::retention::{LONGEST_LOCK_MS, effects};
 use super::{OperatorService, no_keys, view};
-use crate::api::{refused, wire};
+use crate::api::refused;
 use crate::leader::Leader;
-use crate::schedule::timing;
 
 /// Maximum number of runs in a preview.
 const RUNS: usize = 1_000;

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use outrider_control::schedule::backup_window::Gates;
+use outrider_control::schedule::crash_check;
+use outrider_control::wire;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::facts::BackupKind;
@@ -20,10 +23,8 @@ use super::jobs::backups::Chosen;
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
 use crate::api::guard::Shown;
-use crate::api::{STREAM_QUEUE, proposal, refused, wire};
+use crate::api::{STREAM_QUEUE, proposal, refused};
 use crate::leader::backup;
-use crate::schedule::crash_check;
-use crate::schedule::hours::Gates;
 
 /// How long a new job waits for a cleanup, and the pause between two looks at it.
 const CLEANUP: Duration = Duration::from_secs(15);

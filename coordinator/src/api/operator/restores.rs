@@ -4,6 +4,8 @@ mod bulk;
 mod files;
 pub(super) mod plan;
 
+use outrider_control::protection::flaws;
+use outrider_control::schedule;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::inventory::vms::Vm;
@@ -14,8 +16,6 @@ use tonic::Status;
 use super::names::{self, NameError};
 use super::refusals::{named, no_host};
 use crate::leader::new_job;
-use crate::schedule;
-use crate::schedule::protection::flaws;
 
 /// Like [`job`], but refuses a point from which no VM can be created. A restore in place would
 /// otherwise cost the VM its change tracking before it fails.

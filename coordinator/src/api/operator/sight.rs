@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use outrider_control::protection::{Condition, Overview, Protection};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -17,7 +18,6 @@ use tonic::{Request, Status};
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
 use crate::acting::scope;
-use crate::schedule::protection::{Condition, Overview, Protection};
 
 /// What one caller may see.
 pub struct Sight {

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use outrider_control::protection::{Condition, Overview};
+use outrider_control::schedule;
+use outrider_control::schedule::{Live, Waits};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::model::legacy;
 use outrider_proto::{error_code, rpc};
@@ -14,8 +17,6 @@ use outrider_state::points::test_restores::{Proof, ProofResult};
 
 use super::wire;
 use crate::leader::{Leader, Outlook, wire_layout};
-use crate::schedule::protection::{Condition, Overview};
-use crate::schedule::{self, Live, Waits};
 
 /// Default number of jobs in a list.
 const JOBS: usize = 100;

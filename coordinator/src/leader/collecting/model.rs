@@ -196,7 +196,7 @@ struct World {
     moving: Option<Moving>,
 }
 
-/// A move of the data, as `coordinator/src/layout/steps.rs` takes its steps.
+/// A move of the data, as `coordinator/control/src/layout/steps.rs` takes its steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Moving {
     from: u8,

@@ -7,9 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use outrider_coordinator::schedule::protection::{
-    Condition, Protection, Severity, flaws, grace_ms,
-};
+use outrider_control::protection::{Condition, Protection, Severity, flaws, grace_ms};
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
@@ -208,7 +206,7 @@ fn longest_gap(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
 mod tests {
     use std::collections::BTreeSet;
 
-    use outrider_coordinator::schedule::protection::Overview;
+    use outrider_control::protection::Overview;
     use outrider_proto::ids::GroupId;
     use outrider_state::Change;
     use outrider_state::groups::{NewGroup, Policy};

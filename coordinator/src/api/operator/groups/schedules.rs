@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
+use outrider_control::schedule::timing::next_interval;
 use outrider_state::groups::calendar::{
     Calendar, Schedule, ScheduleError, counts_from_start, interval, same_rule,
 };
 use outrider_state::groups::change::Timing;
 use outrider_state::groups::{Group, Policy};
 use tonic::Status;
-
-use crate::schedule::timing::next_interval;
 
 /// Shortest interval in a schedule with permitted hours or days without runs, because each of its
 /// runs is computed separately.

@@ -1,11 +1,11 @@
 //! Lists what backups left on hosts and nothing explains, for operators.
 
 use futures::future::join_all;
+use outrider_control::orphans::{Known, Orphan, Owner, VmLeftovers, orphans};
 use outrider_proto::rpc;
 use outrider_state::inventory::absence::LeftBehind;
 
 use crate::leader::Leader;
-use crate::leftovers::{Known, Orphan, Owner, VmLeftovers, orphans};
 
 /// Surveys the hosts, all at once.
 pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphansReply {

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use outrider_control::schedule::TRAVELS_MS;
+use outrider_control::schedule::timing::span;
 use outrider_proto::ids::VmKey;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
@@ -11,8 +13,6 @@ use tonic::Status;
 
 use crate::api::operator::names;
 use crate::api::operator::refusals::{named, refuse_replica, unworkable};
-use crate::schedule::TRAVELS_MS;
-use crate::schedule::timing::span;
 
 /// The result of a request.
 #[derive(Debug, Default)]

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use outrider_control::receipts::{Evidence, Lacking, verify};
+use outrider_control::wire;
 use outrider_process::causes::with_causes;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::{DomainId, LeaseEpoch, PointId, VmKey, WriterId};
@@ -17,10 +19,9 @@ use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::{OperatorService, no_keys, view};
-use crate::api::{MAX_MESSAGE, refused, wire};
+use crate::api::{MAX_MESSAGE, refused};
 use crate::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::leader::{Leader, wire_layout};
-use crate::receipts::{Evidence, Lacking, verify};
 use crate::recovery::points::{RootKeys, from_records};
 
 impl OperatorService {

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use outrider_control::protection::flaws;
+use outrider_control::schedule::Live;
 use outrider_process::shell::quote;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::ids::VmKey;
@@ -17,8 +19,6 @@ use tonic::{Request, Response, Status};
 
 use crate::api::operator::{OperatorService, view};
 use crate::leader::Leader;
-use crate::schedule::Live;
-use crate::schedule::protection::flaws;
 
 /// Number of earlier restores that are used to estimate the duration.
 const LATEST: usize = 20;

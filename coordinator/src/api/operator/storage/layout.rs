@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_control::layout::guard::{Shortfall, approval, check_copies, shortfall};
+use outrider_control::layout::steps::{blocked, plan};
 use outrider_process::shell::quote;
 use outrider_process::tasks::TaskSpawner;
 use outrider_proto::layout::Move;
@@ -17,8 +19,6 @@ use tonic::{Request, Response, Status};
 
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
-use crate::layout::guard::{Shortfall, approval, check_copies, shortfall};
-use crate::layout::steps::{blocked, plan};
 use crate::leader::Leader;
 use crate::replica_count;
 

@@ -1,8 +1,9 @@
-//! Gathers the facts that [`crate::layout::guard`] needs to judge a layout command.
+//! Gathers the facts that [`outrider_control::layout::guard`] needs to judge a layout command.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use outrider_control::layout::guard::{Unsafe, approval, check_copies, check_locks, shortfall};
 use outrider_proto::error_code;
 use outrider_proto::status::status;
 use outrider_state::Refusal;
@@ -12,7 +13,6 @@ use tonic::Status;
 
 use crate::api::operator::OperatorService;
 use crate::api::refused;
-use crate::layout::guard::{Unsafe, approval, check_copies, check_locks, shortfall};
 use crate::recovery::nodes::Nodes;
 
 /// How long a removal waits for audits that are under way.

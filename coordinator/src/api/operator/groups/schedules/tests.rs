@@ -94,7 +94,7 @@ fn a_single_run_in_the_past_is_refused_beside_an_older_interval() {
 #[test]
 fn a_pause_does_not_postpone_the_runs_after_it() {
     let group = created(rules(&["every 4h"]));
-    let resumed = |now_ms| crate::schedule::timing::resumed(&group, now_ms);
+    let resumed = |now_ms| outrider_control::schedule::timing::resumed(&group, now_ms);
     assert_eq!(resumed(START + 3 * HOUR), Some(START + 4 * HOUR));
     assert_eq!(resumed(START + 9 * HOUR), Some(START + 12 * HOUR));
 }

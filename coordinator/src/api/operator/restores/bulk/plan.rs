@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_control::schedule::Live;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -17,7 +18,6 @@ use super::namesakes::name_conflicts;
 use super::places::{Need, Place, Places, Room, Rooms};
 use crate::api::operator::restores::plan;
 use crate::api::operator::view;
-use crate::schedule::Live;
 
 /// A VM that was restored in place from the same point less than this ago is not restored again: the
 /// command was repeated.

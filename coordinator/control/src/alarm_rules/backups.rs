@@ -1,0 +1,78 @@
+//! Alarms about VMs that are not protected. Pure.
+
+use std::collections::BTreeMap;
+
+use outrider_process::shell::quote;
+use outrider_proto::ids::GroupId;
+use outrider_state::State;
+
+use crate::alarm::{Alarm, Code};
+use crate::protection::{Condition, Overview};
+
+/// If more VMs than this have an alarm of one code, there is one alarm per group instead.
+const APART: usize = 50;
+/// Number of VMs that such an alarm names.
+const NAMED: usize = 5;
+
+pub fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
+    let mut counts: BTreeMap<Code, usize> = BTreeMap::new();
+    for (code, ..) in overview.vms.values().flat_map(crate::protection::Protection::alarms) {
+        *counts.entry(code).or_default() += 1;
+    }
+    let mut alarms = Vec::new();
+    let mut groups: BTreeMap<(Code, Option<GroupId>), Vec<&str>> = BTreeMap::new();
+    for (key, vm) in &overview.vms {
+        for (code, why, next) in vm.alarms() {
+            let name = state.vms.get(key).map_or("", |vm| vm.name.as_str());
+            // A pause has one cause and one remedy for all members.
+            let is_pause = code == Code::BackupStopped && vm.condition == Condition::Paused;
+            if is_pause || counts[&code] > APART {
+                groups.entry((code, vm.group)).or_default().push(name);
+            } else {
+                alarms.push(Alarm::new(
+                    code,
+                    format!("vm/{key}"),
+                    format!("VM {name:?} {why}"),
+                    next,
+                ));
+            }
+        }
+    }
+    alarms.extend(groups.into_iter().map(|((code, id), names)| of_group(state, code, id, &names)));
+    alarms
+}
+
+fn of_group(state: &State, code: Code, id: Option<GroupId>, names: &[&str]) -> Alarm {
+    let group = id.and_then(|id| state.groups.get(&id));
+    let name = group.map_or("", |group| group.name.as_str());
+    let first: Vec<_> = names.iter().take(NAMED).map(|name| format!("{name:?}")).collect();
+    let listed = format!("{}{}", first.join(", "), if names.len() > NAMED { ", ..." } else { "" });
+    let object = format!("group/{name}");
+    let paused = group.and_then(|group| group.paused.as_ref());
+    if let Some(paused) = paused.filter(|_| code == Code::BackupStopped) {
+        let what = format!(
+            "protection group {name:?} is still paused by {}, and {} of its VMs are long overdue for a backup: {listed}",
+            paused.by,
+            names.len()
+        );
+        let next = format!("resume it: `outrider group resume {}`", quote(name));
+        return Alarm::new(code, object, what, next);
+    }
+    let what = match code {
+        Code::BackupFailing => "failed to be backed up",
+        Code::BackupLate => "have recovery points that are older than their schedule allows",
+        Code::BackupStopped => "are off or gone, and long overdue for a backup",
+        Code::BackupIncomplete => "have recovery points that lack a disk or restore as disks only",
+        Code::ProofFailed => "failed their last test restore or verification",
+        _ if group.is_none_or(|group| group.policy.every_ms == 0) => {
+            "have left the group that backed them up"
+        }
+        _ => "were never backed up, though a run was due",
+    };
+    let of = match group {
+        None => "in no protection group".to_owned(),
+        Some(_) => format!("of protection group {name:?}"),
+    };
+    let what = format!("{} VMs {of} {what}: {listed}", names.len());
+    Alarm::new(code, object, what, "`outrider vm list` says why for each")
+}

@@ -1,0 +1,32 @@
+//! Alarms about damaged recovery points. Pure.
+
+use outrider_state::State;
+
+use crate::alarm::{Alarm, Code};
+
+/// If more VMs than this are affected, there is a single alarm.
+const APART: usize = 50;
+
+pub fn seen(state: &State) -> Vec<Alarm> {
+    let damaged = state.damaged_vms();
+    if damaged.len() > APART {
+        let points: usize = damaged.values().sum();
+        let what = format!(
+            "{points} recovery points of {} VMs cannot be restored whole: a part of their data is lost on all storage nodes",
+            damaged.len()
+        );
+        let next = "back the VMs up: their next backups store again what is lost and still on their disks; `outrider point list` shows \
+                    the points";
+        return vec![Alarm::new(Code::PointDamaged, "fabric", what, next)];
+    }
+    let alarm = damaged.into_iter().map(|(vm, points)| {
+        let all: Vec<_> = state.points.of(vm).collect();
+        let name = all.first().map_or("", |point| point.vm_name.as_str());
+        let what = format!(
+            "{points} of {} recovery points of VM {name:?} cannot be restored whole: a part of their data is lost on all storage nodes",
+            all.len()
+        );
+        Alarm::new(Code::PointDamaged, format!("vm/{vm}"), what, state.remedy(vm, None))
+    });
+    alarm.collect()
+}

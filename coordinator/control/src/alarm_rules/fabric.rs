@@ -1,0 +1,198 @@
+//! Alarms that follow from the replicated state and from the members attached to the leader. Pure.
+
+use std::collections::BTreeMap;
+
+use outrider_process::config::ByteSize;
+use outrider_process::shell::quote;
+use outrider_proto::rpc::StorageStatus;
+use outrider_state::State;
+
+use crate::alarm::{Alarm, Code};
+use crate::protection::flaws::storage_outage;
+use crate::schedule::Live;
+
+/// A storage node that will be full within this many days is an alarm.
+const SOON: u32 = 7;
+
+/// `storage` contains the attached storage nodes with their last status. A new leader (`settled` is
+/// false) does not report missing members yet, because they are still attaching.
+pub fn seen(
+    state: &State,
+    live: &Live,
+    storage: &BTreeMap<String, Option<StorageStatus>>,
+    settled: bool,
+) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    if state.storage.layout.pgs.is_empty() {
+        alarms.push(Alarm::new(
+            Code::NoLayout,
+            "fabric",
+            "too few storage nodes have joined: nothing can be backed up",
+            "start more",
+        ));
+    }
+    for name in state.storage.nodes.values().map(|node| &node.name) {
+        let object = || format!("storage/{name}");
+        let status = storage.get(name);
+        let is_drained =
+            state.storage.wishes.of(name).leaving && state.storage.layout.place(name).is_none();
+        if status.is_none() && settled && !is_drained {
+            alarms.push(Alarm::new(
+                Code::StorageOffline,
+                object(),
+                format!("storage node {name} is not connected"),
+                format!(
+                    "start it, and check its network; if it is gone for good, run `outrider storage remove {} --force`", quote(name)
+                ),
+            ));
+        }
+        if status.is_some() && state.storage.waits_for_layout(name) {
+            alarms.push(Alarm::new(
+                Code::StorageUnused,
+                object(),
+                format!("storage node {name} has joined and keeps no data yet"),
+                "run `outrider storage layout apply` to give it its share; `outrider storage layout plan` shows what would move",
+            ));
+        }
+        match status.and_then(Option::as_ref).map(|status| status.state.as_str()) {
+            Some("full") => alarms.push(Alarm::new(
+                Code::StorageFull,
+                object(),
+                format!("storage node {name} is full and takes no new data"),
+                "free or add space on its disk, raise its `quota`, or delete recovery points; the node and the jobs that wait for it continue by themselves",
+            )),
+            Some("read-only") => alarms.push(Alarm::new(
+                Code::StorageReadOnly,
+                object(),
+                format!("storage node {name} cannot write and serves reads only"),
+                "remove `read_only` from its configuration if it is set, or else look into its log and at its disk; then restart it",
+            )),
+            _ => alarms.extend(fills(name, status.and_then(Option::as_ref))),
+        }
+    }
+    alarms.extend(unreadable(state, storage).filter(|_| settled));
+    for (name, host) in &state.hosts {
+        if !host.up {
+            alarms.push(Alarm::new(
+                Code::HostDown,
+                format!("host/{name}"),
+                format!("host {name} is down"),
+                format!(
+                    "start it; if it is gone for good, run `outrider host forget {} --force`",
+                    quote(name)
+                ),
+            ));
+        } else if settled && !live.attached.contains_key(name) {
+            alarms.push(Alarm::new(
+                Code::HostSilent,
+                format!("host/{name}"),
+                format!("the agent on host {name} is silent"),
+                "start it, and check its network",
+            ));
+        }
+    }
+    for (vm, tries) in state.cleanups.iter().filter(|(_, tries)| tries.failed > 0) {
+        alarms.push(Alarm::new(
+            Code::HostNotClean,
+            format!("vm/{vm}"),
+            format!("the host of VM {vm} is not clean after {} tries", tries.failed),
+            "look for a stuck merge there",
+        ));
+    }
+    alarms.extend(state.left_by_deleted().into_iter().map(|left| {
+        let (name, vm) = (left.name, left.vm);
+        let what =
+            format!("VM {name:?} ({vm}) was deleted in the middle of a backup: {}", left.why());
+        Alarm::new(Code::VmDeleted, format!("vm/{vm}"), what, left.next())
+    }));
+    alarms
+}
+
+fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) -> Option<Alarm> {
+    let nodes = storage_outage(state, |node| storage.contains_key(node));
+    (!nodes.is_empty()).then(|| {
+        Alarm::new(
+            Code::StorageUnreadable,
+            "fabric",
+            "no VM can be restored or backed up now, because all copies of some data are on storage nodes that are not connected",
+            format!("start {}, and check the network", nodes.join(", ")),
+        )
+    })
+}
+
+fn fills(name: &str, status: Option<&StorageStatus>) -> Option<Alarm> {
+    let status = status?;
+    let days = status.full_in_days.filter(|days| *days <= SOON)?;
+    let growth = ByteSize(u64::try_from(status.growth_bytes_per_day()).unwrap_or_default());
+    let free = ByteSize(status.free_bytes);
+    Some(Alarm::new(
+        Code::StorageFills,
+        format!("storage/{name}"),
+        format!(
+            "storage node {name} will be full in {days} days: it has {free} free, and its data grows by {growth} a day"
+        ),
+        "enlarge its disk, add a storage node, or keep fewer recovery points; `outrider storage stats` shows which groups need most",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_proto::ids::NodeIncarnation;
+    use outrider_proto::layout::StorageNode;
+    use outrider_state::storage::desired_layout::LayoutChange;
+    use outrider_state::{Change, Command};
+
+    use super::*;
+    use crate::layout::plan;
+    use crate::settings::StorageConfig;
+
+    #[test]
+    fn a_storage_node_that_joins_later_waits_for_an_operator() {
+        let mut state = State::default();
+        let apply = |state: &mut State, change| state.apply(Command { at_ms: 1, change });
+        let join = |name: &str| {
+            Change::StorageSeen(Box::new(StorageNode {
+                name: name.to_owned(),
+                addresses: vec!["127.0.0.1:1".to_owned()],
+                zone: name.to_owned(),
+                capacity_bytes: 1 << 40,
+                receipt_key: vec![7; 32],
+                incarnation: NodeIncarnation(1),
+                online: false,
+            }))
+        };
+        let unused = |state: &State, attached: &[&str]| -> Vec<String> {
+            let storage = attached.iter().map(|name| ((*name).to_owned(), None)).collect();
+            let alarms = seen(state, &Live::default(), &storage, false);
+            let unused = alarms.into_iter().filter(|alarm| alarm.code == Code::StorageUnused);
+            unused.map(|alarm| alarm.object).collect()
+        };
+        let wanted =
+            StorageConfig { nodes: 1, replicas: 1, min_durable: 1, ..StorageConfig::default() };
+        apply(&mut state, join("s1"));
+        assert!(unused(&state, &["s1"]).is_empty(), "the first layout comes by itself");
+        let first = plan(&state.storage, &wanted).expect("one node is enough");
+        apply(&mut state, Change::SetLayout(Box::new(first)));
+        apply(&mut state, join("s2"));
+        assert_eq!(unused(&state, &["s1", "s2"]), ["storage/s2"]);
+        assert!(unused(&state, &["s1"]).is_empty(), "one that is away has another alarm");
+        let share = LayoutChange::Apply { copies: None };
+        apply(&mut state, Change::Layout(Box::new(share)));
+        assert!(unused(&state, &["s1", "s2"]).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_fills_within_a_week_is_an_alarm() {
+        let status = |full_in_days| StorageStatus {
+            free_bytes: 60 << 30,
+            growth_bytes_per_day: Some(10 << 30),
+            full_in_days,
+            ..StorageStatus::default()
+        };
+        assert_eq!(fills("s1", Some(&status(Some(8)))), None);
+        assert_eq!(fills("s1", Some(&status(None))), None);
+        let alarm = fills("s1", Some(&status(Some(6)))).expect("it fills");
+        assert_eq!((alarm.code, alarm.object.as_str()), (Code::StorageFills, "storage/s1"));
+        assert!(alarm.what.contains("in 6 days: it has 60"), "{alarm}");
+    }
+}

@@ -1,0 +1,33 @@
+//! Alarms about recovery points that keep the retention policy of a former group. Pure.
+
+use outrider_process::shell::quote;
+use outrider_proto::ids::GroupId;
+use outrider_state::State;
+
+use crate::alarm::{Alarm, Code};
+
+/// Number of VMs that an alarm names.
+const MAX_NAMED: usize = 5;
+
+/// One alarm for each group whose policy would expire points that its VMs brought along.
+pub fn seen(state: &State, now_ms: u64) -> Vec<Alarm> {
+    let alarm = |(id, (points, mut names)): (GroupId, (usize, Vec<String>))| {
+        let group = &state.groups.get(&id)?.name;
+        names.sort();
+        let mut names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+        let others = names.len().saturating_sub(MAX_NAMED);
+        names.truncate(MAX_NAMED);
+        names.extend((others > 0).then(|| format!("{others} more")));
+        let what = format!(
+            "the retention policy of group {group:?} would expire {points} recovery points from before their VMs joined it ({}); \
+             they keep their former policy for now",
+            names.join(", ")
+        );
+        let next = format!(
+            "to let them expire, run `outrider group retention accept {}`; to keep them, move the VMs back or hold the points first",
+            quote(group)
+        );
+        Some(Alarm::new(Code::RetentionUnconfirmed, format!("group/{group}"), what, next))
+    };
+    state.points_under_former_policy(now_ms).into_iter().filter_map(alarm).collect()
+}

@@ -1,0 +1,112 @@
+//! Alarms about VMs whose test restores are overdue. A failed one is part of the VM's condition.
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::GroupId;
+use outrider_state::State;
+use outrider_state::points::test_restores::ProofResult;
+
+use crate::alarm::{Alarm, Code};
+use crate::protection::Overview;
+use crate::schedule::timing::span;
+use crate::test_restores::due;
+use crate::test_restores::due::Wanted;
+
+/// If more VMs than this are affected, there is one alarm per group.
+const APART: usize = 50;
+
+pub fn seen(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm> {
+    let alarms: Vec<(GroupId, Alarm)> = due::wanted(state, overview)
+        .filter_map(|wanted| Some((wanted.group, alarm(&wanted, now_ms)?)))
+        .collect();
+    if alarms.len() <= APART {
+        return alarms.into_iter().map(|(_, alarm)| alarm).collect();
+    }
+    let mut groups: BTreeMap<(Code, GroupId), usize> = BTreeMap::new();
+    for (group, alarm) in alarms {
+        *groups.entry((alarm.code, group)).or_default() += 1;
+    }
+    let alarm = groups.into_iter().map(|((code, group), vms)| {
+        let group = state.groups.get(&group).map_or("", |group| group.name.as_str());
+        let what =
+            "have not been proven restorable for more than twice as long as the group allows";
+        let what = format!("{vms} VMs of protection group {group:?} {what}");
+        Alarm::new(code, format!("group/{group}"), what, "`outrider vm list` shows each")
+    });
+    alarm.collect()
+}
+
+fn alarm(wanted: &Wanted<'_>, now_ms: u64) -> Option<Alarm> {
+    let (name, object) = (&wanted.vm.name, format!("vm/{}", wanted.key));
+    if wanted.last.is_some_and(|last| matches!(last.result, ProofResult::Failed(_))) {
+        return None;
+    }
+    let age = now_ms.saturating_sub(wanted.proven_ms());
+    if age <= wanted.rule.every_ms.saturating_mul(2) {
+        return None;
+    }
+    let what = format!(
+        "VM {name:?} has not been proven restorable for {}, and its group wants that every {}",
+        span(age),
+        span(wanted.rule.every_ms)
+    );
+    let next = "test restores wait while a host of the cluster is missing: see `outrider host list`, and `outrider job list` for those \
+                that run; if there are too many VMs, choose a longer `--prove-every`";
+    Some(Alarm::new(Code::ProofLate, object, what, next))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::jobs::Report;
+    use outrider_state::points::test_restores::ProofRule;
+    use outrider_state::testing::{World, attempt, backed_up, test_restore};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_proof_and_one_twice_as_old_as_wanted_are_alarms() {
+        const HOUR: u64 = 3_600_000;
+        let mut w = World::new();
+        let (vm, point) = backed_up(&mut w, 1, "hv1");
+        let proof = ProofRule {
+            every_ms: HOUR,
+            host: String::new(),
+            folder: String::new(),
+            boot: true,
+            since_ms: HOUR,
+        };
+        w.apply(Change::CreateGroup(Box::new(NewGroup {
+            id: GroupId::random(),
+            name: "nightly".into(),
+            vms: BTreeSet::from([vm.clone()]),
+            patterns: Vec::new(),
+            policy: Policy { proof: Some(proof), ..Policy::default() },
+            created_ms: 1,
+        })));
+        let alarms = |w: &World, now: u64| {
+            let overview = Overview::of(&w.state, now);
+            [crate::alarm_rules::backups::seen(&w.state, &overview), seen(&w.state, &overview, now)]
+                .concat()
+        };
+        let codes = |w: &World, now: u64| -> Vec<Code> {
+            alarms(w, now).into_iter().map(|alarm| alarm.code).collect()
+        };
+        assert_eq!(codes(&w, 3 * HOUR), []);
+        assert_eq!(codes(&w, 3 * HOUR + 1), [Code::ProofLate]);
+        let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
+        let failed = Report { host_clean: true, message: "no memory".into(), ..Report::default() };
+        attempt(&mut w, job, failed, None);
+        assert_eq!(codes(&w, 3 * HOUR + 1), [Code::ProofFailed]);
+        let text = alarms(&w, HOUR)[0].to_string();
+        assert!(text.contains("no memory") && text.contains(&job.to_string()), "{text}");
+        let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
+        let good = Report { data_safe: true, host_clean: true, ..Report::default() };
+        attempt(&mut w, job, good, None);
+        assert_eq!(codes(&w, HOUR), []);
+    }
+}

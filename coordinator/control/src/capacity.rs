@@ -1,0 +1,97 @@
+//! How fast the backups of each protection group fill storage. Pure.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::jobs::{Stage, Work};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Number of days to judge by.
+const DAYS: usize = 7;
+
+/// The groups of many VMs. VMs without a group belong to `None`.
+pub struct Groups<'s> {
+    state: &'s State,
+    roster: Roster<'s>,
+    /// Thousands of points and jobs belong to few VMs.
+    known: BTreeMap<&'s VmKey, Option<GroupId>>,
+}
+
+impl<'s> Groups<'s> {
+    pub fn of(state: &'s State) -> Self {
+        Self { state, roster: Roster::of(state), known: BTreeMap::new() }
+    }
+
+    pub fn find(&mut self, key: &'s VmKey) -> Option<GroupId> {
+        let (state, roster) = (self.state, &self.roster);
+        *self.known.entry(key).or_insert_with(|| {
+            let vm = state.vms.get(key)?;
+            roster.group_of(key, vm).map(|(group, _)| group)
+        })
+    }
+}
+
+/// Bytes that backups of each group send to storage on a usual day. This is the median of the last
+/// week, so that the first backup of many VMs on one day does not count.
+pub fn added_per_day(state: &State, now_ms: u64) -> BTreeMap<Option<GroupId>, u64> {
+    let mut groups = Groups::of(state);
+    let mut days: BTreeMap<Option<GroupId>, [u64; DAYS]> = BTreeMap::new();
+    let mut first: BTreeMap<Option<GroupId>, usize> = BTreeMap::new();
+    for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
+        let Stage::Ended { at_ms, .. } = job.stage else { continue };
+        let ago = usize::try_from(now_ms.saturating_sub(at_ms) / DAY_MS).unwrap_or(usize::MAX);
+        let group = groups.find(&job.vm);
+        let oldest = first.entry(group).or_default();
+        *oldest = (*oldest).max(ago);
+        if let Some(day) = days.entry(group).or_default().get_mut(ago) {
+            *day += job.stats.sent_bytes;
+        }
+    }
+    let usual = |(group, mut days): (Option<GroupId>, [u64; DAYS])| {
+        // Days before the group's first backup do not count.
+        let count = first.get(&group).map_or(DAYS, |oldest| (oldest + 1).min(DAYS));
+        let days = &mut days[..count];
+        days.sort_unstable();
+        (group, days[(count - 1) / 2].midpoint(days[count / 2]))
+    };
+    days.into_iter().map(usual).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::Change;
+    use outrider_state::facts::Stats;
+    use outrider_state::jobs::Report;
+    use outrider_state::testing::World;
+
+    use super::*;
+
+    fn back_up(w: &mut World, vm: &VmKey, sent_bytes: u64) {
+        let (job, epoch) = w.leased(vm, "hv1");
+        w.commit(job, epoch);
+        let stats = Stats { sent_bytes, ..Stats::default() };
+        let report =
+            Box::new(Report { data_safe: true, host_clean: true, stats, ..Report::default() });
+        w.apply(Change::Finish { job, epoch, report, retry_at_ms: None });
+    }
+
+    #[test]
+    fn a_usual_day_is_not_the_one_of_the_first_backup() {
+        let mut w = World::new();
+        w.now = 100 * DAY_MS;
+        let vm = w.vm(1, "hv1");
+        back_up(&mut w, &vm, 1000);
+        let added = |w: &World| added_per_day(&w.state, w.now).get(&None).copied();
+        assert_eq!(added(&w), Some(1000), "nothing else is known");
+        for _ in 0..3 {
+            w.now += DAY_MS;
+            back_up(&mut w, &vm, 4);
+            back_up(&mut w, &vm, 6);
+        }
+        assert_eq!(added(&w), Some(10));
+        w.now += 5 * DAY_MS;
+        assert_eq!(added(&w), Some(0), "the backups have stopped");
+    }
+}

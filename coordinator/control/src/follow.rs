@@ -1,0 +1,617 @@
+//! Follow decides where each VM runs, from what agents report. `docs/follow.md` lists the rules;
+//! each has a test.
+//!
+//! [`Follow`] holds what the agents reported to *this* leader. The state holds what was decided.
+//! Agents attach to a new leader with a full inventory, so the leader's part may be lost. The
+//! module is pure: events and state in, changes out.
+
+mod absence;
+mod clones;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use absence::Absence;
+pub use absence::{MOST_SOUGHT, Searched};
+use clones::Clones;
+pub use clones::Hints;
+use outrider_proto::ids::{VmGuid, VmKey, VmRole};
+use outrider_state::inventory::images::Images;
+use outrider_state::inventory::vms::{Sighting, Traits, Vm, is_placed, is_primary};
+use outrider_state::{Change, State, levels};
+
+/// A VM instance as one agent reports it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Instance {
+    pub facts: Sighting,
+    /// False for a planned VM, which never claims its placement.
+    pub realized: bool,
+    /// The owner that the cluster database names, as read by this agent.
+    pub owner: Option<String>,
+    pub hints: Hints,
+}
+
+/// What an agent reports.
+#[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most events are of the largest kind")]
+pub enum Event {
+    /// All VMs on the host, and the cluster's list of nodes that are up and down.
+    Inventory {
+        host: String,
+        realm: String,
+        vms: Vec<Instance>,
+        up: Vec<String>,
+        down: Vec<String>,
+    },
+    /// A VM appeared or changed.
+    Seen { host: String, instance: Instance },
+    /// The host no longer has the VM.
+    Gone { host: String, vm: VmKey },
+    /// The cluster database names an owner.
+    Owner { vm: VmKey, owner: String },
+    /// The cluster database reports a host as up or down.
+    Host { realm: String, host: String, up: bool },
+    /// This leader has not heard the host's agent for longer than any lease lives, or hears it
+    /// again.
+    Silent { host: String, silent: bool },
+    /// The host was removed from the fabric.
+    Forgotten { host: String },
+    /// A host's answer to a search for VMs that no host reports.
+    Searched(Searched),
+    /// The state has changed which instances are clones.
+    Review,
+}
+
+/// What agents reported to this leader.
+#[derive(Debug, Default)]
+pub struct Follow {
+    vms: BTreeMap<VmKey, Reports>,
+    /// Hosts whose full inventory this leader has. Only for them does a missing VM mean anything.
+    heard: BTreeSet<String>,
+    /// Hosts that are silent for so long that none of them holds a lease.
+    silent: BTreeSet<String>,
+    /// Realms with a cluster database, which reports dead hosts.
+    clusters: BTreeSet<String>,
+    /// Answers of hosts to searches for VMs that no host reports.
+    absence: Absence,
+    clones: Clones,
+    /// Time between the two checks of all hosts that prove that a VM no longer exists.
+    grace: Duration,
+    clock: u64,
+}
+
+#[derive(Debug, Default)]
+struct Reports {
+    /// Latest owner event of the cluster.
+    owner: Option<String>,
+    by: BTreeMap<String, Report>,
+}
+
+#[derive(Debug)]
+struct Report {
+    realized: bool,
+    clustered: bool,
+    owner: Option<String>,
+    /// An owner event named another host after this instance appeared. The instance's own reading
+    /// may be older and no longer counts.
+    disowned: bool,
+    /// When the host's claim began. In a cluster, the latest claim wins.
+    since: Option<u64>,
+}
+
+impl Report {
+    fn claims(&self, host: &str) -> bool {
+        self.realized && !self.disowned && (!self.clustered || self.owner.as_deref() == Some(host))
+    }
+}
+
+impl Follow {
+    /// `grace` is the time between the two checks of all hosts that prove that a VM no longer
+    /// exists.
+    pub fn new(grace: Duration) -> Self {
+        Self { grace, ..Self::default() }
+    }
+
+    /// Records an event and returns the changes that follow from it.
+    pub fn apply(&mut self, event: Event, state: &State) -> Vec<Change> {
+        let events = self.clones.filter(event, state, &self.silent);
+        events.into_iter().flat_map(|event| self.apply_filtered(event, state)).collect()
+    }
+
+    /// Whether [`Event::Review`] would change anything.
+    pub fn needs_review(&self, state: &State) -> bool {
+        self.clones.needs_review(state, &self.silent)
+    }
+
+    /// Calls `send` with each host that runs a clone and does not know the original's images yet.
+    /// `send` returns whether the message is on its way.
+    pub fn announce_originals(
+        &mut self,
+        state: &State,
+        send: impl FnMut(&str, VmGuid, &[String]) -> bool,
+    ) {
+        self.clones.announce_originals(state, send);
+    }
+
+    /// Applies an event in which clones have ids of their own.
+    fn apply_filtered(&mut self, event: Event, state: &State) -> Vec<Change> {
+        let mut changes = Vec::new();
+        match event {
+            Event::Review => {}
+            // The report was under way when the host was removed.
+            Event::Inventory { host, .. } | Event::Seen { host, .. }
+                if !state.hosts.contains_key(&host) => {}
+            Event::Forgotten { host } => {
+                self.heard.remove(&host);
+                self.silent.remove(&host);
+                self.absence.forget(&host);
+                for reports in self.vms.values_mut() {
+                    reports.by.remove(&host);
+                }
+            }
+            Event::Searched(answer) => self.searched(&answer, state, &mut changes),
+            Event::Inventory { host, realm, vms, up, down } => {
+                self.silent.remove(&host);
+                if !up.is_empty() || !down.is_empty() {
+                    self.clusters.insert(realm.clone());
+                }
+                self.inventory(&host, &realm, vms, state, &mut changes);
+                for (nodes, is_up) in [(up, true), (down, false)] {
+                    for node in nodes {
+                        self.host(&realm, &node, is_up, state, &mut changes);
+                    }
+                }
+            }
+            Event::Seen { host, instance } => {
+                self.seen(&host, instance, false, state, &mut changes);
+            }
+            Event::Gone { host, vm } => self.gone(&host, &vm, state, &mut changes),
+            Event::Owner { vm, owner } => self.owner(&vm, owner, state, &mut changes),
+            Event::Host { realm, host, up } => {
+                self.clusters.insert(realm.clone());
+                self.host(&realm, &host, up, state, &mut changes);
+            }
+            Event::Silent { host, silent: false } => drop(self.silent.remove(&host)),
+            Event::Silent { host, silent: true } => self.silent(host, state, &mut changes),
+        }
+        changes
+    }
+
+    /// VMs of a realm that no host reports, although a duty or a job still refers to them.
+    pub fn sought(&self, realm: &str, state: &State) -> Vec<VmKey> {
+        let shown = |vm: &VmKey| {
+            roles(vm).any(|role| self.vms.get(&role).is_some_and(|reports| !reports.by.is_empty()))
+        };
+        state.owed().into_iter().filter(|vm| vm.realm == realm && !shown(vm)).collect()
+    }
+
+    /// Rule F15: a VM is absent only if all hosts and the cluster database report so twice.
+    fn searched(&mut self, answer: &Searched, state: &State, changes: &mut Vec<Change>) {
+        self.absence.heard(answer);
+        let sought = self.sought(&answer.realm, state);
+        self.absence.keep(&answer.realm, &sought);
+        for vm in sought {
+            let clustered = state.vms.get(&vm).is_some_and(|known| known.clustered);
+            if self.absence.proven(&vm, clustered, self.grace, state) {
+                tracing::warn!(%vm, "no host and no cluster database of its realm knows this VM any more");
+                changes.push(Change::VmAbsent { vm });
+            }
+        }
+    }
+
+    fn inventory(
+        &mut self,
+        host: &str,
+        realm: &str,
+        vms: Vec<Instance>,
+        state: &State,
+        changes: &mut Vec<Change>,
+    ) {
+        self.heard.insert(host.to_owned());
+        let named: BTreeSet<VmKey> = vms.iter().map(|i| i.facts.vm.clone()).collect();
+        for instance in vms {
+            self.seen(host, instance, true, state, changes);
+        }
+        // A VM that the inventory does not list has left this host. That alone neither deletes it
+        // nor marks it as gone.
+        let missing: Vec<VmKey> = self
+            .vms
+            .iter()
+            .filter(|(key, r)| {
+                key.realm == realm && r.by.contains_key(host) && !named.contains(*key)
+            })
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in missing {
+            if let Some(reports) = self.vms.get_mut(&key) {
+                reports.by.remove(host);
+            }
+        }
+        let ended = state.vms.iter().filter(|(key, vm)| {
+            vm.copies.contains(host) && key.realm == realm && !self.instance_at(key, host)
+        });
+        changes.extend(ended.map(|(key, _)| copy_ended(key, host)));
+        // The state places these VMs here, but the host does not list them. Other hosts may have
+        // claimed them already.
+        let lost: Vec<VmKey> = state
+            .vms
+            .iter()
+            .filter(|(key, vm)| vm.host.as_deref() == Some(host) && !named.contains(*key))
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in lost {
+            self.decide(&key, state, changes);
+        }
+    }
+
+    fn seen(
+        &mut self,
+        host: &str,
+        instance: Instance,
+        fresh: bool,
+        state: &State,
+        changes: &mut Vec<Change>,
+    ) {
+        let key = instance.facts.vm.clone();
+        let mut facts = instance.facts;
+        if state.members.level < levels::TRAITS {
+            if !facts.held_back.is_empty() {
+                // Members of older releases would give its host work on it. The host reports it again
+                // once they are gone.
+                return;
+            }
+            facts.traits = Traits::default();
+        }
+        self.absence.shown(&key);
+        let reports = self.vms.entry(key.clone()).or_default();
+        let cluster_owner = reports.owner.clone();
+        let (clustered, realized) = (facts.clustered, instance.realized);
+        let report = reports.by.entry(host.to_owned()).or_insert_with(|| Report {
+            realized: false,
+            clustered,
+            owner: None,
+            disowned: false,
+            since: None,
+        });
+        let appeared = realized && !report.realized;
+        report.realized = realized;
+        report.clustered = clustered;
+        report.owner = instance.owner;
+        if appeared || fresh {
+            report.disowned = false;
+            // The owner event may have arrived before the instance. An owner event that names this
+            // host remains valid.
+            if cluster_owner.as_deref() == Some(host) {
+                report.owner = cluster_owner;
+            }
+        }
+        self.renew_claim(&key, host);
+        // A planned instance is no evidence about the VM; even its name may differ.
+        let known = state.vms.get(&key);
+        if !realized {
+            if known.is_none() && is_defined(&facts, host, state) {
+                facts.traits.images = Images::default();
+                changes.push(Change::VmSeen(Box::new(facts)));
+                changes.push(Change::VmPlaced { vm: key.clone(), host: host.to_owned() });
+                changes.push(Change::VmGone { vm: key });
+                return;
+            }
+            self.decide(&key, state, changes);
+            return;
+        }
+        let speaks = match known {
+            None => true,
+            Some(vm) => {
+                vm.host.as_deref().is_none_or(|h| h == host)
+                    || !is_copy(known, host)
+                        && self.claims(&key).any(|(claimant, _)| claimant == host)
+            }
+        };
+        let images = std::mem::take(&mut facts.traits.images);
+        // An agent of an older release does not report them, and no agent can read them while the VM
+        // leaves its host. The VM stays in its group.
+        if facts.traits.folders.is_empty()
+            && let Some(vm) = known
+            && (!facts.disks.is_empty() || !vm.traits.folders.is_empty())
+        {
+            facts.traits.clone_from(&vm.traits);
+        }
+        facts.traits.images = match known {
+            _ if state.members.level < levels::IMAGES => Images::default(),
+            Some(vm) if images.is_empty() => vm.traits.images.clone(),
+            // After an upgrade, only the host that has the VM can say which images are its own.
+            Some(vm) if vm.traits.images.is_empty() && is_held_elsewhere(vm, host) => {
+                Images::default()
+            }
+            _ if images.is_empty() => Images::default(),
+            _ => Images { host: host.to_owned(), ..images },
+        };
+        // A host that is cut off from its cluster cannot read the name.
+        if let Some(vm) = known.filter(|_| clustered && facts.traits.cluster_group.is_empty()) {
+            facts.traits.cluster_group.clone_from(&vm.traits.cluster_group);
+        }
+        if speaks && !known.is_some_and(|vm| vm.shows(&facts)) {
+            changes.push(Change::VmSeen(Box::new(facts)));
+        }
+        self.other_roles(&key, state, changes);
+        self.decide(&key, state, changes);
+    }
+
+    /// A realm has one instance of a GUID. If the VM appears in this role, it has left all other roles.
+    fn other_roles(&mut self, key: &VmKey, state: &State, changes: &mut Vec<Change>) {
+        let holds = |vm: &VmKey| {
+            let placed =
+                state.vms.get(vm).is_some_and(|v| v.host.is_some() && v.gone_since_ms.is_none());
+            placed || state.bases.contains_key(vm)
+        };
+        let former = roles(key).filter(|other| other != key && holds(other));
+        for other in former.collect::<Vec<_>>() {
+            if let Some(reports) = self.vms.get_mut(&other) {
+                reports.by.clear();
+            }
+            changes.push(Change::RoleLeft { vm: other.clone() });
+            self.release_duplicates(&other, state, changes);
+        }
+    }
+
+    fn gone(&mut self, host: &str, key: &VmKey, state: &State, changes: &mut Vec<Change>) {
+        let reports = self.vms.entry(key.clone()).or_default();
+        reports.by.remove(host);
+        if is_copy(state.vms.get(key), host) {
+            changes.push(copy_ended(key, host));
+        }
+        let held = state.vms.get(key).is_some_and(|vm| vm.host.as_deref() == Some(host));
+        let before = changes.len();
+        self.decide(key, state, changes);
+        let claimed = changes[before..].iter().any(|c| matches!(c, Change::VmPlaced { .. }));
+        if held && !claimed && state.vms.get(key).is_some_and(|vm| vm.gone_since_ms.is_none()) {
+            changes.push(Change::VmGone { vm: key.clone() });
+            self.release_duplicates(key, state, changes);
+        }
+    }
+
+    /// The cluster database identifies VMs by GUID and does not know their roles.
+    fn owner(&mut self, key: &VmKey, owner: String, state: &State, changes: &mut Vec<Change>) {
+        let known: Vec<VmKey> =
+            roles(key).filter(|role| role != key && self.vms.contains_key(role)).collect();
+        for role in known {
+            self.owner_of_role(&role, owner.clone(), state, changes);
+        }
+        self.owner_of_role(key, owner, state, changes);
+    }
+
+    fn owner_of_role(
+        &mut self,
+        key: &VmKey,
+        owner: String,
+        state: &State,
+        changes: &mut Vec<Change>,
+    ) {
+        let reports = self.vms.entry(key.clone()).or_default();
+        for (host, report) in &mut reports.by {
+            report.disowned = *host != owner;
+            if *host == owner {
+                report.owner = Some(owner.clone());
+            }
+        }
+        reports.owner = Some(owner.clone());
+        let hosts: Vec<String> = reports.by.keys().cloned().collect();
+        for host in hosts {
+            self.renew_claim(key, &host);
+        }
+        self.decide(key, state, changes);
+    }
+
+    fn host(
+        &mut self,
+        realm: &str,
+        host: &str,
+        up: bool,
+        state: &State,
+        changes: &mut Vec<Change>,
+    ) {
+        // A cluster reports on its own nodes only.
+        let Some(known) = state.hosts.get(host).filter(|h| h.realm == realm) else { return };
+        if up {
+            if !known.up {
+                changes.push(Change::HostUp { host: host.to_owned() });
+            }
+            return;
+        }
+        if known.up {
+            changes.push(Change::HostDown { host: host.to_owned() });
+        }
+        self.heard.remove(host);
+        let had: Vec<VmKey> = self
+            .vms
+            .iter()
+            .filter(|(_, r)| r.by.contains_key(host))
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in had {
+            let mut realized = false;
+            if let Some(reports) = self.vms.get_mut(&key) {
+                realized = reports.by.remove(host).is_some_and(|r| r.realized);
+            }
+            let moved = state.vms.get(&key).is_some_and(|vm| vm.host.as_deref() != Some(host));
+            if known.up && realized && moved {
+                // The VM restarted elsewhere before the crash was reported, so the old host never
+                // closed it cleanly.
+                changes.push(Change::TrackingUnproven { vm: key.clone() });
+            }
+            self.decide_without(&key, Some(host), state, changes);
+        }
+        let placed: Vec<VmKey> = state
+            .vms
+            .iter()
+            .filter(|(_, vm)| vm.host.as_deref() == Some(host))
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in placed {
+            self.release_duplicates(&key, state, changes);
+        }
+    }
+
+    fn silent(&mut self, host: String, state: &State, changes: &mut Vec<Change>) {
+        let placed = state.vms.iter().filter(|(_, vm)| vm.host.as_deref() == Some(host.as_str()));
+        let placed: Vec<VmKey> = placed.map(|(key, _)| key.clone()).collect();
+        self.silent.insert(host);
+        for key in placed {
+            self.decide(&key, state, changes);
+        }
+    }
+
+    /// VMs outside of clusters that run on several hosts, with these hosts.
+    pub fn twice(&self) -> Vec<(VmKey, Vec<String>)> {
+        // Nearly all VMs run once, and the leader asks at each of its steps.
+        let all = self.vms.iter().filter(|(key, reports)| reports.by.len() > 1 && is_placed(key));
+        let twice = all.filter_map(|(key, _)| {
+            let claims = self.claims(key).filter(|(_, report)| !report.clustered);
+            let mut heard = claims.map(|(host, _)| host).filter(|host| self.heard.contains(*host));
+            let (first, second) = (heard.next()?, heard.next()?);
+            let hosts = [first, second].into_iter().chain(heard).map(str::to_owned);
+            Some((key.clone(), hosts.collect()))
+        });
+        twice.collect()
+    }
+
+    fn claims(&self, key: &VmKey) -> impl Iterator<Item = (&str, &Report)> {
+        self.vms
+            .get(key)
+            .into_iter()
+            .flat_map(|reports| &reports.by)
+            .filter(|(host, report)| report.claims(host))
+            .map(|(host, report)| (host.as_str(), report))
+    }
+
+    fn renew_claim(&mut self, key: &VmKey, host: &str) {
+        self.clock += 1;
+        let clock = self.clock;
+        if let Some(report) = self.vms.get_mut(key).and_then(|r| r.by.get_mut(host)) {
+            if report.claims(host) {
+                report.since.get_or_insert(clock);
+            } else {
+                report.since = None;
+            }
+        }
+    }
+
+    fn decide(&self, key: &VmKey, state: &State, changes: &mut Vec<Change>) {
+        self.decide_without(key, None, state, changes);
+    }
+
+    /// Decides as if `dead` were marked down already: the change that does so is proposed together
+    /// with this decision.
+    fn decide_without(
+        &self,
+        key: &VmKey,
+        dead: Option<&str>,
+        state: &State,
+        changes: &mut Vec<Change>,
+    ) {
+        if !is_placed(key) {
+            return;
+        }
+        let known = state.vms.get(key);
+        let claims = self.claims(key).filter(|(host, _)| !is_copy(known, host));
+        let Some((newest, report)) = claims.max_by_key(|(host, report)| (report.since, *host))
+        else {
+            return;
+        };
+        if is_primary(key)
+            && known.is_none_or(|vm| vm.host.is_none())
+            && let Some(original) = original_elsewhere(key, dead, state)
+        {
+            if !known.is_some_and(|vm| vm.duplicate) {
+                tracing::info!(vm = %key, of = %original, "a duplicate is shown, not followed");
+                changes.push(Change::VmDuplicate { vm: key.clone(), duplicate: true });
+            }
+            return;
+        }
+        let place = |host: &str| Change::VmPlaced { vm: key.clone(), host: host.to_owned() };
+        let Some(current) = known.and_then(|vm| vm.host.as_deref()) else {
+            changes.push(place(newest));
+            return;
+        };
+        let holds = self.claims(key).any(|(host, _)| host == current);
+        let current_is_silent =
+            self.silent.contains(current) && !self.clusters.contains(&key.realm);
+        if newest == current || !report.clustered && holds && !current_is_silent {
+            if known.is_some_and(|vm| vm.gone_since_ms.is_some()) {
+                changes.push(place(current));
+            }
+            return;
+        }
+        let current_is_down =
+            dead == Some(current) || state.hosts.get(current).is_some_and(|h| !h.up);
+        let current_said_gone = known.is_some_and(|vm| vm.gone_since_ms.is_some())
+            || self.heard.contains(current) && !self.instance_at(key, current);
+        // In a cluster the database has agreed already. Elsewhere the old host must have released
+        // the VM.
+        if report.clustered || current_is_down || current_said_gone {
+            changes.push(place(newest));
+        } else if current_is_silent {
+            // It is unknown whether the host crashed, so its last change tracking data must be
+            // verified before use.
+            changes.push(Change::TrackingUnproven { vm: key.clone() });
+            changes.push(place(newest));
+        }
+    }
+
+    fn instance_at(&self, key: &VmKey, host: &str) -> bool {
+        self.vms.get(key).is_some_and(|r| r.by.get(host).is_some_and(|report| report.realized))
+    }
+
+    /// The original VM is gone, so a duplicate in another realm takes its place.
+    fn release_duplicates(&self, gone: &VmKey, state: &State, changes: &mut Vec<Change>) {
+        // Replicas have no duplicates.
+        if !is_primary(gone) {
+            return;
+        }
+        for (key, _) in state.elsewhere(gone).filter(|(_, vm)| vm.duplicate) {
+            if let Some((host, _)) = self.claims(&key).max_by_key(|(host, r)| (r.since, *host)) {
+                changes.push(Change::VmPlaced { vm: key.clone(), host: host.to_owned() });
+                return;
+            }
+        }
+    }
+}
+
+/// Whether a QEMU host has the VM defined, and it is off. Hyper-V lists its VMs whether they run or
+/// not.
+fn is_defined(facts: &Sighting, host: &str, state: &State) -> bool {
+    facts.state == "off" && state.hosts.get(host).is_some_and(|host| host.hypervisor == "qemu")
+}
+
+fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {
+    vm.gone_since_ms.is_none() && vm.host.as_deref().is_some_and(|holder| holder != host)
+}
+
+/// Whether the host runs a copy of the VM, which does not take its place.
+fn is_copy(known: Option<&Vm>, host: &str) -> bool {
+    known.is_some_and(|vm| vm.copies.contains(host))
+}
+
+fn copy_ended(vm: &VmKey, host: &str) -> Change {
+    Change::VmCopied { vm: vm.clone(), host: host.to_owned(), runs: false }
+}
+
+/// The keys of a VM in all its roles.
+fn roles(key: &VmKey) -> impl Iterator<Item = VmKey> + '_ {
+    let all = [VmRole::Primary, VmRole::Replica, VmRole::TestReplica];
+    all.into_iter().map(|role| VmKey { role, ..key.clone() })
+}
+
+/// A VM in another realm with this GUID that is placed on a live host.
+fn original_elsewhere(key: &VmKey, dead: Option<&str>, state: &State) -> Option<VmKey> {
+    let alive =
+        |host: &String| dead != Some(host.as_str()) && state.hosts.get(host).is_none_or(|h| h.up);
+    let mut others = state.elsewhere(key);
+    let original = others.find(|(_, vm)| {
+        !vm.duplicate && vm.gone_since_ms.is_none() && vm.host.as_ref().is_some_and(alive)
+    });
+    original.map(|(other, _)| other)
+}
+
+#[cfg(test)]
+mod tests;

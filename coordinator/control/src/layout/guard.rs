@@ -1,0 +1,187 @@
+//! Decides whether an operator's layout command may give up copies. Pure.
+//!
+//! The layout says where copies should be. Only the audits of the storage nodes say where they are.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_process::shell::quote;
+use outrider_proto::ids::PgId;
+use outrider_proto::layout::Source;
+use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
+use outrider_state::storage::Storage;
+use outrider_state::storage::desired_layout::{LayoutChange, Wish};
+
+/// The last status of each attached storage node, by name. `None` until it has sent one.
+pub type Statuses = BTreeMap<String, Option<StorageStatus>>;
+
+/// Why a layout command is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unsafe {
+    #[error(
+        "{locked} recovery points are locked, and keep their copies until their locks expire: ask for at least {least} copies"
+    )]
+    FewerLockedCopies { locked: usize, least: u8 },
+    #[error(
+        "storage node {node} is running and may hold copies of {locked} locked recovery points: move them with `outrider storage drain {} --wait`, \
+         then remove it without --force",
+        quote(.node)
+    )]
+    RunningWithLocks { node: String, locked: usize },
+    #[error(
+        "storage node {node} may hold the last copies of {groups} placement groups: {} did not confirm a complete replica. Start the storage nodes \
+         that are down, wait until `outrider storage list` shows no waits, and try again. {}If {node} is lost for good, --force --lose-data gives up \
+         what only it had; back up all VMs afterwards",
+        .replicas.join(", "),
+        if *.drained { format!("`outrider storage drain {} --cancel` copies back what it still has. ", quote(.node)) } else { String::new() }
+    )]
+    Unconfirmed { node: String, groups: usize, replicas: Vec<String>, drained: bool },
+}
+
+/// What the audits of the attached replicas leave open.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Shortfall {
+    /// Number of PGs that a replica has not confirmed, apart from the lost ones.
+    pub unconfirmed: usize,
+    /// Number of PGs that lack records which no node of the layout has.
+    pub lost: usize,
+    /// Replicas whose audit has failed for an unconfirmed PG.
+    pub lacking: BTreeSet<String>,
+}
+
+pub fn shortfall(storage: &Storage, statuses: &Statuses) -> Shortfall {
+    let mut found = Shortfall::default();
+    for (pg, replicas) in replicas(storage) {
+        let open =
+            |name: &&String| statuses.contains_key(*name) && !is_complete(statuses, name, pg);
+        let open: Vec<&String> = replicas.into_iter().filter(open).collect();
+        let lost = |name: &&String| audit(statuses, name).is_some_and(|a| lists(&a.lost_pg, pg));
+        if open.iter().any(lost) {
+            found.lost += 1;
+        } else if !open.is_empty() {
+            found.unconfirmed += 1;
+            let failed = open.into_iter().filter(|name| is_unconfirmed(statuses, name, pg));
+            found.lacking.extend(failed.cloned());
+        }
+    }
+    found
+}
+
+/// The name of the request, if a change gives up copies and so needs a second operator.
+pub fn approval(storage: &Storage, change: &LayoutChange) -> Option<String> {
+    match change {
+        LayoutChange::Apply { copies: Some((copies, durable)) } => {
+            let now = storage.copies();
+            (*copies < now.0 || *durable < now.1)
+                .then(|| format!("layout apply --copies {copies} --min-durable {durable}"))
+        }
+        LayoutChange::Remove { node, lose_data: true, .. } => {
+            Some(format!("storage remove {node} --force --lose-data"))
+        }
+        LayoutChange::Remove { node, force: true, .. } if storage.groups_of(node) > 0 => {
+            Some(format!("storage remove {node} --force"))
+        }
+        _ => None,
+    }
+}
+
+/// Refuses a change that takes copies of `locked` points away from nodes that are `alive`.
+pub fn check_locks(
+    storage: &Storage,
+    statuses: &Statuses,
+    change: &LayoutChange,
+    locked: usize,
+    alive: &BTreeSet<String>,
+) -> Result<(), Unsafe> {
+    match change {
+        _ if locked == 0 => Ok(()),
+        LayoutChange::Apply { copies: Some((copies, _)) } => {
+            // A fabric that has lost a machine may shrink to the nodes that are left.
+            let left = alive.iter().filter(|name| !storage.wishes.of(name).removing).count();
+            let least = storage.copies().0.min(u8::try_from(left).unwrap_or(u8::MAX));
+            if *copies < least { Err(Unsafe::FewerLockedCopies { locked, least }) } else { Ok(()) }
+        }
+        LayoutChange::Remove { node, force: true, .. } if alive.contains(node) => {
+            if storage.groups_of(node) > 0 {
+                return Err(Unsafe::RunningWithLocks { node: node.clone(), locked });
+            }
+            check_copies(storage, statuses, node, false)
+                .map_err(|_| Unsafe::RunningWithLocks { node: node.clone(), locked })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses the removal of a node unless the other replicas have confirmed what it may hold. With
+/// `force`, it suffices that they hold everything between them; otherwise it must be durable there.
+pub fn check_copies(
+    storage: &Storage,
+    statuses: &Statuses,
+    node: &str,
+    force: bool,
+) -> Result<(), Unsafe> {
+    let layout = &storage.layout;
+    let place = layout.place(node);
+    // A state from before a layout change calls a node new although it holds data.
+    let holds_data = statuses.get(node).and_then(Option::as_ref).is_some_and(|s| s.chunks > 0);
+    let Wish { joined, leaving, away, .. } = storage.wishes.of(node);
+    if place.is_none() && !(joined || leaving || away || holds_data) {
+        return Ok(());
+    }
+    // Which PGs a drained node has held is not recorded.
+    let drained = storage.groups_of(node) == 0;
+    let (mut groups, mut silent) = (0, BTreeSet::new());
+    for (pg, replicas) in replicas(storage) {
+        if !drained && !place.is_some_and(|place| layout.involves(place, usize::from(pg.0))) {
+            continue;
+        }
+        let quorum = Source::new(layout.pgs[usize::from(pg.0)].clone(), layout.min_durable).enough;
+        let needed = if force { quorum } else { quorum.max(layout.min_durable.into()) };
+        let others = replicas.into_iter().filter(|name| *name != node);
+        let (complete, open): (Vec<_>, Vec<_>) =
+            others.partition(|name| is_complete(statuses, name, pg));
+        if complete.len() < usize::from(needed) {
+            groups += 1;
+            silent.extend(open.into_iter().cloned());
+        }
+    }
+    if groups == 0 {
+        return Ok(());
+    }
+    let mut replicas = Vec::from_iter(silent);
+    if replicas.is_empty() {
+        replicas.push("the other storage nodes".to_owned());
+    }
+    Err(Unsafe::Unconfirmed { node: node.to_owned(), groups, replicas, drained })
+}
+
+/// Whether the last audit of an attached node failed for a PG.
+pub fn is_unconfirmed(statuses: &Statuses, node: &str, pg: PgId) -> bool {
+    audit(statuses, node).is_some_and(|audit| lists(&audit.unconfirmed_pg, pg))
+}
+
+/// Whether a node is attached and has found a PG complete. Releases without audits are trusted while
+/// they are attached, so that storage can be managed during an upgrade.
+fn is_complete(statuses: &Statuses, node: &str, pg: PgId) -> bool {
+    matches!(statuses.get(node), Some(Some(_)))
+        && audit(statuses, node).is_none_or(|audit| lists(&audit.complete_pg, pg))
+}
+
+fn audit<'a>(statuses: &'a Statuses, node: &str) -> Option<&'a ReplicaAudit> {
+    statuses.get(node)?.as_ref()?.layout.as_ref()?.audit.as_ref()
+}
+
+/// Nodes report PGs in ascending order.
+fn lists(pgs: &[u32], pg: PgId) -> bool {
+    pgs.binary_search(&pg.0.into()).is_ok()
+}
+
+/// Each PG with the names of its current replicas.
+fn replicas(storage: &Storage) -> impl Iterator<Item = (PgId, Vec<&String>)> {
+    let layout = &storage.layout;
+    layout.pgs.iter().zip(0..=u16::MAX).map(|(row, pg)| {
+        (PgId(pg), row.iter().map(|place| &layout.nodes[usize::from(*place)]).collect())
+    })
+}
+
+#[cfg(test)]
+mod tests;

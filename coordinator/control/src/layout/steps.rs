@@ -1,0 +1,262 @@
+//! Determines the next step from the current to the desired layout. Pure.
+//!
+//! | a PG's phase | `pgs` names | it ends when |
+//! | --- | --- | --- |
+//! | copying | the old replicas | each new replica has copied what it lacked from enough old ones |
+//! | closing | the new replicas | each new replica has compared itself once more after the switch: with all old ones, or with enough of them and with the trees of all recovery points |
+//!
+//! In both phases, a commit needs receipts from the replicas in `pgs`. What was committed before
+//! the switch is on old replicas, which keep it until the last comparison has found it on the new
+//! ones. What is committed later is on new replicas. So a commit never depends on copies that are
+//! about to be removed, and a new leader can continue from the state.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{LayoutEpoch, PgId};
+use outrider_proto::layout::{Move, Source};
+use outrider_state::storage::{Slots, Storage};
+
+use super::guard::{Statuses, is_unconfirmed};
+use super::placement::{Site, place};
+
+/// The latest reports of the storage nodes, by name.
+pub type Reports = BTreeMap<String, Report>;
+
+/// How far a storage node has followed the layout.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The epoch that the node works under.
+    pub epoch: LayoutEpoch,
+    /// For each PG, the epoch in which the last complete comparison with its sources began.
+    pub looked: BTreeMap<PgId, LayoutEpoch>,
+    /// The same for named records.
+    pub names: LayoutEpoch,
+    /// The same for the named records of all nodes that stay.
+    pub staying_names: LayoutEpoch,
+}
+
+/// The next layout, if a step is possible. `due`: PGs that are ready no longer wait for the others.
+pub fn next(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
+    if storage.layout.pgs.is_empty() {
+        return None;
+    }
+    if storage.wishes.revision != storage.layout.planned {
+        return Some(plan(storage));
+    }
+    advance(storage, reports, due).or_else(|| let_go(storage, reports))
+}
+
+/// Starts the moves that the wishes require.
+pub fn plan(storage: &Storage) -> Slots {
+    let mut next = storage.layout.clone();
+    next.since.resize(next.pgs.len(), next.epoch);
+    next.epoch = next.epoch.next();
+    next.planned = storage.wishes.revision;
+    next.planned_at = next.epoch;
+    let members = storage.members();
+    for name in &members {
+        if next.place(name).is_none() {
+            next.nodes.push(name.clone());
+        }
+    }
+    let (copies, durable) = storage.copies();
+    next.replicas = copies;
+    // A lower number applies at once. A higher one applies only when enough copies exist.
+    if durable < next.min_durable {
+        next.min_durable = durable;
+        for m in next.moves.iter_mut().filter(|m| !m.switched) {
+            let today = Source::new(next.pgs[usize::from(m.pg.0)].clone(), durable);
+            m.sources.pop();
+            m.sources.push(today);
+        }
+    }
+    let places: Vec<u16> = members.iter().filter_map(|name| next.place(name)).collect();
+    let sites: Vec<Site> = members
+        .iter()
+        .filter_map(|name| storage.facts(name))
+        .map(|node| Site { name: node.name, zone: node.zone, capacity: node.capacity_bytes })
+        .collect();
+    let site = |node: &u16| places.iter().position(|place| place == node);
+    let today: Vec<Vec<usize>> =
+        next.pgs.iter().map(|row| row.iter().filter_map(site).collect()).collect();
+    let lost = |node: &u16| storage.wishes.of(&next.nodes[usize::from(*node)]).removing;
+    let mut moves = Vec::new();
+    for (pg, row) in place(&sites, &today, usize::from(copies)).into_iter().enumerate() {
+        let to: Vec<u16> = row.into_iter().map(|site| places[site]).collect();
+        let old = next.moves.iter().find(|m| usize::from(m.pg.0) == pg);
+        moves.extend(redirect(&next, pg, to, old).map(|mut m| {
+            // Moves do not wait for machines that are gone for good.
+            for source in &mut m.sources {
+                source.nodes.retain(|node| !lost(node));
+                let left = u16::try_from(source.nodes.len()).unwrap_or(u16::MAX);
+                source.enough = source.enough.min(left);
+            }
+            m.sources.retain(|source| !source.nodes.is_empty());
+            m
+        }));
+    }
+    let alive = |m: &Move| {
+        let takes_part = |node: &&u16| storage.takes_part(&next.nodes[usize::from(**node)]);
+        next.pgs[usize::from(m.pg.0)].iter().filter(takes_part).count()
+    };
+    moves.sort_by_key(|m| (alive(m), m.pg));
+    next.moves = moves;
+    next
+}
+
+/// Moves a PG to the replicas `to`, from any stage of an earlier move.
+fn redirect(next: &Slots, pg: usize, to: Vec<u16>, old: Option<&Move>) -> Option<Move> {
+    let now = &next.pgs[pg];
+    let stays = to.len() == now.len() && to.iter().all(|node| now.contains(node));
+    let id = PgId(u16::try_from(pg).unwrap_or(u16::MAX));
+    let today = Source::new(now.clone(), next.min_durable);
+    match old {
+        None if stays => None,
+        None => Some(Move { pg: id, sources: vec![today], to, switched: false, since: next.epoch }),
+        // The present replicas continue to fetch what they still lack.
+        Some(old) if old.switched && stays => Some(old.clone()),
+        Some(old) if old.switched => {
+            let sources = old.sources.iter().cloned().chain([today]).collect();
+            Some(Move { pg: id, sources, to, switched: false, since: next.epoch })
+        }
+        // The PG had not switched yet. Its present replicas have everything, unless they were new
+        // themselves.
+        Some(old) if stays && old.sources.len() == 1 => None,
+        Some(old) if stays => {
+            let sources = old.sources.clone();
+            Some(Move { pg: id, sources, to: now.clone(), switched: true, since: next.epoch })
+        }
+        Some(old) if old.to == to => Some(old.clone()),
+        Some(old) => Some(Move {
+            pg: id,
+            sources: old.sources.clone(),
+            to,
+            switched: false,
+            since: next.epoch,
+        }),
+    }
+}
+
+/// Switches and ends the moves whose nodes are ready.
+fn advance(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
+    let now = &storage.layout;
+    let is_ready = |m: &Move| {
+        let waits_for = |node: &&u16| m.switched || !now.pgs[usize::from(m.pg.0)].contains(node);
+        m.to.iter().filter(waits_for).all(|node| {
+            let report = reports.get(&now.nodes[usize::from(*node)]);
+            report.and_then(|r| r.looked.get(&m.pg)).is_some_and(|epoch| *epoch >= m.since)
+        })
+    };
+    let ready = now.moves.iter().filter(|m| is_ready(m)).count();
+    if ready == 0 || ready < now.moves.len() && !due {
+        return None;
+    }
+    let mut next = now.clone();
+    next.since.resize(next.pgs.len(), next.epoch);
+    next.epoch = next.epoch.next();
+    next.moves.retain(|m| !(m.switched && is_ready(m)));
+    for m in next.moves.iter_mut().filter(|m| !m.switched && is_ready(m)) {
+        let pg = usize::from(m.pg.0);
+        next.pgs[pg].clone_from(&m.to);
+        next.since[pg] = next.epoch;
+        (m.switched, m.since) = (true, next.epoch);
+    }
+    let durable = storage.copies().1;
+    if durable > next.min_durable && next.moves.iter().all(|m| m.switched) {
+        raise(&mut next, durable);
+    }
+    Some(next)
+}
+
+/// Raises the number of copies that make a chunk durable. Chunks that were committed with fewer are
+/// copied before any replica may be removed.
+fn raise(next: &mut Slots, durable: u8) {
+    let before = next.min_durable;
+    let mut moves = std::mem::take(&mut next.moves);
+    for pg in 0..next.pgs.len() {
+        let id = PgId(u16::try_from(pg).unwrap_or(u16::MAX));
+        let today = Source::new(next.pgs[pg].clone(), before);
+        match moves.iter_mut().find(|m| m.pg == id) {
+            // The PG switched in this step, so nothing was committed on its new replicas yet.
+            Some(m) if m.since == next.epoch => {}
+            Some(m) => {
+                m.sources.push(today);
+                m.since = next.epoch;
+            }
+            None => moves.push(Move {
+                pg: id,
+                sources: vec![today],
+                to: next.pgs[pg].clone(),
+                switched: true,
+                since: next.epoch,
+            }),
+        }
+    }
+    next.moves = moves;
+    next.min_durable = durable;
+    next.since = vec![next.epoch; next.pgs.len()];
+}
+
+/// Removes nodes that keep no data from the layout, once all others have their named records.
+fn let_go(storage: &Storage, reports: &Reports) -> Option<Slots> {
+    let now = &storage.layout;
+    let stays = |name: &String| storage.takes_part(name);
+    if !now.moves.is_empty() || now.nodes.iter().all(stays) {
+        return None;
+    }
+    let kept = |node: &u16| now.pgs.iter().any(|row| row.contains(node));
+    let all_compared = |epoch: fn(&Report) -> LayoutEpoch| {
+        let compared =
+            |name: &String| reports.get(name).is_some_and(|r| epoch(r) >= now.planned_at);
+        now.nodes.iter().filter(|name| stays(name)).all(compared)
+    };
+    let (with_quorum, with_staying) =
+        (all_compared(|r| r.names), all_compared(|r| r.staying_names));
+    let goes = |node: u16| {
+        let name = &now.nodes[usize::from(node)];
+        // There may never be a quorum without machines that are gone for good.
+        let copied = with_quorum || with_staying && storage.wishes.of(name).removing;
+        !stays(name) && !kept(&node) && copied
+    };
+    let mut next = now.clone();
+    let left: Vec<u16> = (0u16..).take(now.nodes.len()).filter(|node| !goes(*node)).collect();
+    if left.len() == now.nodes.len() {
+        return None;
+    }
+    next.epoch = next.epoch.next();
+    next.nodes = left.iter().map(|node| now.nodes[usize::from(*node)].clone()).collect();
+    for node in next.pgs.iter_mut().flatten() {
+        let place = left.iter().position(|left| left == node).unwrap_or_default();
+        *node = u16::try_from(place).unwrap_or(u16::MAX);
+    }
+    Some(next)
+}
+
+/// The number of PGs whose move waits for nodes that are not attached, and the names of these nodes:
+/// too few of a source remain, or a new replica lacks records that they may have.
+pub fn blocked(storage: &Storage, statuses: &Statuses) -> (usize, Vec<String>) {
+    let attached = |name: &str| statuses.contains_key(name);
+    let now = &storage.layout;
+    let name = |node: &u16| &now.nodes[usize::from(*node)];
+    let mut missing = Vec::new();
+    let mut groups = 0;
+    for m in &now.moves {
+        let lacks =
+            m.switched && m.to.iter().any(|node| is_unconfirmed(statuses, name(node), m.pg));
+        let short = |source: &&Source| {
+            lacks
+                || source.nodes.iter().filter(|n| attached(name(n))).count()
+                    < usize::from(source.enough)
+        };
+        let away = m.sources.iter().filter(short).flat_map(|source| &source.nodes);
+        let before = missing.len();
+        missing.extend(away.map(name).filter(|name| !attached(name)).cloned());
+        groups += usize::from(missing.len() > before);
+    }
+    missing.sort();
+    missing.dedup();
+    (groups, missing)
+}
+
+#[cfg(test)]
+mod tests;

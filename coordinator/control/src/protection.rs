@@ -1,0 +1,173 @@
+//! Determines whether each VM is protected: whether it can be restored, whole, to a recent enough
+//! state.
+//!
+//! A pure function of the state, the time and the storage nodes that are offline. The command line,
+//! the console, metrics, reports, alarms and restore plans all show its results, and decide nothing
+//! themselves. Membership in a group does not protect a VM. A complete recovery point does, for as
+//! long as the group's schedule allows.
+
+mod condition;
+pub mod flaws;
+mod judge;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+pub use condition::{Condition, Severity};
+use judge::Judge;
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+
+use crate::alarm::Code;
+
+/// Shortest and longest time that a run may take before its VM is late. Within these limits, it is
+/// half of the time to the next run.
+const SHORTEST_GRACE_MS: u64 = 60_000;
+const LONGEST_GRACE_MS: u64 = 6 * 60 * 60 * 1000;
+
+/// The protection of one VM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Protection {
+    pub condition: Condition,
+    pub group: Option<GroupId>,
+    /// When the newest undamaged recovery point was taken, Unix milliseconds.
+    pub newest_ms: Option<u64>,
+    /// Why the VM is in this condition, as a clause that follows the VM's name. Empty for a
+    /// VM that is protected.
+    pub why: String,
+    /// What the operator should do. May be empty.
+    pub next: String,
+    /// The alarm to raise, if an operator must act.
+    pub alarm: Option<Code>,
+    /// Further problems. Their alarms stay active while the condition hides them.
+    others: Vec<Finding>,
+}
+
+/// One reason why a VM is in a condition. The fields are those of [`Protection`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Finding {
+    condition: Condition,
+    why: String,
+    next: String,
+    alarm: Option<Code>,
+}
+
+impl Finding {
+    fn new(condition: Condition, why: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { condition, why: why.into(), next: next.into(), alarm: None }
+    }
+
+    fn alarm(self, code: Code) -> Self {
+        self.alarm_if(true, code)
+    }
+
+    fn alarm_if(self, is_raised: bool, code: Code) -> Self {
+        Self { alarm: is_raised.then_some(code), ..self }
+    }
+}
+
+impl Protection {
+    /// All alarms about the VM, each with the cause and the remedy.
+    pub fn alarms(&self) -> impl Iterator<Item = (Code, &str, &str)> {
+        let others = self.others.iter().map(|other| (other.alarm, &other.why, &other.next));
+        let all = std::iter::once((self.alarm, &self.why, &self.next)).chain(others);
+        all.filter_map(|(code, why, next)| Some((code?, why.as_str(), next.as_str())))
+    }
+
+    pub fn severity(&self) -> Severity {
+        self.condition.severity(self.alarm.is_some())
+    }
+}
+
+/// The totals of a set of VMs. Copies need no backups and are not counted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Summary {
+    pub vms: usize,
+    pub protected: usize,
+    /// VMs without any usable recovery point.
+    pub without_point: usize,
+    /// That of the worst VM.
+    pub severity: Severity,
+}
+
+impl Summary {
+    pub fn of<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> Self {
+        let mut summary = Self::default();
+        for vm in vms.into_iter().filter(|vm| vm.condition != Condition::Copy) {
+            summary.vms += 1;
+            summary.protected += usize::from(vm.condition == Condition::Protected);
+            summary.without_point += usize::from(vm.newest_ms.is_none());
+            summary.severity = summary.severity.max(vm.severity());
+        }
+        summary
+    }
+}
+
+/// The protection of all known VMs.
+#[derive(Debug, Clone, Default)]
+pub struct Overview {
+    pub vms: BTreeMap<VmKey, Protection>,
+    /// The VMs of each severity and condition, by name.
+    by_condition: BTreeMap<(Reverse<Severity>, Condition), Vec<VmKey>>,
+}
+
+impl Overview {
+    /// The protection of all VMs while storage is online.
+    pub fn of(state: &State, now_ms: u64) -> Self {
+        Self::new(state, &[], now_ms)
+    }
+
+    /// Determines the protection of all VMs. `outage`: see [`flaws::storage_outage`].
+    pub fn new(state: &State, outage: &[String], now_ms: u64) -> Self {
+        let judge = Judge::new(state, outage, now_ms);
+        let vms = state.vms.iter().map(|(key, vm)| (key.clone(), judge.protection(key, vm)));
+        let vms: BTreeMap<_, _> = vms.collect();
+        let mut by_name: Vec<_> = state.vms.values().zip(&vms).collect();
+        by_name.sort_by_cached_key(|(vm, _)| vm.name.to_lowercase());
+        let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (_, (key, vm)) in by_name {
+            by_condition
+                .entry((Reverse(vm.severity()), vm.condition))
+                .or_default()
+                .push(key.clone());
+        }
+        Self { vms, by_condition }
+    }
+
+    /// The VMs in the wanted conditions: the worst first, then by name.
+    pub fn worst(&self, wanted: fn(Condition) -> bool) -> impl Iterator<Item = &VmKey> {
+        self.by_condition
+            .iter()
+            .filter(move |((_, condition), _)| wanted(*condition))
+            .flat_map(|(_, vms)| vms)
+    }
+
+    /// Number of VMs in each condition that occurs, the worst first.
+    pub fn counts(&self) -> BTreeMap<Condition, usize> {
+        let mut counts = BTreeMap::new();
+        for ((_, condition), vms) in &self.by_condition {
+            *counts.entry(*condition).or_default() += vms.len();
+        }
+        counts
+    }
+
+    /// For each group, when the newest point of its worst member was taken, Unix milliseconds. No
+    /// member with backups has an older state.
+    pub fn oldest_by_group(&self) -> BTreeMap<GroupId, u64> {
+        let mut oldest: BTreeMap<GroupId, u64> = BTreeMap::new();
+        for vm in self.vms.values() {
+            if let (Some(group), Some(newest)) = (vm.group, vm.newest_ms) {
+                let known = oldest.entry(group).or_insert(newest);
+                *known = newest.min(*known);
+            }
+        }
+        oldest
+    }
+}
+
+/// How long a run may take before its VM is late, from the time to the next run.
+pub fn grace_ms(gap_ms: u64) -> u64 {
+    (gap_ms / 2).clamp(SHORTEST_GRACE_MS, LONGEST_GRACE_MS)
+}

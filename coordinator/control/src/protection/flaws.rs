@@ -1,0 +1,184 @@
+//! What speaks against restoring a recovery point, whatever its age. The condition of a VM and the
+//! plan of a restore both follow from it.
+
+use std::collections::BTreeSet;
+
+use outrider_process::shell::quote;
+use outrider_proto::ids::VmKey;
+use outrider_proto::model::OmittedDisk;
+use outrider_state::State;
+use outrider_state::points::Point;
+use outrider_state::points::test_restores::ProofResult;
+use outrider_state::points::verification::{Check, Level};
+
+use super::{Condition, Finding};
+use crate::alarm::Code;
+use crate::schedule::timing::span;
+
+/// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
+const FIRMWARE: &str = "it is the firmware's memory and not a disk";
+
+/// The offline storage nodes that hold all replicas of some placement group. The data of each VM is
+/// spread over all placement groups, so no restore can complete unless this is empty.
+pub fn storage_outage(state: &State, is_online: impl Fn(&str) -> bool) -> Vec<String> {
+    let layout = &state.storage.layout;
+    let name = |place: &u16| layout.nodes.get(usize::from(*place)).map(String::as_str);
+    let answers = |place: &u16| name(place).is_some_and(&is_online);
+    let offline = layout.pgs.iter().filter(|replicas| !replicas.iter().any(answers));
+    let nodes: BTreeSet<&str> = offline.flatten().filter_map(name).collect();
+    nodes.into_iter().map(str::to_owned).collect()
+}
+
+/// Why no VM can be restored from the point now, each with the remedy.
+pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String> {
+    let offline = unavailable(outage).map(|found| format!("the VM {}; {}", found.why, found.next));
+    let damage = state.harm(point).map(|(what, next)| format!("{what}; {next}"));
+    offline.into_iter().chain(damage).chain(disks_only_refusal(point)).collect()
+}
+
+/// What a restored VM would lack, and what casts doubt on the point.
+pub fn warnings(state: &State, point: &Point) -> Vec<String> {
+    let missing = missing_disks(point).into_iter().map(|disk| disk.message);
+    let failed = failed_check(state, point).map(|(level, check)| {
+        format!("The point failed its last verification ({}): {}", level.name(), check.failure)
+    });
+    state.suspicion(point).into_iter().chain(missing).chain(failed).collect()
+}
+
+/// Whether a restore of the point gives a VM with all its disks.
+pub fn is_complete(point: &Point) -> bool {
+    point.disks_only().is_none() && missing_disks(point).is_empty()
+}
+
+/// Why a request to create a VM from the point is refused.
+pub fn disks_only_refusal(point: &Point) -> Option<String> {
+    let (why, id) = (point.disks_only()?, point.id);
+    Some(format!(
+        "no VM can be created from recovery point {id}: {why}; `outrider export --point {id} --to DIR` writes its disks"
+    ))
+}
+
+fn missing_disks(point: &Point) -> Vec<OmittedDisk> {
+    let mut disks = point.omitted_disks();
+    disks.retain(|disk| !disk.message.contains(FIRMWARE));
+    disks
+}
+
+pub(super) fn unavailable(outage: &[String]) -> Option<Finding> {
+    // `alarms::state` raises one alarm for the whole fabric.
+    (!outage.is_empty()).then(|| {
+        Finding::new(
+            Condition::Unavailable,
+            "cannot be restored now: all replicas of some data are on storage nodes that are offline",
+            format!("start {}, and check the network", outage.join(", ")),
+        )
+    })
+}
+
+/// What the newest point of a VM lacks. `accept`: the command that silences the alarm; `None` if
+/// there is to be no alarm.
+pub(super) fn incomplete(point: &Point, accept: Option<impl Fn() -> String>) -> Option<Finding> {
+    let missing = missing_disks(point);
+    let lacks = format!("is backed up without {} of its disks", missing.len());
+    let (condition, why, mut next) = match point.disks_only() {
+        Some(why) => {
+            let also = if missing.is_empty() { String::new() } else { format!("{lacks}, and ") };
+            let why = format!("{also}can be restored as disks only: {why}");
+            (Condition::DisksOnly, why, "keep a copy of the VM's definition elsewhere".to_owned())
+        }
+        None if missing.is_empty() => return None,
+        None => {
+            let next = format!(
+                "`outrider point show {}` says which and why; back them up from inside the guest",
+                point.id
+            );
+            (Condition::Incomplete, lacks, next)
+        }
+    };
+    if let Some(accept) = &accept {
+        next = format!("{next}, then end the alarm with `{}`", accept());
+    }
+    Some(Finding::new(condition, why, next).alarm_if(accept.is_some(), Code::BackupIncomplete))
+}
+
+/// A newest point that a comparison with the source has marked. `alarms::comparisons` raises the
+/// alarm.
+pub(super) fn mismatched(
+    state: &State,
+    newest: &Point,
+    next: impl Fn() -> String,
+) -> Option<Finding> {
+    state.mismatch_of(newest).map(|_| {
+        let why = "has a newest recovery point that may lack writes which change tracking missed";
+        Finding::new(Condition::TestFailed, why, next())
+    })
+}
+
+/// A test restore or a verification that failed, and that no later one has refuted.
+pub(super) fn failed_test(
+    state: &State,
+    key: &VmKey,
+    newest: &Point,
+    now_ms: u64,
+) -> Option<Finding> {
+    let (level, at_ms, failure) = failed_test_restore(state, key).or_else(|| {
+        failed_check(state, newest).map(|(level, check)| (level, check.at_ms, &*check.failure))
+    })?;
+    let test = if level >= Level::Restore { "test restore" } else { "verification" };
+    let why = format!("failed its {test} {} ago: {failure}", span(now_ms.saturating_sub(at_ms)));
+    let job = state.proofs.get(key).filter(|proof| proof.ended_ms == at_ms);
+    let details = job.map(|proof| format!("`outrider job show {}` has the details; ", proof.job));
+    let vm = quote(key);
+    let repeat = match level {
+        Level::Presence => format!("`outrider verify presence --vm {vm}`"),
+        Level::Content => format!("`outrider verify content --vm {vm}`"),
+        Level::Source => format!("`outrider verify source --vm {vm}`"),
+        Level::Restore => format!("`outrider verify restore --vm {vm}`"),
+        Level::Boot => format!("`outrider verify boot --vm {vm}`"),
+    };
+    let next =
+        format!("{}remove the cause, then repeat it with {repeat}", details.unwrap_or_default());
+    Some(Finding::new(Condition::TestFailed, why, next).alarm(Code::ProofFailed))
+}
+
+/// The level, time and cause of the VM's last test restore with a result, if it failed.
+fn failed_test_restore<'s>(state: &'s State, key: &'s VmKey) -> Option<(Level, u64, &'s str)> {
+    let proof = state.proofs.get(key)?;
+    let all = || state.points.of(key).flat_map(|point| checks(state, point));
+    let (level, at_ms, failure) = match &proof.result {
+        ProofResult::Proven => return None,
+        ProofResult::Failed(why) => {
+            (if proof.boot { Level::Boot } else { Level::Restore }, proof.ended_ms, why.as_str())
+        }
+        // A cancelled test replaces the record of a failed one, which its point still has.
+        ProofResult::Cancelled(_) => {
+            let failed =
+                all().filter(|(level, c)| *level >= Level::Restore && !c.failure.is_empty());
+            let failed = failed.filter(|(_, check)| Some(check.at_ms) > proof.proven_ms);
+            let (level, check) = failed.max_by_key(|(_, check)| check.at_ms)?;
+            (level, check.at_ms, check.failure.as_str())
+        }
+    };
+    (!all().any(|later| refutes(later, level, at_ms))).then_some((level, at_ms, failure))
+}
+
+/// The failed check of a point that no later one has refuted.
+fn failed_check<'s>(state: &'s State, point: &Point) -> Option<(Level, &'s Check)> {
+    checks(state, point).find(|(level, check)| {
+        !check.failure.is_empty()
+            && !checks(state, point).any(|later| refutes(later, *level, check.at_ms))
+    })
+}
+
+fn checks<'s>(
+    state: &'s State,
+    point: &Point,
+) -> impl Iterator<Item = (Level, &'s Check)> + use<'s> {
+    let all = state.verified.points.get(&point.id).into_iter().flatten();
+    all.map(|(level, check)| (*level, check))
+}
+
+/// Whether a check passed after a failure, and looked at least as deep.
+fn refutes((level, check): (Level, &Check), failed_level: Level, failed_ms: u64) -> bool {
+    check.failure.is_empty() && level >= failed_level && check.at_ms > failed_ms
+}

@@ -1,0 +1,478 @@
+//! Judges one VM: first whether it is backed up as its group asks, then whether its newest recovery
+//! point can be restored.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, HashSet};
+
+use outrider_process::shell::quote;
+use outrider_proto::ids::{GroupId, VmKey, VmRole};
+use outrider_state::State;
+use outrider_state::groups::Group;
+use outrider_state::groups::roster::Roster;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{End, Job, Stage, Work};
+use outrider_state::points::{Point, order};
+
+use super::{Condition, Finding, LONGEST_GRACE_MS, Protection, flaws, grace_ms};
+use crate::alarm::Code;
+use crate::schedule::backup_window::Gates;
+use crate::schedule::timing::{self, span};
+
+/// A recovery point that is farther in the future than this was taken by a wrong clock, so its age
+/// is unknown.
+const AHEAD_MS: u64 = 2_000;
+/// A VM that is paused, off or gone is an alarm when it has missed this many runs, or when the first
+/// run that it missed is this long ago.
+const MAX_SKIPPED_RUNS: u64 = 3;
+const MAX_SKIPPED_MS: u64 = 3 * 24 * 3_600_000;
+
+/// What is needed to judge one VM after another.
+pub(super) struct Judge<'s> {
+    state: &'s State,
+    outage: &'s [String],
+    now_ms: u64,
+    roster: Roster<'s>,
+    gates: Gates<'s>,
+    /// The former group of each VM that dropped out, and when it did.
+    dropouts: BTreeMap<&'s VmKey, (&'s Group, u64)>,
+    /// Groups and names of the VMs that hosts have.
+    present: OnceCell<HashSet<(GroupId, &'s str)>>,
+}
+
+/// A VM, with what its history says.
+struct Subject<'s> {
+    key: &'s VmKey,
+    vm: &'s Vm,
+    group: Option<(GroupId, &'s Group)>,
+    /// The newest usable recovery point, and when it was taken; Unix milliseconds.
+    newest: Option<(&'s Point, u64)>,
+    /// When the newest point was taken, if it is damaged; Unix milliseconds.
+    damaged_ms: Option<u64>,
+    /// Whether a clock that was ahead took all recovery points of the VM.
+    undated: bool,
+    /// The host that could have forged the newest points.
+    distrusted: Option<&'s str>,
+}
+
+impl Subject<'_> {
+    fn newest_ms(&self) -> Option<u64> {
+        self.newest.map(|(_, taken_ms)| taken_ms)
+    }
+
+    /// Since when the VM has had no backup that the group could have made.
+    fn waits_since_ms(&self, group: &Group) -> u64 {
+        self.newest_ms().unwrap_or(self.vm.first_seen_ms.max(group.created_ms))
+    }
+
+    /// The VM as an argument of a command. A name alone means the primary VM.
+    fn argument(&self) -> String {
+        if self.key.role == VmRole::Primary { quote(&self.vm.name) } else { quote(self.key) }
+    }
+
+    fn back_up(&self) -> String {
+        format!("run `outrider backup run --vm {}`", self.argument())
+    }
+}
+
+impl<'s> Judge<'s> {
+    pub(super) fn new(state: &'s State, outage: &'s [String], now_ms: u64) -> Self {
+        let dropouts = state.dropouts().into_iter();
+        Self {
+            state,
+            outage,
+            now_ms,
+            roster: Roster::of(state),
+            gates: Gates::new(state),
+            dropouts: dropouts.map(|(key, (_, group), at_ms)| (key, (group, at_ms))).collect(),
+            present: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn protection(&self, key: &'s VmKey, vm: &'s Vm) -> Protection {
+        let subject = self.subject(key, vm);
+        let mut first = self.backups(&subject);
+        let mut others = match first.condition {
+            Condition::Gone | Condition::Off | Condition::Copy => Vec::new(),
+            _ => self.restorability(&subject),
+        };
+        if matches!(first.condition, Condition::Protected | Condition::OnDemand)
+            && !others.is_empty()
+        {
+            let worst = others.remove(0);
+            others.push(std::mem::replace(&mut first, worst));
+        }
+        others.retain(|other| other.alarm.is_some());
+        let Finding { condition, why, next, alarm } = first;
+        let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());
+        Protection { condition, group, newest_ms, why, next, alarm, others }
+    }
+
+    fn subject(&self, key: &'s VmKey, vm: &'s Vm) -> Subject<'s> {
+        let group = self.roster.group_of(key, vm);
+        let mut subject = Subject {
+            key,
+            vm,
+            group,
+            newest: None,
+            damaged_ms: None,
+            undated: false,
+            distrusted: None,
+        };
+        let history = self.state.history(key);
+        let times = order::taken_by(&history);
+        for (point, taken) in history.into_iter().zip(times).rev() {
+            if self.state.missing(&point.id) > 0 {
+                subject.damaged_ms = subject.damaged_ms.or(Some(taken));
+            } else if let Some(incident) = self.state.incident_of(point) {
+                subject.distrusted = Some(incident.host.as_str());
+            } else if taken > self.now_ms + AHEAD_MS {
+                subject.undated = true;
+            } else {
+                (subject.newest, subject.undated) = (Some((point, taken)), false);
+                break;
+            }
+        }
+        subject
+    }
+
+    /// What speaks against a restore of the newest point, the worst first.
+    fn restorability(&self, subject: &Subject<'_>) -> Vec<Finding> {
+        let Subject { key, group, .. } = *subject;
+        let Some((point, _)) = subject.newest else { return Vec::new() };
+        let strict = group.map(|(_, group)| group).filter(|group| {
+            !group.own_policies.get(key).unwrap_or(&group.policy).accept_incomplete
+        });
+        let accept = strict.map(|group| {
+            move || {
+                let (group, vm) = (quote(&group.name), subject.argument());
+                format!("outrider group edit {group} --only-for {vm} --accept-incomplete")
+            }
+        });
+        let all = [
+            flaws::unavailable(self.outage),
+            flaws::failed_test(self.state, key, point, self.now_ms),
+            flaws::mismatched(self.state, point, || subject.back_up()),
+            flaws::incomplete(point, accept),
+        ];
+        all.into_iter().flatten().collect()
+    }
+
+    /// Whether the VM is backed up as often as its group asks.
+    fn backups(&self, subject: &Subject<'_>) -> Finding {
+        let Subject { key, vm, .. } = *subject;
+        if let Some(since_ms) = vm.gone_since_ms {
+            return self.absent(subject, since_ms);
+        }
+        if !vm.held_back.is_empty() {
+            let text = vm.held_back.as_str();
+            let (why, next) = text.split_once("; ").unwrap_or((text, ""));
+            return Finding::new(Condition::Failing, format!("cannot be backed up: {why}"), next)
+                .alarm_if(vm.is_copy || subject.group.is_some(), Code::BackupFailing);
+        }
+        if let Some(why) = copy(key, vm, subject.group.is_some()) {
+            return Finding::new(Condition::Copy, why, "");
+        }
+        if let Some(found) = self.dropped_out(subject) {
+            return found;
+        }
+        let Some((_, group)) = subject.group else { return self.ungrouped(subject) };
+        if let Some(paused) = &group.paused {
+            let why = format!(
+                "is not backed up: {} paused its group {:?} {}; {}",
+                paused.by,
+                group.name,
+                self.ago(paused.since_ms),
+                self.newest(subject)
+            );
+            let next = format!("resume it: `outrider group resume {}`", quote(&group.name));
+            return Finding::new(Condition::Paused, why, next)
+                .alarm_if(self.has_skipped_too_many(subject), Code::BackupStopped);
+        }
+        if let Some((failed, ended_ms)) = self.failure(key) {
+            let why = format!(
+                "failed to be backed up {}, and {}: {}",
+                self.ago(ended_ms),
+                self.newest(subject),
+                failed.message
+            );
+            let next = format!("`outrider job show {}` has the details", failed.id);
+            return Finding::new(Condition::Failing, why, next).alarm(Code::BackupFailing);
+        }
+        self.by_age(subject, group)
+    }
+
+    fn absent(&self, subject: &Subject<'_>, since_ms: u64) -> Finding {
+        let (key, id) = (subject.key, quote(subject.key));
+        let moved = self.lives_on(key).map(|heir| {
+            format!(
+                "a VM with its id is in {:?}: if it moved there, let it continue this history with `outrider vm inherit {} --from {id}`",
+                heir.realm,
+                quote(&heir)
+            )
+        });
+        let (passed, newest) = (span(self.now_ms.saturating_sub(since_ms)), self.newest(subject));
+        let is_missed = self.has_skipped_too_many(subject) && !self.is_replaced(subject);
+        if self.state.is_off(subject.vm) {
+            let why = format!(
+                "has been off for {passed}, or was deleted: QEMU hosts back VMs up only while they run; {newest}"
+            );
+            let next = moved.unwrap_or_else(|| {
+                format!(
+                    "start it, or run `outrider vm forget {id}` if it was deleted or is to stay off"
+                )
+            });
+            return Finding::new(Condition::Off, why, next)
+                .alarm_if(is_missed, Code::BackupStopped);
+        }
+        let forget = format!("run `outrider vm forget {id}` to take it off the list");
+        let next = match (moved, subject.newest) {
+            (Some(moved), _) => moved,
+            (None, Some(_)) => format!("restore it with `outrider restore --vm {id}`, or {forget}"),
+            (None, None) => forget,
+        };
+        Finding::new(Condition::Gone, format!("has been on no host for {passed}; {newest}"), next)
+            .alarm_if(is_missed && subject.newest.is_some(), Code::BackupStopped)
+    }
+
+    fn dropped_out(&self, subject: &Subject<'_>) -> Option<Finding> {
+        let (former, at_ms) = self.dropouts.get(subject.key)?;
+        let (condition, place) = match subject.group {
+            Some((_, group)) => {
+                (Condition::OnDemand, format!("its new group {:?} has no schedule", group.name))
+            }
+            None => (Condition::Ungrouped, "no other group has it".to_owned()),
+        };
+        let why = format!(
+            "dropped out of protection group {:?} {}, when its name, labels, host, role or folder changed, and {place}; {}",
+            former.name,
+            self.ago(*at_ms),
+            self.newest(subject)
+        );
+        let (edit, vm) =
+            (format!("outrider group edit {}", quote(&former.name)), subject.argument());
+        let next = format!(
+            "add it again with `{edit} --vm {vm}`, or confirm that it has left with `{edit} --remove-vm {vm}`"
+        );
+        Some(Finding::new(condition, why, next).alarm(Code::BackupMissing))
+    }
+
+    fn ungrouped(&self, subject: &Subject<'_>) -> Finding {
+        let newest = self.newest(subject);
+        let Some((former, group)) = self.left_group(subject.key) else {
+            let name = quote(&subject.vm.name);
+            let next = format!("add it to a group: `outrider group edit GROUP --vm {name}`");
+            return Finding::new(
+                Condition::Ungrouped,
+                format!("is in no protection group; {newest}"),
+                next,
+            );
+        };
+        let why = format!(
+            "is in no protection group, so it is not backed up; the VM with its id in {:?}, which does not run any more, is in the group {group:?}; {newest}",
+            former.realm
+        );
+        let next = format!(
+            "if it moved, `outrider vm inherit {} --from {}` gives it those recovery points and its place in the group",
+            quote(subject.key),
+            quote(&former)
+        );
+        Finding::new(Condition::Ungrouped, why, next).alarm(Code::BackupMissing)
+    }
+
+    /// Judges a VM of a running group by the age of its newest usable point.
+    fn by_age(&self, subject: &Subject<'_>, group: &Group) -> Finding {
+        let (key, newest_ms) = (subject.key, subject.newest_ms());
+        let missed = self.missed(subject, group);
+        let needs_point = newest_ms.is_none() || missed.is_some();
+        if let Some(taken) = subject.damaged_ms.filter(|_| needs_point) {
+            // `alarms::damage` raises the alarm about damaged points.
+            let why = format!(
+                "has a damaged recovery point, taken {}: a part of it is lost on all storage nodes; {}",
+                self.ago(taken),
+                match newest_ms {
+                    Some(taken) => format!("the newest whole one was taken {}", self.ago(taken)),
+                    None => self.newest(subject),
+                }
+            );
+            return Finding::new(Condition::Damaged, why, self.state.remedy(key, None));
+        }
+        if let Some(host) = subject.distrusted.filter(|_| needs_point) {
+            let why =
+                format!("has no recent recovery point that is safe from distrusted host {host}");
+            return Finding::new(Condition::Late, why, self.look_at(subject))
+                .alarm(Code::BackupLate);
+        }
+        if subject.undated {
+            let why =
+                "has only recovery points of unknown age: a clock was ahead when they were taken";
+            return Finding::new(Condition::Late, why, subject.back_up())
+                .alarm_if(missed.is_some(), Code::BackupLate);
+        }
+        match (newest_ms, missed) {
+            (None, _) => self.never(
+                subject,
+                group,
+                missed.filter(|due| *due > subject.waits_since_ms(group)),
+            ),
+            (Some(_), Some(due)) => {
+                // This also holds if the group is younger than that.
+                let (newest, age) = (self.newest(subject), span(self.now_ms.saturating_sub(due)));
+                let why =
+                    format!("is late: {newest}, and its schedule asks for one of the last {age}");
+                Finding::new(Condition::Late, why, self.look_at(subject)).alarm(Code::BackupLate)
+            }
+            (Some(_), None) if group.policy.every_ms == 0 => {
+                let why = format!("is backed up only when asked; {}", self.newest(subject));
+                Finding::new(Condition::OnDemand, why, "")
+            }
+            (Some(_), None) => Finding::new(Condition::Protected, "", ""),
+        }
+    }
+
+    /// A VM without a recovery point. `missed`: a run that should have made one.
+    fn never(&self, subject: &Subject<'_>, group: &Group, missed: Option<u64>) -> Finding {
+        let active = self.state.jobs.active(subject.key);
+        let active = active.filter(|job| matches!(job.work, Work::Backup { .. }));
+        // A backup that was stopped with its hours has had its chance.
+        let new = active.filter(|job| job.attempts.iter().all(|a| a.end.is_empty()));
+        if let Some(closed) = new.and_then(|job| self.gates.holds(job, self.now_ms)) {
+            let begins = self.ahead(closed.opens_ms);
+            let why = format!("was never backed up; its hours for that begin {begins}");
+            return Finding::new(
+                Condition::Never,
+                why,
+                format!("{} to begin now", subject.back_up()),
+            );
+        }
+        if let Some(due) = missed {
+            // The hours that it waited for began recently.
+            let earlier_ms = self.now_ms.saturating_sub(LONGEST_GRACE_MS);
+            let waited = new.is_some_and(|job| self.gates.outside(job, earlier_ms).is_some());
+            let why = format!("was never backed up, though a run was due {}", self.ago(due));
+            return Finding::new(Condition::Never, why, self.look_at(subject))
+                .alarm_if(!waited, Code::BackupMissing);
+        }
+        let cause = match (active, group.next_run_ms) {
+            (Some(job), _) if job.message.is_empty() => "its first backup is under way".to_owned(),
+            (Some(job), _) => format!("its first backup is being retried: {}", job.message),
+            (None, Some(next)) => format!("its first run is due {}", self.ahead(next)),
+            (None, None) => format!("its group {:?} runs only when asked", group.name),
+        };
+        Finding::new(
+            Condition::Never,
+            format!("was never backed up; {cause}"),
+            self.look_at(subject),
+        )
+    }
+
+    /// A run that had enough time to create a recovery point, half of the time to the next run, and
+    /// that is newer than the VM's newest point.
+    fn missed(&self, subject: &Subject<'_>, group: &Group) -> Option<u64> {
+        let every = group.policy.every_ms;
+        if every == 0 {
+            return None;
+        }
+        let scheduled = timing::last_run(group, self.now_ms).and_then(|last| {
+            let gap = timing::next_run(group, last).map(|next| next.saturating_sub(last));
+            timing::last_run(group, self.now_ms.checked_sub(grace_ms(gap.unwrap_or(every)))?)
+        });
+        let scheduled =
+            scheduled.filter(|due| subject.newest_ms().is_none_or(|taken| taken < *due));
+        // A schedule that is changed again and again never has a run due. The age of the point shows
+        // that all the same.
+        scheduled.or_else(|| {
+            let since_ms = subject.waits_since_ms(group);
+            let latest_ms = self.now_ms.checked_sub(grace_ms(every))?;
+            let is_old = since_ms.saturating_add(every) <= latest_ms;
+            let due = is_old.then(|| timing::backdated_run(group, since_ms))??;
+            (due <= latest_ms).then_some(due)
+        })
+    }
+
+    /// Whether a VM that is not backed up for a plain reason has been so for too long.
+    fn has_skipped_too_many(&self, subject: &Subject<'_>) -> bool {
+        let Some((_, group)) = subject.group else { return false };
+        let every = group.policy.every_ms;
+        let limit =
+            every.saturating_mul(MAX_SKIPPED_RUNS).min(every.saturating_add(MAX_SKIPPED_MS));
+        let passed = self.now_ms.saturating_sub(subject.waits_since_ms(group));
+        every > 0 && passed > limit.saturating_add(grace_ms(every))
+    }
+
+    /// Whether the group has a VM of the same name on a host, as after a restore under a new id.
+    fn is_replaced(&self, subject: &Subject<'_>) -> bool {
+        let present = self.present.get_or_init(|| {
+            let vms = self.state.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_none());
+            vms.filter_map(|(key, vm)| Some((self.roster.group_of(key, vm)?.0, vm.name.as_str())))
+                .collect()
+        });
+        subject.group.is_some_and(|(id, _)| present.contains(&(id, subject.vm.name.as_str())))
+    }
+
+    /// The VM with the id of one that is gone, in another realm.
+    fn lives_on(&self, gone: &VmKey) -> Option<VmKey> {
+        let there = |vm: &Vm| vm.host.is_some() && vm.gone_since_ms.is_none() && !vm.duplicate;
+        self.state.elsewhere(gone).find(|(_, vm)| there(vm)).map(|(key, _)| key)
+    }
+
+    /// The VM with this id that is gone in another realm, and the group that it is in there.
+    fn left_group(&self, key: &VmKey) -> Option<(VmKey, &str)> {
+        self.state.elsewhere(key).filter(|(_, vm)| vm.gone_since_ms.is_some()).find_map(
+            |(former, vm)| {
+                let (_, group) = self.roster.group_of(&former, vm)?;
+                Some((former, group.name.as_str()))
+            },
+        )
+    }
+
+    /// The last backup of a VM and its end, if it failed.
+    fn failure(&self, key: &VmKey) -> Option<(&Job, u64)> {
+        let last = self.state.jobs.last_backup(key)?;
+        match last.stage {
+            Stage::Ended { end: End::Failed, at_ms } => Some((last, at_ms)),
+            _ => None,
+        }
+    }
+
+    /// Tells the operator where to see why nothing happens.
+    fn look_at(&self, subject: &Subject<'_>) -> String {
+        match self.state.jobs.active(subject.key) {
+            Some(job) => format!("`outrider job show {}` says what it waits for", job.id),
+            None => subject.back_up(),
+        }
+    }
+
+    fn newest(&self, subject: &Subject<'_>) -> String {
+        match subject.newest_ms() {
+            Some(taken) => format!("its newest recovery point was taken {}", self.ago(taken)),
+            None if subject.damaged_ms.is_some() => {
+                "none of its recovery points is whole".to_owned()
+            }
+            None if subject.distrusted.is_some() => {
+                "all its recovery points are suspect".to_owned()
+            }
+            None => "it has no recovery point".to_owned(),
+        }
+    }
+
+    fn ago(&self, at_ms: u64) -> String {
+        format!("{} ago", span(self.now_ms.saturating_sub(at_ms)))
+    }
+
+    fn ahead(&self, at_ms: u64) -> String {
+        match at_ms.checked_sub(self.now_ms) {
+            Some(left) if left > 0 => format!("in {}", span(left)),
+            _ => "now".to_owned(),
+        }
+    }
+}
+
+/// Why a VM is not expected to have backups of its own.
+fn copy(key: &VmKey, vm: &Vm, grouped: bool) -> Option<&'static str> {
+    match key.role {
+        VmRole::TestReplica => Some("is a test failover, which is never backed up"),
+        VmRole::Replica if !grouped => Some("is the receiving side of a replication"),
+        _ if vm.duplicate => Some("has the identity of a VM in another realm and is not backed up"),
+        _ => None,
+    }
+}

@@ -1,0 +1,367 @@
+//! Decides what to start now. It depends on the state, the attached agents and the time, and does
+//! no I/O.
+
+pub mod backup_window;
+pub mod churn;
+pub mod crash_check;
+mod futile;
+mod load;
+mod queue;
+mod runs;
+mod takeovers;
+pub mod timing;
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backup_window::{Closed, Gates};
+use futile::Futile;
+use load::Load;
+use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, RestoreKind, Stage, Work};
+use queue::{Passed, Queue};
+use runs::Runs;
+
+/// Limits on concurrent jobs, retries, and history.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Number of jobs that one host runs at a time.
+    pub per_host: usize,
+    /// Number of jobs that the fabric runs at a time.
+    pub fabric: usize,
+    /// Number of backups that read from one volume at a time.
+    pub per_volume: Option<usize>,
+    /// Number of jobs that one storage node serves at a time.
+    pub per_storage_node: Option<usize>,
+    /// Number of attempts that may fail before the job fails.
+    pub runs: u32,
+    /// Delay before the first retry, milliseconds. It doubles with each further retry.
+    pub back_off_ms: u64,
+    /// Longest delay between retries, milliseconds.
+    pub back_off_max_ms: u64,
+    /// How long ended jobs are kept, milliseconds; 0: forever.
+    pub keep_jobs_ms: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            per_host: 4,
+            fabric: 64,
+            per_volume: None,
+            per_storage_node: None,
+            runs: 3,
+            back_off_ms: 5_000,
+            back_off_max_ms: 300_000,
+            keep_jobs_ms: 0,
+        }
+    }
+}
+
+/// What only the leader knows.
+#[derive(Debug, Clone, Default)]
+pub struct Live {
+    /// Attached agents with the id of their process start.
+    pub attached: BTreeMap<String, u64>,
+    /// VMs on hosts that are being drained with Outrider leftovers that no recorded duty explains,
+    /// and when they were seen.
+    pub litter: BTreeMap<VmKey, u64>,
+    /// Number of storage nodes of the layout that are connected.
+    pub storage_nodes: usize,
+    /// Offline storage nodes without which nothing can be restored.
+    pub storage_outage: Vec<String>,
+    /// Restores whose VMs run from their recovery points, and since when; Unix milliseconds.
+    pub lent: BTreeMap<JobId, u64>,
+}
+
+/// An action that is due.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Decision {
+    /// A group's run is due. Runs that were missed meanwhile are merged into this one. VMs in
+    /// `checks`, a subset of `vms`, are read in full.
+    RunGroup {
+        group: GroupId,
+        kind: BackupKind,
+        vms: Vec<VmKey>,
+        checks: BTreeSet<VmKey>,
+        skipped: u64,
+        next_run_ms: u64,
+    },
+    /// The VM has open duties, or Outrider left something on a host that is being drained.
+    Cleanup { vm: VmKey, why: String },
+    /// The VM's host is being drained, so the VM gives up its base.
+    Release { vm: VmKey },
+    /// The job waits for a host that is being drained.
+    Drop { job: JobId, host: String },
+    /// The job waits in vain: its VM is off or gone, or its group is paused or deleted.
+    Skip { job: JobId, why: String, code: Option<&'static str> },
+    /// The host of a restore is down, and this one continues it.
+    TakeOver { job: JobId, host: String },
+    /// Lease the job to the host.
+    Lease { job: JobId, host: String, boot_id: u64, placement: PlacementEpoch },
+}
+
+/// Why a job waits.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Waits {
+    #[error("waits until {0} ms for another try")]
+    BackOff(u64),
+    #[error("too few storage nodes have joined: start more of them")]
+    NoLayout,
+    #[error("no host shows the VM now: start it, or the agent on its host")]
+    NoHost,
+    #[error(
+        "the VM is off, and QEMU hosts back VMs up only while they run: start it, or cancel the job with `outrider job cancel`"
+    )]
+    VmOff,
+    #[error(
+        "the agent on {0} has not been heard from: start it, and check the network between it and the coordinators"
+    )]
+    HostSilent(String),
+    #[error("the cluster calls host {0} down")]
+    HostDown(String),
+    #[error("host {0} has reached its job limit: the job starts when another one there has ended")]
+    HostBusy(String),
+    #[error(
+        "host {0} is leaving the fabric; move the VM to another host, or keep it with `outrider host retire --cancel`"
+    )]
+    HostLeaving(String),
+    #[error("the fabric has reached its job limit: the job starts when another one has ended")]
+    FabricBusy,
+    #[error(
+        "volume {0} has reached its limit of backups (`limits.jobs_per_volume`): the job starts when another one there has ended"
+    )]
+    VolumeBusy(String),
+    #[error(
+        "the storage nodes have reached their job limit (`limits.jobs_per_storage_node`): the job starts when another one has ended"
+    )]
+    StorageBusy,
+    #[error("waits for {0}; `outrider backup run` starts it now")]
+    Hours(Closed),
+    #[error("a test restore runs on host {0}: the next one starts when it has ended")]
+    TestRuns(String),
+    #[error("VM {0} is restored first")]
+    Turn(String),
+    #[error("pauses after the restores that came first, as was asked for")]
+    Pause,
+}
+
+/// A retry time that is farther ahead than any back-off was set by a leader whose clock was wrong.
+const HOUR_MS: u64 = 3_600_000;
+/// A VM that disappeared from all hosts more recently than this may be moving to another host.
+pub const TRAVELS_MS: u64 = 30_000;
+
+/// Number of jobs that one tick creates, number that it tries to start, and number that it checks.
+const PER_TICK: usize = 4096;
+
+/// Decides in ticks of bounded cost. If more jobs wait than a tick looks at, the next one continues
+/// behind them.
+#[derive(Debug, Default)]
+pub struct Planner {
+    runs: Runs,
+    passed: Passed,
+    /// The next job to check for being futile.
+    unchecked: Option<JobId>,
+}
+
+impl Planner {
+    /// The decisions that are due.
+    pub fn tick(
+        &mut self,
+        state: &State,
+        live: &Live,
+        limits: &Limits,
+        now_ms: u64,
+    ) -> Vec<Decision> {
+        let mut decisions = self.runs.tick(state, now_ms);
+        decisions.extend(departures(state));
+        decisions.extend(takeovers::due(state, live));
+        decisions.extend(self.skips(state, now_ms));
+        decisions.extend(due_cleanups(state, live, limits, now_ms));
+        decisions.extend(self.leases(state, live, limits, now_ms));
+        decisions
+    }
+
+    /// Whether groups are due that further ticks will start.
+    pub fn has_runs_left(&self) -> bool {
+        self.runs.is_under_way()
+    }
+
+    fn skips(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
+        let futile = Futile::new(state, now_ms);
+        let mut jobs =
+            state.jobs.unfinished_from(self.unchecked.unwrap_or(JobId::from_bytes([0; 16])));
+        let skip = |job: &Job| {
+            futile.why(job).map(|(why, code)| Decision::Skip { job: job.id, why, code })
+        };
+        let skips = jobs.by_ref().take(PER_TICK).filter_map(skip).collect();
+        self.unchecked = jobs.next().map(|job| job.id);
+        skips
+    }
+
+    fn leases(
+        &mut self,
+        state: &State,
+        live: &Live,
+        limits: &Limits,
+        now_ms: u64,
+    ) -> Vec<Decision> {
+        let (mut load, gates, futile) =
+            (Load::of(state), Gates::new(state), Futile::new(state, now_ms));
+        let mut queue = Queue::of(&state.jobs, &load, std::mem::take(&mut self.passed));
+        let (mut decisions, mut tried) = (Vec::new(), 0);
+        while !load.is_full(limits)
+            && let Some(job) = queue.next(&load)
+        {
+            if let Ok((host, boot_id, placement)) =
+                ready(state, live, limits, (&load, &gates), job, now_ms)
+                && futile.why(job).is_none()
+            {
+                load.add(job, &host);
+                decisions.push(Decision::Lease { job: job.id, host, boot_id, placement });
+            }
+            tried += usize::from(job.attempts.is_empty());
+            if tried == PER_TICK {
+                self.passed = queue.passed;
+                break;
+            }
+        }
+        decisions
+    }
+}
+
+/// Jobs to drop and bases to release on hosts that are being drained.
+fn departures(state: &State) -> Vec<Decision> {
+    let mut decisions = Vec::new();
+    for host in state.hosts.keys().filter(|host| state.is_leaving(host)) {
+        let departure = state.departure(host);
+        let free = |vm: &VmKey| {
+            state.jobs.active(vm).is_none_or(|job| matches!(job.work, Work::Cleanup { .. }))
+        };
+        decisions.extend(
+            departure.pending.into_iter().map(|job| Decision::Drop { job, host: host.clone() }),
+        );
+        decisions
+            .extend(departure.bases.into_iter().filter(free).map(|vm| Decision::Release { vm }));
+    }
+    decisions
+}
+
+/// Cleanups for open duties and for leftovers on hosts that are being drained. Both are retried
+/// after a back-off.
+fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
+    let owed = state.duties.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
+    let owed = owed.map(|vm| (vm, "an earlier job left something on the host"));
+    let shown = live.litter.iter().filter(|(vm, at)| !state.worked_on_since(vm, **at));
+    let shown = shown
+        .map(|(vm, _)| (vm, "Outrider's checkpoints are on a host that is leaving the fabric"));
+    // One VM may have both; it gets one job.
+    let vms: BTreeMap<&VmKey, &str> = shown.chain(owed).collect();
+    vms.into_iter()
+        .filter(|(vm, _)| state.jobs.active(vm).is_none())
+        .filter(|(vm, _)| state.vms.get(*vm).is_some_and(Vm::is_workable))
+        .filter(|(vm, _)| {
+            state.cleanups.get(vm).is_none_or(|tries| {
+                // After a restore in place that failed, the operator may want to repeat it at once.
+                let waits = tries.failed.max(u32::from(state.owes_only_bases(vm)));
+                waits == 0
+                    || tries.last_ms.saturating_add(back_off(limits, waits)) <= now_ms
+                    || tries.last_ms > now_ms.saturating_add(HOUR_MS)
+            })
+        })
+        .map(|(vm, why)| Decision::Cleanup { vm: vm.clone(), why: why.to_owned() })
+        .collect()
+}
+
+/// Why a pending job waits. `None` if it is about to be leased.
+pub fn waits(state: &State, live: &Live, limits: &Limits, job: &Job, now_ms: u64) -> Option<Waits> {
+    ready(state, live, limits, (&Load::of(state), &Gates::new(state)), job, now_ms).err()
+}
+
+fn ready(
+    state: &State,
+    live: &Live,
+    limits: &Limits,
+    (load, gates): (&Load<'_>, &Gates<'_>),
+    job: &Job,
+    now_ms: u64,
+) -> Result<(String, u64, PlacementEpoch), Waits> {
+    if let Stage::Pending { not_before_ms } = job.stage
+        && not_before_ms > now_ms
+        // A longer delay than any back-off was set by a leader whose clock was ahead.
+        && not_before_ms <= now_ms.saturating_add(limits.back_off_max_ms.max(HOUR_MS))
+    {
+        return Err(Waits::BackOff(not_before_ms));
+    }
+    if let Some(waits) = turns::waits(state, live, job, now_ms) {
+        return Err(waits);
+    }
+    if let Some(closed) = gates.holds(job, now_ms) {
+        return Err(Waits::Hours(closed));
+    }
+    let vm = state.vms.get(&job.vm);
+    let host = match &job.work {
+        Work::Restore(restore) => restore.host.clone(),
+        Work::Backup { .. } | Work::Cleanup { .. } => {
+            let host = vm.filter(|vm| vm.is_workable()).and_then(|vm| vm.host.clone());
+            let off = vm.is_some_and(|vm| state.is_off(vm));
+            host.ok_or(if off { Waits::VmOff } else { Waits::NoHost })?
+        }
+    };
+    let cleans = match &job.work {
+        Work::Cleanup { .. } => true,
+        Work::Restore(restore) => restore.only_discards(),
+        Work::Backup { .. } => false,
+    };
+    if !cleans && state.is_leaving(&host) {
+        return Err(Waits::HostLeaving(host));
+    }
+    if !cleans && state.storage.layout.pgs.is_empty() {
+        return Err(Waits::NoLayout);
+    }
+    if state.hosts.get(&host).is_some_and(|h| !h.up) {
+        return Err(Waits::HostDown(host));
+    }
+    let Some(boot_id) = live.attached.get(&host).copied() else {
+        return Err(Waits::HostSilent(host));
+    };
+    load.admits(job, &host, live, limits)?;
+    Ok((host, boot_id, vm.map_or(PlacementEpoch(0), |vm| vm.placement)))
+}
+
+/// Whether the job restores a VM that may run from its recovery point already. The VM loses its disks
+/// if the job ends before they are complete.
+pub fn lends_disks(state: &State, job: &Job) -> bool {
+    let Work::Restore(restore) = &job.work else { return false };
+    let on_host = |vm: &Vm| vm.host.as_ref() == Some(&restore.host) && vm.gone_since_ms.is_none();
+    restore.kind == RestoreKind::Instant
+        && !job.has_ended()
+        && !job.attempts.is_empty()
+        && state.vms.values().any(|vm| vm.name == restore.name && on_host(vm))
+}
+
+/// When a failed attempt is retried, Unix milliseconds. `None` if the failure is final.
+pub fn retry_at(
+    state: &State,
+    job: &Job,
+    wanted: bool,
+    limits: &Limits,
+    now_ms: u64,
+) -> Option<u64> {
+    let again = wanted
+        && !matches!(job.work, Work::Cleanup { .. })
+        && (job.failures.saturating_add(1) < limits.runs || lends_disks(state, job));
+    again.then(|| now_ms.saturating_add(back_off(limits, job.failures.saturating_add(1))))
+}
+
+/// Delay after `failed` failures in a row, milliseconds.
+fn back_off(limits: &Limits, failed: u32) -> u64 {
+    let doublings = failed.saturating_sub(1).min(32);
+    limits.back_off_ms.saturating_mul(1 << doublings).min(limits.back_off_max_ms)
+}
+
+#[cfg(test)]
+mod tests;

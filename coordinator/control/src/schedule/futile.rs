@@ -1,0 +1,67 @@
+//! Finds backups that wait for something that will not come, and are cancelled.
+
+use std::cell::OnceCell;
+
+use outrider_proto::error_code::VM_NOT_THERE;
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::jobs::{Job, Work};
+
+use super::TRAVELS_MS;
+use super::backup_window::Gates;
+
+pub(super) struct Futile<'s> {
+    state: &'s State,
+    now_ms: u64,
+    gates: Gates<'s>,
+    roster: OnceCell<Roster<'s>>,
+}
+
+impl<'s> Futile<'s> {
+    pub(super) fn new(state: &'s State, now_ms: u64) -> Self {
+        Self { state, now_ms, gates: Gates::new(state), roster: OnceCell::new() }
+    }
+
+    /// Why an unfinished job is to be cancelled, with the error code if the reason has one.
+    pub(super) fn why(&self, job: &Job) -> Option<(String, Option<&'static str>)> {
+        let without_vm = self.without_vm(job).map(|why| (why, Some(VM_NOT_THERE.code)));
+        without_vm.or_else(|| Some((self.unwanted(job)?.to_owned(), None)))
+    }
+
+    /// A backup that has not started, and whose VM has been on no host for longer than a move takes.
+    fn without_vm(&self, job: &Job) -> Option<String> {
+        if !job.attempts.is_empty() || !matches!(job.work, Work::Backup { .. }) {
+            return None;
+        }
+        let vm = self.state.vms.get(&job.vm)?;
+        let passed = self.now_ms.saturating_sub(vm.gone_since_ms?);
+        let what = if self.state.is_off(vm) { "is off" } else { "is on no host" };
+        (passed >= TRAVELS_MS)
+            .then(|| format!("the fabric: VM {:?} {what}; start it and back it up then", vm.name))
+    }
+
+    /// A scheduled backup that waits, and whose group was paused or deleted or has lost the VM.
+    /// Without its group, a job would have no hours and start at once.
+    fn unwanted(&self, job: &Job) -> Option<&'static str> {
+        if !job.scheduled || job.lease().is_some() || job.committed.is_some() {
+            return None;
+        }
+        let why = match job.group.and_then(|id| Some((id, self.state.groups.get(&id)?))) {
+            None => "the fabric: its group was deleted",
+            Some(_) if self.gates.holds(job, self.now_ms).is_none() => return None,
+            Some((_, group)) if group.paused.is_some() => "the fabric: its group is paused",
+            Some((id, _)) if self.has_left(id, &job.vm) => "the fabric: its VM has left the group",
+            Some(_) => return None,
+        };
+        self.state.open_duties(&job.vm).next().is_none().then_some(why)
+    }
+
+    fn has_left(&self, group: GroupId, key: &VmKey) -> bool {
+        let roster = self.roster.get_or_init(|| Roster::of(self.state));
+        // A VM that is on no host now may be moving, and its host may decide on its group.
+        let vm =
+            self.state.vms.get(key).filter(|vm| vm.host.is_some() && vm.gone_since_ms.is_none());
+        vm.is_some_and(|vm| roster.group_of(key, vm).is_none_or(|(now, _)| now != group))
+    }
+}

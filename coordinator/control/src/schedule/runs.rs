@@ -1,0 +1,171 @@
+//! Decides which groups run now, and for which of their VMs.
+//!
+//! One pass over all VMs finds the members of all groups that are due. In a large fabric, the pass and
+//! the runs take several ticks, and the leader renews leases between them.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::Bound;
+
+use outrider_proto::ids::{GroupId, VmKey};
+use outrider_state::State;
+use outrider_state::groups::roster::Roster;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Stage, Work};
+
+use super::backup_window::Gates;
+use super::timing::{self, Due};
+use super::{Decision, PER_TICK, crash_check};
+
+/// Finding the group of a VM costs this many times less than starting its job.
+const CHEAPER: usize = 4;
+
+/// The groups that were due when the pass began, and have not started yet.
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    /// Each with the time of its run. Those that have been due longest come first.
+    due: VecDeque<(Option<u64>, GroupId)>,
+    members: HashMap<GroupId, Vec<VmKey>>,
+    /// Where the pass continues. `None`: it is complete.
+    next: Option<Bound<VmKey>>,
+}
+
+impl Runs {
+    /// Whether further ticks will start groups that are due already.
+    pub(super) fn is_under_way(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// The runs that start now.
+    pub(super) fn tick(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
+        self.tick_within(state, now_ms, PER_TICK)
+    }
+
+    fn tick_within(&mut self, state: &State, now_ms: u64, room: usize) -> Vec<Decision> {
+        if !self.is_under_way() {
+            let due = state.groups.iter().filter(|(_, group)| timing::due(group, now_ms).is_some());
+            self.due = due.map(|(id, group)| (group.next_run_ms, *id)).collect();
+            self.due.make_contiguous().sort();
+            self.members = self.due.iter().map(|(_, group)| (*group, Vec::new())).collect();
+            self.next = Some(Bound::Unbounded);
+        }
+        if !self.is_under_way() {
+            return Vec::new();
+        }
+        let roster = Roster::of(state);
+        if let Some(from) = self.next.take() {
+            let mut vms = state.vms.range((from, Bound::Unbounded));
+            for (key, vm) in vms.by_ref().take(room * CHEAPER) {
+                let group = roster.group_of(key, vm);
+                if let Some(members) = group.and_then(|(id, _)| self.members.get_mut(&id)) {
+                    members.push(key.clone());
+                }
+            }
+            self.next = vms.next().map(|(key, _)| Bound::Included(key.clone()));
+        }
+        match self.next {
+            Some(_) => Vec::new(),
+            None => self.start(state, &roster, now_ms, room),
+        }
+    }
+
+    /// Starts groups until their runs have `room` VMs. The state may have changed since the pass.
+    fn start(
+        &mut self,
+        state: &State,
+        roster: &Roster<'_>,
+        now_ms: u64,
+        mut room: usize,
+    ) -> Vec<Decision> {
+        let gates = Gates::new(state);
+        // A host that is being drained would only cancel the VM's new job again.
+        let leaving: Vec<&String> =
+            state.hosts.keys().filter(|host| state.is_leaving(host)).collect();
+        let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
+        let workable_in = |key: &VmKey| {
+            let vm = state.vms.get(key).filter(|vm| vm.is_workable() && stays(vm))?;
+            roster.group_of(key, vm).map(|(group, _)| group)
+        };
+        // A job that waits for its hours would keep a cleanup from its VM.
+        let open = state.duties.values().filter(|duty| duty.is_open());
+        let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
+        let waits = |vm: &VmKey| {
+            state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some())
+        };
+        let mut runs = Vec::new();
+        while room > 0
+            && let Some((run_ms, group)) = self.due.pop_front()
+        {
+            let members = self.members.remove(&group).unwrap_or_default();
+            let same_run = state.groups.get(&group).filter(|it| it.next_run_ms == run_ms);
+            let Some(Due { kind, next_run_ms }) = same_run.and_then(|it| timing::due(it, now_ms))
+            else {
+                continue;
+            };
+            room = room.saturating_sub(members.len());
+            let (vms, busy): (Vec<_>, Vec<_>) = members
+                .into_iter()
+                .filter(|vm| workable_in(vm) == Some(group) && !waits(vm))
+                .filter(|vm| !(unclean.contains(vm) && gates.defers(group, vm, now_ms)))
+                .partition(|vm| !is_busy(state, vm));
+            let checks =
+                vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
+            let skipped = busy.len() as u64;
+            runs.push(Decision::RunGroup { group, kind, vms, checks, skipped, next_run_ms });
+        }
+        runs
+    }
+}
+
+/// Whether an unfinished job blocks a new one for the VM. A pending cleanup does not.
+fn is_busy(state: &State, vm: &VmKey) -> bool {
+    state.jobs.active(vm).is_some_and(|job| {
+        !matches!((&job.work, &job.stage), (Work::Cleanup { .. }, Stage::Pending { .. }))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn groups_that_do_not_fit_into_a_tick_start_in_the_next_ones_in_the_order_in_which_they_came_due()
+     {
+        const HOUR: u64 = 3_600_000;
+        let mut w = World::new();
+        let mut groups = Vec::new();
+        for n in 0..4 {
+            w.now += 1000;
+            let group = NewGroup {
+                id: GroupId::random(),
+                name: format!("group-{n}"),
+                vms: [w.vm(2 * n + 1, "hv1"), w.vm(2 * n + 2, "hv1")].into(),
+                patterns: Vec::new(),
+                policy: Policy { every_ms: HOUR, ..Policy::default() },
+                created_ms: w.now,
+            };
+            groups.push(group.id);
+            w.apply(Change::CreateGroup(Box::new(group)));
+        }
+        w.now += HOUR;
+        let mut runs = Runs::default();
+        let mut tick = |w: &mut World| {
+            let started = runs.tick_within(&w.state, w.now, 1).into_iter().map(|run| {
+                let Decision::RunGroup { group, vms, skipped, next_run_ms, .. } = run else {
+                    panic!("{run:?}")
+                };
+                w.apply(Change::RunGroup { group, jobs: Vec::new(), skipped, next_run_ms });
+                (group, vms.len())
+            });
+            started.collect::<Vec<_>>()
+        };
+        assert_eq!([tick(&mut w), tick(&mut w)], [vec![], vec![(groups[0], 2)]]);
+        w.state.groups.remove(&groups[1]);
+        w.state.groups.get_mut(&groups[2]).expect("there").vms.pop_first();
+        assert_eq!(tick(&mut w), [(groups[2], 1)], "what has changed since the pass counts");
+        assert_eq!([tick(&mut w), tick(&mut w)], [vec![(groups[3], 2)], vec![]]);
+    }
+}

@@ -1,0 +1,3 @@
+//! Test restores show that VMs can be restored.
+
+pub mod due;

@@ -1,0 +1,287 @@
+//! Decides which VMs get a test restore, and how old the proof of each VM is. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::groups::Group;
+use outrider_state::inventory::vms::Vm;
+use outrider_state::jobs::{Job, Work};
+use outrider_state::points::test_restores::{Proof, ProofResult, ProofRule};
+
+use crate::protection::{Condition, Overview, Protection};
+use crate::schedule::Live;
+
+/// Number of test restores that run at a time, on different hosts. They read from storage and write
+/// to hosts that also have backups to make.
+const AT_ONCE: usize = 2;
+/// Time after which a test restore that did not succeed is repeated. Most causes need a person.
+const REPEAT_MS: u64 = 24 * HOUR_MS;
+const HOUR_MS: u64 = 3_600_000;
+
+/// A test restore that starts now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Due {
+    pub vm: VmKey,
+    pub group: GroupId,
+    pub point: PointId,
+    pub manifest: ChunkId,
+    pub host: String,
+    pub folder: String,
+    pub boot: bool,
+}
+
+/// A VM that has to be proven restorable.
+pub struct Wanted<'s> {
+    pub key: &'s VmKey,
+    pub vm: &'s Vm,
+    pub group: GroupId,
+    pub rule: &'s ProofRule,
+    pub last: Option<&'s Proof>,
+}
+
+impl Wanted<'_> {
+    /// When the VM was last proven restorable. Before the first proof, the time since which one is
+    /// wanted.
+    pub fn proven_ms(&self) -> u64 {
+        let proven = self.last.and_then(|last| last.proven_ms);
+        proven.unwrap_or_else(|| self.rule.since_ms.max(self.vm.first_seen_ms))
+    }
+
+    fn is_due(&self, now_ms: u64) -> bool {
+        let Some(last) = self.last else { return true };
+        let pause = match last.result {
+            ProofResult::Proven => self.rule.every_ms,
+            ProofResult::Failed(_) | ProofResult::Cancelled(_) => self.rule.every_ms.min(REPEAT_MS),
+        };
+        let by_wrong_clock = last.ended_ms > now_ms.saturating_add(HOUR_MS);
+        by_wrong_clock || last.ended_ms.saturating_add(pause) <= now_ms
+    }
+}
+
+/// All VMs with recovery points whose groups want proofs. Paused groups want none.
+pub fn wanted<'s>(state: &'s State, overview: &'s Overview) -> impl Iterator<Item = Wanted<'s>> {
+    let rules: BTreeMap<GroupId, &ProofRule> = state
+        .groups
+        .iter()
+        .filter(|(_, group)| group.paused.is_none())
+        .filter_map(|(id, group): (_, &Group)| Some((*id, group.policy.proof.as_ref()?)))
+        .collect();
+    let vms = if rules.is_empty() { None } else { Some(&overview.vms) };
+    vms.into_iter().flatten().filter_map(move |(key, found): (_, &Protection)| {
+        let group = found.group.filter(|_| found.condition != Condition::Copy)?;
+        let rule = *rules.get(&group)?;
+        found.newest_ms?;
+        let vm = state.vms.get(key).filter(|vm| vm.is_workable())?;
+        Some(Wanted { key, vm, group, rule, last: state.proofs.get(key) })
+    })
+}
+
+/// The test restores that start now. The VM whose proof is oldest comes first.
+pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<Due> {
+    let running: Vec<&Job> =
+        state.jobs.restores().filter(|job| job.test_restore().is_some()).collect();
+    // A host where a test VM cannot be removed gets no other one, and does not hold up the others.
+    let mut busy: BTreeSet<&str> =
+        running.iter().filter_map(|job| Some(job.test_restore()?.host.as_str())).collect();
+    let checking = |job: &&&Job| job.test_restore().is_some_and(|restore| !restore.only_discards());
+    let room = AT_ONCE.saturating_sub(running.iter().filter(checking).count());
+    if room == 0 {
+        return Vec::new();
+    }
+    let mut vms: Vec<Wanted<'_>> = wanted(state, overview)
+        .filter(|wanted| wanted.is_due(now_ms))
+        .filter(|wanted| running.iter().all(|job| job.vm != *wanted.key))
+        .collect();
+    vms.sort_by_key(|wanted| {
+        let last = wanted.last;
+        (last.and_then(|last| last.proven_ms), last.map(|last| last.ended_ms), wanted.key)
+    });
+    let mut due = Vec::new();
+    for Wanted { key, vm, group, rule, .. } in vms {
+        let host = match rule.host.as_str() {
+            "" => vm.host.as_deref().unwrap_or_default(),
+            host => host,
+        };
+        if busy.contains(host) || !is_complete(state, live, host) || is_read_in_full(state, key) {
+            continue;
+        }
+        let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
+        let Some(point) = latest else { continue };
+        busy.insert(host);
+        due.push(Due {
+            vm: key.clone(),
+            group,
+            point: point.id,
+            manifest: point.manifest,
+            host: host.to_owned(),
+            folder: rule.folder.clone(),
+            boot: rule.boot,
+        });
+        if due.len() == room {
+            break;
+        }
+    }
+    due
+}
+
+/// Whether the host can be given a test restore, and no other host of its cluster is missing. The
+/// VMs of a missing host need the memory of the others.
+fn is_complete(state: &State, live: &Live, host: &str) -> bool {
+    let Some(target) = state.hosts.get(host).filter(|host| host.leaving.is_none()) else {
+        return false;
+    };
+    let mut cluster = state.hosts.iter().filter(|(_, other)| other.realm == target.realm);
+    cluster.all(|(name, other)| {
+        other.leaving.is_some() || other.up && live.attached.contains_key(name)
+    })
+}
+
+/// Whether a backup reads the whole VM at this time. The point that it makes is worth waiting for.
+fn is_read_in_full(state: &State, vm: &VmKey) -> bool {
+    state.jobs.active(vm).is_some_and(|job| match job.work {
+        Work::Backup { kind, .. } => kind != BackupKind::Incremental,
+        Work::Restore(_) | Work::Cleanup { .. } => false,
+    })
+}
+
+/// For each group that wants proofs, when its VM with the oldest proof was proven restorable, Unix
+/// milliseconds.
+pub fn oldest_by_group(state: &State, overview: &Overview) -> BTreeMap<GroupId, u64> {
+    let mut oldest: BTreeMap<GroupId, u64> = BTreeMap::new();
+    for wanted in wanted(state, overview) {
+        let proven = wanted.proven_ms();
+        let known = oldest.entry(wanted.group).or_insert(proven);
+        *known = proven.min(*known);
+    }
+    oldest
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_state::Change;
+    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::jobs::Report;
+    use outrider_state::testing::{World, attempt, backed_up, test_restore};
+
+    use super::*;
+
+    const DAY: u64 = 24 * HOUR_MS;
+
+    fn rule(host: &str) -> ProofRule {
+        let host = host.to_owned();
+        ProofRule { every_ms: 30 * DAY, host, folder: String::new(), boot: true, since_ms: 7 }
+    }
+
+    fn group(w: &mut World, rule: ProofRule) -> GroupId {
+        let id = GroupId::random();
+        w.apply(Change::CreateGroup(Box::new(NewGroup {
+            id,
+            name: "nightly".into(),
+            vms: BTreeSet::new(),
+            patterns: vec!["*".into()],
+            policy: Policy { proof: Some(rule), ..Policy::default() },
+            created_ms: 1,
+        })));
+        id
+    }
+
+    fn live(hosts: &[&str]) -> Live {
+        Live { attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(), ..Live::default() }
+    }
+
+    /// VMs and hosts of the test restores that start.
+    fn starts(w: &World, live: &Live, now_ms: u64) -> Vec<(VmKey, String)> {
+        let due = due(&w.state, &Overview::of(&w.state, now_ms), live, now_ms);
+        due.into_iter().map(|due| (due.vm, due.host)).collect()
+    }
+
+    /// Runs a test restore that ends at `now`.
+    fn tested(w: &mut World, (vm, point): &(VmKey, PointId), now: u64, error: &str) {
+        let job = w.create(vm, test_restore(*point, "hv1")).expect("created");
+        w.now = now - 2;
+        let report = Report {
+            data_safe: true,
+            host_clean: true,
+            error_code: error.into(),
+            ..Report::default()
+        };
+        attempt(w, job, report, None);
+    }
+
+    #[test]
+    fn the_oldest_proof_comes_first_and_few_run_at_once_on_different_hosts() {
+        let mut w = World::new();
+        let all = live(&["hv1", "hv2", "hv3"]);
+        let vms: Vec<_> = [(1, "hv1"), (2, "hv1"), (3, "hv2"), (4, "hv3")]
+            .map(|(n, h)| backed_up(&mut w, n, h))
+            .into();
+        assert_eq!(starts(&w, &all, DAY), [], "no group wants it");
+        group(&mut w, rule(""));
+        tested(&mut w, &vms[0], 2 * DAY, "");
+        tested(&mut w, &vms[2], DAY, "");
+        tested(&mut w, &vms[3], 3 * DAY, "");
+        let at = |n: usize, host: &str| (vms[n].0.clone(), host.to_owned());
+        assert_eq!(starts(&w, &all, 4 * DAY), [at(1, "hv1")], "the others are proven");
+        assert_eq!(starts(&w, &all, 40 * DAY), [at(1, "hv1"), at(2, "hv2")]);
+        let (vm, point) = &vms[1];
+        let job = w.create(vm, test_restore(*point, "hv1")).expect("created");
+        assert_eq!(starts(&w, &all, 40 * DAY), [at(2, "hv2")], "there is room for one more");
+        w.create(&vms[2].0, test_restore(vms[2].1, "hv2")).expect("created");
+        assert_eq!(starts(&w, &all, 40 * DAY), []);
+        // A VM that cannot be removed blocks its host only.
+        let stuck = Report { data_safe: true, ..Report::default() };
+        attempt(&mut w, job, stuck, None);
+        assert_eq!(starts(&w, &all, 40 * DAY), [at(3, "hv3")]);
+    }
+
+    #[test]
+    fn what_failed_is_repeated_after_a_day() {
+        let mut w = World::new();
+        let all = live(&["hv1", "hv2", "hv3"]);
+        let vm = backed_up(&mut w, 1, "hv1");
+        group(&mut w, rule(""));
+        tested(&mut w, &vm, 2 * DAY, "OUT-N-0025");
+        assert_eq!(starts(&w, &all, 3 * DAY - 1), []);
+        assert_eq!(starts(&w, &all, 3 * DAY).len(), 1);
+        assert_eq!(starts(&w, &all, DAY).len(), 1, "a clock was a day ahead");
+        tested(&mut w, &vm, 3 * DAY, "");
+        assert_eq!(starts(&w, &all, 33 * DAY - 1), []);
+        assert_eq!(starts(&w, &all, 33 * DAY).len(), 1);
+    }
+
+    #[test]
+    fn nothing_starts_while_a_host_of_the_cluster_is_missing_or_the_vm_is_read_in_full() {
+        let mut w = World::new();
+        let all = live(&["hv1", "hv2", "hv3", "spare"]);
+        w.attach("spare", "elsewhere");
+        let (vm, _) = backed_up(&mut w, 1, "hv1");
+        let id = group(&mut w, rule(""));
+        let without_one = live(&["hv1", "hv2", "spare"]);
+        assert_eq!(starts(&w, &without_one, DAY), [], "hv3 is silent");
+        let policy = Policy { proof: Some(rule("spare")), ..Policy::default() };
+        w.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
+        assert_eq!(starts(&w, &without_one, DAY), [(vm.clone(), "spare".to_owned())]);
+        let full =
+            Work::Backup { kind: BackupKind::Full, why: String::new(), point: PointId::random() };
+        let job = w.create(&vm, full).expect("created");
+        assert_eq!(starts(&w, &all, DAY), []);
+        w.apply(Change::Cancel { job, by: "ann".into() });
+        assert_eq!(starts(&w, &all, DAY).len(), 1);
+        w.apply(Change::RetireHost { host: "spare".into(), by: "ann".into() });
+        assert_eq!(starts(&w, &all, DAY), [], "it leaves");
+    }
+
+    #[test]
+    fn the_age_of_a_groups_proof_is_that_of_its_worst_vm() {
+        let mut w = World::new();
+        let vms = [backed_up(&mut w, 1, "hv1"), backed_up(&mut w, 2, "hv1")];
+        let id = group(&mut w, ProofRule { since_ms: 5 * DAY, ..rule("") });
+        let oldest = |w: &World| oldest_by_group(&w.state, &Overview::of(&w.state, 9 * DAY))[&id];
+        assert_eq!(oldest(&w), 5 * DAY, "nothing is proven since the group wants it");
+        tested(&mut w, &vms[0], 7 * DAY, "");
+        tested(&mut w, &vms[1], 6 * DAY, "");
+        assert_eq!(oldest(&w), 6 * DAY);
+    }
+}

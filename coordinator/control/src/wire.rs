@@ -1,0 +1,219 @@
+//! Converts between the state and gRPC messages.
+
+use outrider_proto::ids::{DutyId, JobId, LeaseEpoch};
+use outrider_proto::model::{FieldError, parse, parse_optional};
+use outrider_proto::rpc;
+use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
+use outrider_state::inventory::images::{Image, Images};
+use outrider_state::inventory::vms::{Sighting, Traits};
+use outrider_state::jobs::CommandRun;
+use outrider_state::jobs::cleanup::{Duty, DutyState};
+
+use crate::follow::{Hints, Instance};
+
+/// Parses the job and the lease that nearly every call of an agent names.
+pub fn held(
+    message: &'static str,
+    job: &str,
+    epoch: u64,
+) -> Result<(JobId, LeaseEpoch), FieldError> {
+    Ok((parse(message, "job_id", job)?, LeaseEpoch(epoch)))
+}
+
+pub fn duty(duty: &Duty) -> rpc::Duty {
+    let state = match duty.state {
+        DutyState::Recorded => rpc::DutyState::Recorded,
+        DutyState::Created => rpc::DutyState::Created,
+        DutyState::Converted => rpc::DutyState::Converted,
+        DutyState::Done => rpc::DutyState::Done,
+    };
+    rpc::Duty {
+        duty_id: duty.id.to_string(),
+        vm: Some((&duty.vm).into()),
+        job_id: duty.job.to_string(),
+        attempt: duty.attempt,
+        state: state.into(),
+        checkpoint_name: duty.checkpoint_name.clone(),
+        checkpoint_id: duty.checkpoint.clone(),
+        reference_point_id: duty.reference_point.clone(),
+        converting: duty.converting.is_some(),
+        reference_points_before: duty.converting.clone().unwrap_or_default(),
+    }
+}
+
+/// A fulfilled duty.
+pub fn done_duty(id: DutyId, job: JobId) -> rpc::Duty {
+    rpc::Duty {
+        duty_id: id.to_string(),
+        job_id: job.to_string(),
+        state: rpc::DutyState::Done.into(),
+        ..rpc::Duty::default()
+    }
+}
+
+pub fn duty_state(state: rpc::DutyState) -> Option<DutyState> {
+    match state {
+        rpc::DutyState::Unspecified => None,
+        rpc::DutyState::Recorded => Some(DutyState::Recorded),
+        rpc::DutyState::Created => Some(DutyState::Created),
+        rpc::DutyState::Converted => Some(DutyState::Converted),
+        rpc::DutyState::Done => Some(DutyState::Done),
+    }
+}
+
+pub fn consistency(consistency: Consistency) -> rpc::Consistency {
+    match consistency {
+        Consistency::Crash => rpc::Consistency::Crash,
+        Consistency::FileSystem => rpc::Consistency::FileSystem,
+        Consistency::Application => rpc::Consistency::Application,
+        Consistency::SavedState => rpc::Consistency::SavedState,
+        Consistency::Off => rpc::Consistency::Off,
+    }
+}
+
+pub fn to_consistency(consistency: rpc::Consistency) -> Option<Consistency> {
+    match consistency {
+        rpc::Consistency::Unspecified => None,
+        rpc::Consistency::Crash => Some(Consistency::Crash),
+        rpc::Consistency::FileSystem => Some(Consistency::FileSystem),
+        rpc::Consistency::Application => Some(Consistency::Application),
+        rpc::Consistency::SavedState => Some(Consistency::SavedState),
+        rpc::Consistency::Off => Some(Consistency::Off),
+    }
+}
+
+pub fn backup_kind(kind: BackupKind) -> rpc::BackupKind {
+    match kind {
+        BackupKind::Incremental => rpc::BackupKind::Incremental,
+        BackupKind::Full => rpc::BackupKind::Full,
+        BackupKind::ConsistencyCheck => rpc::BackupKind::ConsistencyCheck,
+    }
+}
+
+/// Incremental if not specified.
+pub fn to_backup_kind(kind: rpc::BackupKind) -> BackupKind {
+    match kind {
+        rpc::BackupKind::Unspecified | rpc::BackupKind::Incremental => BackupKind::Incremental,
+        rpc::BackupKind::Full => BackupKind::Full,
+        rpc::BackupKind::ConsistencyCheck => BackupKind::ConsistencyCheck,
+    }
+}
+
+pub fn disk(disk: &Disk) -> rpc::DiskIdentity {
+    rpc::DiskIdentity {
+        disk_id: disk.id.clone(),
+        size_bytes: disk.size_bytes,
+        slot: disk.slot.clone(),
+    }
+}
+
+pub fn to_disk(disk: rpc::DiskIdentity) -> Disk {
+    Disk { id: disk.disk_id, size_bytes: disk.size_bytes, slot: disk.slot }
+}
+
+/// A VM as an agent reported it.
+pub fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
+    let vm = outrider_proto::model::vm_key("VmFacts", facts.vm.as_ref())?;
+    let reported = facts.images.unwrap_or_default();
+    let files = |backing: bool| -> Vec<Image> {
+        let files = reported.files.iter().filter(|file| file.backing == backing);
+        files
+            .map(|f| Image { path: f.path.clone(), inode: f.inode, created_ns: f.created_ns })
+            .collect()
+    };
+    let images = Images {
+        top: files(false),
+        backing: files(true),
+        host: String::new(),
+        process: reported.process.clone(),
+        clone_of: parse_optional("VmImages", "clone_of", &reported.clone_of)?,
+    };
+    Ok(Instance {
+        hints: Hints {
+            arrived: reported.arrived,
+            leaving: reported.leaving,
+            previous_missing: reported.previous_missing,
+        },
+        realized: facts.realized,
+        owner: (!facts.cluster_owner.is_empty()).then_some(facts.cluster_owner),
+        facts: Sighting {
+            vm,
+            name: facts.name,
+            state: facts.state,
+            generation: facts.generation,
+            config_version: facts.config_version,
+            disks: facts.disks.into_iter().map(to_disk).collect(),
+            clustered: facts.clustered,
+            traits: Traits {
+                notes: facts.notes,
+                folders: facts.folders,
+                volumes: facts.volumes,
+                cluster_group: facts.cluster_group,
+                images,
+            },
+            held_back: facts.held_back,
+            is_copy: facts.is_copy,
+        },
+    })
+}
+
+macro_rules! stats {
+    ($($field:ident),* $(,)?) => {
+        pub fn stats(s: &Stats) -> rpc::JobStats {
+            rpc::JobStats { $($field: s.$field),* }
+        }
+        pub fn to_stats(s: Option<rpc::JobStats>) -> Stats {
+            let s = s.unwrap_or_default();
+            Stats { $($field: s.$field),* }
+        }
+    };
+}
+
+stats!(
+    disk_bytes,
+    changed_bytes,
+    read_bytes,
+    reread_bytes,
+    zero_bytes,
+    known_bytes,
+    sent_bytes,
+    resent_bytes,
+    reused_pages,
+    adopted_pages,
+    chunks_new,
+    chunks_known,
+    stored_bytes,
+    duration_ms,
+    sampled_chunks,
+    excluded_bytes,
+);
+
+/// Longest output of a command that the state keeps, bytes. Agents send less.
+const MAX_OUTPUT: usize = 16 << 10;
+
+pub fn to_command(c: rpc::CommandReport) -> CommandRun {
+    let bounded = |text: String| text.chars().take(MAX_OUTPUT).collect::<String>();
+    CommandRun {
+        name: bounded(c.name),
+        when: bounded(c.when),
+        host: bounded(c.host),
+        started_ms: c.started_unix_ms,
+        duration_ms: c.duration_ms,
+        end: bounded(c.end),
+        output: bounded(c.output),
+        good: c.good,
+    }
+}
+
+pub fn command(c: &CommandRun) -> rpc::CommandReport {
+    rpc::CommandReport {
+        name: c.name.clone(),
+        when: c.when.clone(),
+        host: c.host.clone(),
+        started_unix_ms: c.started_ms,
+        duration_ms: c.duration_ms,
+        end: c.end.clone(),
+        output: c.output.clone(),
+        good: c.good,
+    }
+}
