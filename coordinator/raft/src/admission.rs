@@ -1,16 +1,16 @@
 //! Restricts a member that does not know everything it has promised.
 //!
 //! A member that lost its disk gave votes and acknowledged entries that it no longer knows of. The
-//! same holds if its database is damaged or was set back to an older copy. If it voted and
-//! acknowledged right away, a change that a majority had confirmed could be lost, and a term could
+//! same holds if its database is damaged or was rolled back to an older copy. If it voted and
+//! acknowledged right away, a change that a quorum had confirmed could be lost, and a term could
 //! have two leaders (openraft's FAQ shows how). So the member first asks every other member. If the
 //! fabric is new, it starts with them. Otherwise it accepts nothing from terms before the latest
 //! that any of them has seen, and gives no vote until it has applied everything that any of them
 //! held when it asked. Until then, a file on disk records that the member is returning.
 //!
-//! A member cannot detect by itself that it was set back. So at its start, each member asks the
+//! A member cannot detect by itself that it was rolled back. So at its start, each member asks the
 //! others what they know it to have acknowledged (see [`crate::memory`]). It does not wait for
-//! silent members: two of three must be able to continue without the third.
+//! unreachable members: two of three must be able to continue without the third.
 //!
 //! What only one member knows can still be lost; the others then continue without it. A member that
 //! holds a committed entry which its leader does not have sets its folder aside and joins again,
@@ -27,28 +27,28 @@ use outrider_process::fs::{self, FsError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::log::Heard;
+use crate::log::HardState;
 use crate::log_store::LogStore;
-use crate::memory::{Acknowledged, Memory};
+use crate::memory::{AcknowledgedPosition, PeerAcknowledgements};
 use crate::replica::Replica;
 use crate::{LogId, frame};
 
 /// What a member reports about itself and others. Members of other releases send and read fewer
 /// fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Known {
+pub(super) struct MemberKnowledge {
     /// The latest term that the member has seen.
     pub(super) term: u64,
     /// Index of the member's last entry.
     pub(super) last_log: Option<u64>,
     /// False if the member has lost what it once knew, or has just started a new database.
     pub(super) remembers: bool,
-    /// False until the member knows whether it was set back.
+    /// False until the member knows whether it was rolled back.
     #[serde(default = "settled")]
     pub(super) settled: bool,
     /// What the member knows others to have acknowledged.
     #[serde(default)]
-    pub(super) others: BTreeMap<u64, Acknowledged>,
+    pub(super) others: BTreeMap<u64, AcknowledgedPosition>,
 }
 
 /// The default for members of releases without this check.
@@ -56,7 +56,7 @@ fn settled() -> bool {
     true
 }
 
-impl Known {
+impl MemberKnowledge {
     /// Whether a leader has written entries. The first entry is the membership that each member
     /// writes by itself.
     fn has_begun(&self) -> bool {
@@ -66,17 +66,17 @@ impl Known {
 
 /// How far a member may take part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Participation {
     /// The member knows everything it has promised.
     Full,
-    /// The database is whole but may have been set back; the others have not been asked.
+    /// The database is intact but may have been rolled back; the others have not been asked.
     Asking,
     /// The database is empty, and the others have not answered.
     Empty,
     /// The database is older than what the member acknowledged, and not all others have answered.
     SetBack,
     /// The member takes part within bounds.
-    Returning(Bounds),
+    Returning(ReturnBounds),
     /// The leader lacks entries that this member knows to be committed. The member must be
     /// restarted.
     Contradicted,
@@ -84,25 +84,25 @@ pub(super) enum Standing {
 
 /// The bounds of a returning member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Bounds {
+pub(super) struct ReturnBounds {
     /// The latest term that any other member has seen.
     pub(super) term: u64,
     /// The last entry that any other member held. `None` if the fabric is new.
     pub(super) last_log: Option<u64>,
 }
 
-/// The part of [`Standing`] that must survive a restart, in a file of the member's folder.
+/// The part of [`Participation`] that must survive a restart, in a file of the member's folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Kept {
-    /// [`Standing::SetBack`].
+pub(super) enum StoredParticipation {
+    /// [`Participation::SetBack`].
     SetBack,
-    /// [`Standing::Returning`].
-    Returning(Bounds),
-    /// [`Standing::Contradicted`]: the next start sets the folder aside and creates an empty one.
+    /// [`Participation::Returning`].
+    Returning(ReturnBounds),
+    /// [`Participation::Contradicted`]: the next start sets the folder aside and creates an empty one.
     Contradicted,
 }
 
-impl Kept {
+impl StoredParticipation {
     pub(super) fn path(dir: &Path) -> PathBuf {
         dir.join("standing")
     }
@@ -122,44 +122,50 @@ impl Kept {
 
 /// What follows from the answers of all others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum AdmissionVerdict {
     /// Take part within these bounds.
-    Return(Bounds),
+    Return(ReturnBounds),
     /// The fabric exists, and more than one member has lost what it knew.
     TooMuchLost,
 }
 
 /// Decides how a member that does not know its promises may return. `empty`: its database holds
 /// nothing. Pure.
-pub(super) fn judge(empty: bool, others: &[Known]) -> Verdict {
-    if empty && !others.iter().any(Known::has_begun) {
-        return Verdict::Return(Bounds { term: 0, last_log: None });
+pub(super) fn judge(empty: bool, others: &[MemberKnowledge]) -> AdmissionVerdict {
+    if empty && !others.iter().any(MemberKnowledge::has_begun) {
+        return AdmissionVerdict::Return(ReturnBounds { term: 0, last_log: None });
     }
     if !others.iter().all(|known| known.remembers) {
-        return Verdict::TooMuchLost;
+        return AdmissionVerdict::TooMuchLost;
     }
     let term = others.iter().map(|known| known.term).max().unwrap_or(0);
     let last_log = others.iter().filter_map(|known| known.last_log).max();
-    Verdict::Return(Bounds { term, last_log })
+    AdmissionVerdict::Return(ReturnBounds { term, last_log })
 }
 
 /// What others know member `id` to have acknowledged although it no longer holds it. Pure.
-pub(super) fn forgotten(id: u64, holds: &Acknowledged, others: &[Known]) -> Option<Acknowledged> {
+pub(super) fn forgotten(
+    id: u64,
+    holds: &AcknowledgedPosition,
+    others: &[MemberKnowledge],
+) -> Option<AcknowledgedPosition> {
     let known = others.iter().filter_map(|known| known.others.get(&id));
     known.copied().find(|known| !holds.covers(known))
 }
 
 /// Why a request of another member is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NotYet {
+pub(super) enum AdmissionRefusal {
     /// The others have not been asked.
-    #[error("this member has just started, and asks the others whether its database was set back")]
+    #[error(
+        "this member has just started, and asks the others whether its database was rolled back"
+    )]
     Asking,
     /// The database is empty, and the others have not answered.
     #[error("this member's database is empty: it asks all other members first")]
     Empty,
-    /// The database was set back, and not all others have answered.
-    #[error("this member's database was set back: it asks all other members first")]
+    /// The database was rolled back, and not all others have answered.
+    #[error("this member's database was rolled back: it asks all other members first")]
     SetBack,
     /// The request is from a term in which this member may have made promises.
     #[error("this member lost its database and takes nothing of term {0} or before")]
@@ -177,14 +183,14 @@ pub(super) struct Admission {
     dir: PathBuf,
     log: LogStore,
     replica: Replica,
-    memory: Memory,
-    now: Mutex<Now>,
+    memory: PeerAcknowledgements,
+    now: Mutex<AdmissionState>,
     full: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
-struct Now {
-    standing: Standing,
+struct AdmissionState {
+    standing: Participation,
     /// Set when Raft has stopped. Connections that outlive Raft must not write into the folder.
     closed: bool,
 }
@@ -196,18 +202,18 @@ impl Admission {
         dir: PathBuf,
         log: LogStore,
         replica: Replica,
-        kept: Option<Kept>,
+        kept: Option<StoredParticipation>,
         new: bool,
     ) -> Self {
         let standing = match kept {
-            Some(Kept::Returning(bounds)) => Standing::Returning(bounds),
-            Some(Kept::SetBack) => Standing::SetBack,
-            Some(Kept::Contradicted) => Standing::Contradicted,
-            None if new => Standing::Empty,
-            None => Standing::Asking,
+            Some(StoredParticipation::Returning(bounds)) => Participation::Returning(bounds),
+            Some(StoredParticipation::SetBack) => Participation::SetBack,
+            Some(StoredParticipation::Contradicted) => Participation::Contradicted,
+            None if new => Participation::Empty,
+            None => Participation::Asking,
         };
-        let memory = Memory::open(&dir);
-        let now = Mutex::new(Now { standing, closed: false });
+        let memory = PeerAcknowledgements::open(&dir);
+        let now = Mutex::new(AdmissionState { standing, closed: false });
         Self { dir, log, replica, memory, now, full: watch::Sender::new(false) }
     }
 
@@ -216,15 +222,18 @@ impl Admission {
         self.full.subscribe()
     }
 
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn participation(&self) -> Participation {
         self.lock().standing
     }
 
     /// Whether the next start creates an empty folder. If a snapshot revealed the contradiction, it
     /// may be recorded on disk only.
     pub(super) fn is_contradicted(&self) -> bool {
-        self.standing() == Standing::Contradicted
-            || matches!(Kept::load(&self.dir), Ok(Some(Kept::Contradicted)))
+        self.participation() == Participation::Contradicted
+            || matches!(
+                StoredParticipation::load(&self.dir),
+                Ok(Some(StoredParticipation::Contradicted))
+            )
     }
 
     /// Releases the folder: nothing is written to it from now on.
@@ -234,20 +243,20 @@ impl Admission {
     }
 
     /// What this member reports to another one that asks.
-    pub(super) fn known(&self, metrics: &RaftMetrics<u64, BasicNode>) -> Known {
+    pub(super) fn known(&self, metrics: &RaftMetrics<u64, BasicNode>) -> MemberKnowledge {
         self.memory.note(metrics);
-        let standing = self.standing();
-        Known {
+        let standing = self.participation();
+        MemberKnowledge {
             term: metrics.current_term,
             last_log: metrics.last_log_index,
-            remembers: matches!(standing, Standing::Full | Standing::Asking),
-            settled: standing != Standing::Asking,
+            remembers: matches!(standing, Participation::Full | Participation::Asking),
+            settled: standing != Participation::Asking,
             others: self.memory.others(),
         }
     }
 
     /// What others have acknowledged.
-    pub(super) fn memory(&self) -> &Memory {
+    pub(super) fn memory(&self) -> &PeerAcknowledgements {
         &self.memory
     }
 
@@ -260,29 +269,35 @@ impl Admission {
     }
 
     /// What this member has on disk.
-    pub(super) fn holds(&self) -> Acknowledged {
+    pub(super) fn holds(&self) -> AcknowledgedPosition {
         let heard = self.log.index().heard;
-        Acknowledged {
+        AcknowledgedPosition {
             term: heard.vote.map_or(0, |vote| vote.leader_id.term),
             last: heard.highest.max(self.replica.with_applied(|applied| applied.last)),
         }
     }
 
     /// Whether this member may accept entries or a snapshot from a leader of this term.
-    pub(super) fn takes(&self, term: u64) -> Result<(), NotYet> {
-        match self.standing() {
-            Standing::Full => Ok(()),
-            Standing::Returning(bounds) if term < bounds.term => Err(NotYet::OldTerm(term)),
-            Standing::Returning(_) => Ok(()),
+    pub(super) fn takes(&self, term: u64) -> Result<(), AdmissionRefusal> {
+        match self.participation() {
+            Participation::Full => Ok(()),
+            Participation::Returning(bounds) if term < bounds.term => {
+                Err(AdmissionRefusal::OldTerm(term))
+            }
+            Participation::Returning(_) => Ok(()),
             lost => Err(lost.refusal()),
         }
     }
 
     /// Whether this member may answer a candidate.
-    pub(super) fn votes(&self) -> Result<(), NotYet> {
-        match self.standing() {
-            Standing::Full | Standing::Returning(Bounds { last_log: None, .. }) => Ok(()),
-            Standing::Returning(Bounds { last_log: Some(index), .. }) => Err(NotYet::Behind(index)),
+    pub(super) fn votes(&self) -> Result<(), AdmissionRefusal> {
+        match self.participation() {
+            Participation::Full | Participation::Returning(ReturnBounds { last_log: None, .. }) => {
+                Ok(())
+            }
+            Participation::Returning(ReturnBounds { last_log: Some(index), .. }) => {
+                Err(AdmissionRefusal::Behind(index))
+            }
             lost => Err(lost.refusal()),
         }
     }
@@ -294,13 +309,13 @@ impl Admission {
     /// `theirs` lists entries that the leader has.
     ///
     /// # Errors
-    /// [`NotYet::Contradicted`]. This member then refuses all requests, and its next start creates
+    /// [`AdmissionRefusal::Contradicted`]. This member then refuses all requests, and its next start creates
     /// an empty folder.
     pub(super) fn agrees(
         &self,
         vote: &Vote<u64>,
         theirs: impl IntoIterator<Item = LogId>,
-    ) -> Result<(), NotYet> {
+    ) -> Result<(), AdmissionRefusal> {
         // Read the committed entry first, so that `vote` is compared with a vote that is at least
         // as late.
         let Some(committed) = self.replica.with_applied(|applied| applied.last) else {
@@ -325,11 +340,11 @@ impl Admission {
             Some(theirs) => {
                 tracing::error!(
                     %theirs, %committed,
-                    "this coordinator holds committed entries that the leader does not have: the others were set back, or lost their \
+                    "this coordinator holds committed entries that the leader does not have: the others were rolled back, or lost their \
                      databases. It keeps its folder aside and joins anew. Recovery points that are missing now are still in storage"
                 );
                 self.contradicted();
-                Err(NotYet::Contradicted)
+                Err(AdmissionRefusal::Contradicted)
             }
         }
     }
@@ -340,8 +355,8 @@ impl Admission {
     /// fabrics may have the same indexes and terms but different content, so [`Self::agrees`] could
     /// not tell them apart.
     /// # Errors
-    /// [`NotYet::Contradicted`], as [`Self::agrees`].
-    pub(super) fn strays(&self, vote: &Vote<u64>) -> Result<(), NotYet> {
+    /// [`AdmissionRefusal::Contradicted`], as [`Self::agrees`].
+    pub(super) fn strays(&self, vote: &Vote<u64>) -> Result<(), AdmissionRefusal> {
         if is_outdated(vote, &self.log.index().heard) {
             return Ok(());
         }
@@ -350,7 +365,7 @@ impl Admission {
             "this coordinator began a fabric of its own, and another coordinator leads the fabric already. It keeps its folder aside"
         );
         self.contradicted();
-        Err(NotYet::Contradicted)
+        Err(AdmissionRefusal::Contradicted)
     }
 
     /// Whether this member's folder was set aside before because the others continued without it.
@@ -364,42 +379,46 @@ impl Admission {
 
     fn contradicted(&self) {
         let mut now = self.lock();
-        if now.closed || now.standing == Standing::Contradicted {
+        if now.closed || now.standing == Participation::Contradicted {
             return;
         }
-        now.standing = Standing::Contradicted;
+        now.standing = Participation::Contradicted;
         drop(now);
-        if let Err(error) = Kept::Contradicted.save(&self.dir) {
+        if let Err(error) = StoredParticipation::Contradicted.save(&self.dir) {
             // The contradiction is detected again after the next start.
             tracing::error!(%error, "the folder is not kept aside yet");
         }
         self.full.send_modify(|full| *full = false);
     }
 
-    /// Ends [`Standing::Asking`] if no other member knows this one to have acknowledged more than
+    /// Ends [`Participation::Asking`] if no other member knows this one to have acknowledged more than
     /// it holds.
     pub(super) fn settled(&self) {
         let mut now = self.lock();
-        if now.standing == Standing::Asking {
-            now.standing = Standing::Full;
+        if now.standing == Participation::Asking {
+            now.standing = Participation::Full;
             drop(now);
             self.full.send_replace(true);
         }
     }
 
-    /// Records that this member was set back. Durable when it returns, because the members that
+    /// Records that this member was rolled back. Durable when it returns, because the members that
     /// know it may be silent at the next start.
     pub(super) async fn set_back(&self) -> Result<(), FsError> {
-        self.keep(Kept::SetBack, Standing::SetBack).await
+        self.keep(StoredParticipation::SetBack, Participation::SetBack).await
     }
 
     /// Starts the return within these bounds. Durable when it returns. Does nothing after
     /// [`Self::close`].
-    pub(super) async fn begin(&self, bounds: Bounds) -> Result<(), FsError> {
-        self.keep(Kept::Returning(bounds), Standing::Returning(bounds)).await
+    pub(super) async fn begin(&self, bounds: ReturnBounds) -> Result<(), FsError> {
+        self.keep(StoredParticipation::Returning(bounds), Participation::Returning(bounds)).await
     }
 
-    async fn keep(&self, kept: Kept, standing: Standing) -> Result<(), FsError> {
+    async fn keep(
+        &self,
+        kept: StoredParticipation,
+        standing: Participation,
+    ) -> Result<(), FsError> {
         if self.lock().closed {
             return Ok(());
         }
@@ -412,42 +431,42 @@ impl Admission {
     /// Ends the return once the last entry in the bounds is applied here. Returns whether it has
     /// ended.
     pub(super) async fn applied(&self, index: u64) -> Result<bool, FsError> {
-        let Standing::Returning(bounds) = self.standing() else { return Ok(true) };
+        let Participation::Returning(bounds) = self.participation() else { return Ok(true) };
         // A new fabric has started with the first entry that a leader wrote.
         if index < bounds.last_log.unwrap_or(1) || self.lock().closed {
             return Ok(false);
         }
-        let (dir, path) = (self.dir.clone(), Kept::path(&self.dir));
+        let (dir, path) = (self.dir.clone(), StoredParticipation::path(&self.dir));
         blocking(move || {
             std::fs::remove_file(&path).map_err(FsError::io("remove", &path))?;
             fs::sync_dir(&dir)
         })
         .await?;
-        self.lock().standing = Standing::Full;
+        self.lock().standing = Participation::Full;
         self.full.send_replace(true);
         Ok(true)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Now> {
+    fn lock(&self) -> MutexGuard<'_, AdmissionState> {
         // Ignore poisoning: only plain assignments happen while the lock is held.
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Standing {
+impl Participation {
     /// Why a member with this standing refuses everything.
-    fn refusal(self) -> NotYet {
+    fn refusal(self) -> AdmissionRefusal {
         match self {
-            Self::SetBack => NotYet::SetBack,
-            Self::Contradicted => NotYet::Contradicted,
-            Self::Asking | Self::Full => NotYet::Asking,
-            Self::Empty | Self::Returning(_) => NotYet::Empty,
+            Self::SetBack => AdmissionRefusal::SetBack,
+            Self::Contradicted => AdmissionRefusal::Contradicted,
+            Self::Asking | Self::Full => AdmissionRefusal::Asking,
+            Self::Empty | Self::Returning(_) => AdmissionRefusal::Empty,
         }
     }
 }
 
 /// Whether a vote is older than one already given. openraft refuses it.
-fn is_outdated(vote: &Vote<u64>, heard: &Heard) -> bool {
+fn is_outdated(vote: &Vote<u64>, heard: &HardState) -> bool {
     heard.vote.is_some_and(|heard| vote.partial_cmp(&heard).is_none_or(Ordering::is_lt))
 }
 
@@ -461,14 +480,14 @@ mod tests {
     use super::*;
     use crate::store::Store;
 
-    fn known(term: u64, last_log: Option<u64>, remembers: bool) -> Known {
-        Known { term, last_log, remembers, settled: true, others: BTreeMap::new() }
+    fn known(term: u64, last_log: Option<u64>, remembers: bool) -> MemberKnowledge {
+        MemberKnowledge { term, last_log, remembers, settled: true, others: BTreeMap::new() }
     }
 
     #[test]
     fn all_others_together_say_whether_a_fabric_is_new_and_what_bounds_a_return() {
         let empty = known(0, None, false);
-        let bounds = |term, last_log| Verdict::Return(Bounds { term, last_log });
+        let bounds = |term, last_log| AdmissionVerdict::Return(ReturnBounds { term, last_log });
         let table = [
             (vec![], bounds(0, None), "a fabric of one member"),
             (vec![empty.clone(), empty.clone()], bounds(0, None), "all are new"),
@@ -484,7 +503,7 @@ mod tests {
             ),
             (
                 vec![known(5, Some(90), true), empty.clone()],
-                Verdict::TooMuchLost,
+                AdmissionVerdict::TooMuchLost,
                 "another one lost it",
             ),
         ];
@@ -493,19 +512,19 @@ mod tests {
         }
         assert_eq!(
             judge(false, &[empty.clone(), empty]),
-            Verdict::TooMuchLost,
+            AdmissionVerdict::TooMuchLost,
             "this one has begun"
         );
     }
 
     #[test]
-    fn a_member_was_set_back_if_another_one_knows_of_more_than_it_holds() {
+    fn a_member_was_rolled_back_if_another_one_knows_of_more_than_it_holds() {
         let id = |term, index| Some(LogId::new(openraft::CommittedLeaderId::new(term, 1), index));
         let reported = |term, last| {
-            let others = BTreeMap::from([(2, Acknowledged { term, last })]);
-            [known(9, Some(99), true), Known { others, ..known(9, Some(99), true) }]
+            let others = BTreeMap::from([(2, AcknowledgedPosition { term, last })]);
+            [known(9, Some(99), true), MemberKnowledge { others, ..known(9, Some(99), true) }]
         };
-        let holds = Acknowledged { term: 5, last: id(4, 50) };
+        let holds = AcknowledgedPosition { term: 5, last: id(4, 50) };
         let table = [
             (reported(5, id(4, 50)), false, "exactly what it holds"),
             (
@@ -524,7 +543,8 @@ mod tests {
 
     #[test]
     fn members_of_the_release_before_are_understood() {
-        let reported = serde_json::from_str::<Known>(r#"{"term":3,"last_log":7,"remembers":true}"#);
+        let reported =
+            serde_json::from_str::<MemberKnowledge>(r#"{"term":3,"last_log":7,"remembers":true}"#);
         assert_eq!(reported.expect("understood"), known(3, Some(7), true));
     }
 
@@ -533,13 +553,20 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || Store::open(dir.path(), 3).expect("opens").admission;
         let member = open();
-        assert_eq!((member.takes(9), member.votes()), (Err(NotYet::Empty), Err(NotYet::Empty)));
+        assert_eq!(
+            (member.takes(9), member.votes()),
+            (Err(AdmissionRefusal::Empty), Err(AdmissionRefusal::Empty))
+        );
 
-        member.begin(Bounds { term: 4, last_log: Some(10) }).await.expect("kept");
+        member.begin(ReturnBounds { term: 4, last_log: Some(10) }).await.expect("kept");
         for member in [member, open()] {
-            assert_eq!(member.takes(3), Err(NotYet::OldTerm(3)), "a leader that was replaced");
+            assert_eq!(
+                member.takes(3),
+                Err(AdmissionRefusal::OldTerm(3)),
+                "a leader that was replaced"
+            );
             assert_eq!(member.takes(4), Ok(()));
-            assert_eq!(member.votes(), Err(NotYet::Behind(10)));
+            assert_eq!(member.votes(), Err(AdmissionRefusal::Behind(10)));
             assert!(!member.applied(9).await.expect("asked"));
             member.close();
         }
@@ -551,11 +578,11 @@ mod tests {
         let member = open();
         member.set_back().await.expect("kept");
         member.close();
-        assert_eq!(open().standing(), Standing::SetBack);
+        assert_eq!(open().participation(), Participation::SetBack);
 
         let new = tempfile::tempdir().expect("a directory");
         let new = Store::open(new.path(), 3).expect("opens").admission;
-        new.begin(Bounds { term: 0, last_log: None }).await.expect("kept");
+        new.begin(ReturnBounds { term: 0, last_log: None }).await.expect("kept");
         assert_eq!((new.votes(), new.takes(1)), (Ok(()), Ok(())));
         assert!(new.applied(1).await.expect("begun"));
     }

@@ -8,14 +8,14 @@
 use crate::member::Member;
 
 /// Smallest number of entries between two snapshots.
-const LEAST: u64 = 2_000;
+const MIN_ENTRIES: u64 = 2_000;
 /// Bytes of the last snapshot per log entry before the next one. An entry takes about a quarter of
 /// this.
-const BYTES: u64 = 4 << 10;
+const SNAPSHOT_BYTES_PER_ENTRY: u64 = 4 << 10;
 
 /// Whether a snapshot is due. `since`: entries after the last snapshot. `bytes`: its length. Pure.
 fn is_due(since: u64, bytes: u64) -> bool {
-    since >= LEAST.max(bytes / BYTES)
+    since >= MIN_ENTRIES.max(bytes / SNAPSHOT_BYTES_PER_ENTRY)
 }
 
 impl Member {

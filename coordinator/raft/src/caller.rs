@@ -18,7 +18,7 @@ pub struct Inside {
 /// The caller, if it has the role.
 ///
 /// # Errors
-/// `DENIED`. The handshake has proven the fabric, because each fabric has its own authority.
+/// `DENIED`. The handshake has proven the fabric, because each fabric has its own CA.
 pub fn require<T>(request: &Request<T>, role: Role) -> Result<PeerName, Status> {
     let peer = match request.extensions().get::<Inside>() {
         Some(inside) => inside.peer.clone(),

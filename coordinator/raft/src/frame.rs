@@ -14,14 +14,14 @@ use serde::de::DeserializeOwned;
 use crate::store::encode;
 
 /// Length of the header: magic, payload length, checksum.
-pub(super) const HEAD: usize = 24;
+pub(super) const HEADER_LEN: usize = 24;
 const MAGIC: [u8; 4] = *b"ORF1";
 
 /// Position of a frame: number of the file, and offset in it.
 pub(super) type Place = (u64, u64);
 
 /// Position of the frame in a file that holds only one.
-const WHOLE_FILE: Place = (0, 0);
+const SINGLE_FRAME: Place = (0, 0);
 
 fn checksum(place: Place, payload: &[u8]) -> [u8; 16] {
     let mut hasher = blake3::Hasher::new();
@@ -34,7 +34,7 @@ fn checksum(place: Place, payload: &[u8]) -> [u8; 16] {
 /// Wraps a payload.
 pub(super) fn wrap(place: Place, payload: &[u8]) -> Vec<u8> {
     let len = u32::try_from(payload.len()).expect("a payload is far below 4 GiB");
-    let mut frame = Vec::with_capacity(HEAD + payload.len());
+    let mut frame = Vec::with_capacity(HEADER_LEN + payload.len());
     frame.extend_from_slice(&MAGIC);
     frame.extend_from_slice(&len.to_le_bytes());
     frame.extend_from_slice(&checksum(place, payload));
@@ -42,9 +42,9 @@ pub(super) fn wrap(place: Place, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The payload of the frame at the start of `bytes`. `None` if the frame is not whole.
+/// The payload of the frame at the start of `bytes`. `None` if the frame is not intact.
 pub(super) fn unwrap(place: Place, bytes: &[u8]) -> Option<&[u8]> {
-    let (head, rest) = bytes.split_at_checked(HEAD)?;
+    let (head, rest) = bytes.split_at_checked(HEADER_LEN)?;
     let len = u32::from_le_bytes(head[4..8].try_into().ok()?);
     let payload = rest.get(..usize::try_from(len).ok()?)?;
     (head[..4] == MAGIC && head[8..] == checksum(place, payload)).then_some(payload)
@@ -58,7 +58,7 @@ pub(super) fn unwrap(place: Place, bytes: &[u8]) -> Option<&[u8]> {
 /// # Errors
 /// As [`write_atomic`].
 pub(super) fn save<T: Serialize>(path: &Path, value: &T) -> Result<(), FsError> {
-    write_atomic(path, &wrap(WHOLE_FILE, &encode(value)))
+    write_atomic(path, &wrap(SINGLE_FRAME, &encode(value)))
 }
 
 /// Like [`save`], on a given disk.
@@ -70,7 +70,7 @@ pub(super) fn save_on<T: Serialize>(disk: &dyn Disk, path: &Path, value: &T) -> 
     let mut file = disk.open(&new)?;
     // An earlier attempt may have left a longer file.
     file.set_len(0)?;
-    file.write_at(0, &[&wrap(WHOLE_FILE, &encode(value))])?;
+    file.write_at(0, &[&wrap(SINGLE_FRAME, &encode(value))])?;
     file.sync()?;
     // Windows cannot rename an open file.
     drop(file);
@@ -86,7 +86,8 @@ pub(super) fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
-    let payload = unwrap(WHOLE_FILE, &bytes).filter(|payload| HEAD + payload.len() == bytes.len());
+    let payload =
+        unwrap(SINGLE_FRAME, &bytes).filter(|payload| HEADER_LEN + payload.len() == bytes.len());
     let payload = payload.ok_or(io::ErrorKind::InvalidData)?;
     serde_json::from_slice(payload).map(Some).map_err(io::Error::from)
 }

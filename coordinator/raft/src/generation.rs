@@ -2,7 +2,7 @@
 //!
 //! A recovery starts with a term that is a time in seconds, far above what elections reach, and
 //! makes that number the fabric's generation. So a request with a lower term comes from the history
-//! that the recovery left behind. Members of that history may still form a majority among
+//! that the recovery left behind. Members of that history may still form a quorum among
 //! themselves. They must neither lead this member nor learn its term.
 
 use crate::Member;
@@ -13,21 +13,21 @@ use crate::Member;
     "the fabric's coordinators were recovered (generation {current}), and this request is of term {term}, from before that: stop the \
      coordinator that sent it, move its data_dir away, and add it as a new member with `outrider coordinator add`"
 )]
-pub(super) struct Former {
+pub(super) struct FormerGeneration {
     current: u64,
     term: u64,
 }
 
-fn judge(current: u64, term: u64) -> Result<(), Former> {
-    if term < current { Err(Former { current, term }) } else { Ok(()) }
+fn judge(current: u64, term: u64) -> Result<(), FormerGeneration> {
+    if term < current { Err(FormerGeneration { current, term }) } else { Ok(()) }
 }
 
 impl Member {
     /// Checks a request of another member by its term.
     ///
     /// # Errors
-    /// [`Former`].
-    pub(super) fn admits_term(&self, term: u64) -> Result<(), Former> {
+    /// [`FormerGeneration`].
+    pub(super) fn admits_term(&self, term: u64) -> Result<(), FormerGeneration> {
         judge(self.replica().read(|state| state.generation), term)
     }
 }

@@ -33,8 +33,8 @@ fn a_command_that_3a40f23_cannot_read_has_a_level_above_its_own() {
 
 #[test]
 fn the_small_files_of_a_member_keep_every_field() {
-    check::<crate::snapshots::Current>("snapshot-pointer");
-    check::<crate::log::mark::Mark>("log-mark");
-    check::<crate::admission::Kept>("admission");
-    check::<crate::memory::Acknowledged>("acknowledged");
+    check::<crate::snapshots::SnapshotPointer>("snapshot-pointer");
+    check::<crate::log::mark::DurableMark>("log-mark");
+    check::<crate::admission::StoredParticipation>("admission");
+    check::<crate::memory::AcknowledgedPosition>("acknowledged");
 }

@@ -10,24 +10,24 @@ use outrider_proto::rpc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Known, Standing, Verdict, forgotten, judge};
+use crate::admission::{AdmissionVerdict, MemberKnowledge, Participation, forgotten, judge};
 use crate::member::{Member, StartError};
 use crate::network;
 use crate::network::VERSION;
 
 /// Interval between two rounds of questions, and between two checks of what was applied.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Time limit for an answer. A silent member is asked again in the next round.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a member with a whole database waits for answers whether it was set back. Some members
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time limit for an answer. An unreachable member is asked again in the next round.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a member with an intact database waits for answers whether it was rolled back. Some members
 /// may be gone for good.
-const ASKING: Duration = Duration::from_secs(2);
+const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a leader before standing for election.
-const HEARTBEATS: Duration = Duration::from_secs(1);
-/// Interval between two log lines about silent members.
-const COMPLAIN: Duration = Duration::from_secs(10);
+const LEADER_WAIT: Duration = Duration::from_secs(1);
+/// Interval between two log lines about unreachable members.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How old the saved record of others' acknowledgements may be after a crash.
-const REMEMBER: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Brings this member to take part without bounds, and records what others acknowledge until `stop`
 /// is cancelled. `members` maps the ids of all members to their addresses.
@@ -57,7 +57,7 @@ pub(crate) async fn settle(
             () = stop.cancelled() => return Ok(()),
             _ = full.wait_for(|full| !full) => return Err(StartError::Contradicted),
             alone = async {
-                tokio::time::sleep(REMEMBER).await;
+                tokio::time::sleep(SAVE_INTERVAL).await;
                 alone(member, own).await
             } => alone?,
         }
@@ -68,7 +68,7 @@ pub(crate) async fn settle(
 /// Checks that no other process runs as this member at the member's address.
 async fn alone(member: &Member, address: Option<&String>) -> Result<(), StartError> {
     match address {
-        Some(address) if member.has_twin(address).await => {
+        Some(address) if member.has_clone(address).await => {
             Err(StartError::Twin { id: member.id(), address: address.clone() })
         }
         _ => Ok(()),
@@ -90,7 +90,7 @@ struct Inquiry<'a> {
     identity: &'a Identity,
     others: Vec<(&'a u64, &'a String)>,
     /// The last answer of each member that has settled.
-    answers: BTreeMap<u64, Known>,
+    answers: BTreeMap<u64, MemberKnowledge>,
 }
 
 impl Inquiry<'_> {
@@ -101,13 +101,13 @@ impl Inquiry<'_> {
         // One member creates a new fabric. The others hear of it from that member once it leads.
         let mut begins = members.keys().next() == Some(&self.member.id());
         loop {
-            match admission.standing() {
-                Standing::Full => return Ok(()),
-                Standing::Asking => self.look_back().await?,
-                Standing::Empty => self.hear_all(true).await?,
-                Standing::SetBack => self.hear_all(false).await?,
-                Standing::Contradicted => return Err(StartError::Contradicted),
-                Standing::Returning(bounds) => {
+            match admission.participation() {
+                Participation::Full => return Ok(()),
+                Participation::Asking => self.check_for_rollback().await?,
+                Participation::Empty => self.await_all_answers(true).await?,
+                Participation::SetBack => self.await_all_answers(false).await?,
+                Participation::Contradicted => return Err(StartError::Contradicted),
+                Participation::Returning(bounds) => {
                     if bounds.last_log.is_none() && std::mem::take(&mut begins) {
                         self.member.bootstrap(members).await?;
                     }
@@ -119,26 +119,26 @@ impl Inquiry<'_> {
                     }
                     tokio::select! {
                         _ = applied.changed() => {}
-                        () = tokio::time::sleep(PAUSE) => {}
+                        () = tokio::time::sleep(POLL_INTERVAL) => {}
                     }
                 }
             }
         }
     }
 
-    /// Asks whether this member was set back. Does not wait for silent members, which may be gone
+    /// Asks whether this member was rolled back. Does not wait for unreachable members, which may be gone
     /// for good.
-    async fn look_back(&mut self) -> Result<(), StartError> {
+    async fn check_for_rollback(&mut self) -> Result<(), StartError> {
         let admission = self.member.admission();
         let holds = admission.holds();
-        let deadline = Instant::now() + ASKING;
+        let deadline = Instant::now() + ROLLBACK_CHECK_TIMEOUT;
         loop {
             let reported = tokio::time::timeout_at(deadline, self.ask()).await.unwrap_or_default();
-            let reported: Vec<Known> = reported.into_values().collect();
+            let reported: Vec<MemberKnowledge> = reported.into_values().collect();
             if let Some(known) = forgotten(self.member.id(), &holds, &reported) {
                 tracing::error!(
                     ?holds, acknowledged = ?known,
-                    "this coordinator's database is older than what it acknowledged: its disk or its machine was set back to a copy. \
+                    "this coordinator's database is older than what it acknowledged: its disk or its machine was rolled back to a copy. \
                      It asks all other coordinators before it takes part"
                 );
                 return admission.set_back().await.map_err(StartError::Mark);
@@ -148,21 +148,21 @@ impl Inquiry<'_> {
                 if !self.others.is_empty() {
                     // This member has refused its leader until now, and would mistake that for
                     // silence.
-                    tokio::time::sleep(HEARTBEATS).await;
+                    tokio::time::sleep(LEADER_WAIT).await;
                 }
                 self.member.stand();
                 return Ok(());
             }
-            tokio::time::sleep_until(deadline.min(Instant::now() + PAUSE)).await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
         }
     }
 
     /// Waits for an answer of every other member, then starts the return.
-    async fn hear_all(&mut self, empty: bool) -> Result<(), StartError> {
-        let mut complain = Instant::now() + COMPLAIN;
+    async fn await_all_answers(&mut self, empty: bool) -> Result<(), StartError> {
+        let mut next_warning = Instant::now() + LOG_INTERVAL;
         loop {
             for (id, known) in self.ask().await {
-                // A member that does not know yet whether it was set back cannot vouch for what it
+                // A member that does not know yet whether it was rolled back cannot vouch for what it
                 // remembers.
                 if known.settled {
                     self.answers.insert(id, known);
@@ -170,25 +170,25 @@ impl Inquiry<'_> {
             }
             let complete = self.answers.len() == self.others.len();
             if complete {
-                let reported: Vec<Known> = self.answers.values().cloned().collect();
-                if let Verdict::Return(bounds) = judge(empty, &reported) {
+                let reported: Vec<MemberKnowledge> = self.answers.values().cloned().collect();
+                if let AdmissionVerdict::Return(bounds) = judge(empty, &reported) {
                     tracing::info!(?bounds, empty, "the other coordinators answered");
                     let begun = self.member.admission().begin(bounds).await;
                     return begun.map_err(StartError::Mark);
                 }
             }
-            if Instant::now() >= complain {
+            if Instant::now() >= next_warning {
                 if complete {
                     return Err(StartError::TooMuchLost);
                 }
-                complain = Instant::now() + COMPLAIN;
-                self.complain();
+                next_warning = Instant::now() + LOG_INTERVAL;
+                self.log_unreachable();
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn ask(&self) -> BTreeMap<u64, Known> {
+    async fn ask(&self) -> BTreeMap<u64, MemberKnowledge> {
         let asked = self
             .others
             .iter()
@@ -196,24 +196,24 @@ impl Inquiry<'_> {
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    fn complain(&self) {
-        let silent = self.others.iter().filter(|(id, _)| !self.answers.contains_key(id));
-        let silent: Vec<&str> = silent.map(|(_, address)| address.as_str()).collect();
+    fn log_unreachable(&self) {
+        let unreachable = self.others.iter().filter(|(id, _)| !self.answers.contains_key(id));
+        let unreachable: Vec<&str> = unreachable.map(|(_, address)| address.as_str()).collect();
         tracing::warn!(
-            silent = silent.join(", "),
-            "this coordinator does not know what it acknowledged, because its database is empty or was set back: before it takes \
-             part it has to hear from every other member; start those that are silent. If they are gone for good, `outrider \
-             coordinator force-new` on a member that is whole continues without them, and `outrider coordinator recover --kit \
+            unreachable = unreachable.join(", "),
+            "this coordinator does not know what it acknowledged, because its database is empty or was rolled back: before it takes \
+             part it has to hear from every other member; start those that are unreachable. If they are gone for good, `outrider \
+             coordinator force-new` on a member that is intact continues without them, and `outrider coordinator recover --kit \
              FILE` rebuilds the fabric from its storage nodes"
         );
     }
 }
 
-async fn ask(identity: &Identity, address: &str) -> Option<Known> {
+async fn ask(identity: &Identity, address: &str) -> Option<MemberKnowledge> {
     let mut client = network::client(identity, address).ok()?;
     let mut question = tonic::Request::new(rpc::RaftMessage { version: VERSION, body: Vec::new() });
-    question.set_timeout(PATIENCE);
-    match tokio::time::timeout(PATIENCE, client.standing(question)).await {
+    question.set_timeout(RESPONSE_TIMEOUT);
+    match tokio::time::timeout(RESPONSE_TIMEOUT, client.standing(question)).await {
         Ok(Ok(answer)) => serde_json::from_slice(&answer.into_inner().body).ok(),
         Ok(Err(status)) => {
             tracing::debug!(address, %status, "a member did not report its state");

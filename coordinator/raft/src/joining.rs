@@ -16,19 +16,19 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::NotYet;
+use crate::admission::AdmissionRefusal;
 use crate::member::{Member, StartError};
 use crate::peers::{Facts, Roll};
 use crate::{inquiry, peers};
 
 /// Interval between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two log lines with the same message.
-const COMPLAIN: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the fabric lists this coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum MembershipStatus {
     /// It is a member, as far as is known.
     Inside,
     /// It was never added.
@@ -37,35 +37,35 @@ pub enum Place {
     Removed,
 }
 
-/// A [`Place`] that several tasks watch.
+/// A [`MembershipStatus`] that several tasks watch.
 #[derive(Debug)]
-pub(super) struct Shown(watch::Sender<Place>);
+pub(super) struct SharedStatus(watch::Sender<MembershipStatus>);
 
-impl Default for Shown {
+impl Default for SharedStatus {
     fn default() -> Self {
-        Self(watch::Sender::new(Place::Inside))
+        Self(watch::Sender::new(MembershipStatus::Inside))
     }
 }
 
-impl Shown {
-    pub(super) fn get(&self) -> Place {
+impl SharedStatus {
+    pub(super) fn get(&self) -> MembershipStatus {
         *self.0.borrow()
     }
 
     /// Watches the place.
-    pub(super) fn watch(&self) -> watch::Receiver<Place> {
+    pub(super) fn watch(&self) -> watch::Receiver<MembershipStatus> {
         self.0.subscribe()
     }
 
     /// Sets the place. Returns whether it changed.
-    fn set(&self, place: Place) -> bool {
+    fn set(&self, place: MembershipStatus) -> bool {
         self.0.send_if_modified(|now| std::mem::replace(now, place) != place)
     }
 }
 
 /// The conclusion from the answers so far.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
+enum DiscoveryResult {
     /// The answers do not suffice yet.
     NotYet,
     /// The fabric is new, and the coordinators in the file create it.
@@ -78,31 +78,35 @@ enum Found {
 
 /// Draws the conclusion from the answers. `listed`: the coordinators in the file. `answers`: `None`
 /// for a release without the question. Pure.
-fn find(id: u64, listed: &BTreeMap<u64, String>, answers: &BTreeMap<u64, Option<Facts>>) -> Found {
+fn find(
+    id: u64,
+    listed: &BTreeMap<u64, String>,
+    answers: &BTreeMap<u64, Option<Facts>>,
+) -> DiscoveryResult {
     let rolls = answers.values().flatten().map(|facts| &facts.roll);
     let latest = rolls.filter(|roll| !roll.members.is_empty()).max_by_key(|roll| roll.at);
     let Some(roll) = latest else {
         let others = listed.keys().filter(|other| **other != id);
         return if others.clone().all(|other| answers.contains_key(other)) {
-            Found::New
+            DiscoveryResult::New
         } else {
-            Found::NotYet
+            DiscoveryResult::NotYet
         };
     };
-    // A majority of the previous voters knows of each membership change.
+    // A quorum of the previous voters knows of each membership change.
     let heard = roll.voters.iter().filter(|voter| answers.contains_key(voter)).count();
-    let majority = heard * 2 > roll.voters.len();
+    let quorum = heard * 2 > roll.voters.len();
     match (roll.members.contains_key(&id), roll.voters.contains(&id)) {
-        (true, true) => Found::Fabric(roll.members.clone()),
-        _ if !majority => Found::NotYet,
-        (false, _) => Found::Outside,
-        // This member never voted, so silent members know of no promise that it made.
+        (true, true) => DiscoveryResult::Fabric(roll.members.clone()),
+        _ if !quorum => DiscoveryResult::NotYet,
+        (false, _) => DiscoveryResult::Outside,
+        // This member never voted, so unreachable members know of no promise that it made.
         (true, false) => {
             let heard = roll
                 .members
                 .iter()
                 .filter(|(other, _)| **other == id || answers.contains_key(other));
-            Found::Fabric(heard.map(|(id, address)| (*id, address.clone())).collect())
+            DiscoveryResult::Fabric(heard.map(|(id, address)| (*id, address.clone())).collect())
         }
     }
 }
@@ -139,7 +143,7 @@ impl Member {
         if !own.members.is_empty() {
             return Ok(own.members);
         }
-        let mut complain = Instant::now() + COMPLAIN / 3;
+        let mut next_warning = Instant::now() + LOG_INTERVAL / 3;
         let mut known = listed.clone();
         // If the file lists no others, only a folder that was set aside shows that the fabric
         // exists.
@@ -161,37 +165,38 @@ impl Member {
                 answers = futures::future::join_all(asked) => answers.into_iter().flatten().collect(),
             };
             match find(self.id(), listed, &answers) {
-                Found::New if strayed => {}
-                Found::New if known.len().is_multiple_of(2) => {
+                DiscoveryResult::New if strayed => {}
+                DiscoveryResult::New if known.len().is_multiple_of(2) => {
                     return Err(StartError::Even { found: known.len() });
                 }
-                Found::New => return Ok(listed.clone()),
-                Found::Fabric(members) => {
-                    self.stands(Place::Inside);
+                DiscoveryResult::New => return Ok(listed.clone()),
+                DiscoveryResult::Fabric(members) => {
+                    self.set_status(MembershipStatus::Inside);
                     return Ok(members);
                 }
-                Found::Outside => {
-                    self.stands(Place::Waiting);
+                DiscoveryResult::Outside => {
+                    self.set_status(MembershipStatus::Waiting);
                 }
-                Found::NotYet if Instant::now() >= complain => {
-                    complain = Instant::now() + COMPLAIN;
-                    let silent = known.iter().filter(|(id, _)| !answers.contains_key(id));
-                    let silent = silent.filter(|(id, _)| **id != self.id());
-                    let silent: Vec<&str> = silent.map(|(_, address)| address.as_str()).collect();
+                DiscoveryResult::NotYet if Instant::now() >= next_warning => {
+                    next_warning = Instant::now() + LOG_INTERVAL;
+                    let unreachable = known.iter().filter(|(id, _)| !answers.contains_key(id));
+                    let unreachable = unreachable.filter(|(id, _)| **id != self.id());
+                    let unreachable: Vec<&str> =
+                        unreachable.map(|(_, address)| address.as_str()).collect();
                     tracing::warn!(
-                        silent = silent.join(", "),
+                        unreachable = unreachable.join(", "),
                         "this coordinator's database is empty, and too few others answer to know whether the fabric exists already: \
-                         start those that are silent"
+                         start those that are unreachable"
                     );
                 }
-                Found::NotYet => {}
+                DiscoveryResult::NotYet => {}
             }
             for facts in answers.into_values().flatten() {
                 known.extend(facts.roll.members);
             }
             tokio::select! {
                 () = stop.cancelled() => return Ok(known),
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -200,8 +205,8 @@ impl Member {
     /// existed.
     ///
     /// # Errors
-    /// [`NotYet::Contradicted`].
-    pub(super) fn strays(&self, vote: &Vote<u64>) -> Result<(), NotYet> {
+    /// [`AdmissionRefusal::Contradicted`].
+    pub(super) fn check_foreign_vote(&self, vote: &Vote<u64>) -> Result<(), AdmissionRefusal> {
         let alone = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow();
@@ -213,35 +218,35 @@ impl Member {
     }
 
     /// Checks whether another member knows of a membership change that removed this one.
-    pub(super) fn look_for_place(&self, latest: &Roll) {
+    pub(super) fn await_membership(&self, latest: &Roll) {
         let own = self.roll();
         if own.members.is_empty() || latest.members.is_empty() {
             return;
         }
         let latest = if latest.at > own.at { latest } else { &own };
-        self.stands(match latest.members.contains_key(&self.id()) {
-            true => Place::Inside,
-            false => Place::Removed,
+        self.set_status(match latest.members.contains_key(&self.id()) {
+            true => MembershipStatus::Inside,
+            false => MembershipStatus::Removed,
         });
     }
 
-    fn stands(&self, place: Place) {
+    fn set_status(&self, place: MembershipStatus) {
         if !self.shown().set(place) {
             return;
         }
         let (id, address) = (self.id(), self.listed().get(&self.id()).cloned().unwrap_or_default());
         match place {
-            Place::Inside => {
+            MembershipStatus::Inside => {
                 if *self.takes_part().borrow() {
                     self.stand();
                 }
                 tracing::info!(id, "the fabric knows this coordinator");
             }
-            Place::Waiting => tracing::warn!(
+            MembershipStatus::Waiting => tracing::warn!(
                 id,
                 "this coordinator is not a member of its fabric and serves no requests; add it with `outrider coordinator add {id} {address}`"
             ),
-            Place::Removed => {
+            MembershipStatus::Removed => {
                 self.raft().runtime_config().elect(false);
                 tracing::warn!(
                     id,
@@ -273,30 +278,38 @@ mod tests {
     fn a_fabric_is_new_only_if_all_in_the_file_say_so() {
         let file = listed(&[1, 2, 3]);
         let mut answers = BTreeMap::from([(2, says(&[], &[], 0))]);
-        assert_eq!(find(1, &file, &answers), Found::NotYet);
+        assert_eq!(find(1, &file, &answers), DiscoveryResult::NotYet);
         answers.insert(3, says(&[], &[], 0));
-        assert_eq!(find(1, &file, &answers), Found::New);
+        assert_eq!(find(1, &file, &answers), DiscoveryResult::New);
         answers.insert(3, None);
         assert_eq!(
             find(1, &file, &answers),
-            Found::New,
+            DiscoveryResult::New,
             "an older release is asked in the older way"
         );
-        assert_eq!(find(1, &listed(&[1]), &BTreeMap::new()), Found::New);
+        assert_eq!(find(1, &listed(&[1]), &BTreeMap::new()), DiscoveryResult::New);
     }
 
     #[test]
     fn the_log_says_who_the_members_are_whatever_the_file_lists() {
         let file = listed(&[1, 4]);
         let mut answers = BTreeMap::from([(1, says(&[1, 2, 3], &[], 5))]);
-        assert_eq!(find(4, &file, &answers), Found::NotYet, "1 alone may not know the latest");
+        assert_eq!(
+            find(4, &file, &answers),
+            DiscoveryResult::NotYet,
+            "1 alone may not know the latest"
+        );
         answers.insert(2, says(&[1, 2, 3], &[], 5));
-        assert_eq!(find(4, &file, &answers), Found::Outside);
+        assert_eq!(find(4, &file, &answers), DiscoveryResult::Outside);
         answers.insert(2, says(&[1, 2, 3], &[4], 9));
-        assert_eq!(find(4, &file, &answers), Found::Fabric(listed(&[1, 2, 4])), "3 is dead");
+        assert_eq!(
+            find(4, &file, &answers),
+            DiscoveryResult::Fabric(listed(&[1, 2, 4])),
+            "3 is dead"
+        );
         assert_eq!(
             find(3, &file, &answers),
-            Found::Fabric(listed(&[1, 2, 3, 4])),
+            DiscoveryResult::Fabric(listed(&[1, 2, 3, 4])),
             "one that has voted hears from all"
         );
     }

@@ -4,7 +4,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`mark`] | how far the log was durable, in a file of its own |
-//! | [`replay`] | reads the files into an [`Index`], and finds torn or damaged parts; changes nothing |
+//! | [`replay`] | reads the files into an [`LogIndex`], and finds torn or damaged parts; changes nothing |
 //! | [`writer`] | the only module that writes; a change is on disk when it answers |
 //!
 //! `docs/formats/coordinator.md` describes every byte and the rules.
@@ -30,7 +30,7 @@ use crate::{Entry, LogId, frame};
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record {
     /// The first record of each file.
-    Begin(Begin),
+    Begin(FileHeader),
     Entry(Entry),
     Vote(Vote<u64>),
     /// Removes the entries from this index on.
@@ -41,17 +41,17 @@ pub(super) enum Record {
 
 /// The start of a file. Repeats what records of earlier files contain besides entries.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(super) struct Begin {
+pub(super) struct FileHeader {
     /// Format version of the folder.
     pub(super) format: u32,
     /// Length of the previous file; 0 for the first.
     pub(super) before: u64,
-    pub(super) heard: Heard,
+    pub(super) heard: HardState,
 }
 
 /// What this member must remember besides its entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Heard {
+pub(super) struct HardState {
     pub(super) vote: Option<Vote<u64>>,
     pub(super) purged: Option<LogId>,
     /// The latest entry that was ever acknowledged, whether or not it was truncated afterwards.
@@ -60,7 +60,7 @@ pub(super) struct Heard {
 
 /// Position of an entry.
 #[derive(Debug, Clone, Copy)]
-struct Located {
+struct EntryLocation {
     id: LogId,
     file: u64,
     offset: u64,
@@ -70,23 +70,23 @@ struct Located {
 /// The in-memory index of the log: the position of each entry, and what is recorded besides
 /// entries.
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    entries: BTreeMap<u64, Located>,
+pub(super) struct LogIndex {
+    entries: BTreeMap<u64, EntryLocation>,
     /// Kept open, so that an entry can be read while its file is removed.
     files: BTreeMap<u64, Arc<File>>,
-    pub(super) heard: Heard,
+    pub(super) heard: HardState,
     /// The last committed entry that openraft reported. Written with the next mark.
     pub(super) committed: Option<LogId>,
 }
 
-impl Index {
+impl LogIndex {
     /// Adds a record at this position.
     fn take(&mut self, record: &Record, (file, offset): frame::Place, len: usize) {
         match record {
             Record::Begin(_) => {}
             Record::Entry(entry) => {
                 let id = *entry.get_log_id();
-                self.entries.insert(id.index, Located { id, file, offset, len });
+                self.entries.insert(id.index, EntryLocation { id, file, offset, len });
                 self.heard.highest = self.heard.highest.max(Some(id));
             }
             Record::Vote(vote) => self.heard.vote = Some(*vote),
@@ -131,9 +131,9 @@ impl Index {
     }
 
     /// Finds these entries. Reading them then needs no lock.
-    pub(super) fn find(&self, range: impl RangeBounds<u64>) -> Vec<Found> {
+    pub(super) fn find(&self, range: impl RangeBounds<u64>) -> Vec<OpenEntry> {
         let found = self.entries.range(range).map(|(_, entry)| {
-            Some(Found { file: Arc::clone(self.files.get(&entry.file)?), entry: *entry })
+            Some(OpenEntry { file: Arc::clone(self.files.get(&entry.file)?), entry: *entry })
         });
         found.flatten().collect()
     }
@@ -141,12 +141,12 @@ impl Index {
 
 /// The position of an entry, with its open file.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct OpenEntry {
     file: Arc<File>,
-    entry: Located,
+    entry: EntryLocation,
 }
 
-impl Found {
+impl OpenEntry {
     /// Reads and verifies the entry. Blocks.
     ///
     /// # Errors
@@ -165,11 +165,11 @@ impl Found {
     }
 }
 
-const PREFIX: &str = "log-";
+const FILE_PREFIX: &str = "log-";
 
 /// Path of a file of the log.
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("{PREFIX}{number:012}"))
+    dir.join(format!("{FILE_PREFIX}{number:012}"))
 }
 
 /// Numbers of the files in a folder, in order.
@@ -177,7 +177,8 @@ fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
-        numbers.extend(name.to_str().and_then(|n| n.strip_prefix(PREFIX)?.parse::<u64>().ok()));
+        numbers
+            .extend(name.to_str().and_then(|n| n.strip_prefix(FILE_PREFIX)?.parse::<u64>().ok()));
     }
     numbers.sort_unstable();
     Ok(numbers)

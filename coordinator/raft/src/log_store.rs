@@ -15,47 +15,50 @@ use openraft::{
 };
 use tokio::sync::{oneshot, watch};
 
-use crate::log::writer::Writer;
-use crate::log::{Index, Record};
-use crate::snapshots::Coverage;
+use crate::log::writer::LogWriter;
+use crate::log::{LogIndex, Record};
+use crate::snapshots::LogCoverage;
 use crate::{Entry, LogId, StorageError, Types};
 
 /// Length of the write queue. openraft waits for each change before it requests the next one.
-const QUEUE: usize = 16;
+const QUEUE_LEN: usize = 16;
 /// How long the mark may lag behind the log.
-const MARK_BEHIND: Duration = Duration::from_millis(50);
+const MAX_MARK_LAG: Duration = Duration::from_millis(50);
 
 /// Handle to the log. Clones share it.
 #[derive(Debug, Clone)]
 pub struct LogStore {
-    index: Arc<RwLock<Index>>,
-    writing: Arc<Writing>,
-    coverage: watch::Receiver<Coverage>,
+    index: Arc<RwLock<LogIndex>>,
+    writing: Arc<WriterThread>,
+    coverage: watch::Receiver<LogCoverage>,
 }
 
 /// The writing thread. It ends when the last reference to it is dropped, or when it is closed.
 #[derive(Debug)]
-struct Writing {
-    thread: Mutex<Option<(SyncSender<Request>, JoinHandle<()>)>>,
+struct WriterThread {
+    thread: Mutex<Option<(SyncSender<WriteRequest>, JoinHandle<()>)>>,
 }
 
-enum Request {
+enum WriteRequest {
     Write(Vec<Record>, oneshot::Sender<io::Result<()>>),
-    /// [`Index::committed`] has changed.
+    /// [`LogIndex::committed`] has changed.
     Mark,
 }
 
 impl LogStore {
     /// # Errors
     /// The system cannot start a thread.
-    pub(super) fn new(writer: Writer, coverage: watch::Receiver<Coverage>) -> io::Result<Self> {
+    pub(super) fn new(
+        writer: LogWriter,
+        coverage: watch::Receiver<LogCoverage>,
+    ) -> io::Result<Self> {
         let index = writer.index();
-        let (requests, queue) = sync_channel(QUEUE);
+        let (requests, queue) = sync_channel(QUEUE_LEN);
         let thread = std::thread::Builder::new()
             .name("raft log".to_owned())
             .spawn(move || write(writer, &queue))?;
         let thread = Mutex::new(Some((requests, thread)));
-        Ok(Self { index, writing: Arc::new(Writing { thread }), coverage })
+        Ok(Self { index, writing: Arc::new(WriterThread { thread }), coverage })
     }
 
     /// Writes the last mark and releases the files. Writing fails from now on, because connections
@@ -65,27 +68,27 @@ impl LogStore {
     }
 
     /// The in-memory index of the log.
-    pub(super) fn index(&self) -> RwLockReadGuard<'_, Index> {
+    pub(super) fn index(&self) -> RwLockReadGuard<'_, LogIndex> {
         self.index.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn write(&self, records: Vec<Record>) -> Result<(), StorageError> {
         let (done, written) = oneshot::channel();
-        self.writing.send(Request::Write(records, done));
+        self.writing.send(WriteRequest::Write(records, done));
         let closed = || io::Error::other("the log is closed");
         written.await.unwrap_or_else(|_| Err(closed())).map_err(failed(ErrorVerb::Write))
     }
 }
 
-impl Writing {
-    fn send(&self, request: Request) {
+impl WriterThread {
+    fn send(&self, request: WriteRequest) {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((requests, _)) = &*thread {
             match request {
                 // If the thread has ended, the request is dropped without an answer.
-                Request::Write(..) => drop(requests.send(request)),
+                WriteRequest::Write(..) => drop(requests.send(request)),
                 // If the queue is full, the next mark follows soon anyway.
-                Request::Mark => drop(requests.try_send(request)),
+                WriteRequest::Mark => drop(requests.try_send(request)),
             }
         }
     }
@@ -101,13 +104,13 @@ impl Writing {
     }
 }
 
-impl Drop for Writing {
+impl Drop for WriterThread {
     fn drop(&mut self) {
         self.close();
     }
 }
 
-fn write(mut writer: Writer, queue: &Receiver<Request>) {
+fn write(mut writer: LogWriter, queue: &Receiver<WriteRequest>) {
     let mut mark_by: Option<Instant> = None;
     loop {
         let request = match mark_by {
@@ -115,12 +118,12 @@ fn write(mut writer: Writer, queue: &Receiver<Request>) {
             None => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         if let Ok(request) = &request
-            && !matches!(request, Request::Write(records, _) if records.is_empty())
+            && !matches!(request, WriteRequest::Write(records, _) if records.is_empty())
         {
-            mark_by.get_or_insert_with(|| Instant::now() + MARK_BEHIND);
+            mark_by.get_or_insert_with(|| Instant::now() + MAX_MARK_LAG);
         }
         let ended = matches!(request, Err(RecvTimeoutError::Disconnected));
-        if let Ok(Request::Write(records, done)) = request {
+        if let Ok(WriteRequest::Write(records, done)) = request {
             // The caller may be gone.
             let _ = done.send(writer.write(&records));
         }
@@ -172,7 +175,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// committed entry again.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         self.index.write().unwrap_or_else(PoisonError::into_inner).committed = committed;
-        self.writing.send(Request::Mark);
+        self.writing.send(WriteRequest::Mark);
         Ok(())
     }
 
@@ -203,7 +206,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// before that snapshot is durable would leave neither it nor the entries, so this waits for it.
     /// Snapshots that this member builds are durable before openraft hears of them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let safe = |now: &Coverage| now.through >= Some(log_id.index) || !now.receiving;
+        let safe = |now: &LogCoverage| now.through >= Some(log_id.index) || !now.receiving;
         let settled = self.coverage.wait_for(|now| safe(now) || now.failed).await;
         if !settled.is_ok_and(|now| safe(&now)) {
             let error =

@@ -1,4 +1,4 @@
-//! A Raft member: starts Raft, proposes changes, and proves that it leads.
+//! A Raft member: starts Raft, proposes changes, and confirms that it leads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use outrider_process::identity::Identity;
 use outrider_state::{Change, Command, Outcome, levels};
 use tokio::sync::{Mutex, watch};
 
-use crate::admission::{Admission, Standing};
-use crate::joining::{Place, Shown};
-use crate::network::Network;
+use crate::admission::{Admission, Participation};
+use crate::joining::{MembershipStatus, SharedStatus};
+use crate::network::RaftNetworkPool;
 use crate::peers::Peers;
 use crate::replica::Replica;
 use crate::snapshots::Snapshots;
@@ -25,20 +25,20 @@ use crate::store::Store;
 use crate::upgrade::UpgradePending;
 use crate::{Raft, upgrade};
 
-/// How long a proof of leadership can be reused. Far shorter than the time between an agent's
+/// How long a leadership check can be reused. Far shorter than the time between an agent's
 /// cut-off and the end of its lease, so that it does not reduce that safety margin.
-const PROOF_AGE: Duration = Duration::from_millis(100);
-/// Number of rounds to the majority before a proof fails.
-const PROOF_ROUNDS: u32 = 3;
-/// How long to wait for a majority. A leader without one would wait forever, so callers get an
+const LEADERSHIP_CHECK_TTL: Duration = Duration::from_millis(100);
+/// Number of rounds to the quorum before a leadership check fails.
+const LEADERSHIP_CHECK_ROUNDS: u32 = 3;
+/// How long to wait for a quorum. A leader without one would wait forever, so callers get an
 /// error and retry.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of entries kept before a snapshot, for members that lag a little.
-const KEEP_LOG: u64 = 1_000;
+const RETAINED_ENTRIES: u64 = 1_000;
 /// Bytes of a snapshot per message.
-const SNAPSHOT_PART: u64 = 512 << 10;
+const SNAPSHOT_CHUNK_LEN: u64 = 512 << 10;
 /// Maximum number of entries per append request.
-const APPEND_ENTRIES: u64 = 64;
+const MAX_APPEND_ENTRIES: u64 = 64;
 
 /// Raft timing.
 #[derive(Debug, Clone, Copy)]
@@ -66,23 +66,23 @@ pub struct Member {
     raft: Raft,
     replica: Replica,
     clock: Arc<dyn Clock>,
-    proof: Arc<Mutex<Option<Proof>>>,
+    leadership_check: Arc<Mutex<Option<LeadershipCheck>>>,
     id: u64,
     admission: Arc<Admission>,
     stood_back: Arc<AtomicBool>,
-    network: Network,
+    network: RaftNetworkPool,
     snapshots: Snapshots,
     peers: Peers,
     listed: Arc<BTreeMap<u64, String>>,
     space: Space,
-    shown: Arc<Shown>,
+    shown: Arc<SharedStatus>,
     /// Held while the membership or the leader changes.
     changing: Arc<Mutex<()>>,
-    /// Set while leadership is handed over. Nothing is proposed or proven meanwhile.
+    /// Set while leadership is handed over. Nothing is proposed or confirmed meanwhile.
     paused: Arc<AtomicBool>,
     /// Time without a heartbeat after which others elect a new leader.
-    silence: Duration,
-    resumed: Option<Resumed>,
+    handover_pause: Duration,
+    resumed: Option<ResumedTerm>,
     /// A random number that tells this process from others.
     process: u64,
     /// Whether a current leader has reached this process. The stored vote names a leader earlier.
@@ -93,12 +93,12 @@ pub struct Member {
 /// committed, but it does not know how far that reaches. Until the whole log is applied, its state
 /// may lack confirmed changes.
 #[derive(Debug, Clone, Copy)]
-struct Resumed {
+struct ResumedTerm {
     term: u64,
     last: u64,
 }
 
-struct Proof {
+struct LeadershipCheck {
     at: Duration,
     term: u64,
 }
@@ -110,11 +110,11 @@ pub enum ProposeError {
     #[error("this coordinator is not the leader")]
     NotLeader { leader: Option<String> },
     /// The change may take effect later, or never.
-    #[error("no majority of the coordinators confirmed the change in time")]
+    #[error("no quorum of coordinators confirmed the change in time")]
     NoMajority,
     /// The fabric does not list this coordinator.
     #[error("{}", outside(*.0))]
-    Outside(Place),
+    Outside(MembershipStatus),
     /// Some member would not understand the change.
     #[error(transparent)]
     Behind(#[from] UpgradePending),
@@ -123,12 +123,12 @@ pub enum ProposeError {
     Stopped(#[source] Box<openraft::error::Fatal<u64>>),
 }
 
-fn outside(place: Place) -> &'static str {
+fn outside(place: MembershipStatus) -> &'static str {
     match place {
-        Place::Removed => {
+        MembershipStatus::Removed => {
             "this coordinator was removed from the fabric; ask another one, and stop this one"
         }
-        Place::Waiting | Place::Inside => {
+        MembershipStatus::Waiting | MembershipStatus::Inside => {
             "this coordinator is not a member of the fabric yet; ask another one, and add this one with `outrider coordinator add`"
         }
     }
@@ -157,8 +157,8 @@ pub enum StartError {
     Mark(#[source] FsError),
     /// Too few members know what was confirmed.
     #[error(
-        "this coordinator does not know what it acknowledged, and another one does not, either: what a majority confirmed may be \
-         lost with them, so neither votes. `outrider coordinator force-new` on a member that is whole continues with what that \
+        "this coordinator does not know what it acknowledged, and another one does not, either: what a quorum confirmed may be \
+         lost with them, so neither votes. `outrider coordinator force-new` on a member that is intact continues with what that \
          one has; `outrider coordinator recover --kit FILE` rebuilds the fabric from its storage nodes"
     )]
     TooMuchLost,
@@ -194,11 +194,11 @@ impl Member {
             election_timeout_min: millis(times.election_min),
             election_timeout_max: millis(times.election_max),
             install_snapshot_timeout: 10_000,
-            max_payload_entries: APPEND_ENTRIES,
+            max_payload_entries: MAX_APPEND_ENTRIES,
             // See `cadence`.
             snapshot_policy: SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: KEEP_LOG,
-            snapshot_max_chunk_size: SNAPSHOT_PART,
+            max_in_snapshot_log_to_keep: RETAINED_ENTRIES,
+            snapshot_max_chunk_size: SNAPSHOT_CHUNK_LEN,
             ..Config::default()
         };
         let config = Arc::new(config.validate().map_err(|e| StartError::Config(Box::new(e)))?);
@@ -206,14 +206,14 @@ impl Member {
             let log = store.log.index();
             let vote = log.heard.vote.filter(|vote| vote.committed && vote.leader_id.node_id == id);
             vote.zip(log.last())
-                .map(|(vote, last)| Resumed { term: vote.leader_id.term, last: last.index })
+                .map(|(vote, last)| ResumedTerm { term: vote.leader_id.term, last: last.index })
         };
-        let (network, snapshots) = (Network::new(identity), store.machine.snapshots());
+        let (network, snapshots) = (RaftNetworkPool::new(identity), store.machine.snapshots());
         let raft = Raft::new(id, config, network.clone(), store.log, store.machine)
             .await
             .map_err(|fatal| StartError::Raft(Box::new(fatal)))?;
         let admission = Arc::new(store.admission);
-        if admission.standing() != Standing::Full {
+        if admission.participation() != Participation::Full {
             // The member that creates a new fabric stands for election anyway: see `bootstrap`.
             raft.runtime_config().elect(false);
         }
@@ -224,7 +224,7 @@ impl Member {
             raft,
             replica: store.replica,
             clock,
-            proof: Arc::default(),
+            leadership_check: Arc::default(),
             id,
             admission,
             stood_back: Arc::default(),
@@ -236,14 +236,14 @@ impl Member {
             shown: Arc::default(),
             changing: Arc::default(),
             paused: Arc::default(),
-            silence: times.election_max + Duration::from_millis(50),
+            handover_pause: times.election_max + Duration::from_millis(50),
             resumed,
             process: Backoff::any_seed().max(1),
             leader_seen: watch::Sender::new(false),
         })
     }
 
-    pub(super) fn shown(&self) -> &Shown {
+    pub(super) fn shown(&self) -> &SharedStatus {
         &self.shown
     }
 
@@ -252,8 +252,8 @@ impl Member {
     }
 
     /// How long members must not hear from a leader before they vote for another one.
-    pub(super) fn silence(&self) -> Duration {
-        self.silence
+    pub(super) fn handover_pause(&self) -> Duration {
+        self.handover_pause
     }
 
     /// Pauses or resumes this leader's heartbeats and proposals while it hands over.
@@ -262,7 +262,7 @@ impl Member {
         self.raft.runtime_config().heartbeat(!paused);
     }
 
-    pub(super) fn network(&self) -> &Network {
+    pub(super) fn network(&self) -> &RaftNetworkPool {
         &self.network
     }
 
@@ -302,7 +302,7 @@ impl Member {
     }
 
     /// Whether the fabric lists this coordinator.
-    pub(super) fn place(&self) -> watch::Receiver<Place> {
+    pub(super) fn place(&self) -> watch::Receiver<MembershipStatus> {
         self.shown.watch()
     }
 
@@ -374,7 +374,7 @@ impl Member {
         })
     }
 
-    /// Proposes a change with the current time. Returns its outcome once a majority has it on disk
+    /// Proposes a change with the current time. Returns its outcome once a quorum has it on disk
     /// and it is applied here.
     ///
     /// # Errors
@@ -391,7 +391,7 @@ impl Member {
             upgrade::check(required, reached, &self.views())?;
         }
         let command = Command { at_ms: self.clock.unix_millis(), change };
-        let written = tokio::time::timeout(PATIENCE, self.raft.client_write(command));
+        let written = tokio::time::timeout(QUORUM_TIMEOUT, self.raft.client_write(command));
         let Ok(written) = written.await else { return Err(ProposeError::NoMajority) };
         match written {
             Ok(written) => Ok(written.data),
@@ -407,10 +407,10 @@ impl Member {
         }
     }
 
-    /// Proves with a round to a majority that this member leads and that its state is current.
+    /// Confirms with a round to a quorum that this member leads and that its state is current.
     /// Returns the term.
     ///
-    /// Callers within [`PROOF_AGE`] of a proof's start share it, and so do callers that asked
+    /// Callers within [`LEADERSHIP_CHECK_TTL`] of a check's start share it, and so do callers that asked
     /// before it started. So even with distant members, no caller waits for more than two rounds.
     ///
     /// # Errors
@@ -419,15 +419,16 @@ impl Member {
         self.may_lead()?;
         let asked = self.clock.monotonic();
         // Deliberately held during the round, so that waiting callers share its result.
-        let mut proof = self.proof.lock().await;
+        let mut check = self.leadership_check.lock().await;
         let leads = self.leads();
-        if let Some(proof) = &*proof
-            && leads == Some(proof.term)
-            && (proof.at >= asked || self.clock.monotonic().saturating_sub(proof.at) < PROOF_AGE)
+        if let Some(check) = &*check
+            && leads == Some(check.term)
+            && (check.at >= asked
+                || self.clock.monotonic().saturating_sub(check.at) < LEADERSHIP_CHECK_TTL)
         {
-            return Ok(proof.term);
+            return Ok(check.term);
         }
-        *proof = None;
+        *check = None;
         let mut rounds = 1;
         loop {
             let at = self.clock.monotonic();
@@ -435,13 +436,14 @@ impl Member {
                 Ok(_) => {
                     let not_leader = || ProposeError::NotLeader { leader: self.leader_address() };
                     let term = self.leads().ok_or_else(not_leader)?;
-                    if let Some(Resumed { last, .. }) = self.resumed.filter(|r| r.term == term) {
-                        let wait = self.raft.wait(Some(PATIENCE));
+                    if let Some(ResumedTerm { last, .. }) = self.resumed.filter(|r| r.term == term)
+                    {
+                        let wait = self.raft.wait(Some(QUORUM_TIMEOUT));
                         let applied =
                             wait.applied_index_at_least(Some(last), "all before the start");
                         applied.await.map_err(|_| ProposeError::NotLeader { leader: None })?;
                     }
-                    *proof = Some(Proof { at, term });
+                    *check = Some(LeadershipCheck { at, term });
                     return Ok(term);
                 }
                 Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to))) => {
@@ -452,7 +454,7 @@ impl Member {
                 }
                 // A member that is busy writing may miss a round.
                 Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))
-                    if rounds < PROOF_ROUNDS =>
+                    if rounds < LEADERSHIP_CHECK_ROUNDS =>
                 {
                     rounds += 1;
                 }
@@ -468,10 +470,10 @@ impl Member {
 
     fn may_lead(&self) -> Result<(), ProposeError> {
         match self.shown.get() {
-            Place::Inside if self.paused.load(Ordering::SeqCst) => {
+            MembershipStatus::Inside if self.paused.load(Ordering::SeqCst) => {
                 Err(ProposeError::NotLeader { leader: None })
             }
-            Place::Inside => Ok(()),
+            MembershipStatus::Inside => Ok(()),
             place => Err(ProposeError::Outside(place)),
         }
     }

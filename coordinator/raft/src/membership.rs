@@ -1,7 +1,7 @@
 //! Changes the members and their leader while the coordinators run.
 //!
 //! Each change can be requested again and continues where it was interrupted. A new member first
-//! receives the whole state and votes only afterwards, so a majority never depends on a member that
+//! receives the whole state and votes only afterwards, so a quorum never depends on a member that
 //! is still empty.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,11 +19,11 @@ use crate::peers;
 use crate::peers::{Facts, Roll};
 
 /// How long one call waits for a new member to catch up, or for a target to lead.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of members. More would slow down each change and hardly improve availability.
-const MOST: usize = 7;
+const MAX_MEMBERS: usize = 7;
 
 /// Why the members were not changed. Nothing was changed unless the message says so.
 #[derive(Debug, thiserror::Error)]
@@ -40,14 +40,14 @@ pub enum MembershipError {
     )]
     Used { id: u64 },
     #[error(
-        "there are {MOST} coordinators already; remove one first with `outrider coordinator remove`"
+        "there are {MAX_MEMBERS} coordinators already; remove one first with `outrider coordinator remove`"
     )]
     TooMany,
     #[error(
         "no coordinator answers at {address} ({why}); start it there with `outrider coordinator --config FILE`, where it waits to be \
          added"
     )]
-    Silent { address: String, why: String },
+    Unreachable { address: String, why: String },
     #[error(
         "the coordinator at {address} runs an older release than the fabric; install this release there first"
     )]
@@ -68,7 +68,7 @@ pub enum MembershipError {
     )]
     Last { id: u64 },
     #[error(
-        "without coordinator {id}, {reachable} of {left} would answer, which is not a majority: start those that are down, or remove \
+        "without coordinator {id}, {reachable} of {left} would answer, which is not a quorum: start those that are down, or remove \
          them first"
     )]
     NoMajority { id: u64, reachable: usize, left: usize },
@@ -107,13 +107,13 @@ fn check_new(
     if used.contains(&id) {
         return Err(MembershipError::Used { id });
     }
-    if roll.members.len() >= MOST {
+    if roll.members.len() >= MAX_MEMBERS {
         return Err(MembershipError::TooMany);
     }
     Ok(())
 }
 
-/// Checks that the remaining members still have a majority without this one. `reachable` lists
+/// Checks that the remaining members still have a quorum without this one. `reachable` lists
 /// those that answer now. Pure.
 fn check_removal(roll: &Roll, reachable: &BTreeSet<u64>, id: u64) -> Result<(), MembershipError> {
     let left: Vec<u64> = roll.voters.iter().copied().filter(|voter| *voter != id).collect();
@@ -159,13 +159,13 @@ impl Member {
             tracing::info!(id, address, "a coordinator was added; it votes once it has the state");
         }
         self.know(&self.roll()).await?;
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
         loop {
             if let Some(waits) = self.lacks(id, address).await {
                 if tokio::time::Instant::now() >= deadline {
                     return Ok(vec![waits]);
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
@@ -181,7 +181,7 @@ impl Member {
             Ok(None) => return Err(MembershipError::Old { address }),
             Err(status) => {
                 let why = status.message().to_owned();
-                return Err(MembershipError::Silent { address, why });
+                return Err(MembershipError::Unreachable { address, why });
             }
         };
         if facts.id != id {
@@ -234,7 +234,7 @@ impl Member {
         }
         if roll.voters.contains(&id) {
             // The last check may be from before one of them was lost.
-            self.look_at_all().await;
+            self.poll_all().await;
             let answering = self.views().into_iter().filter(|view| view.reachable);
             check_removal(&roll, &answering.map(|view| view.id).collect(), id)?;
         }
@@ -277,7 +277,7 @@ impl Member {
             return Ok(self.id());
         }
         let _changing = self.begin_change().await?;
-        self.look_at_all().await;
+        self.poll_all().await;
         let mut fit: Vec<_> = self
             .views()
             .into_iter()
@@ -317,9 +317,9 @@ impl Member {
             let has = now.replication.as_ref().and_then(|all| all.get(&id).copied()).flatten();
             now.current_term != term || has.map(|id| id.index) == now.last_log_index
         });
-        tokio::time::timeout(PATIENCE, complete).await.ok()?.ok()?;
+        tokio::time::timeout(CHANGE_TIMEOUT, complete).await.ok()?.ok()?;
         // The last request may still be on its way to a distant member.
-        tokio::time::sleep(self.silence()).await;
+        tokio::time::sleep(self.handover_pause()).await;
         let mut client = self.network().client(address).ok()?;
         let question = rpc::RaftMessage { version: VERSION, body: Vec::new() };
         if let Err(status) = client.take_over(question).await {
@@ -329,7 +329,7 @@ impl Member {
         let led = metrics.wait_for(|now| {
             now.current_term != term && now.current_leader.is_some_and(|leader| leader != self.id())
         });
-        tokio::time::timeout(PATIENCE, led).await.ok()?.ok()?.current_leader
+        tokio::time::timeout(CHANGE_TIMEOUT, led).await.ok()?.ok()?.current_leader
     }
 
     /// Completes what an interrupted command left: an incomplete change of the voters, and members
@@ -369,7 +369,7 @@ impl Member {
 
     /// Waits for a running change to end. Most take only a moment.
     async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, MembershipError> {
-        let begun = tokio::time::timeout(PATIENCE, self.changing().lock()).await;
+        let begun = tokio::time::timeout(CHANGE_TIMEOUT, self.changing().lock()).await;
         begun.map_err(|_| MembershipError::Busy)
     }
 
@@ -401,7 +401,7 @@ impl Member {
 
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), MembershipError> {
         let changed = self.raft().change_membership(change, false);
-        let Ok(changed) = tokio::time::timeout(PATIENCE * 2, changed).await else {
+        let Ok(changed) = tokio::time::timeout(CHANGE_TIMEOUT * 2, changed).await else {
             return Err(ProposeError::NoMajority.into());
         };
         match changed {

@@ -27,7 +27,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Types;
-pub(super) use crate::round_trip::LONGEST_WAIT;
+pub(super) use crate::round_trip::MAX_TIMEOUT;
 use crate::round_trip::RoundTrip;
 use crate::store::encode;
 
@@ -35,23 +35,23 @@ use crate::store::encode;
 pub(super) const VERSION: u32 = 1;
 /// Largest message, bytes. A snapshot part is 512 KiB, and JSON makes it up to four times as large.
 /// Entries are small.
-pub(super) const MAX_MESSAGE: usize = 64 << 20;
+pub(super) const MAX_MESSAGE_LEN: usize = 64 << 20;
 /// Interval of HTTP/2 pings. They detect a member that disappeared while no request is running.
-const PING: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The connection is closed when a ping stays unanswered for this long.
-const PONG: Duration = Duration::from_secs(2);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections to members. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub(crate) struct RaftNetworkPool {
     identity: Arc<Identity>,
     /// Connections by address. There are as many as there were members while this process ran.
-    lines: Arc<Mutex<BTreeMap<String, Line>>>,
+    lines: Arc<Mutex<BTreeMap<String, PeerChannels>>>,
 }
 
 /// The connections to one member. They are established on use, and again after a loss.
 #[derive(Clone)]
-struct Line {
+struct PeerChannels {
     client: RaftClient<Channel>,
     snapshots: RaftClient<Channel>,
     round_trip: Arc<Mutex<RoundTrip>>,
@@ -59,7 +59,7 @@ struct Line {
     certificate: i64,
 }
 
-impl Network {
+impl RaftNetworkPool {
     pub(super) fn new(identity: Arc<Identity>) -> Self {
         Self { identity, lines: Arc::default() }
     }
@@ -79,7 +79,7 @@ impl Network {
         Ok(self.line(address)?.client)
     }
 
-    fn line(&self, address: &str) -> Result<Line, tonic::transport::Error> {
+    fn line(&self, address: &str) -> Result<PeerChannels, tonic::transport::Error> {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let certificate = self.identity.not_after_unix();
         if let Some(line) = lines.get(address).filter(|line| line.certificate == certificate) {
@@ -88,11 +88,11 @@ impl Network {
         let endpoint = endpoint(&self.identity, address)?;
         let client = || {
             RaftClient::new(endpoint.connect_lazy())
-                .max_decoding_message_size(MAX_MESSAGE)
-                .max_encoding_message_size(MAX_MESSAGE)
+                .max_decoding_message_size(MAX_MESSAGE_LEN)
+                .max_encoding_message_size(MAX_MESSAGE_LEN)
         };
         let (client, snapshots) = (client(), client());
-        let line = Line { client, snapshots, round_trip: Arc::default(), certificate };
+        let line = PeerChannels { client, snapshots, round_trip: Arc::default(), certificate };
         lines.insert(address.to_owned(), line.clone());
         Ok(line)
     }
@@ -127,37 +127,37 @@ pub(super) fn endpoint(
     Endpoint::from_shared(format!("https://{address}"))?
         .tcp_nodelay(true)
         .connect_timeout(Duration::from_secs(2))
-        .http2_keep_alive_interval(PING)
-        .keep_alive_timeout(PONG)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .tls_config(identity.tonic_client_tls(Role::Coordinator))
 }
 
 /// A connection to one member, as openraft uses it.
-pub(crate) struct Connection {
+pub(crate) struct PeerConnection {
     target: u64,
     address: String,
-    network: Network,
+    network: RaftNetworkPool,
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = Connection;
+impl RaftNetworkFactory<Types> for RaftNetworkPool {
+    type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Connection {
-        Connection { target, address: node.addr.clone(), network: self.clone() }
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerConnection {
+        PeerConnection { target, address: node.addr.clone(), network: self.clone() }
     }
 }
 
-enum Call {
+enum RaftCall {
     Append,
     Vote,
     Snapshot,
 }
 
-impl Connection {
+impl PeerConnection {
     async fn call<Q, A, E>(
         &self,
-        call: Call,
+        call: RaftCall,
         request: &Q,
         option: &RPCOption,
     ) -> Result<A, RPCError<u64, BasicNode, RaftError<u64, E>>>
@@ -166,16 +166,16 @@ impl Connection {
         A: DeserializeOwned,
         E: std::error::Error + DeserializeOwned,
     {
-        let Line { mut client, mut snapshots, round_trip, .. } =
+        let PeerChannels { mut client, mut snapshots, round_trip, .. } =
             match self.network.line(&self.address) {
                 Ok(line) => line,
                 Err(error) => return Err(Unreachable::new(&error).into()),
             };
         let trip = || round_trip.lock().unwrap_or_else(PoisonError::into_inner);
         let wait = match call {
-            Call::Append | Call::Vote => trip().wait(option.hard_ttl()),
+            RaftCall::Append | RaftCall::Vote => trip().wait(option.hard_ttl()),
             // The parts of a snapshot take longer on a slow line.
-            Call::Snapshot => option.hard_ttl(),
+            RaftCall::Snapshot => option.hard_ttl(),
         };
         let message = rpc::RaftMessage { version: VERSION, body: encode(request) };
         let mut message = tonic::Request::new(message);
@@ -183,9 +183,9 @@ impl Connection {
         let asked = Instant::now();
         let answer = tokio::time::timeout(wait, async {
             match call {
-                Call::Append => client.append(message).await,
-                Call::Vote => client.vote(message).await,
-                Call::Snapshot => snapshots.install_snapshot(message).await,
+                RaftCall::Append => client.append(message).await,
+                RaftCall::Vote => client.vote(message).await,
+                RaftCall::Snapshot => snapshots.install_snapshot(message).await,
             }
         });
         let body = match answer.await {
@@ -206,7 +206,7 @@ impl Connection {
                 return Err(NetworkError::new(&elapsed).into());
             }
         };
-        if !matches!(call, Call::Snapshot) {
+        if !matches!(call, RaftCall::Snapshot) {
             trip().answered(asked.elapsed());
         }
         let result: Result<A, RaftError<u64, E>> = serde_json::from_slice(&body)
@@ -215,13 +215,13 @@ impl Connection {
     }
 }
 
-impl RaftNetwork<Types> for Connection {
+impl RaftNetwork<Types> for PeerConnection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        self.call(Call::Append, &request, &option).await
+        self.call(RaftCall::Append, &request, &option).await
     }
 
     async fn install_snapshot(
@@ -232,7 +232,7 @@ impl RaftNetwork<Types> for Connection {
         InstallSnapshotResponse<u64>,
         RPCError<u64, BasicNode, RaftError<u64, InstallSnapshotError>>,
     > {
-        self.call(Call::Snapshot, &request, &option).await
+        self.call(RaftCall::Snapshot, &request, &option).await
     }
 
     async fn vote(
@@ -240,7 +240,7 @@ impl RaftNetwork<Types> for Connection {
         request: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        self.call(Call::Vote, &request, &option).await
+        self.call(RaftCall::Vote, &request, &option).await
     }
 
     fn backoff(&self) -> openraft::network::Backoff {

@@ -18,12 +18,12 @@ use tonic::Code;
 
 use crate::LogId;
 use crate::member::Member;
-use crate::network::{Network, VERSION};
+use crate::network::{RaftNetworkPool, VERSION};
 
 /// Interval between two rounds of questions.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that does not answer within this time counts as unreachable.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a member reports about itself. Fields are added, never renamed or retyped. Fields that an
 /// older release omits have their defaults.
@@ -68,7 +68,7 @@ pub struct Facts {
 
 impl Facts {
     /// Whether another process reports itself as the same member.
-    fn is_twin(&self, other: &Self) -> bool {
+    fn is_clone(&self, other: &Self) -> bool {
         self.id == other.id
             && other.process != 0
             && self.process != other.process
@@ -115,11 +115,11 @@ pub struct PeerView {
 /// The last answers of all members. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Peers {
-    seen: Arc<Mutex<BTreeMap<u64, Seen>>>,
+    seen: Arc<Mutex<BTreeMap<u64, PeerObservation>>>,
 }
 
 #[derive(Debug, Clone)]
-struct Seen {
+struct PeerObservation {
     /// Time of the answer, by the monotonic clock.
     at: Duration,
     address: String,
@@ -141,13 +141,13 @@ impl Roll {
 }
 
 impl Peers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Seen>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, PeerObservation>> {
         // Ignore poisoning: only plain assignments happen while the lock is held.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The latest membership that any other member reported.
-    pub(super) fn latest_roll(&self) -> Roll {
+    pub(super) fn latest_membership(&self) -> Roll {
         let seen = self.lock();
         let rolls = seen.values().filter_map(|seen| seen.facts.as_ref()).map(|facts| &facts.roll);
         rolls.max_by_key(|roll| roll.at).cloned().unwrap_or_default()
@@ -207,9 +207,9 @@ impl Member {
 
     /// Whether another process runs as this member at `address`, where the others reach this member.
     /// The two would vote and acknowledge for each other. False if nothing answers there.
-    pub(super) async fn has_twin(&self, address: &str) -> bool {
+    pub(super) async fn has_clone(&self, address: &str) -> bool {
         let found = ask(self.network(), address).await;
-        matches!(found, Ok(Some(found)) if self.facts().is_twin(&found))
+        matches!(found, Ok(Some(found)) if self.facts().is_clone(&found))
     }
 
     /// All members of the fabric and all coordinators in the configuration file, including this
@@ -251,29 +251,29 @@ impl Member {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.look_at_all() => {}
+                () = self.poll_all() => {}
             }
             self.snapshot_if_due().await;
-            self.look_for_place(&self.peers().latest_roll());
+            self.await_membership(&self.peers().latest_membership());
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = self.finish_changes() => {}
             }
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
     /// Asks each of the others once, now.
-    pub async fn look_at_all(&self) {
+    pub async fn poll_all(&self) {
         let others = self.to_ask().into_iter().filter(|(id, _)| *id != self.id());
-        let asked = others.map(async |(id, address)| self.look_at(id, address).await);
+        let asked = others.map(async |(id, address)| self.poll_peer(id, address).await);
         futures::future::join_all(asked).await;
     }
 
-    async fn look_at(&self, id: u64, address: String) {
+    async fn poll_peer(&self, id: u64, address: String) {
         let asked = self.clock().monotonic();
         let asked_ms = self.clock().unix_millis();
         let answer = ask(self.network(), &address).await;
@@ -288,7 +288,7 @@ impl Member {
                 });
                 // A process whose Raft has stopped may still answer while it shuts down.
                 let stopped = facts.as_ref().is_some_and(|facts| facts.role == "stopped");
-                let now = Seen {
+                let now = PeerObservation {
                     at,
                     address,
                     reachable: !stopped,
@@ -311,14 +311,17 @@ impl Member {
 
 /// Asks the coordinator at this address for its [`Facts`]. `None` if its release does not support
 /// the question.
-pub(super) async fn ask(network: &Network, address: &str) -> Result<Option<Facts>, tonic::Status> {
+pub(super) async fn ask(
+    network: &RaftNetworkPool,
+    address: &str,
+) -> Result<Option<Facts>, tonic::Status> {
     let unusable = |e: tonic::transport::Error| {
         tonic::Status::invalid_argument(format!("{address:?} cannot be an address: {e}"))
     };
     let mut client = network.client(address).map_err(unusable)?;
     let mut question = tonic::Request::new(rpc::RaftMessage { version: VERSION, body: Vec::new() });
-    question.set_timeout(PATIENCE);
-    match tokio::time::timeout(PATIENCE, client.observe(question)).await {
+    question.set_timeout(RESPONSE_TIMEOUT);
+    match tokio::time::timeout(RESPONSE_TIMEOUT, client.observe(question)).await {
         Ok(Ok(answer)) => Ok(serde_json::from_slice(&answer.into_inner().body).ok()),
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
         Ok(Err(status)) => Err(status),
@@ -334,11 +337,11 @@ mod tests {
     fn a_twin_is_another_process_with_the_same_id() {
         let own = Facts { id: 2, process: 7, ..Facts::default() };
         let other = |id, process| Facts { id, process, ..Facts::default() };
-        assert!(own.is_twin(&other(2, 8)));
-        assert!(!own.is_twin(&other(2, 7)), "itself");
-        assert!(!own.is_twin(&other(3, 8)));
-        assert!(!own.is_twin(&other(2, 0)), "an older release");
+        assert!(own.is_clone(&other(2, 8)));
+        assert!(!own.is_clone(&other(2, 7)), "itself");
+        assert!(!own.is_clone(&other(3, 8)));
+        assert!(!own.is_clone(&other(2, 0)), "an older release");
         let ending = Facts { role: "stopped".into(), ..other(2, 8) };
-        assert!(!own.is_twin(&ending), "the process before this one");
+        assert!(!own.is_clone(&ending), "the process before this one");
     }
 }

@@ -4,29 +4,29 @@ use outrider_process::observability::Readiness;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::joining::Place;
+use crate::joining::MembershipStatus;
 use crate::member::Member;
 
 /// `works`: Raft has not stopped. `takes_part`: the member votes and acknowledges without bounds.
 /// `led`: it knows a leader, and since its start it has heard from a leader or, as the leader, from a
 /// quorum. Pure.
-fn judge(works: bool, place: Place, takes_part: bool, led: bool) -> Readiness {
+fn judge(works: bool, place: MembershipStatus, takes_part: bool, led: bool) -> Readiness {
     let because = |why: &str| Readiness::NotReady(why.to_owned());
     match (works, place) {
         (false, _) => because("Raft has stopped: this coordinator ends"),
-        (_, Place::Removed) => because(
+        (_, MembershipStatus::Removed) => because(
             "this coordinator was removed from the fabric; stop it, or give it a new id and an empty data_dir and add it again",
         ),
-        (_, Place::Waiting) => because(
+        (_, MembershipStatus::Waiting) => because(
             "this coordinator is not a member of the fabric yet; add it with `outrider coordinator add`",
         ),
-        (_, Place::Inside) if !takes_part => because(
+        (_, MembershipStatus::Inside) if !takes_part => because(
             "this member does not take part yet: it asks the others what it acknowledged, or has not caught up; all other coordinators must run",
         ),
-        (_, Place::Inside) if !led => {
-            because("no leader is known; a majority of the coordinators must run")
+        (_, MembershipStatus::Inside) if !led => {
+            because("no leader is known; a quorum of coordinators must run")
         }
-        (_, Place::Inside) => Readiness::Ready,
+        (_, MembershipStatus::Inside) => Readiness::Ready,
     }
 }
 
@@ -70,13 +70,13 @@ mod tests {
 
     #[test]
     fn only_a_member_that_takes_part_and_knows_a_leader_is_ready() {
-        assert_eq!(judge(true, Place::Inside, true, true), Readiness::Ready);
+        assert_eq!(judge(true, MembershipStatus::Inside, true, true), Readiness::Ready);
         let table = [
-            ((false, Place::Inside, true, true), "has stopped"),
-            ((true, Place::Removed, true, true), "was removed"),
-            ((true, Place::Waiting, false, false), "coordinator add"),
-            ((true, Place::Inside, false, true), "does not take part yet"),
-            ((true, Place::Inside, true, false), "no leader is known"),
+            ((false, MembershipStatus::Inside, true, true), "has stopped"),
+            ((true, MembershipStatus::Removed, true, true), "was removed"),
+            ((true, MembershipStatus::Waiting, false, false), "coordinator add"),
+            ((true, MembershipStatus::Inside, false, true), "does not take part yet"),
+            ((true, MembershipStatus::Inside, true, false), "no leader is known"),
         ];
         for ((works, place, takes_part, led), expected) in table {
             match judge(works, place, takes_part, led) {

@@ -23,9 +23,9 @@ thread_local! {
 
 /// Exists while this thread reads the state. It must not wait for another lock then: an entry that
 /// waits to be applied keeps all later readers out, also one that holds that lock.
-struct Reading;
+struct ReadGuard;
 
-impl Reading {
+impl ReadGuard {
     fn begin() -> Self {
         assert_not_reading();
         READING.set(true);
@@ -33,7 +33,7 @@ impl Reading {
     }
 }
 
-impl Drop for Reading {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         READING.set(false);
     }
@@ -60,7 +60,7 @@ pub struct Applied {
 }
 
 /// Maximum number of recorded leaders. A fabric changes its leader with each maintenance.
-const LEADERS: usize = 1_000;
+const MAX_LEADERS: usize = 1_000;
 
 impl Applied {
     /// Applies the next entry.
@@ -68,7 +68,7 @@ impl Applied {
         self.last = Some(entry.log_id);
         if self.leaders.last().is_none_or(|last| last.leader_id != entry.log_id.leader_id) {
             self.leaders.push(entry.log_id);
-            let old = self.leaders.len().saturating_sub(LEADERS);
+            let old = self.leaders.len().saturating_sub(MAX_LEADERS);
             self.leaders.drain(..old);
         }
         match entry.payload {
@@ -99,7 +99,7 @@ impl Replica {
 
     /// Reads the state. Keep it short, because nothing can be applied meanwhile.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        let _reading = Reading::begin();
+        let _reading = ReadGuard::begin();
         look(&self.applied.read().unwrap_or_else(PoisonError::into_inner).state)
     }
 

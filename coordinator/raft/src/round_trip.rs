@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 /// Shortest wait. A busy machine is not a lost one.
-const SHORTEST_WAIT: Duration = Duration::from_millis(500);
+const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest wait.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_millis(2500);
+pub(super) const MAX_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Number of unanswered requests after which a new connection is tried. This happens well before
 /// the other member, which hears nothing either, stands for election.
-const LOST: u32 = 2;
+const MAX_UNANSWERED: u32 = 2;
 
 /// Measurements for one member.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,14 +37,14 @@ impl RoundTrip {
     /// connection that worked before must be considered lost.
     pub(super) fn missed(&mut self) -> bool {
         self.missed = self.missed.saturating_add(1);
-        self.missed >= LOST && !self.smooth.is_zero()
+        self.missed >= MAX_UNANSWERED && !self.smooth.is_zero()
     }
 
     /// How long to wait for the next answer. `asked` is the time that Raft's settings suggest.
     pub(super) fn wait(&self, asked: Duration) -> Duration {
         let measured = (self.smooth + self.spread * 4) * 2;
-        let wait = measured.max(asked).clamp(SHORTEST_WAIT, LONGEST_WAIT);
-        (wait * (1 << self.missed.saturating_sub(1).min(4))).min(LONGEST_WAIT)
+        let wait = measured.max(asked).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+        (wait * (1 << self.missed.saturating_sub(1).min(4))).min(MAX_TIMEOUT)
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
     fn the_wait_follows_the_distance_and_grows_after_silence() {
         let heartbeat = Duration::from_millis(150);
         let mut trip = RoundTrip::default();
-        assert_eq!(trip.wait(heartbeat), SHORTEST_WAIT);
+        assert_eq!(trip.wait(heartbeat), MIN_TIMEOUT);
         for _ in 0..50 {
             trip.answered(Duration::from_millis(300));
         }
@@ -69,11 +69,11 @@ mod tests {
         for _ in 0..100 {
             trip.missed();
         }
-        assert_eq!(trip.wait(heartbeat), LONGEST_WAIT);
+        assert_eq!(trip.wait(heartbeat), MAX_TIMEOUT);
         for _ in 0..100 {
             trip.answered(Duration::from_millis(1));
         }
-        assert_eq!(trip.wait(heartbeat), SHORTEST_WAIT, "a member that is near again");
+        assert_eq!(trip.wait(heartbeat), MIN_TIMEOUT, "a member that is near again");
         let mut new = RoundTrip::default();
         assert!((0..10).all(|_| !new.missed()), "it may still be connecting");
     }

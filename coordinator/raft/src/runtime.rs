@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
-use crate::network::LONGEST_WAIT;
+use crate::network::MAX_TIMEOUT;
 
 type Of = TokioRuntime;
 
@@ -48,7 +48,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Of::timeout(duration.max(LONGEST_WAIT), future)
+        Of::timeout(duration.max(MAX_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Request, Response, Status};
 
-use crate::admission::NotYet;
-use crate::generation::Former;
+use crate::admission::AdmissionRefusal;
+use crate::generation::FormerGeneration;
 use crate::network::VERSION;
 use crate::store::encode;
 use crate::{Member, Types, caller, network};
@@ -22,8 +22,8 @@ pub struct RaftService {
 impl RaftService {
     pub fn server(member: Member) -> outrider_proto::rpc::raft_server::RaftServer<Self> {
         outrider_proto::rpc::raft_server::RaftServer::new(Self { member })
-            .max_decoding_message_size(network::MAX_MESSAGE)
-            .max_encoding_message_size(network::MAX_MESSAGE)
+            .max_decoding_message_size(network::MAX_MESSAGE_LEN)
+            .max_encoding_message_size(network::MAX_MESSAGE_LEN)
     }
 }
 
@@ -36,7 +36,7 @@ impl RaftRpc for RaftService {
         let admission = self.member.admission();
         admission.takes(request.vote.leader_id.term).map_err(refused)?;
         let entries = request.entries.iter().map(|entry| entry.log_id);
-        self.member.strays(&request.vote).map_err(refused)?;
+        self.member.check_foreign_vote(&request.vote).map_err(refused)?;
         admission
             .agrees(&request.vote, request.prev_log_id.into_iter().chain(entries))
             .map_err(refused)?;
@@ -64,7 +64,7 @@ impl RaftRpc for RaftService {
         self.member.admits_term(request.vote.leader_id.term).map_err(former)?;
         let admission = self.member.admission();
         admission.takes(request.vote.leader_id.term).map_err(refused)?;
-        self.member.strays(&request.vote).map_err(refused)?;
+        self.member.check_foreign_vote(&request.vote).map_err(refused)?;
         admission.agrees(&request.vote, request.meta.last_log_id).map_err(refused)?;
         answer(&self.member.raft().install_snapshot(request).await)
     }
@@ -97,11 +97,11 @@ impl RaftRpc for RaftService {
     }
 }
 
-fn former(why: Former) -> Status {
+fn former(why: FormerGeneration) -> Status {
     Status::failed_precondition(why.to_string())
 }
 
-fn refused(why: NotYet) -> Status {
+fn refused(why: AdmissionRefusal) -> Status {
     Status::unavailable(why.to_string())
 }
 

@@ -10,7 +10,7 @@ use outrider_process::fs::{self, FsError};
 use outrider_state::parsing::parse_state;
 use serde::de::DeserializeOwned;
 
-use crate::admission::Bounds;
+use crate::admission::ReturnBounds;
 use crate::replica::Applied;
 use crate::store::{FORMAT, encode};
 use crate::{Entry, LogId};
@@ -20,7 +20,7 @@ pub(super) const DIR: &str = "db";
 
 /// Why the old database cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum OldError {
+pub(super) enum SledError {
     #[error(transparent)]
     Fs(#[from] FsError),
     #[error(transparent)]
@@ -32,7 +32,7 @@ pub(super) enum OldError {
     Newer(u32),
 }
 
-impl From<sled::Error> for OldError {
+impl From<sled::Error> for SledError {
     fn from(error: sled::Error) -> Self {
         match error {
             sled::Error::Corruption { .. } => Self::Damaged("a checksum is wrong"),
@@ -42,7 +42,7 @@ impl From<sled::Error> for OldError {
 }
 
 /// An open database of an older release.
-pub(super) struct Old {
+pub(super) struct SledDatabase {
     path: PathBuf,
     db: sled::Db,
     meta: sled::Tree,
@@ -51,20 +51,20 @@ pub(super) struct Old {
 }
 
 /// The contents besides entries.
-pub(super) struct Contents {
+pub(super) struct SledContents {
     pub(super) snapshot: Option<(SnapshotMeta<u64, BasicNode>, Applied)>,
     pub(super) vote: Option<Vote<u64>>,
     pub(super) purged: Option<LogId>,
     pub(super) committed: Option<LogId>,
-    pub(super) returning: Option<Bounds>,
+    pub(super) returning: Option<ReturnBounds>,
 }
 
-impl Old {
+impl SledDatabase {
     /// Opens or creates the database.
     ///
     /// # Errors
-    /// [`OldError`].
-    pub(super) fn open(path: &Path) -> Result<Self, OldError> {
+    /// [`SledError`].
+    pub(super) fn open(path: &Path) -> Result<Self, SledError> {
         // sled panics if large values of the database were lost.
         let opened = catch_unwind(AssertUnwindSafe(|| {
             let db = sled::Config::new().path(path).cache_capacity(16 << 20).open()?;
@@ -72,15 +72,15 @@ impl Old {
             let (meta, snapshot, log) = (tree("meta")?, tree("snapshot")?, tree("log")?);
             Ok::<_, sled::Error>(Self { path: path.to_owned(), db, meta, snapshot, log })
         }));
-        let old = opened.map_err(|_| OldError::Damaged("sled cannot read it"))??;
+        let old = opened.map_err(|_| SledError::Damaged("sled cannot read it"))??;
         match old.get::<u32>(&old.meta, "format")? {
-            Some(format) if format > FORMAT => Err(OldError::Newer(format)),
+            Some(format) if format > FORMAT => Err(SledError::Newer(format)),
             _ => Ok(old),
         }
     }
 
     /// Whether the database is only a guard: it was migrated, or created for that purpose.
-    pub(super) fn is_guard(&self) -> Result<bool, OldError> {
+    pub(super) fn is_guard(&self) -> Result<bool, SledError> {
         let format = self.get::<u32>(&self.meta, "format")?;
         let empty = self.log.is_empty() && self.snapshot.is_empty() && self.meta.len() == 1;
         Ok(format == Some(FORMAT) && empty)
@@ -89,8 +89,8 @@ impl Old {
     /// Makes older programs refuse the database. Durable when it returns.
     ///
     /// # Errors
-    /// [`OldError`].
-    pub(super) fn refuse(&self) -> Result<(), OldError> {
+    /// [`SledError`].
+    pub(super) fn refuse(&self) -> Result<(), SledError> {
         self.meta.insert("format", encode(&FORMAT))?;
         self.sync()
     }
@@ -98,16 +98,16 @@ impl Old {
     /// Reads everything except the entries.
     ///
     /// # Errors
-    /// [`OldError`].
-    pub(super) fn contents(&self) -> Result<Contents, OldError> {
+    /// [`SledError`].
+    pub(super) fn contents(&self) -> Result<SledContents, SledError> {
         let meta = self.get(&self.snapshot, "meta")?;
         let content = self.snapshot.get("content")?;
         let content = content.map(|json| parse_state(&mut &json[..])).transpose();
         let content = content.map_err(|_| UNREADABLE)?;
         if meta.is_some() != content.is_some() {
-            return Err(OldError::Damaged("half of the snapshot is missing"));
+            return Err(SledError::Damaged("half of the snapshot is missing"));
         }
-        Ok(Contents {
+        Ok(SledContents {
             snapshot: meta.zip(content),
             vote: self.get(&self.meta, "vote")?,
             purged: self.get(&self.meta, "purged")?,
@@ -120,7 +120,7 @@ impl Old {
     pub(super) fn entries(
         &self,
         purged: Option<LogId>,
-    ) -> impl Iterator<Item = Result<Entry, OldError>> {
+    ) -> impl Iterator<Item = Result<Entry, SledError>> {
         // Purging marks entries before it removes them, so some may still be there.
         let from = purged.map_or(0, |id| id.index + 1).to_be_bytes();
         self.log.range(from..).values().map(|entry| parse(&entry?))
@@ -129,8 +129,8 @@ impl Old {
     /// Removes what was migrated. The guard stays. Durable when it returns.
     ///
     /// # Errors
-    /// [`OldError`].
-    pub(super) fn clear(&self) -> Result<(), OldError> {
+    /// [`SledError`].
+    pub(super) fn clear(&self) -> Result<(), SledError> {
         self.log.clear()?;
         self.snapshot.clear()?;
         for key in self.meta.iter().keys() {
@@ -146,21 +146,21 @@ impl Old {
         &self,
         tree: &sled::Tree,
         name: &str,
-    ) -> Result<Option<T>, OldError> {
+    ) -> Result<Option<T>, SledError> {
         tree.get(name)?.map(|bytes| parse(&bytes)).transpose()
     }
 
     /// Syncs the files as well, because sled's own flush does not reach the disk.
-    fn sync(&self) -> Result<(), OldError> {
+    fn sync(&self) -> Result<(), SledError> {
         self.db.flush()?;
         sync_tree(&self.path)?;
         Ok(fs::sync_dir(self.path.parent().unwrap_or(Path::new(".")))?)
     }
 }
 
-const UNREADABLE: OldError = OldError::Damaged("a record does not read back");
+const UNREADABLE: SledError = SledError::Damaged("a record does not read back");
 
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, OldError> {
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SledError> {
     serde_json::from_slice(bytes).map_err(|_| UNREADABLE)
 }
 

@@ -16,19 +16,19 @@ use outrider_state::parsing::parse_state;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::admission::Kept;
+use crate::admission::StoredParticipation;
 use crate::replica::Applied;
 use crate::{LogId, frame};
 
-const NAME: &str = "snapshot";
-const PREFIX: &str = "state-";
-const BUFFER: usize = 256 << 10;
+const POINTER_FILE: &str = "snapshot";
+const FILE_PREFIX: &str = "state-";
+const BUFFER_LEN: usize = 256 << 10;
 
 pub(super) type Meta = SnapshotMeta<u64, BasicNode>;
 
 /// The current snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Current {
+pub(super) struct SnapshotPointer {
     /// The file is `state-NUMBER.json`. Numbers grow.
     number: u64,
     len: u64,
@@ -63,13 +63,13 @@ pub(super) enum SnapshotError {
 pub(super) struct Snapshots {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    now: Arc<Mutex<Now>>,
-    coverage: watch::Sender<Coverage>,
+    now: Arc<Mutex<SnapshotState>>,
+    coverage: watch::Sender<LogCoverage>,
 }
 
 /// How much of the log the durable snapshot replaces.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Coverage {
+pub(super) struct LogCoverage {
     /// Index of its last entry.
     pub(super) through: Option<u64>,
     /// Whether a leader has begun to send a snapshot to this process.
@@ -79,8 +79,8 @@ pub(super) struct Coverage {
 }
 
 #[derive(Debug)]
-struct Now {
-    current: Option<Current>,
+struct SnapshotState {
+    current: Option<SnapshotPointer>,
     /// Number of the next file.
     next: u64,
 }
@@ -94,21 +94,22 @@ impl Snapshots {
         disk: &Arc<dyn Disk>,
         dir: &Path,
     ) -> Result<(Self, Option<Applied>), SnapshotError> {
-        let path = dir.join(NAME);
-        let current = frame::load::<Current>(&path).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => SnapshotError::Damaged(path),
-            _ => error.into(),
-        })?;
+        let path = dir.join(POINTER_FILE);
+        let current =
+            frame::load::<SnapshotPointer>(&path).map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData => SnapshotError::Damaged(path),
+                _ => error.into(),
+            })?;
         let state = current.as_ref().map(|current| read(dir, current)).transpose()?;
         let next = numbers(dir)?.into_iter().max().unwrap_or(0) + 1;
         let through = current.as_ref().and_then(|current| Some(current.meta.last_log_id?.index));
-        let coverage = watch::Sender::new(Coverage { through, ..Coverage::default() });
-        let now = Arc::new(Mutex::new(Now { current, next }));
+        let coverage = watch::Sender::new(LogCoverage { through, ..LogCoverage::default() });
+        let now = Arc::new(Mutex::new(SnapshotState { current, next }));
         Ok((Self { disk: Arc::clone(disk), dir: dir.to_owned(), now, coverage }, state))
     }
 
     /// Notifies when a snapshot has become durable.
-    pub(super) fn coverage(&self) -> watch::Receiver<Coverage> {
+    pub(super) fn coverage(&self) -> watch::Receiver<LogCoverage> {
         self.coverage.subscribe()
     }
 
@@ -184,13 +185,13 @@ impl Snapshots {
         sent.rewind()?;
         let mut received = None;
         self.store(meta, |content| {
-            let mut copy = Copy { from: sent, to: content };
+            let mut copy = TeeReader { from: sent, to: content };
             let state: Applied = parse_state(&mut copy).map_err(|error| match error.is_io() {
                 true => SnapshotError::Io(error.into()),
                 false => SnapshotError::Received(error),
             })?;
             if !state.follows(applied) {
-                Kept::Contradicted.save(&self.dir)?;
+                StoredParticipation::Contradicted.save(&self.dir)?;
                 return Err(SnapshotError::Contradicts);
             }
             received = Some(state);
@@ -202,7 +203,7 @@ impl Snapshots {
     fn store(
         &self,
         meta: &Meta,
-        fill: impl FnOnce(&mut BufWriter<Hashing<Stream>>) -> Result<(), SnapshotError>,
+        fill: impl FnOnce(&mut BufWriter<HashingStream<SequentialFile>>) -> Result<(), SnapshotError>,
     ) -> Result<File, SnapshotError> {
         let number = {
             let mut now = self.lock();
@@ -210,8 +211,8 @@ impl Snapshots {
             now.next - 1
         };
         let new = path(&self.dir, number);
-        let file = Hashing::new(Stream { file: self.disk.open(&new)?, at: 0 });
-        let mut content = BufWriter::with_capacity(BUFFER, file);
+        let file = HashingStream::new(SequentialFile { file: self.disk.open(&new)?, at: 0 });
+        let mut content = BufWriter::with_capacity(BUFFER_LEN, file);
         let written = fill(&mut content).and_then(|()| {
             let mut content = content.into_inner().map_err(io::IntoInnerError::into_error)?;
             content.inner.file.sync()?;
@@ -228,14 +229,14 @@ impl Snapshots {
         // Open the file before another snapshot can replace and remove it.
         let written = File::open(&new)?;
         let hash = content.hasher.finalize().to_hex().to_string();
-        let current = Current { number, len: content.len, hash, meta: meta.clone() };
+        let current = SnapshotPointer { number, len: content.len, hash, meta: meta.clone() };
         let mut now = self.lock();
         let old = match &now.current {
             Some(newer) if newer.meta.last_log_id > meta.last_log_id => Some(number),
             old => {
                 let old = old.as_ref().map(|old| old.number);
                 self.disk.sync_dir(&self.dir)?;
-                frame::save_on(&*self.disk, &self.dir.join(NAME), &current)?;
+                frame::save_on(&*self.disk, &self.dir.join(POINTER_FILE), &current)?;
                 now.current = Some(current);
                 let through = meta.last_log_id.map(|id| id.index);
                 self.coverage.send_modify(|coverage| coverage.through = through);
@@ -248,19 +249,19 @@ impl Snapshots {
         Ok(written)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Now> {
+    fn lock(&self) -> MutexGuard<'_, SnapshotState> {
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn read(dir: &Path, current: &Current) -> Result<Applied, SnapshotError> {
+fn read(dir: &Path, current: &SnapshotPointer) -> Result<Applied, SnapshotError> {
     let path = path(dir, current.number);
     let damaged = || SnapshotError::Damaged(path.clone());
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(damaged()),
         opened => opened?,
     };
-    let mut content = Hashing::new(file);
+    let mut content = HashingStream::new(file);
     let applied = parse_state(&mut content);
     // The checksum is verified first. It also covers what follows the JSON.
     io::copy(&mut content, &mut io::sink())?;
@@ -271,26 +272,26 @@ fn read(dir: &Path, current: &Current) -> Result<Applied, SnapshotError> {
 }
 
 fn path(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("{PREFIX}{number}.json"))
+    dir.join(format!("{FILE_PREFIX}{number}.json"))
 }
 
 fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let number = name.to_str().and_then(|n| n.strip_prefix(PREFIX)?.strip_suffix(".json"));
+        let number = name.to_str().and_then(|n| n.strip_prefix(FILE_PREFIX)?.strip_suffix(".json"));
         numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
     }
     Ok(numbers)
 }
 
 /// A file that is written sequentially.
-struct Stream {
+struct SequentialFile {
     file: Box<dyn DiskFile>,
     at: u64,
 }
 
-impl Write for Stream {
+impl Write for SequentialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_at(self.at, &[bytes])?;
         self.at += bytes.len() as u64;
@@ -303,13 +304,13 @@ impl Write for Stream {
 }
 
 /// Counts and hashes the bytes that pass through.
-struct Hashing<T> {
+struct HashingStream<T> {
     inner: T,
     hasher: blake3::Hasher,
     len: u64,
 }
 
-impl<T> Hashing<T> {
+impl<T> HashingStream<T> {
     fn new(inner: T) -> Self {
         Self { inner, hasher: blake3::Hasher::new(), len: 0 }
     }
@@ -320,7 +321,7 @@ impl<T> Hashing<T> {
     }
 }
 
-impl<T: Write> Write for Hashing<T> {
+impl<T: Write> Write for HashingStream<T> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let n = self.inner.write(bytes)?;
         self.pass(&bytes[..n]);
@@ -332,7 +333,7 @@ impl<T: Write> Write for Hashing<T> {
     }
 }
 
-impl<T: Read> Read for Hashing<T> {
+impl<T: Read> Read for HashingStream<T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.pass(&buffer[..n]);
@@ -341,12 +342,12 @@ impl<T: Read> Read for Hashing<T> {
 }
 
 /// A reader that copies everything it reads to a writer.
-struct Copy<R, W> {
+struct TeeReader<R, W> {
     from: R,
     to: W,
 }
 
-impl<R: Read, W: Write> Read for Copy<R, W> {
+impl<R: Read, W: Write> Read for TeeReader<R, W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.from.read(buffer)?;
         self.to.write_all(&buffer[..n])?;

@@ -18,9 +18,9 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 /// Name of the reserve file in the data folder.
-const RESERVE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 /// Interval between two checks of the free space.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Value for unknown free space.
 const UNKNOWN: u64 = u64::MAX;
 
@@ -82,7 +82,7 @@ impl Space {
             alarm_below: config.alarm_below.as_u64(),
             free: Arc::new(AtomicU64::new(UNKNOWN)),
         };
-        let path = dir.join(RESERVE);
+        let path = dir.join(RESERVE_FILE);
         let wanted = config.reserve.as_u64();
         if std::fs::metadata(&path).map_or(0, |found| found.len()) != wanted {
             File::create(&path).and_then(|file| fs::allocate(&file, wanted)).map_err(|source| {
@@ -97,7 +97,7 @@ impl Space {
                 }
             })?;
         }
-        space.look();
+        space.measure();
         Ok(space)
     }
 
@@ -124,7 +124,7 @@ impl Space {
 
     /// Removes the reserve, so that the process has space for what it writes while it ends.
     pub fn give_up(&self) {
-        match std::fs::remove_file(self.dir.join(RESERVE)) {
+        match std::fs::remove_file(self.dir.join(RESERVE_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(%error, "the reserve of space cannot be given up");
             }
@@ -138,7 +138,7 @@ impl Space {
         loop {
             let space = self.clone();
             // A file system that hangs must not block the runtime.
-            let _ = tokio::task::spawn_blocking(move || space.look()).await;
+            let _ = tokio::task::spawn_blocking(move || space.measure()).await;
             let alarm = self.alarm();
             if let Some((what, next)) = alarm.as_ref().filter(|_| !reported) {
                 tracing::warn!("{what}; {next}");
@@ -146,12 +146,12 @@ impl Space {
             reported = alarm.is_some();
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    fn look(&self) {
+    fn measure(&self) {
         match fs::free_space(&self.dir) {
             Ok(free) => self.free.store(free, Ordering::Relaxed),
             Err(error) => tracing::debug!(%error, "the free space is not known"),
@@ -167,14 +167,15 @@ mod tests {
     fn the_reserve_is_kept_given_up_and_made_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = SpaceConfig { reserve: ByteSize::mib(3), alarm_below: ByteSize(0) };
-        let size = || std::fs::metadata(dir.path().join(RESERVE)).map(|found| found.len()).ok();
-        let space = Space::keep(dir.path(), &config).expect("there is room");
+        let size =
+            || std::fs::metadata(dir.path().join(RESERVE_FILE)).map(|found| found.len()).ok();
+        let space = Space::keep(dir.path(), &config).expect("there is space");
         assert_eq!(size(), Some(3 << 20));
         assert!(space.free().is_some() && space.alarm().is_none());
         space.give_up();
         assert_eq!(size(), None);
         config.alarm_below = ByteSize(u64::MAX);
-        let space = Space::keep(dir.path(), &config).expect("there is room again");
+        let space = Space::keep(dir.path(), &config).expect("there is space again");
         assert_eq!(size(), Some(3 << 20));
         assert!(space.alarm().expect("little is free").1.contains("free some space"));
     }

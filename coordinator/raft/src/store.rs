@@ -10,13 +10,13 @@ use outrider_process::disk::{Disk, SystemDisk};
 use outrider_process::fs::{self, FsError};
 use serde::Serialize;
 
-use crate::admission::{Admission, Kept};
-use crate::log::replay::{Damage, Replay, ReplayError, replay};
-use crate::log::writer::Writer;
-use crate::log::{Heard, Record};
+use crate::admission::{Admission, StoredParticipation};
+use crate::log::replay::{Damage, ReplayError, ReplayedLog, replay};
+use crate::log::writer::LogWriter;
+use crate::log::{HardState, Record};
 use crate::log_store::LogStore;
 use crate::replica::{Applied, Replica};
-use crate::sled_migration::{Old, OldError};
+use crate::sled_migration::{SledDatabase, SledError};
 use crate::snapshots::{SnapshotError, Snapshots};
 use crate::state_machine::StateMachine;
 use crate::{Entry, LogId, sled_migration};
@@ -27,12 +27,12 @@ pub(super) const FORMAT: u32 = 2;
 /// The member's folder in the data folder.
 const DIR: &str = "raft";
 /// Name of the member's folder until it is complete.
-const UNFINISHED: &str = "raft.new";
+const STAGING_DIR: &str = "raft.new";
 /// File in the member's folder. It exists once older programs refuse the data folder and the
 /// migrated data is removed from [`sled_migration::DIR`].
-const GUARDED: &str = "guarded";
+const GUARD_FILE: &str = "guarded";
 /// Number of entries that are migrated in one write.
-const BATCH: usize = 64;
+const MIGRATION_BATCH: usize = 64;
 
 /// Why a database cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -85,8 +85,8 @@ pub struct Store {
 
 /// What can be read from a folder.
 #[derive(Debug)]
-pub struct Found {
-    /// The state with all entries of the log applied, including those at the end that a majority
+pub struct FolderState {
+    /// The state with all entries of the log applied, including those at the end that a quorum
     /// may not have confirmed.
     pub applied: Applied,
     /// The latest vote.
@@ -126,23 +126,23 @@ impl Store {
                 "this coordinator's database is damaged. Its files are kept; the other coordinators restore this member, and \
                  it does not vote before. Check this machine's disk"
             );
-            create(disk, data_dir, Content::default())
+            create(disk, data_dir, InitialContent::default())
         };
         let mut old = None;
         if !exists(&dir)? {
-            match move_over(disk, data_dir)? {
+            match migrate_from_sled(disk, data_dir)? {
                 Ok(opened) => old = opened,
                 Err(damage) => begin_anew(damage, sled_migration::DIR)?,
             }
         }
-        let opened = match Opened::read(disk, &dir)? {
+        let opened = match OpenedFolder::read(disk, &dir)? {
             Ok(opened) => opened,
             Err(damage) => {
                 begin_anew(damage, DIR)?;
-                Opened::read(disk, &dir)?.map_err(StoreError::Damaged)?
+                OpenedFolder::read(disk, &dir)?.map_err(StoreError::Damaged)?
             }
         };
-        let opened = if opened.kept == Some(Kept::Contradicted) {
+        let opened = if opened.kept == Some(StoredParticipation::Contradicted) {
             // Windows cannot rename a folder with open files.
             drop(opened);
             let kept = set_aside(data_dir, DIR, "contradicted")?;
@@ -150,8 +150,8 @@ impl Store {
                 kept = %kept.display(),
                 "the other coordinators went on without entries that this one holds: its database is kept, and it joins again"
             );
-            create(disk, data_dir, Content::default())?;
-            Opened::read(disk, &dir)??
+            create(disk, data_dir, InitialContent::default())?;
+            OpenedFolder::read(disk, &dir)??
         } else {
             opened
         };
@@ -164,7 +164,7 @@ impl Store {
     ///
     /// `applied.last` is the position in the log from which the fabric continues. Its term must be
     /// above every term that a member of the fabric may have seen. Otherwise former members could
-    /// take this one for one that was set back, or lead it. `applied.membership` lists the voters
+    /// take this one for one that was rolled back, or lead it. `applied.membership` lists the voters
     /// from now on.
     ///
     /// # Durability
@@ -187,8 +187,9 @@ impl Store {
             last_membership: applied.membership.clone(),
             snapshot_id: "created".to_owned(),
         };
-        let heard = Heard { vote, purged: last, highest: last };
-        let content = Content { heard, snapshot: Some((meta, applied)), ..Content::default() };
+        let heard = HardState { vote, purged: last, highest: last };
+        let content =
+            InitialContent { heard, snapshot: Some((meta, applied)), ..InitialContent::default() };
         create(&system_disk(), data_dir, content)
     }
 
@@ -197,10 +198,10 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`]. [`StoreError::Damaged`] if no state can be read.
-    pub fn look(data_dir: &Path) -> Result<Found, StoreError> {
+    pub fn look(data_dir: &Path) -> Result<FolderState, StoreError> {
         let dir = data_dir.join(DIR);
         if !exists(&dir)? {
-            return look_at_old(data_dir);
+            return inspect_sled(data_dir);
         }
         let replay = read_log(&dir)?;
         let (_, applied) = match Snapshots::open(&system_disk(), &dir) {
@@ -224,7 +225,7 @@ impl Store {
                 Err(error) => return Err(FsError::io("read", &dir)(error).into()),
             }
         }
-        Ok(Found { applied, vote: replay.index.heard.vote, damage })
+        Ok(FolderState { applied, vote: replay.index.heard.vote, damage })
     }
 
     /// Renames a member's databases within the data folder, so that a new one can be created.
@@ -244,14 +245,14 @@ impl Store {
 }
 
 /// A folder that was read and is not damaged.
-struct Opened {
-    replay: Replay,
+struct OpenedFolder {
+    replay: ReplayedLog,
     snapshots: Snapshots,
     applied: Applied,
-    kept: Option<Kept>,
+    kept: Option<StoredParticipation>,
 }
 
-impl Opened {
+impl OpenedFolder {
     fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Result<Self, Damage>, StoreError> {
         let mut replay = read_log(dir)?;
         if let Some(damage) = replay.damage.take() {
@@ -265,11 +266,11 @@ impl Opened {
         if replay.index.heard.purged.map(|id| id.index) > applied.last.map(|id| id.index) {
             return Ok(Err(no_snapshot(dir)));
         }
-        match Kept::load(dir) {
+        match StoredParticipation::load(dir) {
             Ok(kept) => Ok(Ok(Self { replay, snapshots, applied, kept })),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let what = "it does not read back as it was written";
-                Ok(Err(Damage { path: Kept::path(dir), offset: 0, what }))
+                Ok(Err(Damage { path: StoredParticipation::path(dir), offset: 0, what }))
             }
             Err(error) => Err(FsError::io("read", dir)(error).into()),
         }
@@ -280,7 +281,7 @@ impl Opened {
         snapshots.tidy()?;
         let new = replay.index.is_new() && applied.last.is_none();
         let log =
-            LogStore::new(Writer::resume(Arc::clone(disk), dir, replay)?, snapshots.coverage())?;
+            LogStore::new(LogWriter::resume(Arc::clone(disk), dir, replay)?, snapshots.coverage())?;
         let replica = Replica::new(applied);
         let admission = Admission::new(dir.to_owned(), log.clone(), replica.clone(), kept, new);
         let machine = StateMachine::new(snapshots, replica.clone());
@@ -288,7 +289,7 @@ impl Opened {
     }
 }
 
-fn read_log(dir: &Path) -> Result<Replay, StoreError> {
+fn read_log(dir: &Path) -> Result<ReplayedLog, StoreError> {
     replay(dir).map_err(|error| match error {
         ReplayError::Io(error) => FsError::io("read the Raft log in", dir)(error).into(),
         ReplayError::Newer(found) => StoreError::Newer { path: dir.to_owned(), found },
@@ -323,25 +324,29 @@ impl From<Damage> for StoreError {
 
 /// The initial content of a new folder.
 #[derive(Default)]
-struct Content<'a> {
-    heard: Heard,
+struct InitialContent<'a> {
+    heard: HardState,
     committed: Option<LogId>,
     snapshot: Option<(SnapshotMeta<u64, openraft::BasicNode>, Applied)>,
-    entries: Option<Box<dyn Iterator<Item = Result<Entry, OldError>> + 'a>>,
-    kept: Option<Kept>,
+    entries: Option<Box<dyn Iterator<Item = Result<Entry, SledError>> + 'a>>,
+    kept: Option<StoredParticipation>,
 }
 
 /// Creates a member's folder. A crash leaves all of it or nothing.
-fn create(disk: &Arc<dyn Disk>, data_dir: &Path, content: Content<'_>) -> Result<(), StoreError> {
-    let dir = data_dir.join(UNFINISHED);
+fn create(
+    disk: &Arc<dyn Disk>,
+    data_dir: &Path,
+    content: InitialContent<'_>,
+) -> Result<(), StoreError> {
+    let dir = data_dir.join(STAGING_DIR);
     let io = |error| FsError::io("write", &dir)(error);
     fs::create_dir_durable(&dir)?;
-    let mut writer = Writer::create(Arc::clone(disk), &dir, content.heard).map_err(io)?;
+    let mut writer = LogWriter::create(Arc::clone(disk), &dir, content.heard).map_err(io)?;
     let mut entries = content.entries.into_iter().flatten().peekable();
     let mut last = content.heard.purged;
     while entries.peek().is_some() {
-        let batch = entries.by_ref().take(BATCH).map(|entry| entry.map(Record::Entry));
-        let batch = batch.collect::<Result<Vec<_>, _>>().map_err(|e| old_error(data_dir, e))?;
+        let batch = entries.by_ref().take(MIGRATION_BATCH).map(|entry| entry.map(Record::Entry));
+        let batch = batch.collect::<Result<Vec<_>, _>>().map_err(|e| sled_error(data_dir, e))?;
         if let Some(Record::Entry(entry)) = batch.last() {
             last = Some(*entry.get_log_id());
         }
@@ -362,7 +367,7 @@ fn create(disk: &Arc<dyn Disk>, data_dir: &Path, content: Content<'_>) -> Result
     }
     // Verify the result now. Later, an incomplete folder would count as damage, and the old
     // database would be gone.
-    let written = Opened::read(disk, &dir)??;
+    let written = OpenedFolder::read(disk, &dir)??;
     if written.replay.index.last() != last || written.applied.last != applied {
         let what = "it does not hold what was written";
         return Err(Damage { path: dir, offset: 0, what }.into());
@@ -376,16 +381,16 @@ fn create(disk: &Arc<dyn Disk>, data_dir: &Path, content: Content<'_>) -> Result
 
 /// Creates the folder of a member that has none, migrating the database of an older release if
 /// there is one.
-fn move_over(
+fn migrate_from_sled(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-) -> Result<Result<Option<Old>, Damage>, StoreError> {
+) -> Result<Result<Option<SledDatabase>, Damage>, StoreError> {
     let path = data_dir.join(sled_migration::DIR);
     if !exists(&path)? {
-        return create(disk, data_dir, Content::default()).map(|()| Ok(None));
+        return create(disk, data_dir, InitialContent::default()).map(|()| Ok(None));
     }
     let read = || {
-        let old = Old::open(&path)?;
+        let old = SledDatabase::open(&path)?;
         if old.is_guard()? {
             return Ok(None);
         }
@@ -398,23 +403,24 @@ fn move_over(
             let what = "the folder is missing, and this data folder had one";
             return Ok(Err(Damage { path: data_dir.join(DIR), offset: 0, what }));
         }
-        Err(OldError::Damaged(what)) => return Ok(Err(Damage { path, offset: 0, what })),
-        Err(error) => return Err(old_error(data_dir, error)),
+        Err(SledError::Damaged(what)) => return Ok(Err(Damage { path, offset: 0, what })),
+        Err(error) => return Err(sled_error(data_dir, error)),
     };
     // Refuse older programs from here on. They would continue with a state that this release has
     // left behind.
-    old.refuse().map_err(|e| old_error(data_dir, e))?;
+    old.refuse().map_err(|e| sled_error(data_dir, e))?;
     let applied = contents.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
-    let heard = Heard { vote: contents.vote, purged: contents.purged, highest: contents.purged };
+    let heard =
+        HardState { vote: contents.vote, purged: contents.purged, highest: contents.purged };
     let moved = create(
         disk,
         data_dir,
-        Content {
+        InitialContent {
             heard,
             committed: contents.committed,
             snapshot: contents.snapshot,
             entries: Some(Box::new(old.entries(contents.purged))),
-            kept: contents.returning.map(Kept::Returning),
+            kept: contents.returning.map(StoredParticipation::Returning),
         },
     );
     match moved {
@@ -427,21 +433,22 @@ fn move_over(
 
 /// Ensures that older programs refuse the data folder, and that the migrated data no longer takes
 /// space.
-fn guard(data_dir: &Path, dir: &Path, old: Option<Old>) -> Result<(), StoreError> {
-    let guarded = dir.join(GUARDED);
+fn guard(data_dir: &Path, dir: &Path, old: Option<SledDatabase>) -> Result<(), StoreError> {
+    let guarded = dir.join(GUARD_FILE);
     if exists(&guarded)? {
         return Ok(());
     }
     let made = || {
-        let old = old.map_or_else(|| Old::open(&data_dir.join(sled_migration::DIR)), Ok)?;
+        let old =
+            old.map_or_else(|| SledDatabase::open(&data_dir.join(sled_migration::DIR)), Ok)?;
         old.refuse()?;
         old.clear()
     };
-    made().map_err(|error| old_error(data_dir, error))?;
+    made().map_err(|error| sled_error(data_dir, error))?;
     Ok(fs::write_atomic(&guarded, b"")?)
 }
 
-fn look_at_old(data_dir: &Path) -> Result<Found, StoreError> {
+fn inspect_sled(data_dir: &Path) -> Result<FolderState, StoreError> {
     let path = data_dir.join(sled_migration::DIR);
     let missing = || {
         let what = "there is no database of a coordinator";
@@ -451,7 +458,7 @@ fn look_at_old(data_dir: &Path) -> Result<Found, StoreError> {
         return Err(missing());
     }
     let read = || {
-        let old = Old::open(&path)?;
+        let old = SledDatabase::open(&path)?;
         if old.is_guard()? {
             return Ok(None);
         }
@@ -463,18 +470,18 @@ fn look_at_old(data_dir: &Path) -> Result<Found, StoreError> {
                 applied.apply(entry);
             }
         }
-        Ok(Some(Found { applied, vote: contents.vote, damage: None }))
+        Ok(Some(FolderState { applied, vote: contents.vote, damage: None }))
     };
-    read().map_err(|error| old_error(data_dir, error))?.ok_or_else(missing)
+    read().map_err(|error| sled_error(data_dir, error))?.ok_or_else(missing)
 }
 
-fn old_error(data_dir: &Path, error: OldError) -> StoreError {
+fn sled_error(data_dir: &Path, error: SledError) -> StoreError {
     let path = data_dir.join(sled_migration::DIR);
     match error {
-        OldError::Fs(error) => error.into(),
-        OldError::Sled(source) => StoreError::Old { path, source },
-        OldError::Damaged(what) => Damage { path, offset: 0, what }.into(),
-        OldError::Newer(found) => StoreError::Newer { path, found },
+        SledError::Fs(error) => error.into(),
+        SledError::Sled(source) => StoreError::Old { path, source },
+        SledError::Damaged(what) => Damage { path, offset: 0, what }.into(),
+        SledError::Newer(found) => StoreError::Newer { path, found },
     }
 }
 
@@ -497,7 +504,7 @@ fn set_aside(data_dir: &Path, name: &str, why: &str) -> Result<PathBuf, StoreErr
 }
 
 fn remove_unfinished(data_dir: &Path) -> Result<(), StoreError> {
-    let dir = data_dir.join(UNFINISHED);
+    let dir = data_dir.join(STAGING_DIR);
     match std::fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(FsError::io("remove", &dir)(error).into())

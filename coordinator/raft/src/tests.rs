@@ -133,7 +133,7 @@ async fn a_snapshot_without_entries_that_are_committed_here_is_refused_and_the_n
     assert_eq!(member.replica.read(|state| state.hosts.len()), 8);
     drop(member);
     let member = open(b.path());
-    assert_eq!(member.admission.standing(), crate::admission::Standing::Empty);
+    assert_eq!(member.admission.participation(), crate::admission::Participation::Empty);
     let kept = std::fs::read_dir(b.path()).expect("a folder").map(|e| e.expect("one").file_name());
     assert!(kept.into_iter().any(|n| n.to_string_lossy().starts_with("raft-contradicted-")));
 }

@@ -16,7 +16,7 @@ impl Leader {
         }
         if !self.has_reached_level() {
             // The last round of questions may have come before the others started.
-            self.member.look_at_all().await;
+            self.member.poll_all().await;
         }
         *introduced = self.record_own().await.ok().map(|()| term);
     }

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::mark::Mark;
-use super::{Index, Record, numbers, path};
+use super::mark::DurableMark;
+use super::{LogIndex, Record, numbers, path};
 use crate::frame;
 use crate::store::FORMAT;
 
@@ -27,18 +27,18 @@ pub struct Damage {
 pub(crate) enum ReplayError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The log is whole, but has this newer format, or records that only a later release knows.
+    /// The log is intact, but has this newer format, or records that only a later release knows.
     #[error("format {0}")]
     Newer(u32),
 }
 
 /// The contents of the log files.
 #[derive(Debug)]
-pub(crate) struct Replay {
+pub(crate) struct ReplayedLog {
     /// Everything up to the first damage.
-    pub(crate) index: Index,
+    pub(crate) index: LogIndex,
     pub(crate) damage: Option<Damage>,
-    pub(super) mark: Mark,
+    pub(super) mark: DurableMark,
     /// Per file, starting with the mark's: number, valid length, and length on disk.
     pub(super) ends: Vec<(u64, u64, u64)>,
     /// A file that was being created when the last process ended.
@@ -49,18 +49,18 @@ pub(crate) struct Replay {
 ///
 /// # Errors
 /// [`ReplayError`]. Damage is not an error; it is part of the result.
-pub(crate) fn replay(dir: &Path) -> Result<Replay, ReplayError> {
+pub(crate) fn replay(dir: &Path) -> Result<ReplayedLog, ReplayError> {
     let numbers = numbers(dir)?;
-    let mark = Mark::read(dir)?;
+    let mark = DurableMark::read(dir)?;
     let damage = mark.is_none().then(|| Damage {
         path: dir.join("mark"),
         offset: 0,
         what: "nothing says how far the log must reach",
     });
     let first = numbers.first().copied().unwrap_or(1);
-    let mark = mark.unwrap_or(Mark { first, file: first, ..Mark::default() });
+    let mark = mark.unwrap_or(DurableMark { first, file: first, ..DurableMark::default() });
     let mut replay =
-        Replay { index: Index::default(), damage, mark, ends: Vec::new(), unborn: None };
+        ReplayedLog { index: LogIndex::default(), damage, mark, ends: Vec::new(), unborn: None };
     replay.index.committed = mark.committed;
     let mut before = None;
     for number in mark.first.. {
@@ -87,7 +87,7 @@ pub(crate) fn replay(dir: &Path) -> Result<Replay, ReplayError> {
     Ok(replay)
 }
 
-impl Replay {
+impl ReplayedLog {
     fn damaged(&mut self, path: PathBuf, offset: u64, what: &'static str) {
         // Keep only the first damage, because it explains the others.
         self.damage.get_or_insert(Damage { path, offset, what });
@@ -128,7 +128,7 @@ impl Replay {
                 _ if at == 0 => break,
                 _ => {}
             }
-            let frame = frame::HEAD + payload.len();
+            let frame = frame::HEADER_LEN + payload.len();
             self.index.take(&record, (number, at), frame);
             at += frame as u64;
         }

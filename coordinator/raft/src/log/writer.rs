@@ -9,20 +9,20 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use outrider_format::ReadAt;
 use outrider_process::disk::{Disk, DiskFile};
 
-use super::mark::{Mark, MarkFile};
-use super::replay::Replay;
-use super::{Begin, Heard, Index, Record, path};
+use super::mark::{DurableMark, MarkFile};
+use super::replay::ReplayedLog;
+use super::{FileHeader, HardState, LogIndex, Record, path};
 use crate::frame;
 use crate::store::{FORMAT, encode};
 
 /// Length at which the next file is started, bytes. Old entries are removed file by file.
-const FILE_LEN: u64 = if cfg!(test) { 4 << 10 } else { 8 << 20 };
+const MAX_FILE_LEN: u64 = if cfg!(test) { 4 << 10 } else { 8 << 20 };
 
 /// Writes the log of one folder.
-pub(crate) struct Writer {
+pub(crate) struct LogWriter {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    index: Arc<RwLock<Index>>,
+    index: Arc<RwLock<LogIndex>>,
     file: Box<dyn DiskFile>,
     number: u64,
     len: u64,
@@ -35,15 +35,15 @@ pub(crate) struct Writer {
     failed: bool,
 }
 
-impl Writer {
+impl LogWriter {
     /// Creates a log in an empty folder. Durable when it returns, except for the name of the
     /// folder.
     ///
     /// # Errors
     /// The I/O error.
-    pub(crate) fn create(disk: Arc<dyn Disk>, dir: &Path, heard: Heard) -> io::Result<Self> {
-        let index = Index { heard, ..Index::default() };
-        let (file, len) = begin(&*disk, dir, 1, Begin { format: FORMAT, before: 0, heard })?;
+    pub(crate) fn create(disk: Arc<dyn Disk>, dir: &Path, heard: HardState) -> io::Result<Self> {
+        let index = LogIndex { heard, ..LogIndex::default() };
+        let (file, len) = begin(&*disk, dir, 1, FileHeader { format: FORMAT, before: 0, heard })?;
         Self::on(disk, dir, index, file, (1, 1, len), 0)
     }
 
@@ -52,8 +52,8 @@ impl Writer {
     ///
     /// # Errors
     /// The I/O error.
-    pub(crate) fn resume(disk: Arc<dyn Disk>, dir: &Path, replay: Replay) -> io::Result<Self> {
-        let Replay { index, mark, ends, unborn, .. } = replay;
+    pub(crate) fn resume(disk: Arc<dyn Disk>, dir: &Path, replay: ReplayedLog) -> io::Result<Self> {
+        let ReplayedLog { index, mark, ends, unborn, .. } = replay;
         let old = super::numbers(dir)?.into_iter().filter(|number| *number < mark.first);
         for number in old.chain(unborn) {
             std::fs::remove_file(path(dir, number))?;
@@ -86,7 +86,7 @@ impl Writer {
     fn on(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        mut index: Index,
+        mut index: LogIndex,
         file: Box<dyn DiskFile>,
         (first, number, len): (u64, u64, u64),
         generation: u64,
@@ -111,7 +111,7 @@ impl Writer {
     }
 
     /// The index that readers share.
-    pub(crate) fn index(&self) -> Arc<RwLock<Index>> {
+    pub(crate) fn index(&self) -> Arc<RwLock<LogIndex>> {
         Arc::clone(&self.index)
     }
 
@@ -146,7 +146,7 @@ impl Writer {
         if records.is_empty() {
             return Ok(());
         }
-        if self.len > FILE_LEN {
+        if self.len > MAX_FILE_LEN {
             self.next_file()?;
         }
         let mut bytes = Vec::new();
@@ -173,7 +173,7 @@ impl Writer {
 
     fn next_file(&mut self) -> io::Result<()> {
         let number = self.number + 1;
-        let beginning = Begin { format: FORMAT, before: self.len, heard: self.lock().heard };
+        let beginning = FileHeader { format: FORMAT, before: self.len, heard: self.lock().heard };
         let (file, len) = begin(&*self.disk, &self.dir, number, beginning)?;
         let reader = Arc::new(File::open(path(&self.dir, number))?);
         self.lock().files.insert(number, reader);
@@ -202,7 +202,7 @@ impl Writer {
         self.generation += 1;
         let mark = {
             let index = self.lock();
-            Mark {
+            DurableMark {
                 generation: self.generation,
                 first: self.first,
                 file: self.number,
@@ -215,7 +215,7 @@ impl Writer {
         self.marks.write(&mark)
     }
 
-    fn lock(&self) -> RwLockWriteGuard<'_, Index> {
+    fn lock(&self) -> RwLockWriteGuard<'_, LogIndex> {
         // Ignore poisoning: only plain assignments happen while the lock is held.
         self.index.write().unwrap_or_else(PoisonError::into_inner)
     }
@@ -226,7 +226,7 @@ fn begin(
     disk: &dyn Disk,
     dir: &Path,
     number: u64,
-    begin: Begin,
+    begin: FileHeader,
 ) -> io::Result<(Box<dyn DiskFile>, u64)> {
     let mut file = disk.open(&path(dir, number))?;
     let bytes = frame::wrap((number, 0), &encode(&Record::Begin(begin)));

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{entry, log_id, open};
-use crate::admission::Standing;
+use crate::admission::Participation;
 use crate::store::{Store, StoreError};
 
 /// A closed folder with a vote, a snapshot of 30 entries, and 40 entries after the 20 that were
@@ -26,7 +26,7 @@ async fn fill(dir: &Path) {
     }
 }
 
-async fn is_whole(store: &mut Store) -> bool {
+async fn is_intact(store: &mut Store) -> bool {
     let entries = store.log.try_get_log_entries(..).await.expect("read");
     entries == (20..60).map(entry).collect::<Vec<_>>()
         && store.log.read_vote().await.expect("read") == Some(Vote::new(3, 1))
@@ -48,7 +48,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Opens a folder after it was changed. Returns true if it opens as whole. Otherwise the damage
+/// Opens a folder after it was changed. Returns true if it opens as intact. Otherwise the damage
 /// must be reported, and the member must not vote.
 async fn judge(dir: &Path, what: &str) -> bool {
     if let Err(error) = Store::open(dir, 1) {
@@ -56,7 +56,7 @@ async fn judge(dir: &Path, what: &str) -> bool {
         assert!(error.to_string().contains("coordinator force-new"), "{error}");
         // If there are other members, they refill this one, and the damaged files are kept.
         let store = open(dir);
-        assert_eq!(store.admission.standing(), Standing::Empty, "{what}");
+        assert_eq!(store.admission.participation(), Participation::Empty, "{what}");
         assert!(store.admission.votes().is_err(), "{what}");
         let names = std::fs::read_dir(dir).expect("a folder");
         let mut names =
@@ -64,18 +64,18 @@ async fn judge(dir: &Path, what: &str) -> bool {
         assert!(names.any(|name| name.starts_with("raft-damaged-")), "{what}");
         return false;
     }
-    assert!(is_whole(&mut open(dir)).await, "{what}: another log was taken for the whole one");
+    assert!(is_intact(&mut open(dir)).await, "{what}: another log was taken for the intact one");
     true
 }
 
 #[tokio::test]
 async fn one_changed_byte_never_makes_a_shorter_log() {
-    let whole = tempfile::tempdir().expect("a directory");
-    fill(whole.path()).await;
+    let intact = tempfile::tempdir().expect("a directory");
+    fill(intact.path()).await;
     let (mut random, mut noticed) = (StdRng::seed_from_u64(6), 0);
     for round in 0..80 {
         let dir = tempfile::tempdir().expect("a directory");
-        copy(whole.path(), dir.path());
+        copy(intact.path(), dir.path());
         let files = files(dir.path());
         let file = &files[random.random_range(0..files.len())];
         let mut bytes = std::fs::read(file).expect("read");
@@ -93,14 +93,14 @@ async fn one_changed_byte_never_makes_a_shorter_log() {
 
 #[tokio::test]
 async fn a_file_that_was_cut_or_is_missing_is_damage_and_no_torn_end() {
-    let whole = tempfile::tempdir().expect("a directory");
-    fill(whole.path()).await;
-    for file in files(whole.path()) {
+    let intact = tempfile::tempdir().expect("a directory");
+    fill(intact.path()).await;
+    for file in files(intact.path()) {
         let name = file.file_name().expect("a name").to_str().expect("text").to_owned();
         let bytes = std::fs::read(&file).expect("read");
         for left in [None, Some(0), Some(bytes.len() / 2), Some(bytes.len().saturating_sub(1))] {
             let dir = tempfile::tempdir().expect("a directory");
-            copy(whole.path(), dir.path());
+            copy(intact.path(), dir.path());
             let path = dir.path().join("raft").join(&name);
             match left {
                 None => std::fs::remove_file(&path).expect("removed"),

@@ -12,7 +12,7 @@ use crate::{Entry, LogId};
 
 /// What openraft was promised to be on disk.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Promised {
+struct AcknowledgedWrites {
     vote: Option<Vote<u64>>,
     purged: Option<LogId>,
     entries: Vec<Entry>,
@@ -23,7 +23,7 @@ fn of_term(term: u64, index: u64) -> Entry {
     Entry { log_id: LogId::new(leader_id, index), ..entry(index) }
 }
 
-impl Promised {
+impl AcknowledgedWrites {
     /// Takes one random step. Returns the state that it would have led to if the power failed
     /// during it.
     async fn step(&mut self, store: &mut Store, term: u64, random: &mut StdRng) -> Option<Self> {
@@ -84,13 +84,17 @@ async fn a_power_cut_takes_nothing_that_was_acknowledged_and_no_log_for_a_damage
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         drop(super::open(dir.path()));
-        let mut promised = Promised::default();
+        let mut promised = AcknowledgedWrites::default();
         for term in 1..4 {
             let disk = LossyDisk::until(random.random_range(5..60), seed);
             // The power may also fail during the start.
             let mut after = None;
             if let Ok(mut store) = Store::open_on(&disk.shared(), dir.path(), 1) {
-                assert_eq!(Promised::read(&mut store).await, promised, "seed {seed}, term {term}");
+                assert_eq!(
+                    AcknowledgedWrites::read(&mut store).await,
+                    promised,
+                    "seed {seed}, term {term}"
+                );
                 while after.is_none() {
                     after = promised.step(&mut store, term, &mut random).await;
                 }
@@ -100,7 +104,7 @@ async fn a_power_cut_takes_nothing_that_was_acknowledged_and_no_log_for_a_damage
             let mut store = Store::open_on(&disk.shared(), dir.path(), 1).unwrap_or_else(|error| {
                 panic!("seed {seed}, term {term}: {error}: {:?}", std::error::Error::source(&error))
             });
-            let found = Promised::read(&mut store).await;
+            let found = AcknowledgedWrites::read(&mut store).await;
             // Any part of the unacknowledged entries may be there, counted from their start.
             let after = after.unwrap_or_else(|| promised.clone());
             let appended = after.entries.starts_with(&promised.entries)

@@ -11,17 +11,17 @@ use rand::{Rng, SeedableRng};
 
 /// Handle to the disk. Clones share it.
 #[derive(Clone)]
-pub(super) struct LossyDisk(Arc<Mutex<State>>);
+pub(super) struct LossyDisk(Arc<Mutex<DiskState>>);
 
-struct State {
-    files: BTreeMap<PathBuf, Known>,
+struct DiskState {
+    files: BTreeMap<PathBuf, FileState>,
     /// Number of syncs and renames that still succeed before the power fails.
     left: u32,
     dice: StdRng,
 }
 
 /// What a power cut leaves of a file at least.
-struct Known {
+struct FileState {
     content: Vec<u8>,
     /// Whether the folder was synced since the file was created.
     named: bool,
@@ -36,14 +36,14 @@ struct LossyFile {
 impl LossyDisk {
     pub(super) fn until(left: u32, seed: u64) -> Self {
         let dice = StdRng::seed_from_u64(seed);
-        Self(Arc::new(Mutex::new(State { files: BTreeMap::new(), left, dice })))
+        Self(Arc::new(Mutex::new(DiskState { files: BTreeMap::new(), left, dice })))
     }
 
     pub(super) fn shared(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().expect("no panic")
     }
 
@@ -51,8 +51,8 @@ impl LossyDisk {
     /// disk. If the folder was not synced since, a created file may be gone, and a removed one may
     /// be back.
     pub(super) fn cut(&self) {
-        let State { files, dice, .. } = &mut *self.lock();
-        for (path, Known { content, named }) in files {
+        let DiskState { files, dice, .. } = &mut *self.lock();
+        for (path, FileState { content, named }) in files {
             match std::fs::read(path) {
                 Ok(_) if !*named && dice.random() => {
                     std::fs::remove_file(path).expect("removed");
@@ -71,7 +71,7 @@ impl LossyDisk {
     }
 }
 
-impl State {
+impl DiskState {
     fn power(&mut self) -> io::Result<()> {
         self.left =
             self.left.checked_sub(1).ok_or_else(|| io::Error::other("the power is gone"))?;
@@ -83,7 +83,7 @@ impl Disk for LossyDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         // Files that existed before this disk was used are durable.
         let before = std::fs::read(path).ok();
-        let known = Known { named: before.is_some(), content: before.unwrap_or_default() };
+        let known = FileState { named: before.is_some(), content: before.unwrap_or_default() };
         let inner = SystemDisk.open(path)?;
         self.lock().files.entry(path.to_owned()).or_insert(known);
         Ok(Box::new(LossyFile { disk: self.clone(), path: path.to_owned(), inner }))
@@ -101,7 +101,7 @@ impl Disk for LossyDisk {
                 let known = state.files.remove(&path).expect("listed");
                 let rest = path.strip_prefix(from).expect("below it");
                 let path = if rest == Path::new("") { to.to_owned() } else { to.join(rest) };
-                state.files.insert(path, Known { named: true, ..known });
+                state.files.insert(path, FileState { named: true, ..known });
             }
         }
         power

@@ -8,8 +8,8 @@ use openraft::{RaftLogReader, Vote};
 
 use super::log_id;
 use super::lossy::LossyDisk;
-use crate::admission::{Bounds, Standing};
-use crate::sled_migration::Old;
+use crate::admission::{Participation, ReturnBounds};
+use crate::sled_migration::SledDatabase;
 use crate::store::{Store, StoreError};
 
 const HOSTS: u64 = 1500;
@@ -85,10 +85,10 @@ async fn assert_moved(dir: &Path, when: &str) {
     assert_eq!(store.log.read_vote().await.expect("read"), Some(Vote::new_committed(2, 3)));
     assert_eq!(store.log.read_committed().await.expect("read"), Some(log_id(HOSTS + 8)));
     assert_eq!(store.replica.read(|state| state.hosts.len()), 1500, "{when}");
-    let bounds = Bounds { term: 2, last_log: Some(1505) };
-    assert_eq!(store.admission.standing(), Standing::Returning(bounds), "{when}");
+    let bounds = ReturnBounds { term: 2, last_log: Some(1505) };
+    assert_eq!(store.admission.participation(), Participation::Returning(bounds), "{when}");
     drop(store);
-    let guard = released(|| Old::open(&dir.join("db")).map_err(|_| locked(dir)));
+    let guard = released(|| SledDatabase::open(&dir.join("db")).map_err(|_| locked(dir)));
     assert!(guard.expect("opens").is_guard().expect("read"), "{when}: older programs refuse it");
 }
 
@@ -106,7 +106,8 @@ async fn a_folder_of_the_release_before_is_moved_over_wherever_a_crash_stopped_t
 
     let dir = tempfile::tempdir().expect("a directory");
     write_old(dir.path());
-    let old = released(|| Old::open(&dir.path().join("db")).map_err(|_| locked(dir.path())));
+    let old =
+        released(|| SledDatabase::open(&dir.path().join("db")).map_err(|_| locked(dir.path())));
     old.expect("opens").refuse().expect("written");
     std::fs::create_dir(dir.path().join("raft.new")).expect("made");
     std::fs::write(dir.path().join("raft.new/log-000000000001"), "half").expect("written");
@@ -168,7 +169,7 @@ async fn a_new_folder_is_refused_by_the_release_before_and_missed_when_it_is_gon
     let error = released(|| Store::open(dir.path(), 1)).map(drop).expect_err("it had one");
     assert!(matches!(error, StoreError::Damaged(_)), "{error}");
     let store = released(|| Store::open(dir.path(), 3)).expect("the others fill it");
-    assert_eq!(store.admission.standing(), Standing::Empty);
+    assert_eq!(store.admission.participation(), Participation::Empty);
 }
 
 #[test]

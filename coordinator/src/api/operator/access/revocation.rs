@@ -44,7 +44,7 @@ impl Revocations for OperatorService {
                 not_own(&certificates, shown.as_ref())?;
             }
             if let Some(name) = certificates.member.strip_prefix("coordinator/") {
-                self.leader.member().look_at_all().await;
+                self.leader.member().poll_all().await;
                 no_member(name, &self.leader.member().views())?;
             }
             Revocation::Revoke { certificates, by: by.clone() }
