@@ -51,7 +51,9 @@ impl ConsoleCursor {
 
     async fn read(&mut self, machine: &Machine, wanted: Option<&str>) {
         let read = match &self.console {
-            SerialConsole::File { path, .. } => part(path, self.offset).unwrap_or_default(),
+            SerialConsole::File { path, .. } => {
+                read_console_file(path, self.offset).unwrap_or_default()
+            }
             SerialConsole::Ring { chardev } => {
                 let arguments = json!({ "device": chardev, "size": 65536, "format": "utf8" });
                 let read = machine.qmp.execute("ringbuf-read", arguments).await;
@@ -65,7 +67,11 @@ impl ConsoleCursor {
     }
 }
 
-fn part(path: &Path, offset: u64) -> std::io::Result<Vec<u8>> {
+/// The next output in a console's file.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn read_console_file(path: &Path, offset: u64) -> std::io::Result<Vec<u8>> {
     let mut file = std::fs::File::open(path)?;
     file.seek(SeekFrom::Start(offset))?;
     let mut bytes = Vec::new();

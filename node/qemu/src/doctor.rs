@@ -34,7 +34,7 @@ pub async fn examine(
     let scratch = config.scratch.as_deref().unwrap_or(agent_scratch);
     let mut out = vec![folder("scratch folder", scratch, MIN_SCRATCH_BYTES)];
     out.extend(config.images.iter().map(|images| folder("[qemu] images", images, 0)));
-    out.extend(TOOLS.iter().map(|tool| installed(tool)));
+    out.extend(tools("backups work, restores of qcow2 disks do not"));
     let monitors = match monitors(&config.sockets) {
         Ok(monitors) => monitors,
         Err(finding) => {
@@ -66,13 +66,18 @@ pub async fn examine(
     out
 }
 
-fn installed(tool: &str) -> Finding {
+/// Checks that QEMU's image tools are installed. `consequence` says what happens without them.
+pub fn tools(consequence: &str) -> [Finding; 2] {
+    TOOLS.map(|tool| installed(tool, consequence))
+}
+
+fn installed(tool: &str, consequence: &str) -> Finding {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|folder| folder.join(tool)).find(|f| f.is_file());
     match found {
         Some(file) => Finding::new("tools", tool, Verdict::Good, file.display().to_string()),
         None => {
-            let detail = "is missing: backups work, restores of qcow2 disks do not; install qemu-utils (qemu-img)";
+            let detail = format!("is missing: {consequence}; install qemu-utils (qemu-img)");
             Finding::new("tools", tool, Verdict::Differs, detail)
         }
     }

@@ -23,8 +23,8 @@ use outrider_process::fs::{self, DirLock};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
 
+use crate::image::overlay::{MAX_SOCKET_PATH, create};
 use crate::image::writer::missing;
-use crate::restore::instant_recovery::{MAX_SOCKET_PATH, create};
 
 /// The file that names the point and the path for which the overlays were made.
 const ORIGIN: &str = "origin";

@@ -1,5 +1,6 @@
 //! Reads and writes disk images through NBD.
 
-pub(crate) mod nbd_disk;
-pub(crate) mod reader;
+pub mod nbd_disk;
+pub mod overlay;
+pub mod reader;
 pub mod writer;

@@ -42,9 +42,17 @@ use outrider_proto::model::Capabilities;
 use outrider_wmi::files::{HostFiles, PlainFiles};
 use tokio::sync::mpsc;
 
+pub use boot::console::ConsoleTranscript;
+pub use boot::read_console_file;
+pub use boot::screen::{Screenshot, SettleDetector};
+pub use checkpoint::scratch::{free_bytes, scratch_problem};
 pub use error::QemuError;
 pub use gateway::Gateway;
+pub use inventory::chain::{identify_image, modified_ns};
+pub use inventory::mounts::volumes;
+pub use monitor::blocks::{BITMAP_GRANULARITY, DirtyBitmap, bitmaps, disk_id};
 pub use monitor::qmp::{QmpError, Version};
+pub use names::{BitmapNames, OwnBitmap};
 
 use outrider_hypervisor::config::QemuConfig;
 use outrider_hypervisor::facts::{
@@ -61,11 +69,10 @@ use outrider_hypervisor::{
 
 use crate::checkpoint::freeze::GuestFreezer;
 use crate::checkpoint::{BrokenCheckpoints, Checkpoints, OpenCheckpoint, OpenDisk};
-use crate::image::nbd_disk::{ExportInfo, NbdDisk, RateLimiter, ReadLimits};
+use crate::image::nbd_disk::{ExportInfo, NbdDisk, ReadLimits};
+use crate::image::overlay::ExportServers;
 use crate::inventory::fleet::Fleet;
 use crate::inventory::machine::Machine;
-use crate::names::BitmapNames;
-use crate::restore::instant_recovery::ExportServers;
 
 /// The oldest version that is tested. Since 7.1, copy-before-write can abandon a checkpoint instead
 /// of failing a guest's write.
@@ -88,7 +95,7 @@ pub struct Qemu {
     /// Open exports, by the path under which jobs read them.
     exports: Mutex<HashMap<PathBuf, OpenExport>>,
     /// Limits of the read rate, by VM.
-    rates: Mutex<HashMap<VmGuid, Arc<RateLimiter>>>,
+    rates: Mutex<HashMap<VmGuid, ReadLimits>>,
     loans: ExportServers,
 }
 
@@ -192,11 +199,7 @@ impl Qemu {
     }
 
     fn pace(&self, vm: VmGuid) -> ReadLimits {
-        let rate = self.config.max_read_rate.map(|rate| {
-            let mut rates = locked(&self.rates);
-            rates.entry(vm).or_insert_with(|| Arc::new(RateLimiter::new(rate.0))).clone()
-        });
-        ReadLimits { depth: self.config.read_depth.max(1), rate }
+        locked(&self.rates).entry(vm).or_insert_with(|| ReadLimits::of(&self.config)).clone()
     }
 }
 
@@ -281,7 +284,7 @@ impl HostInventory for Qemu {
             machine.ask_for_migration().await;
         }
         let (seen, is_lent) = machine.summary_and_export().await.map_err(QemuError::from)?;
-        let free = checkpoint::scratch::free(&self.scratch).map_err(|e| QemuError::Scratch {
+        let free = free_bytes(&self.scratch).map_err(|e| QemuError::Scratch {
             path: self.scratch.clone(),
             reason: e.to_string(),
         })?;
@@ -308,7 +311,7 @@ impl HostInventory for Qemu {
 
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
         let roots = self.config.images.iter();
-        Ok(roots.filter_map(|r| Some((r.clone(), checkpoint::scratch::free(r).ok()?))).collect())
+        Ok(roots.filter_map(|r| Some((r.clone(), free_bytes(r).ok()?))).collect())
     }
 }
 

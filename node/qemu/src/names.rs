@@ -108,13 +108,13 @@ pub(crate) fn uri(socket: &Path, export: &str) -> PathBuf {
 
 /// The names of one fabric's bitmaps.
 #[derive(Debug, Clone)]
-pub(crate) struct BitmapNames {
+pub struct BitmapNames {
     prefix: String,
 }
 
 /// A bitmap of Outrider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OwnBitmap {
+pub enum OwnBitmap {
     /// Records changes since this checkpoint.
     Since(CheckpointId),
     /// A copy for reading.
@@ -122,22 +122,28 @@ pub(crate) enum OwnBitmap {
 }
 
 impl BitmapNames {
-    pub(crate) fn of(fabric: FabricId) -> Self {
+    /// The names of this fabric.
+    pub fn of(fabric: FabricId) -> Self {
         Self { prefix: format!("{PREFIX}{}-", &fabric.0.simple().to_string()[..8]) }
     }
 
+    /// Begins all of these names.
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// Name of the bitmap that records changes since a checkpoint.
-    pub(crate) fn since(&self, checkpoint: CheckpointId) -> String {
+    pub fn since(&self, checkpoint: CheckpointId) -> String {
         format!("{}{}", self.prefix, checkpoint.0.simple())
     }
 
     /// Name of its copy for reading.
-    pub(crate) fn changes(&self, checkpoint: CheckpointId) -> String {
+    pub fn changes(&self, checkpoint: CheckpointId) -> String {
         format!("{}{CHANGES}", self.since(checkpoint))
     }
 
     /// Identifies a bitmap of this fabric; `None` for any other.
-    pub(crate) fn parse(&self, name: &str) -> Option<OwnBitmap> {
+    pub fn parse(&self, name: &str) -> Option<OwnBitmap> {
         let rest = name.strip_prefix(&self.prefix)?;
         let id = |digits: &str| {
             let whole = digits.len() == 32;

@@ -97,7 +97,7 @@ fn options(text: &str, first: &str) -> HashMap<String, String> {
 
 /// The output of a console so far: its last lines, and the first line that is a sign of a boot.
 #[derive(Debug, Default)]
-pub(crate) struct ConsoleTranscript {
+pub struct ConsoleTranscript {
     lines: VecDeque<String>,
     /// The text after the last line feed.
     open: String,
@@ -106,7 +106,7 @@ pub(crate) struct ConsoleTranscript {
 
 impl ConsoleTranscript {
     /// Adds new output. `wanted` is the text that counts as a sign; a login prompt if absent.
-    pub(crate) fn take(&mut self, bytes: &[u8], wanted: Option<&str>) {
+    pub fn take(&mut self, bytes: &[u8], wanted: Option<&str>) {
         for c in String::from_utf8_lossy(bytes).chars() {
             if c == '\n' {
                 let line = plain(&std::mem::take(&mut self.open));
@@ -137,12 +137,12 @@ impl ConsoleTranscript {
     }
 
     /// The first line that is a sign.
-    pub(crate) fn sign(&self) -> Option<&str> {
+    pub fn sign(&self) -> Option<&str> {
         self.sign.as_deref()
     }
 
     /// The last lines.
-    pub(crate) fn last(&self) -> Vec<String> {
+    pub fn last(&self) -> Vec<String> {
         let open = Some(plain(&self.open)).filter(|l| !l.is_empty());
         self.lines.iter().cloned().chain(open).collect()
     }

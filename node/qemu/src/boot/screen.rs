@@ -22,7 +22,7 @@ const TEXT_MODES: [(u32, u32); 3] = [(720, 400), (640, 400), (640, 350)];
 
 /// A picture with three bytes per pixel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Screenshot {
+pub struct Screenshot {
     pub(crate) width: u32,
     pub(crate) height: u32,
     pixels: Vec<u8>,
@@ -30,7 +30,7 @@ pub(crate) struct Screenshot {
 
 impl Screenshot {
     /// Parses a PPM file as QEMU writes it.
-    fn parse(ppm: &[u8]) -> Option<Self> {
+    pub fn parse(ppm: &[u8]) -> Option<Self> {
         // P6, width, height, 255, one whitespace character, pixels.
         let mut fields = ppm.splitn(4, u8::is_ascii_whitespace);
         let mut number = |expected: Option<&[u8]>| {
@@ -65,11 +65,11 @@ impl Screenshot {
 
 /// Detects when a picture no longer changes.
 #[derive(Debug, Default)]
-pub(crate) struct SettleDetector(Option<(Screenshot, Instant)>);
+pub struct SettleDetector(Option<(Screenshot, Instant)>);
 
 impl SettleDetector {
     /// Adds the current picture; returns its size once it has settled.
-    pub(crate) fn take(&mut self, now: Screenshot, at: Instant) -> Option<(u32, u32)> {
+    pub fn take(&mut self, now: Screenshot, at: Instant) -> Option<(u32, u32)> {
         match &self.0 {
             Some((first, since)) if first.is_like(&now) => {
                 let settled = at.saturating_duration_since(*since) >= SETTLE_TIME;

@@ -16,14 +16,11 @@ use crate::checkpoint::exports;
 use crate::checkpoint::{Checkpoints, OpenCheckpoint, OpenDisk};
 use crate::error::QemuError;
 use crate::image::nbd_disk::extents;
-use crate::inventory::chain::modified_ns;
+use crate::inventory::chain::{blocking, modified_ns};
 use crate::inventory::machine::Machine;
-use crate::monitor::blocks::BlockDisk;
+use crate::monitor::blocks::{BITMAP_GRANULARITY, BlockDisk};
 use crate::monitor::qmp::QmpError;
 use crate::names::{self, NodeRole, OwnBitmap};
-
-/// Granularity of Outrider's bitmaps and their copies, in bytes.
-const GRANULARITY: u64 = 64 << 10;
 
 impl Checkpoints {
     /// Adds a bitmap to each disk. A disk that cannot have one is still captured; the next run
@@ -35,7 +32,7 @@ impl Checkpoints {
         id: CheckpointId,
     ) -> Result<(), QemuError> {
         let bitmap = json!({
-            "node": disk.base, "name": self.bitmaps.since(id), "granularity": GRANULARITY, "persistent": disk.persistent,
+            "node": disk.base, "name": self.bitmaps.since(id), "granularity": BITMAP_GRANULARITY, "persistent": disk.persistent,
         });
         match machine.qmp.execute("block-dirty-bitmap-add", bitmap).await {
             Ok(_) => Ok(()),
@@ -84,7 +81,8 @@ impl Checkpoints {
         for link in machine.block_graph().await?.chain(disk) {
             let mut image = machine.identify(&link).await;
             if !images.is_empty() {
-                image.modified_ns = modified_ns(image.path.clone()).await;
+                let path = image.path.clone();
+                image.modified_ns = blocking(move || modified_ns(path.as_ref())).await.unwrap_or(0);
             }
             let ours = link.bitmaps.iter().filter_map(|b| match self.bitmaps.parse(&b.name)? {
                 OwnBitmap::Since(id) => Some(id.to_string()),
@@ -129,7 +127,7 @@ impl Checkpoints {
         let node = of.disk.base.as_str();
         let copied = json!({ "actions": [
             { "type": "block-dirty-bitmap-add",
-              "data": { "node": node, "name": copy, "granularity": GRANULARITY, "disabled": true } },
+              "data": { "node": node, "name": copy, "granularity": BITMAP_GRANULARITY, "disabled": true } },
             { "type": "block-dirty-bitmap-merge",
               "data": { "node": node, "target": copy, "bitmaps": [{ "node": holder.node, "name": original }] } },
         ] });

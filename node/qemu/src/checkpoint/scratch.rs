@@ -52,7 +52,10 @@ fn named_for_a_moment(folder: &Path) -> std::io::Result<OwnedFd> {
 }
 
 /// Free bytes of a folder's file system.
-pub(crate) fn free(folder: &Path) -> std::io::Result<u64> {
+///
+/// # Errors
+/// The folder does not exist.
+pub fn free_bytes(folder: &Path) -> std::io::Result<u64> {
     let reported = rustix::fs::statvfs(folder)?;
     Ok(reported.f_bavail.saturating_mul(reported.f_frsize))
 }
@@ -70,7 +73,7 @@ pub(crate) fn used(nodes: &Value) -> u64 {
 }
 
 /// Why a checkpoint has to be abandoned, if it has.
-pub(crate) fn too_much(folder: &Path, used: u64, limit: u64) -> Option<String> {
+pub fn scratch_problem(folder: &Path, used: u64, limit: u64) -> Option<String> {
     if used > limit {
         return Some(format!(
             "the guest has overwritten {} MiB since its checkpoint, more than [qemu] scratch_limit allows ({} MiB)",
@@ -78,7 +81,7 @@ pub(crate) fn too_much(folder: &Path, used: u64, limit: u64) -> Option<String> {
             limit >> 20
         ));
     }
-    let free = free(folder).ok()?;
+    let free = free_bytes(folder).ok()?;
     (free < RESERVED_BYTES).then(|| {
         format!(
             "{} has only {} MiB left; free space there or name another folder as [qemu] scratch",
@@ -103,9 +106,11 @@ mod tests {
     #[test]
     fn a_checkpoint_that_grows_too_large_is_given_up_with_the_setting_named() {
         let folder = tempfile::tempdir().expect("a folder");
-        assert_eq!(too_much(folder.path(), 1, 1), None);
+        assert_eq!(scratch_problem(folder.path(), 1, 1), None);
         assert!(
-            too_much(folder.path(), 2 << 20, 1 << 20).expect("too much").contains("scratch_limit")
+            scratch_problem(folder.path(), 2 << 20, 1 << 20)
+                .expect("too much")
+                .contains("scratch_limit")
         );
     }
 }

@@ -77,7 +77,7 @@ impl Checkpoints {
         let used = scratch::used(&nodes);
         let unreadable =
             || "it could not be read: its scratch file was full or too slow".to_owned();
-        let reason = scratch::too_much(&self.scratch, used, self.scratch_limit)
+        let reason = scratch::scratch_problem(&self.scratch, used, self.scratch_limit)
             .or_else(|| whole.is_empty().then(unreadable));
         let Some(reason) = reason else { return };
         tracing::error!(vm = machine.name, used, reason, "the checkpoint is given up");

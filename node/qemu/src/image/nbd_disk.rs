@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use outrider_disk::{DiskError, DiskInfo, DiskKind, RangeSet, ReadDisk};
 use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::FrozenSource;
+use outrider_hypervisor::config::QemuConfig;
 use outrider_proto::ids::DiskId;
 
 /// Number of bytes that one query for extents covers.
@@ -18,24 +19,37 @@ const STATUS_SPAN: u64 = 1 << 30;
 
 /// The facts about an export before it is opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ExportInfo {
-    pub(crate) socket: PathBuf,
-    pub(crate) name: String,
-    pub(crate) disk: DiskId,
-    pub(crate) size: u64,
+pub struct ExportInfo {
+    /// The NBD server.
+    pub socket: PathBuf,
+    /// The export name.
+    pub name: String,
+    /// The id of the disk in recovery points.
+    pub disk: DiskId,
+    /// Size in bytes.
+    pub size: u64,
     /// The image, with an extension that shows its format.
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// Allocation unit in bytes.
-    pub(crate) cluster: u32,
+    pub cluster: u32,
 }
 
 /// Limits for reading a VM's disks.
 #[derive(Debug, Clone)]
-pub(crate) struct ReadLimits {
+pub struct ReadLimits {
     /// Concurrent reads of one disk.
-    pub(crate) depth: usize,
+    pub depth: usize,
     /// The rate limit, shared by all disks of a VM.
     pub(crate) rate: Option<Arc<RateLimiter>>,
+}
+
+impl ReadLimits {
+    /// The configured limits, with a rate of their own.
+    #[must_use]
+    pub fn of(config: &QemuConfig) -> Self {
+        let rate = config.max_read_rate.map(|rate| Arc::new(RateLimiter::new(rate.0)));
+        Self { depth: config.read_depth.max(1), rate }
+    }
 }
 
 /// A rate limit in bytes per second, shared by all readers.
@@ -76,7 +90,7 @@ impl PrepaidBytes {
 }
 
 /// An open export.
-pub(crate) struct NbdDisk {
+pub struct NbdDisk {
     export: ExportInfo,
     info: DiskInfo,
     pace: ReadLimits,
@@ -98,7 +112,7 @@ impl NbdDisk {
     ///
     /// # Errors
     /// [`DiskError`].
-    pub(crate) fn open(
+    pub fn open(
         export: ExportInfo,
         pace: ReadLimits,
         unreadable: Box<dyn Fn() + Send + Sync>,
@@ -210,7 +224,10 @@ impl FrozenSource for NbdDisk {
 }
 
 /// The ranges of an export with the requested flags.
-pub(crate) fn extents(nbd: &mut NbdClient, wanted: impl Fn(u32) -> bool) -> io::Result<RangeSet> {
+///
+/// # Errors
+/// The connection fails.
+pub fn extents(nbd: &mut NbdClient, wanted: impl Fn(u32) -> bool) -> io::Result<RangeSet> {
     let size = nbd.size();
     let mut found = RangeSet::new();
     let mut offset = 0;

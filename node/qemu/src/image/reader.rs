@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, RawDisk, ReadDisk};
+use outrider_export::nbd::NbdClient;
 use outrider_proto::ids::DiskId;
 use uuid::Uuid;
 
@@ -16,23 +17,20 @@ const CONNECTIONS: usize = 4;
 /// A qcow2 image, behind a server of its own.
 struct ImageReader {
     disk: NbdDisk,
-    _server: QemuNbd,
+    _server: (QemuNbd, NbdClient),
 }
 
 /// Opens a disk beside the VM that uses it. Blocks.
-pub(crate) fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskError> {
+///
+/// # Errors
+/// [`DiskError`].
+pub fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskError> {
     if path.extension().is_none_or(|extension| extension != "qcow2") {
         return Ok(Box::new(RawDisk::open(path)?));
     }
     let failed = |source| DiskError::Io { path: path.to_owned(), op: "open", source };
-    // `qemu-nbd` takes the lock of the image otherwise, which the VM holds.
-    let image =
-        format!("driver=qcow2,force-share=on,file.driver=file,file.filename={}", quoted(path));
-    let shared = format!("--shared={}", CONNECTIONS + 1);
-    let options = ["--read-only", "--persistent", &shared, "--image-opts"];
-    let (server, first) = QemuNbd::start(&options, image.as_ref()).map_err(failed)?;
+    let (server, first) = serve_shared(path, "qcow2", CONNECTIONS, &[]).map_err(failed)?;
     let size = if size == 0 { first.size() } else { size };
-    first.disconnect().map_err(failed)?;
     let export = ExportInfo {
         socket: server.socket(),
         name: String::new(),
@@ -43,7 +41,23 @@ pub(crate) fn open(path: &Path, size: u64) -> Result<Box<dyn ReadDisk>, DiskErro
     };
     let disk =
         NbdDisk::open(export, ReadLimits { depth: CONNECTIONS, rate: None }, Box::new(|| {}))?;
-    Ok(Box::new(ImageReader { disk, _server: server }))
+    Ok(Box::new(ImageReader { disk, _server: (server, first) }))
+}
+
+/// Serves an image for reading without taking its lock, to the returned connection and `connections`
+/// more. The server ends with the last of them, also if the agent is killed. Blocks.
+///
+/// # Errors
+/// `qemu-nbd` is missing, or cannot open the image.
+pub fn serve_shared(
+    path: &Path,
+    format: &str,
+    connections: usize,
+    options: &[&str],
+) -> std::io::Result<(QemuNbd, NbdClient)> {
+    let image = format!("driver={format},force-share=on,file.filename={}", quoted(path));
+    let shared = format!("--shared={}", connections + 1);
+    QemuNbd::start(&[&["--read-only", &shared, "--image-opts"], options].concat(), image.as_ref())
 }
 
 /// A path in QEMU's list of options, where a comma ends a value.

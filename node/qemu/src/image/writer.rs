@@ -39,7 +39,10 @@ pub fn create(path: &Path, disk: &DiskManifest) -> Result<Box<dyn NewDisk>, Disk
 
 /// Opens a raw file that was being written when the agent died. A qcow2 image may have been in the
 /// middle of a change of its tables.
-pub(crate) fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
+///
+/// # Errors
+/// [`DiskError`].
+pub fn resume(path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
     if path.extension().is_some_and(|e| e == "qcow2") {
         return Ok(None);
     }
@@ -99,7 +102,7 @@ struct ImageWriter {
 }
 
 /// A `qemu-nbd` process that ends with this value.
-pub(crate) struct QemuNbd {
+pub struct QemuNbd {
     child: Child,
     /// Folder of its socket, which is removed with this value.
     folder: tempfile_folder::Folder,
@@ -124,7 +127,8 @@ impl QemuNbd {
         Ok((server, nbd))
     }
 
-    pub(crate) fn socket(&self) -> PathBuf {
+    /// Where it listens.
+    pub fn socket(&self) -> PathBuf {
         self.folder.path().join(SOCKET)
     }
 }

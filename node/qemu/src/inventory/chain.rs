@@ -2,7 +2,7 @@
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Component, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use outrider_hypervisor::history::ImageFile;
@@ -54,25 +54,27 @@ impl Machine {
             return image.clone();
         }
         let (pid, file) = (self.qmp.peer(), PathBuf::from(&link.file));
-        let found = blocking(move || {
-            let path = resolve(pid, file);
-            let metadata = std::fs::metadata(&path).ok().filter(Metadata::is_file);
-            ImageFile {
-                path: path.display().to_string(),
-                inode: metadata.as_ref().map_or(0, MetadataExt::ino),
-                created_ns: metadata.map_or(0, |metadata| nanos(metadata.created())),
-                ..ImageFile::default()
-            }
-        });
+        let found = blocking(move || identify_image(&resolve(pid, file)));
         let by_name = || ImageFile { path: link.file.clone(), ..ImageFile::default() };
         known.entry(key).or_insert(found.await.unwrap_or_else(by_name)).clone()
     }
 }
 
-/// The modification time of a regular file, Unix nanoseconds; 0: unknown.
-pub(crate) async fn modified_ns(path: String) -> u64 {
-    let metadata = blocking(move || std::fs::metadata(path).ok().filter(Metadata::is_file));
-    metadata.await.flatten().map_or(0, |metadata| nanos(metadata.modified()))
+/// The identity of an image file. Blocks.
+pub fn identify_image(path: &Path) -> ImageFile {
+    let metadata = std::fs::metadata(path).ok().filter(Metadata::is_file);
+    ImageFile {
+        path: path.display().to_string(),
+        inode: metadata.as_ref().map_or(0, MetadataExt::ino),
+        created_ns: metadata.map_or(0, |metadata| nanos(metadata.created())),
+        ..ImageFile::default()
+    }
+}
+
+/// The modification time of a regular file, Unix nanoseconds; 0: unknown. Blocks.
+pub fn modified_ns(path: &Path) -> u64 {
+    let metadata = std::fs::metadata(path).ok().filter(Metadata::is_file);
+    metadata.map_or(0, |metadata| nanos(metadata.modified()))
 }
 
 /// Runs a call that touches a volume. `None` if it takes too long.

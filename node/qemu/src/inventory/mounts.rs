@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The mount points of the volumes that hold these files.
-pub(crate) fn volumes<'a>(files: impl Iterator<Item = &'a Path>) -> Vec<String> {
+pub fn volumes<'a>(files: impl Iterator<Item = &'a Path>) -> Vec<String> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mounts = mount_points(&table);
     let found: BTreeSet<String> = files.filter_map(|file| holder(&mounts, file)).collect();

@@ -5,16 +5,20 @@ use std::path::PathBuf;
 use outrider_proto::ids::{DiskId, VmGuid};
 use serde_json::Value;
 
-use crate::restore::instant_recovery::EXPORT_PREFIX;
+use crate::image::overlay::is_export;
+
+/// Granularity of Outrider's bitmaps and their copies, in bytes.
+pub const BITMAP_GRANULARITY: u64 = 64 << 10;
 
 /// A dirty bitmap of a block node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DirtyBitmap {
-    pub(crate) name: String,
+pub struct DirtyBitmap {
+    /// Unique within its node.
+    pub name: String,
     /// Whether it records the guest's writes.
-    pub(crate) recording: bool,
+    pub recording: bool,
     /// Whether it was not stored when QEMU last ended. Its bits are then meaningless.
-    pub(crate) inconsistent: bool,
+    pub inconsistent: bool,
 }
 
 /// A disk of a VM.
@@ -76,7 +80,7 @@ impl BlockDisk {
 }
 
 /// The id of a disk. It is derived from the VM and the slot, so that it is the same on every host.
-pub(crate) fn disk_id(vm: VmGuid, slot: &str) -> DiskId {
+pub fn disk_id(vm: VmGuid, slot: &str) -> DiskId {
     let mut hash = blake3::Hasher::new_derive_key("outrider 2026-11 qemu disk id");
     hash.update(vm.0.as_bytes());
     hash.update(slot.as_bytes());
@@ -135,7 +139,7 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> BlockDisk {
         persistent: format == "qcow2" && compat != "0.10",
         bitmaps: bitmaps(node),
         active: node["active"].as_bool() != Some(false),
-        lent: node["backing_file"].as_str().is_some_and(|file| file.contains(EXPORT_PREFIX)),
+        lent: node["backing_file"].as_str().is_some_and(is_export),
         read_only: device["inserted"]["ro"].as_bool() == Some(true),
         uncapturable: None,
         format,
@@ -161,7 +165,8 @@ fn one(device: &Value, node: &Value, root: String, base: String) -> BlockDisk {
     disk
 }
 
-pub(crate) fn bitmaps(node: &Value) -> Vec<DirtyBitmap> {
+/// The named bitmaps of an entry of `query-named-block-nodes`.
+pub fn bitmaps(node: &Value) -> Vec<DirtyBitmap> {
     let list = node["dirty-bitmaps"].as_array().map(Vec::as_slice).unwrap_or_default();
     let one = |b: &Value| {
         Some(DirtyBitmap {

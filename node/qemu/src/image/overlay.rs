@@ -1,0 +1,172 @@
+//! qcow2 images whose backing image is a disk of a recovery point, which the agent exports over NBD.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
+
+use outrider_export::nbd::server::{self, NbdExport, NbdServer};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError};
+use outrider_proto::ids::JobId;
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::error::QemuError;
+use crate::image::writer::missing;
+use crate::locked;
+
+/// Begins the names of exports, by which disks are recognized that still need theirs.
+const EXPORT_PREFIX: &str = "outrider-lent-";
+/// How long reads of a VM wait for an agent that restarts, in seconds.
+const RECONNECT_TIMEOUT_SECS: u32 = 3600;
+/// Longest path of a Unix socket, in bytes.
+pub(crate) const MAX_SOCKET_PATH: usize = 107;
+
+/// The servers of exported disks, by job.
+#[derive(Clone, Default)]
+pub struct ExportServers(Arc<Mutex<HashMap<JobId, NbdServer>>>);
+
+impl ExportServers {
+    /// Serves disks of a recovery point at `socket`, and creates the images that read from them.
+    ///
+    /// # Errors
+    /// The lease has ended, or an image or the socket cannot be created.
+    pub async fn serve(
+        &self,
+        lease: &Lease,
+        socket: &Path,
+        disks: Vec<ExportedDisk>,
+    ) -> Result<ExportGuard, HypervisorError> {
+        lease.may_mutate()?;
+        let job = lease.job();
+        let failed = |doing, path: &Path, reason: String| QemuError::File {
+            doing,
+            path: path.to_owned(),
+            reason,
+        };
+        if socket.as_os_str().len() > MAX_SOCKET_PATH {
+            let reason = format!(
+                "the path is longer than {MAX_SOCKET_PATH} bytes; choose a shorter [qemu] sockets"
+            );
+            return Err(failed("listen at", socket, reason).into());
+        }
+        let name = |at: usize| format!("{EXPORT_PREFIX}{at}");
+        for (at, disk) in disks.iter().enumerate().filter(|(_, disk)| disk.create.is_some()) {
+            let size = outrider_disk::ReadDisk::info(&*disk.source).size;
+            let made = create(&disk.image, size, socket, &name(at)).await;
+            made.map_err(|e| failed("create", &disk.image, e.to_string()))?;
+        }
+        let exports = disks.into_iter().enumerate().map(|(at, disk)| NbdExport {
+            name: name(at),
+            disk: disk.source,
+            last: 0.into(),
+        });
+        // One that went on without coordinators ends before the next one takes its socket.
+        self.end(job);
+        let server = server::serve(socket, exports.collect());
+        let server = server.map_err(|e| failed("listen at", socket, e.to_string()))?;
+        locked(&self.0).insert(job, server);
+        Ok(ExportGuard::new(ServerGuard { servers: self.clone(), lease: lease.clone(), job }))
+    }
+
+    /// Ends the server of a job, if it has one.
+    pub fn end(&self, job: JobId) {
+        let ended = locked(&self.0).remove(&job);
+        drop(ended);
+    }
+}
+
+/// Ends the server of a job's disks, unless the job stopped because it lost its coordinators.
+struct ServerGuard {
+    servers: ExportServers,
+    lease: Lease,
+    job: JobId,
+}
+
+impl Drop for ServerGuard {
+    fn drop(&mut self) {
+        if self.lease.check().is_ok() || self.lease.was_ended() {
+            self.servers.end(self.job);
+        } else {
+            tracing::warn!(job = %self.job, "a VM continues reading from its recovery point without coordinators");
+        }
+    }
+}
+
+/// Creates an image over an export.
+pub(crate) async fn create(image: &Path, size: u64, socket: &Path, export: &str) -> io::Result<()> {
+    let below = json!({
+        "driver": "raw",
+        "file": {
+            "driver": "nbd", "server": { "type": "unix", "path": socket }, "export": export, "reconnect-delay": RECONNECT_TIMEOUT_SECS,
+        },
+    });
+    // `-u`: the export is served only after the image exists.
+    let (below, size) = (format!("json:{below}"), size.to_string());
+    let create = ["create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", &below].map(OsStr::new);
+    qemu_img(create.into_iter().chain([image.as_os_str(), size.as_ref()])).await?;
+    tokio::fs::File::open(image).await?.sync_all().await
+}
+
+/// Completes the images of a VM that is off. Returns false if it was started meanwhile.
+///
+/// # Errors
+/// An image cannot be written.
+pub async fn hydrate_offline(images: &[PathBuf]) -> Result<bool, QemuError> {
+    for image in images {
+        if !reads_from_export(image).await.unwrap_or(true) {
+            continue;
+        }
+        // Written through: the image stops referring to the recovery point only after its own
+        // data is durable.
+        let rebase =
+            ["rebase", "-q", "-f", "qcow2", "-t", "writethrough", "-b", ""].map(OsStr::new);
+        match qemu_img(rebase.into_iter().chain([image.as_os_str()])).await {
+            Ok(_) => {}
+            // A QEMU that has the image open holds its lock.
+            Err(e) if e.to_string().contains("lock") => return Ok(false),
+            Err(e) => {
+                let (path, reason) = (image.clone(), e.to_string());
+                return Err(QemuError::File { doing: "complete", path, reason });
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Whether an image with this backing file still reads from a recovery point.
+#[must_use]
+pub fn is_export(backing_file: &str) -> bool {
+    backing_file.contains(EXPORT_PREFIX)
+}
+
+async fn reads_from_export(image: &Path) -> io::Result<bool> {
+    let info = ["info", "-U", "-f", "qcow2", "--output=json"].map(OsStr::new);
+    let info: Value =
+        serde_json::from_slice(&qemu_img(info.into_iter().chain([image.as_os_str()])).await?)?;
+    Ok(info["backing-filename"].as_str().is_some_and(is_export))
+}
+
+/// Runs `qemu-img` and returns its output.
+///
+/// # Errors
+/// It is not installed, or fails; the error has its message.
+pub async fn qemu_img(
+    arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
+) -> io::Result<Vec<u8>> {
+    let out = Command::new("qemu-img")
+        .args(arguments)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await;
+    let out = out.map_err(|e| missing("qemu-img", e))?;
+    if out.status.success() {
+        return Ok(out.stdout);
+    }
+    let message = String::from_utf8_lossy(&out.stderr);
+    Err(io::Error::other(format!("qemu-img failed ({}): {}", out.status, message.trim())))
+}
