@@ -28,7 +28,7 @@ use std::time::Instant;
 
 use narrator::Narrator;
 use outcome::{Outcome, StepResult};
-use outrider_process::signals;
+use outrider_process::runtime::signals;
 use outrider_proto::rpc;
 use processes::Processes;
 use serde_json::json;

@@ -26,12 +26,12 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use outrider_coordinator::PointIndex;
-use outrider_process::fs;
-use outrider_process::kit::RecoveryKit;
-use outrider_process::shell::quote;
+use outrider_process::io::fs;
+use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::{FabricId, PointId};
 use outrider_proto::rpc;
 use outrider_proto::seal::DomainKeys;
+use outrider_proto::shell::quote;
 use outrider_storage::{Store, StoreConfig};
 
 pub(crate) use copying::Copied;

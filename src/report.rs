@@ -6,7 +6,7 @@ use outrider_client::ApiError;
 use outrider_disk::DiskError;
 use outrider_install::InstallError;
 use outrider_node::restore::RestoreError;
-use outrider_process::join::JoinError;
+use outrider_process::identity::join::JoinError;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::rpc;
 use outrider_setup::SetupError;

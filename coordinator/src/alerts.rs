@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use news::{Coverage, Message, Standing};
 use outrider_control::alarm::{Alarm, Code};
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_state::Change;
 use outrider_state::coordinators::notifications::Sent;
 use outrider_state::jobs::Jobs;

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_process::config::time;
-use outrider_process::identity::{PeerName, Role};
+use outrider_process::identity::PeerName;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
 use outrider_proto::ids::FabricId;
+use outrider_proto::role::Role;
 use serde::Deserialize;
 
 use crate::alerts::Pace;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use outrider_control::alarm::{Alarm, Code};
 use outrider_proto::ids::LayoutEpoch;
-use outrider_proto::state_copy::CopyName;
+use outrider_proto::state_backup::CopyName;
 use outrider_state::access::keys::Keys;
 use outrider_storage_client::transport::ChunkTransport;
 use tokio::sync::{Notify, watch};

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use outrider_process::causes::with_causes;
 use outrider_process::doctor::{self, Finding, Protocol, Verdict};
-use outrider_process::fs::DirLock;
+use outrider_process::identity::PeerName;
 use outrider_process::identity::enrolment::SealedEnrolment;
-use outrider_process::identity::{PeerName, Role};
+use outrider_process::io::fs::DirLock;
 use outrider_process::secret::kek::{KeyEncryptionKey, load_kek};
+use outrider_proto::role::Role;
 
 use crate::config::{CONSOLE_PORT, Config};
 use crate::folder::{self, Owner};

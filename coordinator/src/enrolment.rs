@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 use outrider_process::identity::enrolment::{
     ENROLLED, EnrolmentCa, EnrolmentError, OwnKeys, SealedEnrolment, SigningRequest,
 };
-use outrider_process::identity::{Identity, IdentityError, Life, PeerName, Role, keep_certificate};
-use outrider_process::renewal::RenewalError;
+use outrider_process::identity::renewal::RenewalError;
+use outrider_process::identity::{Identity, IdentityError, Life, PeerName, keep_certificate};
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_proto::role::Role;
 use outrider_state::State;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
 use serde::{Deserialize, Serialize};
 
 /// Name of the file in the data folder that records the member.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_process::identity::{Identity, IdentityError};
-use outrider_process::ports::BindError;
+use outrider_process::net::ports::BindError;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::secret::kek::KeyEncryptionKey;
-use outrider_process::tasks::TaskGroup;
 use tonic::service::Routes;
 
 use crate::config::Config;

@@ -6,9 +6,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::identity::joining::JOIN_SERVER_NAME;
+use outrider_process::identity::join_tls::JOIN_SERVER_NAME;
 use outrider_process::identity::{Identity, IdentityError};
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};

@@ -35,7 +35,7 @@ fn text(error: impl Display) -> String {
 
 /// Reads a password or key from a file that the configuration names, without trailing white space.
 pub fn read_secret(path: &Path) -> Result<String, String> {
-    let secret = outrider_process::text::read(path);
+    let secret = outrider_process::io::text::read(path);
     let secret = secret.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
     Ok(secret.trim_ascii_end().to_owned())
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use fabric::Fabric;
 use fake::{Agent, StorageNode, eventually};
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::error_code;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::rpc::{self, agent_down::What, job_lease::Work};
@@ -496,8 +496,8 @@ async fn a_leader_without_a_majority_lets_its_agents_go_and_calls_itself_stale()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shared_leader_client_finds_us() {
-    use outrider_process::identity::Role;
-    use outrider_process::leader::LeaderClient;
+    use outrider_process::net::leader::LeaderClient;
+    use outrider_proto::role::Role;
     use outrider_proto::rpc::operator_client::OperatorClient;
     let fabric = Fabric::start(3).await;
     let leader = fabric.leader().await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use outrider_hypervisor::Hypervisor;
 use outrider_process::doctor::Finding;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::FabricId;
 
 use crate::{Config, NodeError};

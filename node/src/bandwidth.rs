@@ -21,7 +21,7 @@ use calendar::{Calendar, Period};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use outrider_hypervisor::lease::Lease;
-use outrider_process::clock::Clock;
+use outrider_process::runtime::clock::Clock;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 

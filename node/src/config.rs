@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use outrider_hypervisor::config::{ByteCount, JobTimes, QemuConfig};
-use outrider_process::network::NetworkConfig;
+use outrider_process::net::network::NetworkConfig;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
 use serde::Deserialize;
 

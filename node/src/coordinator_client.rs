@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use outrider_process::leader::LeaderClient;
+use outrider_process::net::leader::LeaderClient;
 use outrider_process::telemetry::propagate::InjectTrace;
 use outrider_proto::error_code::Class;
 use outrider_proto::rpc::agent_client::AgentClient;

@@ -3,7 +3,8 @@
 mod paths;
 
 use outrider_process::doctor::{self, Finding, Verdict};
-use outrider_process::identity::{PeerName, Role};
+use outrider_process::identity::PeerName;
+use outrider_proto::role::Role;
 
 use crate::backend::Backends;
 use crate::config::Config;

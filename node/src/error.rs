@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use outrider_process::generation::GenerationError;
 use outrider_process::identity::IdentityError;
-use outrider_process::ports::BindError;
+use outrider_process::identity::generation::GenerationError;
+use outrider_process::net::ports::BindError;
 use outrider_wmi::WmiError;
 
 /// An error that stops the process.

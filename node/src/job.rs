@@ -6,7 +6,7 @@ mod error;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use outrider_process::clock::Clock;
+use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::VmKey;
 use outrider_proto::seal::Sealer;
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use outrider_process::metrics::Metrics;
+use outrider_process::telemetry::metrics::Metrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 

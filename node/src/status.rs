@@ -7,9 +7,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use outrider_process::clock::{Clock, SystemClock};
-use outrider_process::fs;
-use outrider_process::observability::Readiness;
+use outrider_process::io::fs;
+use outrider_process::runtime::clock::{Clock, SystemClock};
+use outrider_process::telemetry::observability::Readiness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -99,7 +99,7 @@ pub(crate) async fn keep(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use outrider_process::tasks::TaskGroup;
+    use outrider_process::runtime::tasks::TaskGroup;
 
     async fn until(path: &Path, what: impl Fn(&Status) -> bool) -> Status {
         let poll = async {

@@ -270,6 +270,12 @@ impl FromStr for VmKey {
     }
 }
 
+/// The name of a join token in lists and logs: the first digits of its public key.
+#[must_use]
+pub fn token_id(public_key: &[u8; 32]) -> String {
+    hex::encode(&public_key[..6])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

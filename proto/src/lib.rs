@@ -19,12 +19,15 @@ pub mod page;
 pub mod receipt;
 pub mod record;
 pub mod removal;
+pub mod role;
 pub mod root;
 pub mod rpc;
 pub mod seal;
-pub mod state_copy;
+pub mod shell;
+pub mod state_backup;
 pub mod status;
 pub mod ticket;
+pub mod time_window;
 pub mod wire;
 
 #[cfg(test)]

@@ -5,16 +5,16 @@
 //! encoding and, from version 2 on, numbered sections. Readers skip sections that they do not know
 //! (docs/formats.md lists them).
 
-mod at;
+mod at_checkpoint;
+mod checkpoints;
 mod format;
 mod machine;
 mod sections;
-mod tree;
 
-pub use at::AtError;
+pub use at_checkpoint::AtError;
+pub use checkpoints::{CheckpointFacts, FormerDisk, FrozenLayer, SavedCheckpoint, Tree};
 pub use format::{ImageFormat, UnknownFormat};
 pub use machine::{ClusterGroup, Guardian, Image, Machine, Nic, Security, Switch};
-pub use tree::{CheckpointFacts, FormerDisk, FrozenLayer, SavedCheckpoint, Tree};
 
 use serde::{Deserialize, Serialize};
 

@@ -67,7 +67,7 @@ struct Stopwatch(Instant, Option<f64>);
 
 impl Stopwatch {
     fn start() -> Self {
-        Self(Instant::now(), outrider_process::metrics::cpu_seconds())
+        Self(Instant::now(), outrider_process::telemetry::metrics::cpu_seconds())
     }
 
     fn row(&self) -> Row {

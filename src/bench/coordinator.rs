@@ -21,8 +21,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_coordinator::sizing::MadeUp;
-use outrider_process::fs;
-use outrider_process::identity::{Identity, Role};
+use outrider_process::identity::Identity;
+use outrider_process::io::fs;
+use outrider_proto::role::Role;
 use serde_json::json;
 
 use self::fleet::Fleet;

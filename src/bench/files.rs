@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_process::fs;
+use outrider_process::io::fs;
 
 use crate::report::Failure;
 

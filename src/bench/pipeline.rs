@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use outrider_process::fs;
+use outrider_process::io::fs;
 use serde_json::json;
 
 use super::sample::{Sample, read_through, synthesize};

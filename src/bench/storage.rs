@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 use outrider_process::identity::Identity;
-use outrider_process::uncached;
+use outrider_process::io::uncached;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::page::{self, FANOUT, Links};
 use outrider_proto::record::Record;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::config;
-use outrider_process::identity::{Identity, Role, SigningKey};
-use outrider_process::metrics::Metrics;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::identity::{Identity, SigningKey};
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_process::telemetry::metrics::Metrics;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, JobId, LayoutEpoch, LeaseEpoch, VmGuid};
 use outrider_proto::layout::Layout;
 use outrider_proto::page::{Link, Links};
 use outrider_proto::record::{Kind, Record};
+use outrider_proto::role::Role;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage::StorageServer;

@@ -10,8 +10,8 @@ use outrider_hypervisor::lease::Lease;
 use outrider_node::pipeline::{
     Bounds, DiskJob, DiskPlan, Pipeline, Pool, Stats, StatsSnapshot, TreeRoot,
 };
-use outrider_process::clock::SystemClock;
 use outrider_process::identity::Identity;
+use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::{FabricId, LeaseEpoch};
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;

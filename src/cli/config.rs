@@ -5,9 +5,10 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use outrider_process::config::{folder_of, substitute, variable};
-use outrider_process::identity::{Identity, Role as PeerRole};
+use outrider_process::identity::Identity;
+use outrider_process::io::text;
 use outrider_process::secret::kek::load_kek;
-use outrider_process::text;
+use outrider_proto::role::Role as PeerRole;
 use serde::Serialize;
 
 use crate::cli::Done;

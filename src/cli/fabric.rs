@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_setup::fabric::{FabricDir, FabricSpec, IssuedIdentity, NewFabric};
 use outrider_setup::member::{MemberSpec, member};
 use serde::Serialize;

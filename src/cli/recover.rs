@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use outrider_coordinator::Config;
 use outrider_coordinator::recovery::{self, Found, RebuildError, Search};
-use outrider_process::identity::{Identity, Role};
-use outrider_process::kit::RecoveryKit;
-use outrider_process::shell::quote;
+use outrider_process::identity::Identity;
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::role::Role;
+use outrider_proto::shell::quote;
 use serde_json::json;
 
 use super::Done;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use outrider_process::text::url_encoded;
+use outrider_process::io::text::url_encoded;
 use serde_json::json;
 
 use super::Done;

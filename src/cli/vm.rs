@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use outrider_process::shell::quote;
 use outrider_proto::rpc;
+use outrider_proto::shell::quote;
 use serde_json::json;
 
 use super::connect::Connection;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use outrider_coordinator::recovery::Found;
-use outrider_process::identity::Role;
-use outrider_process::kit::RecoveryKit;
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 
 use super::fabric::address;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use outrider_lab::site::{Member, Site, text};
 use outrider_lab::{CsvConfig, Delays, LabConfig, TruthConfig};
-use outrider_process::fs;
-use outrider_process::identity::Role;
+use outrider_process::io::fs;
+use outrider_proto::role::Role;
 use serde::Serialize;
 use toml::{Table, Value, toml};
 
@@ -115,7 +115,7 @@ impl Hosts {
 /// Creates the fabric and writes a configuration file for every process below `dir`.
 pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Failure> {
     let fabric = FabricDir::create(&dir.join("fabric"))?;
-    let unused = || outrider_process::ports::unused([127, 0, 0, 1].into());
+    let unused = || outrider_process::net::ports::unused([127, 0, 0, 1].into());
     let mut watch = Vec::new();
     let conf = dir.join("conf");
     std::fs::create_dir_all(&conf)?;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use outrider_disk::{DiskChain, ReadDisk};
 use outrider_lab::{CreateVm, DiskSource, LabControl};
-use outrider_process::fs;
+use outrider_process::io::fs;
 use outrider_proto::rpc;
 use tokio::task::JoinSet;
 

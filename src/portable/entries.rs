@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use outrider_process::{fs, text};
+use outrider_process::io::{fs, text};
 use outrider_proto::ids::{FabricId, PointId, VmKey};
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use outrider_process::backoff::Backoff;
-use outrider_process::kit::RecoveryKit;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
 use outrider_proto::layout::Layout;

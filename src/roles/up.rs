@@ -14,7 +14,7 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use outrider_console::ConsoleFrontend;
-use outrider_process::ports::Ready;
+use outrider_process::net::ports::Ready;
 use outrider_process::telemetry::LogConfig;
 use outrider_setup::config::{ProcessRole, load};
 use outrider_setup::join::host_name;
@@ -62,7 +62,7 @@ pub(crate) async fn run(options: UpArgs) -> Done {
             member(&format!("{host}={text}")).map_err(|e| Failure::usage(e.to_string()))?
         }
         None => {
-            let own = outrider_process::network::own_address();
+            let own = outrider_process::net::network::own_address();
             MemberSpec { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
         }
     };

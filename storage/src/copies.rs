@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use outrider_process::fs::{self, FsError};
-use outrider_process::generation::{Generation, GenerationError};
+use outrider_process::identity::generation::{Generation, GenerationError};
+use outrider_process::io::fs::{self, FsError};
 use outrider_proto::record::Record;
-use outrider_proto::state_copy::{CopyName, KEPT, Piece, is_key_record};
+use outrider_proto::state_backup::{CopyName, KEPT, Piece, is_key_record};
 
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
@@ -233,7 +233,7 @@ mod tests {
     use outrider_proto::ids::{DomainId, FabricId, KeyEpoch, WriterId};
     use outrider_proto::record::Kind;
     use outrider_proto::seal::{DomainKeys, Key32, Sealer};
-    use outrider_proto::state_copy::{KEY_RECORDS, key_record_name};
+    use outrider_proto::state_backup::{KEY_RECORDS, key_record_name};
 
     use super::*;
 

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use outrider_process::doctor::{self, Finding, Protocol, Verdict};
-use outrider_process::fs::DirLock;
-use outrider_process::identity::{PeerName, Role};
+use outrider_process::identity::PeerName;
+use outrider_process::io::fs::DirLock;
+use outrider_proto::role::Role;
 
 use crate::config::Config;
 use crate::node::RENEWED;

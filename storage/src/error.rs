@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use outrider_process::fs::FsError;
+use outrider_process::io::fs::FsError;
 
 /// A store that cannot be opened.
 #[derive(Debug, thiserror::Error)]

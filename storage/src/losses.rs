@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
 use outrider_proto::ids::{ChunkId, PointId};
 use tokio::sync::Notify;
 

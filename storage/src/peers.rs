@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use outrider_process::backoff::Backoff;
-use outrider_process::tasks::{TaskGroup, TaskSpawner};
+use outrider_process::runtime::backoff::Backoff;
+use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::SessionId;
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_storage_client::TransportError;

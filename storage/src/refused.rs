@@ -42,7 +42,7 @@ impl TryFrom<rpc::RefusedCertificates> for Refused {
 
 #[cfg(test)]
 mod tests {
-    use outrider_process::identity::Role;
+    use outrider_proto::role::Role;
 
     use super::*;
 

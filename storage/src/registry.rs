@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::backoff::Backoff;
-use outrider_process::clock::{Clock, SystemClock};
-use outrider_process::fs::{self, FsError};
-use outrider_process::leader::LeaderClient;
+use outrider_process::io::fs::{self, FsError};
+use outrider_process::net::leader::LeaderClient;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::model::parse;

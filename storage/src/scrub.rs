@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::clock::Clock;
+use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::layout::Layout;
 use tokio::sync::watch;

@@ -4,4 +4,4 @@ pub mod reader;
 pub mod recovery;
 pub mod writer;
 
-pub use outrider_process::disk;
+pub use outrider_process::io::disk;

@@ -11,15 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::causes::with_causes;
-use outrider_process::clock::Clock;
-use outrider_process::identity::{Identity, Role, key_of_connection, peer_of_connection};
-use outrider_process::tasks::{TaskGroup, TaskSpawner};
+use outrider_process::identity::{Identity, key_of_connection, peer_of_connection};
+use outrider_process::runtime::clock::Clock;
+use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_process::telemetry::set_parent;
 use outrider_proto::frame::{
     ALPN, Frame, OLDEST_VERSION, PROTOCOL_VERSION, Refusal, close, common_version,
 };
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
+use outrider_proto::role::Role;
 use outrider_storage_client::frame_io::{FrameIoError, FrameReader, finish_with, write_frame};
 use outrider_storage_client::quic::tuning;
 use quinn::{Connection, Endpoint, SendStream};

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::thread::JoinHandle;
 
 use outrider_format::entry::{Name, Provenance};
-use outrider_process::fs::{self, DirLock};
+use outrider_process::io::fs::{self, DirLock};
 use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, FabricId, NodeIncarnation};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use outrider_process::fs;
+use outrider_process::io::fs;
 use serde::{Deserialize, Serialize};
 
 /// File in the data folder.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use outrider_process::identity::Role;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::key_id_of;
 use outrider_proto::frame::{Presence, Refusal, Space};
@@ -17,6 +16,7 @@ use outrider_proto::ids::{
     Window, WriterId,
 };
 use outrider_proto::receipt::Receipt;
+use outrider_proto::role::Role;
 use outrider_proto::root::Root;
 use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use outrider_lab::site::{Member, Site, text};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use toml::{Table, toml};
 
 use crate::binary::Program;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, LabControl, VmState};
-use outrider_process::identity::Role;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::ports;
+use outrider_process::net::ports;
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_proto::role::Role;
 use tempfile::TempDir;
 
 use crate::binary::Program;
@@ -197,7 +197,7 @@ impl Core {
     /// Like [`Self::start`], in a folder that may hold data of this fabric. The CA is always new.
     async fn start_in(plan: &Plan, dir: TempDir, fabric: &str, kek: KeyEncryptionKey) -> Self {
         let ca = FabricCa::create(fabric).expect("a fabric");
-        outrider_process::fs::write_private(&dir.path().join("kek"), kek.to_text().expose())
+        outrider_process::io::fs::write_private(&dir.path().join("kek"), kek.to_text().expose())
             .expect("the folder is writable");
         let names = |prefix: &str, count: usize| -> Vec<String> {
             (1..=count).map(|i| format!("{prefix}{i}")).collect()

@@ -1,7 +1,7 @@
 //! A second simulated cluster in the same fabric.
 
 use outrider_lab::LabControl;
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 
 use crate::config::Ground;
 use crate::eventually;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use outrider_lab::Comparison;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::kit::{RecoveryKit, today};
 use outrider_process::secret::kek::load_kek;
+use outrider_process::secret::kit::{RecoveryKit, today};
 use outrider_proto::rpc;
 
 use crate::operator::{Outcome, run};

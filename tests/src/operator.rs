@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::identity::Identity;
-use outrider_process::leader::LeaderClient;
+use outrider_process::net::leader::LeaderClient;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::status::not_leader;

@@ -6,7 +6,7 @@ use std::process::{Child, ExitStatus};
 use std::time::{Duration, Instant};
 
 use outrider_lab::site;
-use outrider_process::ports::Ready;
+use outrider_process::net::ports::Ready;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::binary::Program;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
-use outrider_process::ports::Ready;
+use outrider_process::net::ports::Ready;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::binary::Program;

@@ -73,7 +73,7 @@ impl SmallDisk {
     /// The free space now, bytes.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
-        outrider_process::fs::free_space(&self.path).expect("mounted")
+        outrider_process::io::fs::free_space(&self.path).expect("mounted")
     }
 
     fn used(&self) -> u64 {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use outrider_process::backoff::Backoff;
+use outrider_process::identity::renewal::renew;
 use outrider_process::identity::{Identity, unix_now};
-use outrider_process::leader::LeaderClient;
-use outrider_process::renewal::renew;
+use outrider_process::net::leader::LeaderClient;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::rpc::groups_client::GroupsClient;
 use outrider_proto::rpc::imports_client::ImportsClient;
 use outrider_proto::rpc::operator_client::OperatorClient;

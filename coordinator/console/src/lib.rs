@@ -32,8 +32,8 @@ pub use frontend::ConsoleFrontend;
 use outrider_coordinator::api::operator::OperatorService;
 use outrider_coordinator::config::{AlertsConfig, OpenIdConfig, ProxyConfig};
 use outrider_coordinator::leader::Leader;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::secret::kek::KeyEncryptionKey;
-use outrider_process::tasks::TaskSpawner;
 use outrider_state::State;
 use server::site::Site;
 

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::{BasicNode, RaftMetrics, Vote};
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

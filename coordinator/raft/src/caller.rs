@@ -1,8 +1,9 @@
 //! Identifies callers and checks their role.
 
 use outrider_process::identity::enrolment::key_id_of;
-use outrider_process::identity::{PeerName, Role, peer_of_request};
+use outrider_process::identity::{PeerName, peer_of_request};
 use outrider_proto::error_code::DENIED;
+use outrider_proto::role::Role;
 use outrider_proto::status::status;
 use tonic::{Request, Status};
 

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use outrider_process::disk::Disk;
-use outrider_process::fs::{FsError, write_atomic};
+use outrider_process::io::disk::Disk;
+use outrider_process::io::fs::{FsError, write_atomic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use openraft::error::{CheckIsLeaderError, ClientWriteError, InitializeError, RaftError};
 use openraft::{BasicNode, Config, ServerState, SnapshotPolicy};
-use outrider_process::backoff::Backoff;
-use outrider_process::clock::Clock;
-use outrider_process::fs::FsError;
 use outrider_process::identity::Identity;
+use outrider_process::io::fs::FsError;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_process::runtime::clock::Clock;
 use outrider_state::{Change, Command, Outcome, levels};
 use tokio::sync::{Mutex, watch};
 

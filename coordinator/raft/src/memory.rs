@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::{BasicNode, RaftMetrics};
-use outrider_process::fs::FsError;
+use outrider_process::io::fs::FsError;
 use serde::{Deserialize, Serialize};
 
 use crate::{LogId, frame};

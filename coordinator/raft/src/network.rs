@@ -17,7 +17,8 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, BasicNode};
-use outrider_process::identity::{Identity, Role};
+use outrider_process::identity::Identity;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::raft_client::RaftClient;
 use outrider_proto::rpc::{self};
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! Determines whether a member can serve requests, for `/readyz`.
 
-use outrider_process::observability::Readiness;
+use outrider_process::telemetry::observability::Readiness;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -1,7 +1,7 @@
 //! The server side of the `Raft` service.
 
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::RaftMessage;
 use outrider_proto::rpc::raft_server::Raft as RaftRpc;
 use serde::Serialize;

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use openraft::{BasicNode, SnapshotMeta, Vote};
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
 use outrider_state::parsing::parse_state;
 use serde::de::DeserializeOwned;
 

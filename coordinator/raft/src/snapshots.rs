@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::{BasicNode, SnapshotMeta};
-use outrider_process::disk::{Disk, DiskFile};
-use outrider_process::fs::FsError;
+use outrider_process::io::disk::{Disk, DiskFile};
+use outrider_process::io::fs::FsError;
 use outrider_state::parsing::parse_state;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

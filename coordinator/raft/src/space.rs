@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use outrider_process::config::ByteSize;
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 

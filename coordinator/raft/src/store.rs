@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
 use openraft::{RaftLogId, SnapshotMeta, Vote};
-use outrider_process::disk::{Disk, SystemDisk};
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::disk::{Disk, SystemDisk};
+use outrider_process::io::fs::{self, FsError};
 use serde::Serialize;
 
 use crate::admission::{Admission, StoredParticipation};

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use outrider_control::follow::Event;
 use outrider_control::{schedule, wire};
-use outrider_process::identity::{Life, PeerName, Role};
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::identity::{Life, PeerName};
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{ChunkId, DutyId, JobId, VmKey};
 use outrider_proto::model::{self, FieldError, parse, required};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
 use outrider_proto::rpc::agent_up::What;
 use outrider_proto::rpc::vm_change;

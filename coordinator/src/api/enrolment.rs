@@ -6,10 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use outrider_process::causes::with_causes;
 use outrider_process::identity::enrolment::{SigningRequest, key_id_of};
-use outrider_process::identity::token::{token_id, token_key_of};
-use outrider_process::identity::{Life, PeerName, Role, peer_of_request};
-use outrider_process::renewal::RenewalError;
+use outrider_process::identity::renewal::RenewalError;
+use outrider_process::identity::token::token_key_of;
+use outrider_process::identity::{Life, PeerName, peer_of_request};
 use outrider_proto::error_code::{self, DENIED};
+use outrider_proto::ids::token_id;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::certificates_server::{Certificates, CertificatesServer};
 use outrider_proto::rpc::enrolment_server::{Enrolment, EnrolmentServer};

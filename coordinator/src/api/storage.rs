@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use outrider_process::identity::Role;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::model::required;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::storage_registry_server::{StorageRegistry, StorageRegistryServer};
 use outrider_proto::rpc::storage_up::What;

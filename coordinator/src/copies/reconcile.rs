@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::LayoutEpoch;
-use outrider_proto::state_copy::CopyName;
+use outrider_proto::state_backup::CopyName;
 use outrider_state::coordinators::state_backups::Position;
 use outrider_state::coordinators::takeover::{Missed, Takeover};
 use outrider_state::{Change, Outcome, State};

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use outrider_process::backoff::Backoff;
 use outrider_process::causes::with_causes;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_process::secret::Secret;
 use outrider_proto::frame::{Refusal, Space};
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::seal::SealError;
-use outrider_proto::state_copy::CopyName;
+use outrider_proto::state_backup::CopyName;
 use outrider_raft::ProposeError;
 use outrider_state::access::keys::Keys;
 use outrider_state::coordinators::state_backups::Position;

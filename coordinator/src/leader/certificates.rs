@@ -4,7 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_rfc3339_seconds;
 use outrider_control::alarm::{Alarm, Code};
-use outrider_process::identity::{Life, PeerName, Role, unix_now};
+use outrider_process::identity::{Life, PeerName, unix_now};
+use outrider_proto::role::Role;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_control::layout::steps::blocked;
-use outrider_process::shell::quote;
 use outrider_proto::ids::PointId;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::retention::moment;
 

@@ -79,9 +79,9 @@ fn client_config(file: Option<PathBuf>, system: bool) -> Result<ClientConfig, St
 
 /// The certificates in a file: PEM in any text encoding, or one in DER, as Windows exports it.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let bytes = outrider_process::text::read_bytes(path);
+    let bytes = outrider_process::io::text::read_bytes(path);
     let bytes = bytes.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-    let pem = outrider_process::text::decode(bytes.clone()).unwrap_or_default();
+    let pem = outrider_process::io::text::decode(bytes.clone()).unwrap_or_default();
     let mut found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
     found.push(bytes.into());
     found.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());

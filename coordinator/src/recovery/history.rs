@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use outrider_proto::state_copy::CopyName;
+use outrider_proto::state_backup::CopyName;
 use outrider_state::State;
 use outrider_state::coordinators::state_backups::Position;
 

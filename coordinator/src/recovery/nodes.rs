@@ -11,7 +11,7 @@ use outrider_proto::ids::{DomainId, LayoutEpoch, NodeIncarnation, PointId, Sessi
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
-use outrider_proto::state_copy::{CopyName, HEADS, KEY_RECORDS, Piece};
+use outrider_proto::state_backup::{CopyName, HEADS, KEY_RECORDS, Piece};
 use outrider_state::State;
 use outrider_state::access::keys::{Domain, Keys};
 use outrider_storage_client::TransportError;

@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use openraft::{BasicNode, CommittedLeaderId, Membership, StoredMembership};
 use outrider_process::causes::with_causes;
-use outrider_process::fs::{self, DirLock, FsError};
 use outrider_process::identity::enrolment::SealedEnrolment;
-use outrider_process::identity::{Identity, IdentityError, Role};
-use outrider_process::kit::RecoveryKit;
+use outrider_process::identity::{Identity, IdentityError};
+use outrider_process::io::fs::{self, DirLock, FsError};
 use outrider_process::secret::kek::{KekError, load_kek};
+use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
+use outrider_proto::role::Role;
 use outrider_raft::{Applied, LogId, Store, StoreError};
 use outrider_state::State;
 use tonic::transport::Endpoint;

@@ -9,7 +9,7 @@ use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer};
-use outrider_proto::state_copy::{CopyName, Piece, key_record_name};
+use outrider_proto::state_backup::{CopyName, Piece, key_record_name};
 use outrider_state::State;
 use outrider_state::access::keys::{Domain, Keys};
 use outrider_state::coordinators::state_backups::Stamp;

@@ -7,12 +7,12 @@ use std::time::SystemTime;
 
 use outrider_process::causes::with_causes;
 use outrider_process::identity::Identity;
-use outrider_process::kit::RecoveryKit;
+use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
-use outrider_proto::state_copy::CopyName;
+use outrider_proto::state_backup::CopyName;
 use outrider_state::State;
 use outrider_state::coordinators::state_backups::Position;
 use outrider_state::points::Point;

@@ -2,14 +2,14 @@
 //! form the Raft log and are stored on disk, so fields are added with `#[serde(default)]` and never
 //! renamed or retyped. A new command gets a level in `raft::levels`.
 
-use outrider_process::identity::Role;
-use outrider_process::shell::quote;
 use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::ids::{
     DutyId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
 };
 use outrider_proto::layout::StorageNode;
 use outrider_proto::model::Binding;
+use outrider_proto::role::Role;
+use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
 use crate::access::audit::Act;

@@ -13,12 +13,13 @@ use outrider_coordinator::config::{
     SpaceConfig,
 };
 use outrider_coordinator::{Config, CoordinatorError, run};
+use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::identity::{Identity, Role};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::raft_client::RaftClient;
@@ -136,7 +137,7 @@ impl Fabric {
         ended.expect_err("it does not go on")
     }
 
-    fn launch(&mut self, id: u64) -> oneshot::Receiver<outrider_process::ports::Ready> {
+    fn launch(&mut self, id: u64) -> oneshot::Receiver<outrider_process::net::ports::Ready> {
         let (ready, serves) = oneshot::channel();
         let token = CancellationToken::new();
         let task = tokio::spawn(run(self.config(id), None, ready, token.clone()));
@@ -411,7 +412,7 @@ async fn ended<T>(member: JoinHandle<T>) -> T {
 }
 
 fn free_address() -> SocketAddr {
-    outrider_process::ports::unused([127, 0, 0, 1].into()).expect("a port")
+    outrider_process::net::ports::unused([127, 0, 0, 1].into()).expect("a port")
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::identity::{Identity, Role};
+use outrider_process::identity::Identity;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, NodeIncarnation, PointId, SessionId, VmGuid, Window};
 use outrider_proto::layout::Layout;
 use outrider_proto::receipt::{NamedReceipt, PgReceipt, Receipt};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;

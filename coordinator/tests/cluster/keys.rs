@@ -1,7 +1,7 @@
 //! Which encryption keys a host gets.
 
-use outrider_process::identity::Role;
 use outrider_proto::ids::VmGuid;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_client::GroupsClient;
 

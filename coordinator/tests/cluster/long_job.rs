@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use outrider_process::identity::Role;
 use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{
     ChunkId, DomainId, KeyEpoch, LeaseEpoch, PgId, PointId, VmGuid, WriterId,
 };
 use outrider_proto::record::{Kind, Record};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{self, CommitOutcome, job_lease::Work};
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::RaftMessage;
 use outrider_proto::rpc::raft_server::{Raft, RaftServer};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Certificates that an operator revoked.
 
-use outrider_process::identity::Role;
 use outrider_proto::error_code::{NOT_REVOKED, REVOKED};
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::certificates_client::CertificatesClient;
 use outrider_proto::rpc::operator_client::OperatorClient;

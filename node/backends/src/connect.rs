@@ -7,7 +7,7 @@ use outrider_hyperv::HyperV;
 use outrider_hypervisor::Hypervisor;
 use outrider_node::config::HypervisorKind;
 use outrider_node::{Config, NodeError};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::FabricId;
 use outrider_wmi::lab::{LabFiles, LabWmi};
 
@@ -27,10 +27,10 @@ pub(crate) async fn connect(
                 value: String::new(),
                 reason: "it is needed with hypervisor = \"lab\"".into(),
             })?;
-            let mut backoff = outrider_process::backoff::Backoff::new(
+            let mut backoff = outrider_process::runtime::backoff::Backoff::new(
                 Duration::from_millis(50),
                 Duration::from_secs(2),
-                outrider_process::backoff::Backoff::any_seed(),
+                outrider_process::runtime::backoff::Backoff::any_seed(),
             );
             let wmi = loop {
                 match LabWmi::connect(&lab.address, &config.name).await {

@@ -12,7 +12,7 @@ use outrider_hypervisor::Hypervisor;
 use outrider_node::backend::Backends;
 use outrider_node::{Config, NodeError};
 use outrider_process::doctor::Finding;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::FabricId;
 
 #[cfg(unix)]

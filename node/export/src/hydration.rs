@@ -76,7 +76,8 @@ impl HydratingDisk {
     pub fn begin(image: &Path, size: u64) -> Result<(), DiskError> {
         let path = map_path(image);
         let empty = vec![0; size.div_ceil(BLOCK_BYTES * 8) as usize];
-        let written = outrider_process::fs::write_atomic(&path, &empty).map_err(io::Error::other);
+        let written =
+            outrider_process::io::fs::write_atomic(&path, &empty).map_err(io::Error::other);
         written.map_err(failed("write", &path))
     }
 

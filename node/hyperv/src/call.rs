@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HypervisorError, RetryHint};
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_wmi::{NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
 use tokio::time::Instant;
 

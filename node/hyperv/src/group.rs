@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HypervisorError, RetryHint};
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
 use outrider_wmi::{NS_CLUSTER, Object, Value, WmiError};

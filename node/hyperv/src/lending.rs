@@ -353,7 +353,7 @@ async fn write(folder: &Path, record: &Record) -> Result<(), HypervisorError> {
     let (path, record) = (folder.join(RECORD), record.clone());
     let write = move || {
         let text = serde_json::to_vec_pretty(&record).map_err(unusable)?;
-        outrider_process::fs::write_atomic(&path, &text).map_err(unusable)
+        outrider_process::io::fs::write_atomic(&path, &text).map_err(unusable)
     };
     tokio::task::spawn_blocking(write).await.map_err(unusable)?
 }

@@ -66,7 +66,7 @@ use outrider_hypervisor::{
     PlannedVms, PowerState, ReferencePoint, RestoreTarget, SavedState, UserCheckpoints, VmDisk,
     VmSearchResult, VmState, VmToReplace, image_extension, new_child, new_image,
 };
-use outrider_process::network::Subnet;
+use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{DiskManifest, Machine, Security};
 use outrider_proto::model::Capabilities;

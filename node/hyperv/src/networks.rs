@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use outrider_hypervisor::HypervisorError;
-use outrider_process::network::Subnet;
+use outrider_process::net::network::Subnet;
 use outrider_wmi::{Object, Value};
 
 use super::HyperV;

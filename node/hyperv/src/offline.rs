@@ -7,7 +7,7 @@ use std::time::Duration;
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::PowerState;
 use outrider_hypervisor::lease::Lease;
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{DiskToReplace, PowerState, VmState, VmToReplace};
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 use tokio::time::Instant;

@@ -126,7 +126,7 @@ fn depth(path: &Path) -> usize {
 /// Free bytes on the volume of a folder. Runs on another thread, because the volume may be
 /// unavailable.
 async fn free_at(folder: PathBuf) -> Option<u64> {
-    let ask = move || outrider_process::fs::free_space(existing(&folder)).ok();
+    let ask = move || outrider_process::io::fs::free_space(existing(&folder)).ok();
     tokio::task::spawn_blocking(ask).await.ok().flatten()
 }
 

@@ -1,7 +1,7 @@
 //! The cluster database of hypervisors that have one.
 
 use async_trait::async_trait;
-use outrider_process::network::Subnet;
+use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
 
 use crate::HypervisorError;

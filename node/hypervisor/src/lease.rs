@@ -12,7 +12,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use outrider_process::clock::Clock;
+use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -318,7 +318,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use outrider_process::clock::ManualClock;
+    use outrider_process::runtime::clock::ManualClock;
 
     fn lease(predecessor_open: bool) -> (Lease, Arc<ManualClock>) {
         let clock = Arc::new(ManualClock::at(0));

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use outrider_process::config::ConfigError;
-use outrider_process::fs::FsError;
-use outrider_process::identity::{IdentityError, PeerName, Role};
-use outrider_process::join::JoinError;
+use outrider_process::identity::join::JoinError;
+use outrider_process::identity::{IdentityError, PeerName};
+use outrider_process::io::fs::FsError;
+use outrider_proto::role::Role;
 use outrider_setup::SetupError;
 use tonic::Status;
 

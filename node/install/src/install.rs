@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use outrider_node::status::Status;
+use outrider_process::identity::join::{JoinError, join};
 use outrider_process::identity::token::JoinToken;
-use outrider_process::identity::{Identity, IdentityError, Role};
-use outrider_process::join::{JoinError, join};
+use outrider_process::identity::{Identity, IdentityError};
 use outrider_proto::ids::FabricId;
+use outrider_proto::role::Role;
 use outrider_setup::config::ProcessRole;
 use outrider_setup::join::{host_name, is_refusal, read_token};
 use serde::Serialize;
@@ -183,7 +184,7 @@ fn check_config(machine: &dyn Machine, options: &InstallOptions) -> Result<Strin
         InstallError::InvalidConfig(Box::new(error))
     }
     let more = match &options.settings {
-        Some(path) => outrider_process::text::read(path)
+        Some(path) => outrider_process::io::text::read(path)
             .map_err(InstallError::file("read", path))
             .map_err(unchanged)?,
         None => String::new(),

@@ -100,7 +100,7 @@ pub(crate) fn folder(path: &Path) -> Result<StepOutcome, InstallError> {
     if path.is_dir() {
         return Ok(StepOutcome::Unchanged);
     }
-    outrider_process::fs::create_dir_durable(path)?;
+    outrider_process::io::fs::create_dir_durable(path)?;
     Ok(StepOutcome::Changed)
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn config(path: &Path, content: &str) -> Result<StepOutcome, InstallE
     if path.exists() {
         return Ok(StepOutcome::Unchanged);
     }
-    outrider_process::fs::write_private(path, content.as_bytes())?;
+    outrider_process::io::fs::write_private(path, content.as_bytes())?;
     Ok(StepOutcome::Changed)
 }
 

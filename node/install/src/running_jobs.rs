@@ -51,7 +51,7 @@ mod tests {
             since_unix_ms: 0,
         };
         let json = serde_json::to_vec(&status).expect("serialises");
-        outrider_process::fs::write_atomic(file, &json).expect("written");
+        outrider_process::io::fs::write_atomic(file, &json).expect("written");
     }
 
     #[tokio::test]

@@ -183,7 +183,7 @@ impl Machine for Linux {
                 let same = std::fs::read_to_string(&file).is_ok_and(|found| found == text);
                 if !same {
                     machine::folder(file.parent().unwrap_or(Path::new("/")))?;
-                    outrider_process::fs::write_atomic(&file, text.as_bytes())?;
+                    outrider_process::io::fs::write_atomic(&file, text.as_bytes())?;
                 }
                 if self.is_live() {
                     self.systemctl(&["daemon-reload"])?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use outrider_hypervisor::config::QemuConfig;
 use outrider_process::doctor::{Finding, Verdict, folder};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 
 use crate::definition::network;
 use crate::definition::options::Options;

@@ -19,7 +19,7 @@ use outrider_disk::ReadDisk;
 use outrider_export::nbd::NbdClient;
 use outrider_export::nbd::server::{self, NbdExport, NbdServer};
 use outrider_files::PointDisk;
-use outrider_process::fs::{self, DirLock};
+use outrider_process::io::fs::{self, DirLock};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
 

@@ -35,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use outrider_disk::{DiskError, RangeSet, ReadDisk};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::model::Capabilities;

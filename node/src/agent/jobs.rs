@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use outrider_hypervisor::lease::Lease;
-use outrider_process::tasks::{TaskGroup, panic_text};
+use outrider_process::runtime::tasks::{TaskGroup, panic_text};
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{JobId, LeaseEpoch, WriterId};
 use outrider_proto::model::RUNS_FROM_POINT;
@@ -346,7 +346,7 @@ fn context(
 
 #[cfg(test)]
 mod tests {
-    use outrider_process::clock::SystemClock;
+    use outrider_process::runtime::clock::SystemClock;
 
     use super::*;
 

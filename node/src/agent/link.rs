@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::backoff::Backoff;
-use outrider_process::clock::{Clock, SystemClock};
-use outrider_process::generation::GenerationError;
-use outrider_process::observability::Readiness;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::identity::generation::GenerationError;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_process::runtime::clock::{Clock, SystemClock};
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::host_events;
+use outrider_process::telemetry::observability::Readiness;
 use outrider_process::telemetry::propagate::InjectTrace;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::Layout;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use outrider_process::fs::free_space;
+use outrider_process::io::fs::free_space;
 use outrider_proto::rpc;
 
 use super::Agent;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::{HypervisorError, InventoryEvent};
-use outrider_process::backoff::Backoff;
-use outrider_process::observability::Readiness;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_process::telemetry::observability::Readiness;
 use outrider_proto::rpc::agent_up::What;
 use tokio::sync::{mpsc, watch};
 

@@ -4,7 +4,7 @@ use outrider_hypervisor::{
     CHECKPOINT_PREFIX, Checkpoint, CheckpointRequest, HypervisorError, PowerState, ReferencePoint,
     RetryHint, VmState, is_outrider_name,
 };
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc;

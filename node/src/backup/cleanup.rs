@@ -17,7 +17,7 @@
 
 use outrider_hypervisor::VmOperation;
 use outrider_hypervisor::{Checkpoint, HypervisorError, PowerState, ReferencePoint};
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, DutyState};
 use tokio::time::Instant;

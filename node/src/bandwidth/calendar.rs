@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use outrider_process::hours::Hours;
+use outrider_proto::time_window::Hours;
 
 use crate::config::Rate;
 

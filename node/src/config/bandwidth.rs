@@ -2,7 +2,7 @@
 
 use jiff::tz::TimeZone;
 use outrider_hypervisor::config::parse_bytes;
-use outrider_process::hours::Hours;
+use outrider_proto::time_window::Hours;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 

@@ -164,7 +164,9 @@ impl Pool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
-        outrider_process::background::spawn(self.as_worker(work).await).await.map_err(|_| PoolError)
+        outrider_process::runtime::background::spawn(self.as_worker(work).await)
+            .await
+            .map_err(|_| PoolError)
     }
 
     /// Waits for a free worker, which the returned work occupies until it ends.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use outrider_disk::{DiskInfo, DiskKind, MaskedDisk, RangeSet};
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{CheckpointId, JobId, LeaseEpoch, PgId};
 use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{DiskManifest, ImageFormat, Layer};

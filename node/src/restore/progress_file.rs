@@ -175,7 +175,7 @@ impl ProgressFile {
         let path = folder.join(TRAIL);
         let failed = |e: std::io::Error| JobError::file("write", &path)(e);
         let text = serde_json::to_vec_pretty(self).map_err(|e| failed(e.into()))?;
-        outrider_process::fs::write_atomic(&path, &text)
+        outrider_process::io::fs::write_atomic(&path, &text)
             .map_err(|e| failed(std::io::Error::other(e)))
     }
 

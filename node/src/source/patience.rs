@@ -9,7 +9,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use outrider_disk::DiskError;
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use tokio_util::task::TaskTracker;
 
 const FIRST: Duration = Duration::from_millis(50);

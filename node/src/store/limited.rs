@@ -135,7 +135,7 @@ impl ChunkStore for LimitedStore {
 mod tests {
     use std::time::Duration;
 
-    use outrider_process::clock::ManualClock;
+    use outrider_process::runtime::clock::ManualClock;
     use outrider_proto::ids::{JobId, LeaseEpoch};
     use outrider_proto::page::Links;
 

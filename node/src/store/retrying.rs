@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use outrider_hypervisor::lease::Lease;
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::Record;
@@ -175,7 +175,7 @@ impl ChunkStore for RetryingStore {
 
 #[cfg(test)]
 mod tests {
-    use outrider_process::clock::SystemClock;
+    use outrider_process::runtime::clock::SystemClock;
     use outrider_proto::ids::{JobId, LeaseEpoch};
 
     use super::*;

@@ -2,7 +2,7 @@
 //!
 //! There is one file per role, and sections are named after modules. A configuration type derives
 //! `Deserialize` with `#[serde(deny_unknown_fields)]`. Times use `#[serde(with =
-//! "outrider_process::config::time")]` (`"30s"`), and sizes are [`ByteSize`] (`"64 MiB"`).
+//! "crate::config::time")]` (`"30s"`), and sizes are [`ByteSize`] (`"64 MiB"`).
 //!
 //! `${NAME}` inside a value is replaced by the environment variable NAME, so that the members of a
 //! Kubernetes StatefulSet can share one file and still have different names. A variable that is not
@@ -74,7 +74,7 @@ pub enum ConfigError {
 /// # Errors
 /// [`ConfigError`]. Retrying does not help until the file has been changed.
 pub fn load<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
-    let text = crate::text::read(path)
+    let text = crate::io::text::read(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let folder = folder_of(path);
     parse(path, &text, |name| variable(&folder, name))

@@ -18,9 +18,10 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
 
 use crate::causes::with_causes;
-use crate::fs;
-use crate::identity::{Identity, IdentityError, PeerName, Role, unix_now};
-use crate::ports::BindError;
+use crate::identity::{Identity, IdentityError, PeerName, unix_now};
+use crate::io::fs;
+use crate::net::ports::BindError;
+use outrider_proto::role::Role;
 
 /// Time limit for a coordinator's answer.
 const ANSWER: Duration = Duration::from_secs(5);

@@ -8,18 +8,21 @@
 //! An identity directory holds `ca.pem`, `cert.pem`, `key.pem` and `sign.pk8` ([`sign`]). There are
 //! two ways to create it. An operator issues it on the machine that has the authority ([`ca`]). Or
 //! a machine creates its own keys and the coordinators' [`enrolment`] authority signs them: the
-//! machine proves a join [`token`] over a separate kind of connection ([`joining`]).
+//! machine proves a join [`token`] over a separate kind of connection ([`join_tls`]).
 
 pub mod ca;
 mod current;
 pub mod enrolment;
 mod error;
-pub mod joining;
-mod life;
+pub mod generation;
+pub mod join;
+pub mod join_tls;
 mod peer;
+pub mod renewal;
 pub mod sign;
 mod tls;
 pub mod token;
+mod validity;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,14 +30,14 @@ use std::sync::Arc;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::fs;
+use crate::io::fs;
 use current::{Current, Pem, Shown};
 
 pub use error::{IdentityError, PeerError};
-pub use life::{Life, unix_now};
-pub use peer::{PeerName, Role, key_of_connection, peer_of, peer_of_connection, peer_of_request};
+pub use peer::{PeerName, key_of_connection, peer_of, peer_of_connection, peer_of_request};
 pub use sign::SigningKey;
 pub use tls::ring_provider;
+pub use validity::{Life, unix_now};
 
 /// File names inside an identity directory.
 mod file {
@@ -266,8 +269,8 @@ fn sha256(bytes: &[u8]) -> [u8; 32] {
 fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
     // PEM files may have passed through an editor. The signing key is binary.
     let bytes = match path.extension().is_some_and(|extension| extension == "pem") {
-        true => crate::text::read(path).map(String::into_bytes),
-        false => crate::text::read_bytes(path),
+        true => crate::io::text::read(path).map(String::into_bytes),
+        false => crate::io::text::read_bytes(path),
     };
     bytes.map_err(|source| {
         if source.kind() == std::io::ErrorKind::NotFound {

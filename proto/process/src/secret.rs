@@ -1,6 +1,7 @@
 //! Secrets that cannot be printed by accident and are wiped when dropped.
 
 pub mod kek;
+pub mod kit;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -68,7 +69,7 @@ impl SecretBytes {
     /// # Errors
     /// [`SecretError::Read`].
     pub fn from_file(path: &Path) -> Result<Self, SecretError> {
-        crate::text::read_bytes(path)
+        crate::io::text::read_bytes(path)
             .map(Self)
             .map_err(|source| SecretError::Read { path: path.to_owned(), source })
     }
@@ -90,7 +91,7 @@ impl SecretBytes {
 
     /// The text, as editors and shells save it. `None` if it is in another encoding.
     pub(crate) fn text(&self) -> Option<Zeroizing<String>> {
-        crate::text::decode(self.0.clone()).ok().map(Zeroizing::new)
+        crate::io::text::decode(self.0.clone()).ok().map(Zeroizing::new)
     }
 
     /// The text without surrounding white space.

@@ -7,6 +7,8 @@
 #[cfg(windows)]
 pub mod event_log;
 pub mod host_events;
+pub mod metrics;
+pub mod observability;
 pub mod propagate;
 
 use std::fs::OpenOptions;

@@ -8,10 +8,11 @@ use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::{
     OwnKeys, SealedEnrolment, SigningRequest, key_id_of, save_certificate,
 };
-use outrider_process::identity::joining::{PinError, joining_client};
+use outrider_process::identity::join_tls::{PinError, joining_client};
 use outrider_process::identity::token::{JoinToken, token_key_of};
-use outrider_process::identity::{Identity, IdentityError, PeerError, Role, peer_of};
+use outrider_process::identity::{Identity, IdentityError, PeerError, peer_of};
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_proto::role::Role;
 use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};

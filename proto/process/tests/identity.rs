@@ -14,9 +14,10 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 };
 use outrider_process::identity::ca::{FabricCa, IssuedIdentity};
 use outrider_process::identity::{
-    Identity, IdentityError, PeerName, Role, peer_of_connection, peer_of_request, sign,
+    Identity, IdentityError, PeerName, peer_of_connection, peer_of_request, sign,
 };
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_proto::role::Role;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tonic::transport::{Channel, Server};

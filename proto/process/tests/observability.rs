@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::metrics::Metrics;
-use outrider_process::observability::{self, Readiness};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_process::telemetry::metrics::Metrics;
+use outrider_process::telemetry::observability::{self, Readiness};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 

@@ -11,7 +11,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
 use opentelemetry_proto::tonic::trace::v1::Span;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_process::telemetry::propagate::{InjectTrace, extract};
 use outrider_process::telemetry::{self, LogConfig, TelemetryConfig, TelemetryGuard};
 use tokio::sync::mpsc;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use outrider_process::config::{self, ConfigError};
-use outrider_process::text;
+use outrider_process::io::text;
 use serde::de::DeserializeOwned;
 
 pub use problems::{ConfigProblem, check};

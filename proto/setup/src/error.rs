@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use outrider_process::config::ConfigError;
-use outrider_process::fs::FsError;
 use outrider_process::identity::IdentityError;
 use outrider_process::identity::token::TokenError;
-use outrider_process::kit::KitError;
+use outrider_process::io::fs::FsError;
 use outrider_process::secret::kek::KekError;
+use outrider_process::secret::kit::KitError;
 
 /// Why setting up a fabric or one of its members failed.
 #[derive(Debug, thiserror::Error)]

@@ -18,13 +18,13 @@ mod renew;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use outrider_process::fs;
-use outrider_process::identity::Role;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::SealedEnrolment;
-use outrider_process::kit::{RecoveryKit, today};
+use outrider_process::io::fs;
 use outrider_process::secret::kek::{KeyEncryptionKey, load_kek};
+use outrider_process::secret::kit::{RecoveryKit, today};
 use outrider_proto::ids::FabricId;
+use outrider_proto::role::Role;
 
 pub use self::init::{FabricSpec, IssuedIdentity, NewFabric, init};
 pub use self::member_config::{MemberAddresses, MemberSettings};

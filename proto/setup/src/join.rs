@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use outrider_process::identity::join::JoinError;
 use outrider_process::identity::token::JoinToken;
-use outrider_process::join::JoinError;
 use outrider_proto::error_code::{self, Class};
 
 use crate::SetupError;
@@ -11,7 +11,7 @@ use crate::SetupError;
 /// Parses a token as typed, or reads it from a file given as `@FILE`.
 pub fn read_token(text: &str) -> Result<JoinToken, SetupError> {
     let text = match text.strip_prefix('@') {
-        Some(path) => outrider_process::text::read(Path::new(path))
+        Some(path) => outrider_process::io::text::read(Path::new(path))
             .map_err(|source| SetupError::TokenFile { path: path.into(), source })?,
         None => text.to_owned(),
     };

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use outrider_process::config;
-use outrider_process::fs::{self, DirLock};
-use outrider_process::identity::Role;
+use outrider_process::io::fs::{self, DirLock};
+use outrider_proto::role::Role;
 use serde::Deserialize;
 
 use crate::SetupError;

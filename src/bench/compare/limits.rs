@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use outrider_disk::block_file::{BlockFile, ByteSource};
 use outrider_process::identity::Identity;
-use outrider_process::uncached;
+use outrider_process::io::uncached;
 use outrider_proto::seal::Sealer;
 
 use super::Stopwatch;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use outrider_process::identity::{Identity, Role};
+use outrider_process::identity::Identity;
 use outrider_proto::ids::VmGuid;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

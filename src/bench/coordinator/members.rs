@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use outrider_process::identity::Role;
-use outrider_process::ports::Ready;
+use outrider_process::net::ports::Ready;
+use outrider_proto::role::Role;
 use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinSet;
@@ -54,7 +54,7 @@ impl Members {
         let mut addresses = BTreeMap::new();
         let mut known = Vec::new();
         for id in 1..=count {
-            let address = outrider_process::ports::unused([127, 0, 0, 1].into())?;
+            let address = outrider_process::net::ports::unused([127, 0, 0, 1].into())?;
             let mut reached = address;
             if !rtt.is_zero() {
                 let near = TcpListener::bind("127.0.0.1:0").await?;

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::identity::{Identity, Role};
-use outrider_process::leader::LeaderClient;
+use outrider_process::identity::Identity;
+use outrider_process::net::leader::LeaderClient;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, FabricId, JobId, NodeIncarnation, PointId, SessionId, Window};
 use outrider_proto::layout::Layout;
 use outrider_proto::receipt::{NamedReceipt, PgReceipt, Receipt};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
 use outrider_proto::rpc::{self, storage_up};
 use tokio::sync::mpsc;

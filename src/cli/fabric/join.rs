@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use outrider_process::identity::Role;
-use outrider_process::join::join;
+use outrider_process::identity::join::join;
+use outrider_proto::role::Role;
 use outrider_setup::join::{host_name, read_token};
 use serde::Serialize;
 

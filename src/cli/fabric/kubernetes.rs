@@ -13,8 +13,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use outrider_process::fs;
-use outrider_process::identity::Role;
+use outrider_process::io::fs;
+use outrider_proto::role::Role;
 use outrider_setup::fabric::{ENROLMENT, FabricDir, KIT_FILE, MemberAddresses, MemberSettings};
 use outrider_setup::member::{MemberSpec, member};
 use serde_json::json;

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use outrider_process::identity::certificate_at;
 use outrider_process::identity::enrolment::key_id_of;
-use outrider_process::identity::{Role, certificate_at};
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use serde_json::json;
 

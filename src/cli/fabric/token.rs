@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand, ValueEnum};
-use outrider_process::identity::Role;
 use outrider_process::identity::token::JoinToken;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use serde_json::json;
 

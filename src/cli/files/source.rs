@@ -3,7 +3,7 @@
 use clap::Args;
 use outrider_coordinator::latest_point;
 use outrider_files::{Choice, FilesError, Place, Volumes};
-use outrider_process::shell::quote;
+use outrider_proto::shell::quote;
 
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;

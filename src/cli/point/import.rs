@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args as ClapArgs;
-use outrider_process::kit::RecoveryKit;
+use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
 use serde_json::json;
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use outrider_process::fs;
+use outrider_process::io::fs;
 use tokio::process::Command;
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use clap::Args as ClapArgs;
 use futures::FutureExt;
 use outrider_backends::Gateway;
 use outrider_disk::ReadDisk;
-use outrider_process::signals;
+use outrider_process::runtime::signals;
 use serde_json::json;
 
 use super::iscsi::{Target, USER};

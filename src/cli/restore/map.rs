@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use outrider_coordinator::MAX_RESTORES;
-use outrider_process::text;
+use outrider_process::io::text;
 use outrider_proto::rpc;
 
 use crate::report::Failure;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use outrider_format::fsck::{Checked, Verdict, check, repair, segments};
-use outrider_process::fs::{DirLock, FsError};
+use outrider_process::io::fs::{DirLock, FsError};
 use serde_json::json;
 
 use crate::cli::Done;

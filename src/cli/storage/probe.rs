@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use futures::future::join_all;
-use outrider_process::network::Network;
+use outrider_process::net::network::Network;
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
 use outrider_storage_client::ClientRole;

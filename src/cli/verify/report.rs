@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
-use outrider_process::fs;
+use outrider_process::io::fs;
 use outrider_proto::rpc;
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde_json::{Value, json};

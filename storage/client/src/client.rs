@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use outrider_process::identity::Identity;
-use outrider_process::network::Network;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::net::network::Network;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch};
 use outrider_proto::layout::Layout;
 use tokio::sync::{Semaphore, watch};

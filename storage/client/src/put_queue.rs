@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 

@@ -12,11 +12,12 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
-use outrider_process::identity::{Identity, Role, peer_of_connection};
-use outrider_process::network::{Network, NetworkError};
+use outrider_process::identity::{Identity, peer_of_connection};
+use outrider_process::net::network::{Network, NetworkError};
 use outrider_proto::frame::{ALPN, Frame, OLDEST_VERSION, PROTOCOL_VERSION, close, common_version};
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
+use outrider_proto::role::Role;
 use quinn::{Connection, Endpoint};
 
 use crate::error::TransportError;

@@ -6,12 +6,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::identity::{Identity, Role};
-use outrider_process::leader::LeaderClient;
-use outrider_process::network::{Network, NetworkConfig};
+use outrider_process::net::leader::LeaderClient;
+use outrider_process::net::network::{Network, NetworkConfig};
 use outrider_proto::ids::{FabricId, LayoutEpoch, NodeIncarnation, SessionId};
 use outrider_proto::layout::StorageNode;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_storage_client::quic::QuicTransport;

@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::identity::{Identity, Role};
-use outrider_process::network::Network;
+use outrider_process::net::network::Network;
 use outrider_proto::frame::ALPN;
 use outrider_proto::ids::{FabricId, NodeIncarnation};
 use outrider_proto::layout::StorageNode;
+use outrider_proto::role::Role;
 use outrider_storage_client::quic::probe::Prober;
 use outrider_storage_client::quic::{endpoint, tuning};
 use outrider_storage_client::{ClientRole, TransportError};

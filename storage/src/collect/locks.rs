@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use outrider_process::clock::Clock;
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
+use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
@@ -204,7 +204,7 @@ fn decode(bytes: &[u8]) -> Option<Kept> {
 
 #[cfg(test)]
 mod tests {
-    use outrider_process::clock::ManualClock;
+    use outrider_process::runtime::clock::ManualClock;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use outrider_format::entry::{Name, Provenance};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{
     DomainId, FabricId, KeyEpoch, LayoutEpoch, LeaseEpoch, NodeIncarnation, PgId, VmGuid,
     VmIncarnation, WriterId,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;

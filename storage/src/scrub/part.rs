@@ -10,7 +10,7 @@ use outrider_format::footer::Footer;
 use outrider_format::scan::{Extent, ScanReport, scan_part};
 use outrider_format::segment::{self, SegmentNumber};
 use outrider_format::watermark::{self, Watermarks};
-use outrider_process::fs::forget_cached;
+use outrider_process::io::fs::forget_cached;
 
 use crate::store::Store;
 use crate::store::collecting::SegmentFile;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use outrider_format::segment::{HEADER_LEN, SegmentNumber};
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
 use serde::{Deserialize, Serialize};
 
 use crate::store::collecting::SegmentFile;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use outrider_format::entry::{EntryHead, MAX_ENTRY};
 use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, SegmentNumber};
-use outrider_process::uncached;
+use outrider_process::io::uncached;
 use outrider_proto::record::Record;
 
 use crate::index::Location;

@@ -23,7 +23,7 @@ use crate::index::{ChunkIndex, IndexError, Location, NAMES, WHOLE};
 use crate::named::NamedTable;
 
 use super::writer::{OpenSegment, SegmentPlace, holds_chunks, seal};
-use outrider_process::disk::DiskFile;
+use outrider_process::io::disk::DiskFile;
 
 /// The result of a recovery.
 #[derive(Debug, Default)]

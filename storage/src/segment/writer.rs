@@ -16,8 +16,8 @@ use outrider_proto::record::Record;
 
 use crate::index::Location;
 
-use outrider_process::disk::{Disk, DiskFile};
-use outrider_process::fs::is_out_of_space;
+use outrider_process::io::disk::{Disk, DiskFile};
+use outrider_process::io::fs::is_out_of_space;
 
 /// Bytes of data after which the disk is set to work. A sync then has little left to wait for, and
 /// data does not displace the index and the pages from the system's cache.

@@ -2,11 +2,12 @@
 
 use std::fmt;
 
-use outrider_process::identity::{PeerName, Role};
+use outrider_process::identity::PeerName;
 use outrider_proto::frame::{Refusal, Space};
 use outrider_proto::ids::{JobId, LayoutEpoch, PgId, SessionId, Window};
 use outrider_proto::layout::Layout;
 use outrider_proto::record::{Header, Record};
+use outrider_proto::role::Role;
 use outrider_proto::root::Root;
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage_client::transport::WindowHead;

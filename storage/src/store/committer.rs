@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use outrider_format::entry::Name;
 use outrider_format::segment::SegmentNumber;
-use outrider_process::fs::is_out_of_space;
+use outrider_process::io::fs::is_out_of_space;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{self, Record};
 use outrider_proto::removal::REMOVAL_FENCE;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use outrider_process::disk::{Disk, DiskFile};
+use outrider_process::io::disk::{Disk, DiskFile};
 
 /// Discards all writes, so that the recovery only reads. The store accepts no records meanwhile.
 pub(super) struct FrozenDisk(pub(super) Arc<dyn Disk>);

@@ -7,8 +7,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
-use outrider_process::clock::{Clock, SystemClock};
-use outrider_process::fs::{self, FsError};
+use outrider_process::io::fs::{self, FsError};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::NodeIncarnation;
 
 use crate::error::OpenError;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use outrider_process::disk::Disk;
-use outrider_process::fs;
+use outrider_process::io::disk::Disk;
+use outrider_process::io::fs;
 
 use super::frozen::FrozenDisk;
 use super::{StoreConfig, incarnation, tables};

@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use outrider_process::fs;
+use outrider_process::io::fs;
 
 /// File in the data folder.
 const FILE: &str = "reserve";

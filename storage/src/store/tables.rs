@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use outrider_process::fs::FsError;
+use outrider_process::io::fs::FsError;
 
 use super::{IndexKind, StoreConfig};
 use crate::error::OpenError;

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::config::ByteSize;
-use outrider_process::disk::{Disk, SystemDisk};
+use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::identity::{Identity, Role};
-use outrider_process::metrics::Metrics;
-use outrider_process::tasks::TaskGroup;
+use outrider_process::io::disk::{Disk, SystemDisk};
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_process::telemetry::metrics::Metrics;
 use outrider_proto::ids::{
     ChunkId, DomainId, FabricId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch, VmGuid, WriterId,
 };
 use outrider_proto::layout::{Layout, assign};
 use outrider_proto::record::{Kind, Record};
+use outrider_proto::role::Role;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage::StorageServer;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use outrider_format::entry::Provenance;
-use outrider_process::disk::{Disk, DiskFile, SystemDisk};
+use outrider_process::io::disk::{Disk, DiskFile, SystemDisk};
 use outrider_proto::ids::{JobId, LayoutEpoch};
 use outrider_proto::record::{HEADER_LEN, Header, Record};
 use outrider_proto::ticket::Operations;

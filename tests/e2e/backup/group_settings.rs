@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::operator::run;

@@ -11,7 +11,7 @@ use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{BackupSource, Checkpoint, CheckpointRequest};
 use outrider_lab::MigrationKind;
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;

@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{CreateVm, DiskSource};
-use outrider_process::identity::Role;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::error_code;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::{DAY, MIB};
 use outrider_tests::operator::{Outcome, run};
@@ -93,7 +93,7 @@ async fn what_an_operator_gets_wrong_is_reported_and_changes_nothing() {
     let kek = fabric.dir().join("kek");
     let right = std::fs::read(&kek).expect("the key");
     fabric.coordinators[0].stop().await;
-    outrider_process::fs::write_private(&kek, KeyEncryptionKey::generate().to_text().expose())
+    outrider_process::io::fs::write_private(&kek, KeyEncryptionKey::generate().to_text().expose())
         .expect("written");
     fabric.coordinators[0].restart();
     let ended = eventually("the wrong key is refused", async || {
@@ -103,7 +103,7 @@ async fn what_an_operator_gets_wrong_is_reported_and_changes_nothing() {
     let why = fabric.coordinators[0].logged();
     assert!(!ended.success() && !why.contains("panicked"), "{ended}: {why}");
     assert!(why.contains("key-encryption key") && why.contains("recovery kit"), "{why}");
-    outrider_process::fs::write_private(&kek, &right).expect("written");
+    outrider_process::io::fs::write_private(&kek, &right).expect("written");
     fabric.coordinators[0].restart();
     fabric.coordinators[0].ready().await;
     assert_eq!(fabric.operator.points("one").await.len(), 1, "nothing was lost");

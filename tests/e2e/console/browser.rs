@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually};
 
-use crate::monitoring::notifications::{http, message, server};
 use crate::console::http::{console, logged_in, user};
+use crate::monitoring::notifications::{http, message, server};
 
 /// Markup in a name must be displayed, not executed.
 const VM: &str = "web <img src=x onerror=document.title='run'>";

@@ -5,7 +5,7 @@ mod provider;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 #[cfg(target_os = "linux")]
 use outrider_tests::browser::{self, Browser};
 #[cfg(target_os = "linux")]
@@ -15,9 +15,9 @@ use outrider_tests::{Fabric, Plan, http};
 use ring::hmac;
 use serde_json::{Value, json};
 
-use crate::console::http::{console, logged_in, user};
 #[cfg(target_os = "linux")]
 use crate::console::browser::{is_open_to_all, log_in, picture};
+use crate::console::http::{console, logged_in, user};
 use provider::{CLIENT, Next, Provider, SECRET};
 
 /// The code that an authenticator app shows `later` steps of 30 seconds from now.

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 
 use outrider_lab::{Fault, FaultKind, MigrationKind};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{BackupKind, Policy};
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;

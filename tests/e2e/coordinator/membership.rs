@@ -5,7 +5,7 @@ use std::io::Read;
 use std::process::{Child, Stdio};
 
 use outrider_lab::{GateSpec, WaitFor};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::Program;
 use outrider_tests::config::{Ground, REALM};

@@ -166,7 +166,7 @@ async fn coordinators_of_before_a_recovery_are_refused_and_join_it_as_new_member
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     fabric.coordinators[0].restart();
     fabric.coordinators[0].ready().await;
-    let identity = fabric.identity(outrider_process::identity::Role::Operator, "op");
+    let identity = fabric.identity(outrider_proto::role::Role::Operator, "op");
     let operator = Operator::new(fabric.addresses[..1].to_vec(), identity);
     followed(&operator).await;
 

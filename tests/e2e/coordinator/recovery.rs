@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use outrider_lab::Comparison;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::kit::{RecoveryKit, today};
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_process::secret::kit::{RecoveryKit, today};
 use outrider_proto::ids::FabricId;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
@@ -65,7 +65,7 @@ async fn all_coordinators_are_lost_minutes_after_a_commit_and_everything_comes_b
     for place in 0..3 {
         fabric.lose_coordinator(place);
         let name = fabric.coordinators[place].name().to_owned();
-        let identity = fabric.identity(outrider_process::identity::Role::Coordinator, &name);
+        let identity = fabric.identity(outrider_proto::role::Role::Coordinator, &name);
         std::fs::remove_dir_all(identity).expect("removed");
     }
     std::fs::remove_file(fabric.dir().join("kek")).expect("removed");

@@ -16,7 +16,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "outrider-storage",
         &["outrider-proto", "outrider-process", "outrider-format", "outrider-storage-client"],
     ),
-    ("outrider-state", &["outrider-proto", "outrider-process"]),
+    ("outrider-state", &["outrider-proto"]),
     ("outrider-control", &["outrider-proto", "outrider-process", "outrider-state"]),
     ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (

@@ -23,7 +23,7 @@ use outrider_node::job::{JobContext, Progress};
 use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
 use outrider_node::source::Sources;
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc::{self, BackupKind, Consistency, JobLease, job_lease::Work};
 use tokio::sync::watch;

@@ -22,7 +22,7 @@ use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
 use outrider_node::restore::{self, ImageKind, Reader};
 use outrider_node::source::Sources;
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::{
     self, BackupKind, BackupWork, Consistency, DutyState, JobLease, job_lease::Work,

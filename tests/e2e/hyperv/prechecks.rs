@@ -13,7 +13,7 @@ use outrider_lab::{
     CheckpointOnMigration, DiskSource, Fault, FaultKind, HoldSpec, HostShape, NetworkShape,
     Relation, VmShape, WaitFor, When,
 };
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid, VmRole};
 use outrider_proto::rpc::{self, BackupKind, BackupWork, Consistency};
 

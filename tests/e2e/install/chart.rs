@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use outrider_prerequisites::{cached, have, tool_cache};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_tests::binary::outrider;
 use outrider_tests::fabric::free_address;
 use serde_json::Value;

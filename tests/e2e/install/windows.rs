@@ -3,7 +3,7 @@
 //! path. It runs these tests.
 
 use outrider_lab::DiskSource;
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::{DAY, MIB, identity_dir};
@@ -42,8 +42,11 @@ async fn a_windows_agent_backs_up_and_restores_a_vm_and_hands_over_to_a_linux_on
 #[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn a_windows_agent_restores_files_into_a_vm_and_onto_its_host() {
     if crate::backup::page_files::have_tools() {
-        crate::restore::files_by_hosts::both_ways(Plan { windows_hosts: vec!["alpha".into()], ..plan() })
-            .await;
+        crate::restore::files_by_hosts::both_ways(Plan {
+            windows_hosts: vec!["alpha".into()],
+            ..plan()
+        })
+        .await;
     }
 }
 

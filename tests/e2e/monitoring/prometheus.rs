@@ -5,15 +5,15 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use outrider_lab::{DiskSource, Fault, FaultKind};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{BackupKind, Policy};
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually, http};
 use serde_json::{Value, json};
 
-use crate::install::chart::{panel_queries, queries};
 use crate::console::http::{console, logged_in, user};
+use crate::install::chart::{panel_queries, queries};
 
 struct Prometheus {
     process: Child,

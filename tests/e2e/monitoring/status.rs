@@ -4,8 +4,9 @@
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
-use outrider_process::identity::{Identity, Role, unix_now};
+use outrider_process::identity::{Identity, unix_now};
 use outrider_process::secret::kek::load_kek;
+use outrider_proto::role::Role;
 use outrider_tests::binary::Program;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually};

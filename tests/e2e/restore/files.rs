@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::https::Client;
 use outrider_tests::operator::{Outcome, run};
 use outrider_tests::{Fabric, Plan};
 
-use crate::console::http::{console, logged_in, user};
 use crate::backup::page_files::{guest_disk, have_tools, make, noise};
+use crate::console::http::{console, logged_in, user};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("temporary folders have Unicode names")
@@ -30,7 +30,10 @@ async fn from_the_console(fabric: &Fabric, address: SocketAddr, point: &str, fst
     let ann = logged_in(&ann, "ann", &password);
     #[cfg(target_os = "linux")]
     if outrider_tests::browser::is_there() {
-        assert_eq!(crate::console::browser::find_fstab(address, "ann", &password, "web").await, fstab);
+        assert_eq!(
+            crate::console::browser::find_fstab(address, "ann", &password, "web").await,
+            fstab
+        );
     }
     let get = |path: &str| ann.ask("GET", &format!("/api/v1/files{path}"), None);
     let volumes = get("?vm=web").json();

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use outrider_prerequisites::{cached, have, have_qemu_iscsi};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
 use outrider_tests::fabric::{MIB, free_address};
@@ -13,8 +13,8 @@ use outrider_tests::{Fabric, Plan, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::retention::lifecycle::{done, refused};
 use crate::offsite::folder_copies::text;
+use crate::retention::lifecycle::{done, refused};
 
 const QEMU_TOOLS: [&str; 3] = ["qemu-img", "qemu-io", "qemu-nbd"];
 

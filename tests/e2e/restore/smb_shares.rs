@@ -6,7 +6,7 @@ use std::path::Path;
 
 use outrider_lab::Comparison;
 use outrider_prerequisites::program;
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::process::Process;
 use outrider_tests::binary::outrider;

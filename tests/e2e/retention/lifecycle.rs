@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use outrider_lab::{GateSpec, WaitFor};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use outrider_process::clock::{Clock, ManualClock, SystemClock};
+use outrider_process::runtime::clock::{Clock, ManualClock, SystemClock};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_storage::collect::locks::Locks;
 use outrider_tests::binary::Program;

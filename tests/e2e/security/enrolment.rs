@@ -3,9 +3,10 @@
 
 use std::path::PathBuf;
 
+use outrider_process::identity::Identity;
 use outrider_process::identity::token::JoinToken;
-use outrider_process::identity::{Identity, Role};
 use outrider_proto::error_code::{NAME_HELD, NO_ENROLMENT, TOKEN_REFUSED};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use outrider_lab::{Comparison, GuestWrite};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::{Program, libfaketime};
 use outrider_tests::fabric::MIB;

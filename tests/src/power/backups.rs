@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::identity::{Identity, Role};
-use outrider_process::leader::LeaderClient;
+use outrider_process::identity::Identity;
+use outrider_process::net::leader::LeaderClient;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{
     ChunkId, FabricId, JobId, NodeIncarnation, PointId, SessionId, VmGuid, Window,
 };
 use outrider_proto::layout::Layout;
 use outrider_proto::receipt::{NamedReceipt, PgReceipt, Receipt};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::job_lease::Work;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use outrider_process::identity::Role;
-use outrider_process::leader::LeaderClient;
+use outrider_process::net::leader::LeaderClient;
 use outrider_proto::ids::{PointId, VmGuid};
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use tonic::Status;

@@ -6,9 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use outrider_prerequisites::program;
+use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::identity::{Identity, Role};
 use outrider_process::secret::kek::KeyEncryptionKey;
+use outrider_proto::role::Role;
 
 use super::disk::{Disk, History};
 use super::machine::{Attached, Machine, Port, Tools};
@@ -104,7 +105,7 @@ impl Site {
         let ca = FabricCa::create(&uuid::Uuid::new_v4().to_string()).expect("a fabric");
         let site = Self { tools, ca, services, folder: Folder::new(folder) };
         let kek = KeyEncryptionKey::generate();
-        outrider_process::fs::write_private(&site.dir().join("kek"), kek.to_text().expose())
+        outrider_process::io::fs::write_private(&site.dir().join("kek"), kek.to_text().expose())
             .expect("the folder is writable");
         for (number, service) in site.services.iter().enumerate() {
             let role = if service.role == "storage" { Role::Storage } else { Role::Coordinator };

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::identity::Role;
 use outrider_proto::ids::{
     ChunkId, DomainId, FabricId, JobId, KeyEpoch, LayoutEpoch, LeaseEpoch, NodeIncarnation, VmGuid,
     WriterId,
 };
 use outrider_proto::layout::{Layout, StorageNode, assign};
 use outrider_proto::record::{Kind, Record};
+use outrider_proto::role::Role;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage::registry::Facts;

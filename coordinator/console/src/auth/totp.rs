@@ -3,9 +3,9 @@
 //! The coordinators keep the secret sealed with the fabric's key-encryption key, so that a stolen
 //! data folder does not give away the second factor, too.
 
+use outrider_process::io::text::url_encoded;
 use outrider_process::secret::Secret;
 use outrider_process::secret::kek::{KekError, KeyEncryptionKey};
-use outrider_process::text::url_encoded;
 use qrcodegen::{QrCode, QrCodeEcc};
 use ring::hmac;
 

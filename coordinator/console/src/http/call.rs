@@ -6,7 +6,8 @@ use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::{HeaderMap, Uri};
 use outrider_coordinator::api::operator::Sight;
-use outrider_process::identity::{PeerName, Role};
+use outrider_process::identity::PeerName;
+use outrider_proto::role::Role;
 use outrider_raft::caller::Inside;
 use serde::de::DeserializeOwned;
 

@@ -102,7 +102,8 @@ fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError
         let path = path.to_owned();
         move |source| CertificateError::Unreadable { path, expected, source }
     };
-    let text = |path| outrider_process::text::read(path).map_err(rustls::pki_types::pem::Error::Io);
+    let text =
+        |path| outrider_process::io::text::read(path).map_err(rustls::pki_types::pem::Error::Io);
     let chain = text(certificate)
         .and_then(|pem| {
             CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()

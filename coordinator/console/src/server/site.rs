@@ -11,7 +11,7 @@ use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use outrider_coordinator::leader::Leader;
 use outrider_process::identity::Identity;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::GroupId;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 
 use crate::alarm::{Alarm, Code};

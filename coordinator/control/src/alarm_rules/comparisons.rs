@@ -1,6 +1,6 @@
 //! Alarms about changes that change tracking missed. Pure.
 
-use outrider_process::shell::quote;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 
 use crate::alarm::{Alarm, Code};

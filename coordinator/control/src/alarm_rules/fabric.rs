@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use outrider_process::config::ByteSize;
-use outrider_process::shell::quote;
 use outrider_proto::rpc::StorageStatus;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 
 use crate::alarm::{Alarm, Code};

@@ -1,7 +1,7 @@
 //! Alarms about recovery points that keep the retention policy of a former group. Pure.
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::GroupId;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 
 use crate::alarm::{Alarm, Code};

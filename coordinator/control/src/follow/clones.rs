@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::{VmGuid, VmKey};
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::images::{Image, Images};
 use outrider_state::inventory::vms::Vm;

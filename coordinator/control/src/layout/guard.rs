@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::PgId;
 use outrider_proto::layout::Source;
 use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
+use outrider_proto::shell::quote;
 use outrider_state::storage::Storage;
 use outrider_state::storage::desired_layout::{LayoutChange, Wish};
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::OmittedDisk;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::ProofResult;

@@ -4,8 +4,8 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::Roster;

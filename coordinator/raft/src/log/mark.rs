@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use outrider_process::disk::{Disk, DiskFile};
+use outrider_process::io::disk::{Disk, DiskFile};
 use serde::{Deserialize, Serialize};
 
 use super::HardState;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
 use outrider_format::ReadAt;
-use outrider_process::disk::{Disk, DiskFile};
+use outrider_process::io::disk::{Disk, DiskFile};
 
 use super::mark::{DurableMark, MarkFile};
 use super::replay::ReplayedLog;

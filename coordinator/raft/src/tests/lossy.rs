@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use outrider_process::disk::{Disk, DiskFile, SystemDisk};
+use outrider_process::io::disk::{Disk, DiskFile, SystemDisk};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

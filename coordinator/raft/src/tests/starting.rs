@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, Membership, StoredMembership};
-use outrider_process::clock::SystemClock;
+use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
-use outrider_process::identity::{Identity, Role};
+use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::FabricId;
+use outrider_proto::role::Role;
 
 use super::{log_id, open};
 use crate::space::{Space, SpaceConfig};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use outrider_control::schedule::timing;
 use outrider_control::wire;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::backup_options::BackupOptions;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;

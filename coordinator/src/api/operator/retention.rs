@@ -5,7 +5,7 @@ pub(super) mod effects;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
 use outrider_proto::rpc::retention_server::{Retention, RetentionServer};
 use outrider_proto::status::status;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use outrider_process::identity::Role;
-use outrider_process::identity::token::token_id;
+use outrider_proto::ids::token_id;
+use outrider_proto::role::Role;
 use serde::{Deserialize, Serialize};
 
 use super::revocation::Revoked;

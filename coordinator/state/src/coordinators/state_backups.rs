@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use outrider_proto::state_copy::CopyName;
+use outrider_proto::state_backup::CopyName;
 use serde::{Deserialize, Serialize};
 
 use crate::Outcome;

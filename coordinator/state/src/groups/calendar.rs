@@ -20,7 +20,7 @@ use blackout::Blackout;
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
-use outrider_process::hours::{Hours, HoursError};
+use outrider_proto::time_window::{Hours, HoursError};
 use rules::{Days, Rule, When};
 use serde::{Deserialize, Serialize};
 

@@ -5,9 +5,9 @@
 //! VM returns under its GUID, it was registered again: its base is given up and its duties are open
 //! again. So even a wrong proof costs only a base.
 
-use outrider_process::shell::quote;
 use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, JobId, VmKey};
+use outrider_proto::shell::quote;
 
 use crate::jobs::End;
 use crate::jobs::cleanup::{Duty, DutyState};

@@ -6,8 +6,8 @@
 //! that moves away before this step keeps its base; one that moves away after it takes its duty
 //! along.
 
-use outrider_process::identity::Role;
 use outrider_proto::ids::{DutyId, JobId, VmKey};
+use outrider_proto::role::Role;
 use serde::{Deserialize, Serialize};
 
 use crate::access::enrolment::member_key;

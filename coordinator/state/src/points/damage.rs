@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
 use super::Point;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::{Source, StorageNode};
+use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
 use super::{NewLayout, Slots, Storage};

@@ -6,9 +6,9 @@ use std::path::Path;
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{NetworkMapping, NewVm, RestoredCheckpoint};
-use outrider_process::shell::quote;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::Switch;
+use outrider_proto::shell::quote;
 use outrider_wmi::{Object, Value};
 
 use super::{odd, slots};

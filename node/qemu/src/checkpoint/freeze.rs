@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -338,7 +338,7 @@ impl GuestFreezer {
             reason: e.to_string(),
         };
         std::fs::create_dir_all(&self.folder).map_err(|e| failed(&e))?;
-        outrider_process::fs::write_atomic(&path, process(machine).as_bytes())
+        outrider_process::io::fs::write_atomic(&path, process(machine).as_bytes())
             .map_err(|e| failed(&e))
     }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use outrider_hypervisor::BackupBlocker;
-use outrider_process::fs::write_atomic;
+use outrider_process::io::fs::write_atomic;
 use outrider_proto::ids::VmGuid;
 use uuid::{Builder, Uuid};
 

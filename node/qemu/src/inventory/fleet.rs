@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use outrider_hypervisor::{BackupBlocker, InventoryEvent, PowerState, ReplicaRole, VmSummary};
-use outrider_process::tasks::{TaskGroup, TaskSpawner};
+use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::ids::VmGuid;
 use tokio::sync::{mpsc, watch};
 

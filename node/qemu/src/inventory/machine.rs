@@ -9,7 +9,7 @@ use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::history::{BlockJobs, ImageFile};
 use outrider_hypervisor::truncate_notes;
 use outrider_hypervisor::{BackupBlocker, PowerState, ReplicaRole, VmDisk, VmImages, VmSummary};
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::VmGuid;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -295,7 +295,7 @@ impl Machine {
     fn notes(&self) -> String {
         let file = self.qmp.socket().with_extension("notes");
         let bytes = std::fs::read(file).unwrap_or_default();
-        let text = outrider_process::text::decode(bytes.clone());
+        let text = outrider_process::io::text::decode(bytes.clone());
         truncate_notes(&text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
     }
 

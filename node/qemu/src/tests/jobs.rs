@@ -17,7 +17,7 @@ use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
 use outrider_node::restore::{self, Reader};
 use outrider_node::source::Sources;
-use outrider_process::clock::{Clock, SystemClock};
+use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::rpc::{

@@ -13,8 +13,8 @@ use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, DirtyBitmaps, HostInventory, HypervisorError,
     InventoryEvent, ReplicaRole, RetryHint,
 };
-use outrider_process::clock::{Clock, SystemClock};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::clock::{Clock, SystemClock};
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, VmGuid};
 use serde_json::{Value, json};
 use tokio::time::Instant;

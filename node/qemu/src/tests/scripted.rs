@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use outrider_hypervisor::{
     BackupSource, CheckpointRequest, HostInventory, HypervisorError, RetryHint,
 };
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

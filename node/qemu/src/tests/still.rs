@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use outrider_hypervisor::{BackendError, RetryHint};
-use outrider_process::tasks::TaskGroup;
+use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::VmGuid;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use outrider_disk::DiskError;
 use outrider_hypervisor::NewDisk;
-use outrider_process::uncached;
+use outrider_process::io::uncached;
 use tokio::sync::mpsc;
 
 use super::Marks;
@@ -38,7 +38,7 @@ pub(super) fn write_all(
     // afterwards, and a large restore does not fill the host's memory.
     let file = std::fs::File::open(path).ok();
     let write_back =
-        || file.iter().for_each(|file| outrider_process::fs::forget_cached(file, 0, 0));
+        || file.iter().for_each(|file| outrider_process::io::fs::forget_cached(file, 0, 0));
     let (mut written, mut buffer) = (0, Vec::new());
     let mut last = Instant::now();
     while let Some(piece) = pieces.blocking_recv() {

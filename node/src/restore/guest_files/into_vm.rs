@@ -78,7 +78,7 @@ impl Target for IntoVm<'_> {
             ));
         }
         let needed = stat.size.saturating_add(RESERVE);
-        if outrider_process::fs::free_space(&self.dir).is_ok_and(|free| free < needed) {
+        if outrider_process::io::fs::free_space(&self.dir).is_ok_and(|free| free < needed) {
             return Err(TargetError::This(format!(
                 "it needs {} MiB of free space in `scratch_dir` of host {}",
                 needed.div_ceil(1 << 20),

@@ -14,10 +14,11 @@ use rustls::pki_types::pem::PemObject;
 
 use super::enrolment::{ENROLLED, RENEWED, SealedEnrolment};
 use super::peer::name_of;
-use super::{IdentityError, PeerName, Role, SigningKey, certificate_at, file, read, read_private};
-use crate::fs;
+use super::{IdentityError, PeerName, SigningKey, certificate_at, file, read, read_private};
+use crate::io::fs;
 use crate::secret::kek::KeyEncryptionKey;
 use crate::secret::{Secret, SecretBytes};
+use outrider_proto::role::Role;
 
 /// File name of the authority's key.
 const CA_KEY: &str = "ca.key";

@@ -18,10 +18,11 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 
 use super::ca::{BACKDATED, checked, member_params};
 use super::peer::name_of;
-use super::{IdentityError, Life, PeerName, Role, file, read};
-use crate::fs;
+use super::{IdentityError, Life, PeerName, file, read};
+use crate::io::fs;
 use crate::secret::SecretBytes;
 use crate::secret::kek::{KekError, KeyEncryptionKey};
+use outrider_proto::role::Role;
 
 /// Roles that can join a fabric with a token.
 pub const ENROLLED: [Role; 2] = [Role::Node, Role::Storage];

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::{PeerName, Role};
+use super::PeerName;
+use outrider_proto::role::Role;
 
 /// An identity that cannot be used, created or saved.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +25,7 @@ pub enum IdentityError {
     },
     /// A file cannot be written.
     #[error(transparent)]
-    Write(#[from] crate::fs::FsError),
+    Write(#[from] crate::io::fs::FsError),
     /// Other users can read a private key.
     #[error(
         "{path} can be read by others (mode {mode:o}); run chmod 600 on it, and issue a new identity \

@@ -1,8 +1,8 @@
 //! The names in certificates.
 
 use std::fmt;
-use std::str::FromStr;
 
+use outrider_proto::role::Role;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
@@ -11,54 +11,6 @@ use super::PeerError;
 use super::enrolment::key_id_of;
 
 const SCHEME: &str = "outrider://";
-
-/// The role of a fabric member, which determines its permissions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// A member of the Raft group.
-    Coordinator,
-    /// A storage node.
-    Storage,
-    /// The agent on a host.
-    Node,
-    /// A person or a script.
-    Operator,
-}
-
-impl Role {
-    /// All roles.
-    pub const ALL: [Self; 4] = [Self::Coordinator, Self::Storage, Self::Node, Self::Operator];
-
-    /// The role's name in member names, configurations and metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Coordinator => "coordinator",
-            Self::Storage => "storage",
-            Self::Node => "node",
-            Self::Operator => "operator",
-        }
-    }
-
-    /// The TLS server name that clients request to reach this role.
-    pub fn server_name(self) -> String {
-        format!("{self}.outrider.internal")
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for Role {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(())
-    }
-}
 
 /// The name of a fabric member, as in its certificate.
 ///

@@ -15,7 +15,8 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use super::peer::name_of;
-use super::{Identity, IdentityError, PeerName, Role};
+use super::{Identity, IdentityError, PeerName};
+use outrider_proto::role::Role;
 
 /// Closes connections whose peer does not complete the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

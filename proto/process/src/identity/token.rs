@@ -14,13 +14,15 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use outrider_proto::ids::token_id;
 use rcgen::{CertificateParams, KeyPair};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 
-use super::{Role, sha256};
+use super::sha256;
 use crate::secret::Secret;
+use outrider_proto::role::Role;
 
 /// Prefix of every token; the digit is the version.
 const PREFIX: &str = "outrider1_";
@@ -30,8 +32,6 @@ const MAX: usize = 4096;
 const CHECK: usize = 4;
 /// The DER bytes of a PKCS #8 (RFC 8410) Ed25519 key that precede its 32 bytes.
 const PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-/// Number of hexadecimal digits of the public key that identify a token in lists.
-const ID: usize = 12;
 
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
@@ -141,14 +141,6 @@ impl JoinToken {
         let cert = CertificateParams::default().self_signed(&key)?;
         Ok((cert.der().clone(), PrivateKeyDer::Pkcs8(der)))
     }
-}
-
-/// A token's name in lists and logs, from its public key.
-#[must_use]
-pub fn token_id(public_key: &[u8; 32]) -> String {
-    let mut id = hex::encode(public_key);
-    id.truncate(ID);
-    id
 }
 
 /// The public key of the token that a client proved in a handshake; `None` for any other

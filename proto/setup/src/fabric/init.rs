@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_process::fs;
-use outrider_process::identity::Role;
-use outrider_process::shell::quote;
+use outrider_process::io::fs;
+use outrider_proto::role::Role;
+use outrider_proto::shell::quote;
 
 use super::{FabricDir, MemberAddresses, MemberSettings, UNFINISHED};
 use crate::SetupError;

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use outrider_process::fs;
-use outrider_process::identity::Role;
-use outrider_process::text;
+use outrider_process::io::fs;
+use outrider_process::io::text;
+use outrider_proto::role::Role;
 use toml::{Table, Value};
 
 use super::FabricDir;

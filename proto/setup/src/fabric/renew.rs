@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::enrolment::SealedEnrolment;
-use outrider_process::identity::{PeerName, Role, keep_certificate, unix_now};
-use outrider_process::kit::RecoveryKit;
+use outrider_process::identity::{PeerName, keep_certificate, unix_now};
 use outrider_process::secret::kek::{KeyEncryptionKey, load_kek};
+use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::role::Role;
 
 use super::{ENROLMENT, FOLDERS, FabricDir};
 use crate::SetupError;

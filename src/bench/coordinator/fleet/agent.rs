@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use outrider_process::identity::Identity;
-use outrider_process::leader::LeaderClient;
+use outrider_process::net::leader::LeaderClient;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc::agent_client::AgentClient;

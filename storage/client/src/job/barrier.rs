@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use outrider_process::backoff::Backoff;
+use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::Layout;

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use outrider_process::identity::{Identity, Role, peer_of_connection};
-use outrider_process::network::Network;
+use outrider_process::identity::{Identity, peer_of_connection};
+use outrider_process::net::network::Network;
 use outrider_proto::frame::close;
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
+use outrider_proto::role::Role;
 use quinn::{Connection, MtuDiscoveryConfig};
 use tokio::time::Instant;
 

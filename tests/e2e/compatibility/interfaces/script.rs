@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_tests::binary::Program;
 use outrider_tests::{Plan, eventually, http};
 use serde_json::{Map, Value, json};

@@ -6,15 +6,15 @@ use std::path::Path;
 
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{CreateVm, DiskSource, MigrationKind};
-use outrider_process::identity::Role;
+use outrider_proto::role::Role;
 use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::https::Client;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan};
 
-use crate::monitoring::notifications::{http, server};
 use crate::console::http::{console, logged_in};
 use crate::console::logins::code;
+use crate::monitoring::notifications::{http, server};
 
 pub(super) struct Setup {
     pub(super) fabric: Fabric,

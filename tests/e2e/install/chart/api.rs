@@ -66,7 +66,7 @@ impl ApiServer {
         let data = self.secrets()[&format!("secrets/{secret}")]["data"].clone();
         std::fs::create_dir_all(folder).expect("made");
         for name in data.as_object().expect("files").keys() {
-            outrider_process::fs::write_private(&folder.join(name), &self.file(secret, name))
+            outrider_process::io::fs::write_private(&folder.join(name), &self.file(secret, name))
                 .expect("written");
         }
     }

@@ -1,8 +1,9 @@
 //! Manages join tokens for operators.
 
+use outrider_process::identity::PeerName;
 use outrider_process::identity::enrolment::ENROLLED;
-use outrider_process::identity::token::token_id;
-use outrider_process::identity::{PeerName, Role};
+use outrider_proto::ids::token_id;
+use outrider_proto::role::Role;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_state::State;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use outrider_process::identity::{PeerName, Role};
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::identity::PeerName;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{BAD_NAME, NOT_REVOKED};
+use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::revocations_server::{Revocations, RevocationsServer};
 use outrider_proto::status::status;

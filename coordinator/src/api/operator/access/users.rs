@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use outrider_process::identity::Role;
 use outrider_proto::ids::GroupId;
+use outrider_proto::role::Role;
 use outrider_proto::rpc::people_server::{People, PeopleServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};

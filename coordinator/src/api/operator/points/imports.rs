@@ -6,7 +6,7 @@ use std::sync::Arc;
 use outrider_control::receipts::{Evidence, Lacking, verify};
 use outrider_control::wire;
 use outrider_process::causes::with_causes;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{DomainId, LeaseEpoch, PointId, VmKey, WriterId};
 use outrider_proto::model::{FieldError, parse, required, vm_key};
 use outrider_proto::record::Record;

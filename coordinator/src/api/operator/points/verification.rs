@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc::verifications_server::{Verifications, VerificationsServer};
 use outrider_proto::{json as shown, rpc};

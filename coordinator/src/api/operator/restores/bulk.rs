@@ -7,7 +7,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc::restores_server::{Restores, RestoresServer};

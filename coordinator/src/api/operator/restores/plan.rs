@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use outrider_control::protection::flaws;
 use outrider_control::schedule::Live;
-use outrider_process::shell::quote;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_proto::rpc::plans_server::{Plans, PlansServer};
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::inventory::vms::Vm;

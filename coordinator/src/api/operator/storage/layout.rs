@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use outrider_control::layout::guard::{Shortfall, approval, check_copies, shortfall};
 use outrider_control::layout::steps::{blocked, plan};
-use outrider_process::shell::quote;
-use outrider_process::tasks::TaskSpawner;
+use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::layout::Move;
 use outrider_proto::rpc;
 use outrider_proto::rpc::LayoutAction;
 use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutServer};
+use outrider_proto::shell::quote;
 use outrider_state::storage::Storage;
 use outrider_state::storage::desired_layout::LayoutChange;
 use outrider_state::{Change, Refusal, levels};

@@ -10,7 +10,7 @@
 //! ```
 
 use jiff::civil::{Date, Time, Weekday};
-use outrider_process::hours::{index, tidy, time, week, weekday};
+use outrider_proto::time_window::{index, tidy, time, week, weekday};
 
 use crate::facts::BackupKind;
 

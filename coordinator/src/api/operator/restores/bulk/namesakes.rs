@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_process::shell::quote;
 use outrider_proto::ids::VmKey;
+use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::points::order;

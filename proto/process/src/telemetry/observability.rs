@@ -13,9 +13,9 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use tokio::sync::watch;
 
-use crate::metrics::Metrics;
-use crate::ports::{self, BindError};
-use crate::tasks::TaskGroup;
+use crate::net::ports::{self, BindError};
+use crate::runtime::tasks::TaskGroup;
+use crate::telemetry::metrics::Metrics;
 
 /// Whether this process accepts work.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,5 +1,5 @@
 //! Prometheus metrics of a process: one registry, filled at startup and served by
-//! [`crate::observability`].
+//! [`crate::telemetry::observability`].
 //!
 //! Names have the form `outrider_<crate>_<what>_<unit>`. Each crate defines its metrics in its
 //! `metrics.rs`, in the sub-registry that [`Metrics::of`] returns. Metrics that apply to any

@@ -22,7 +22,8 @@ use rustls::{
 use super::current::Current;
 use super::tls::{provider, roots};
 use super::token::{JoinToken, token_key_of};
-use super::{Identity, IdentityError, Role, peer_of, sha256};
+use super::{Identity, IdentityError, peer_of, sha256};
+use outrider_proto::role::Role;
 
 /// The server name that joining machines request.
 pub const JOIN_SERVER_NAME: &str = "join.outrider.internal";

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
-use crate::fs::{self, FsError};
+use crate::io::fs::{self, FsError};
 
 /// Why a process cannot listen.
 #[derive(Debug, thiserror::Error)]

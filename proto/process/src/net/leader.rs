@@ -16,9 +16,10 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::backoff::Backoff;
-use crate::identity::{Identity, Role};
-use crate::network::Network;
+use crate::identity::Identity;
+use crate::net::network::Network;
+use crate::runtime::backoff::Backoff;
+use outrider_proto::role::Role;
 
 /// Time limit for connecting to a coordinator. After that, the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

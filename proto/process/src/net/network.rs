@@ -9,7 +9,7 @@
 //! A failover cluster reports which networks are reserved for it. Callers pass these to
 //! [`Network::keep_off`], and they are avoided as well unless `source` lists them.
 
-mod own;
+mod own_address;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -17,7 +17,7 @@ use std::str::FromStr;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use ipnet::IpNet;
-pub use own::own_address;
+pub use own_address::own_address;
 use serde::Deserialize;
 
 /// The `[network]` section of a configuration.

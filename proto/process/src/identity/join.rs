@@ -19,12 +19,12 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use crate::backoff::Backoff;
 use crate::identity::enrolment::{OwnKeys, save_certificate};
-use crate::identity::joining::{JOIN_SERVER_NAME, PinError, joining_client};
+use crate::identity::join_tls::{JOIN_SERVER_NAME, PinError, joining_client};
 use crate::identity::token::JoinToken;
 use crate::identity::{Identity, IdentityError, PeerName};
-use crate::shell::quote;
+use crate::runtime::backoff::Backoff;
+use outrider_proto::shell::quote;
 
 /// Time limit for one coordinator; after that, the next one is tried.
 const ATTEMPT: Duration = Duration::from_secs(10);

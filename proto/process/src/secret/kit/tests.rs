@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::identity::Role;
+use outrider_proto::role::Role;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -5,7 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::path::Path;
 
-use crate::fs;
+use crate::io::fs;
 
 /// File operations of segments and logs.
 pub trait Disk: Send + Sync + 'static {

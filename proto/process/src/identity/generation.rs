@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use crate::fs::{self, FsError};
+use crate::io::fs::{self, FsError};
 
 const FILE: &str = "generation";
 

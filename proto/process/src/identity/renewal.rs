@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::identity::enrolment::{EnrolmentError, OwnKeys};
 use crate::identity::{Identity, IdentityError, unix_now};
-use crate::leader::LeaderClient;
+use crate::net::leader::LeaderClient;
 use crate::telemetry::host_events;
 
 /// Time limit for finding a leader. After that, the renewal is retried later.

@@ -1,0 +1,5 @@
+//! Connections to other machines, and the ports on which a process listens.
+
+pub mod leader;
+pub mod network;
+pub mod ports;

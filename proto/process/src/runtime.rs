@@ -1,0 +1,8 @@
+//! Tasks and time. Every task has a name, an owner that joins it and a way to stop. Clocks and
+//! retry delays are arguments, so that tests control them.
+
+pub mod background;
+pub mod backoff;
+pub mod clock;
+pub mod signals;
+pub mod tasks;
