@@ -17,7 +17,7 @@ use outrider_proto::role::Role;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage::StorageServer;
-use outrider_storage::collect::{Order, Progress, Step};
+use outrider_storage::gc::{Order, Progress, Step};
 use outrider_storage_client::{ClientRole, JobAccess, JobStore, Limits, StoreClient};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use tokio::sync::watch;

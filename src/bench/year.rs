@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_coordinator::sizing::{Keep, collection_interval, expired};
-use outrider_storage::collect::Step;
+use outrider_storage::gc::Step;
 use serde_json::json;
 
 use self::guest::{Contents, Dice, Guest};

@@ -2,10 +2,10 @@
 //! periodically.
 
 pub mod audit;
-mod compared;
 mod differences;
-pub mod followed;
+pub mod layout_progress;
 mod moving;
+mod name_comparison;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +20,15 @@ use outrider_storage_client::transport::ChunkSession;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::collect::locks::Locks;
-use crate::collect::removal::permit;
 use crate::error::StoreError;
+use crate::gc::removal::permit;
+use crate::locks::Locks;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::store::{Append, Store};
 
-use self::compared::Compared;
-use self::followed::Followed;
+use self::layout_progress::Followed;
+use self::name_comparison::Compared;
 
 /// Number of records fetched with one request.
 const FETCH: usize = 32;

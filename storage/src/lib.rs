@@ -7,34 +7,36 @@
 //! | [`server`] | sessions and requests over QUIC |
 //! | [`put_windows`] | tracks the puts that receipts may confirm |
 //! | [`peers`], [`catch_up`] | other replicas: forwards records to them, fetches missing ones from them |
-//! | [`collect`] | garbage collection, and locks of recovery points |
+//! | [`gc`] | garbage collection |
+//! | [`locks`] | locks of recovery points, counted down in the running time of this node |
 //! | [`scrub`] | verifies all records periodically and repairs damaged ones |
 //! | [`registry`] | the stream to the leading coordinator |
-//! | [`refused`] | revoked certificates |
+//! | [`revoked`] | revoked certificates |
 //! | [`store`] | accepts records, syncs them in groups, and reads them |
 //! | `usage` | how much the data grows, and when the disk will be full |
-//! | [`copies`] | copies of the coordinators' state, as files |
+//! | [`state_backups`] | copies of the coordinators' state, as files |
 //! | [`segment`], [`index`], [`named`] | the store's files, and the tables that record where each entry is |
 
 pub mod catch_up;
-pub mod collect;
 pub mod config;
-pub mod copies;
 pub mod doctor;
 pub mod error;
+pub mod gc;
 pub mod index;
+pub mod locks;
 mod losses;
 pub mod metrics;
 pub mod named;
 pub mod node;
 pub mod peers;
 pub mod put_windows;
-pub mod refused;
 pub mod registry;
 mod replicas;
+pub mod revoked;
 pub mod scrub;
 pub mod segment;
 pub mod server;
+pub mod state_backups;
 pub mod store;
 mod usage;
 

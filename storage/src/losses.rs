@@ -1,6 +1,6 @@
 //! Chunks and pages that this node should have but cannot read.
 //!
-//! Reads, scrubs and walks over trees record damaged records here. [`crate::scrub::mend`] fetches
+//! Reads, scrubs and walks over trees record damaged records here. [`crate::scrub::repair`] fetches
 //! them from another replica. A record that no replica has is *lost*. It is remembered across
 //! restarts until a client sends it again, or until no recovery point refers to it. While it is
 //! lost, this node also answers *no* for the pages above it, so that the next backup reads that

@@ -121,7 +121,7 @@ impl StorageMetrics {
     }
 
     /// Updates the metrics of garbage collection.
-    pub fn collecting(&self, progress: &crate::collect::Progress) {
+    pub fn collecting(&self, progress: &crate::gc::Progress) {
         self.reclaimable.set(i64::try_from(progress.reclaimable_bytes).unwrap_or(i64::MAX));
         self.freed.set(i64::try_from(progress.freed_bytes).unwrap_or(i64::MAX));
     }

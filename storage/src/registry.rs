@@ -24,16 +24,16 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::catch_up::followed::Followed;
-use crate::collect::locks::NewLock;
-use crate::collect::removal::Remover;
-use crate::collect::{self, DamagedTree, Order, Progress, Step};
-use crate::copies::StateCopies;
+use crate::catch_up::layout_progress::Followed;
+use crate::gc::removal::Remover;
+use crate::gc::{self, DamagedTree, Order, Progress, Step};
+use crate::locks::NewLock;
 use crate::metrics::StorageMetrics;
-use crate::refused::Refused;
+use crate::revoked::Refused;
 use crate::scrub::early;
-use crate::scrub::mend::Harm;
+use crate::scrub::repair::Harm;
 use crate::scrub::verify::{Asked, Progress as Scrubbed};
+use crate::state_backups::StateCopies;
 use crate::store::Store;
 use crate::usage::Usage;
 
@@ -187,7 +187,7 @@ impl Registry {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             generation: self.copies.generation().highest(),
             holds_data: !self.copies.is_empty() || self.store.status().chunks > 0,
-            collects: collect::VERSION,
+            collects: gc::VERSION,
             reports_locks: true,
         };
         self.collecting.remover.locks.reset_revision();

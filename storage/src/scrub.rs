@@ -7,15 +7,15 @@
 //! | `pace`, `place` | the read rate, and the position from which to continue after a restart |
 //! | `part` | reads a part of a segment and finds the records in damaged ranges |
 //! | [`early`] | looks for missing root records after a start, and samples new recovery points |
-//! | [`mend`] | fetches damaged records from other replicas; finds the recovery points that need lost ones |
+//! | [`repair`] | fetches damaged records from other replicas; finds the recovery points that need lost ones |
 //! | `trace` | walks the trees of recovery points to find them |
 //! | [`verify`] | operators' verification requests and their progress |
 
 pub mod early;
-pub mod mend;
 mod pace;
 mod part;
-mod place;
+mod position;
+pub mod repair;
 mod trace;
 pub mod verify;
 
@@ -35,10 +35,10 @@ use crate::losses::Fate;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::store::Store;
-use crate::store::collecting::SegmentFile;
+use crate::store::gc::SegmentFile;
 
 use self::pace::Pace;
-use self::place::Place;
+use self::position::Place;
 use self::trace::Trace;
 use self::verify::{Asked, Progress, Scope};
 

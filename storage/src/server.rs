@@ -27,13 +27,13 @@ use quinn::{Connection, Endpoint, SendStream};
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use crate::collect::locks::Locks;
-use crate::copies::{CopyError, StateCopies};
 use crate::error::StoreError;
+use crate::locks::Locks;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::put_windows::PutWindows;
-use crate::refused::Refused;
+use crate::revoked::Refused;
+use crate::state_backups::{CopyError, StateCopies};
 use crate::store::Store;
 
 use self::access::Access;

@@ -4,14 +4,14 @@
 //! A single thread writes (`committer`); any thread can read. An id becomes visible only after its
 //! bytes have been synced.
 
-pub(crate) mod collecting;
 mod committer;
-mod examining;
 mod frozen;
+pub(crate) mod gc;
 mod incarnation;
 mod opening;
 mod reading;
 pub(crate) mod reserve;
+mod scrub;
 mod space;
 mod tables;
 
@@ -36,8 +36,8 @@ use crate::named::{NamedEntry, NamedTable};
 use crate::segment::disk::{Disk, SystemDisk};
 use crate::segment::reader::SegmentReader;
 
-use self::collecting::Condemned;
 use self::committer::{Command, Committer};
+use self::gc::Condemned;
 use self::opening::Opened;
 use self::reserve::{Reserve, has_room};
 

@@ -18,8 +18,8 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::removal::Removal;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
-use outrider_storage::collect::Step;
-use outrider_storage::collect::removal::Remover;
+use outrider_storage::gc::Step;
+use outrider_storage::gc::removal::Remover;
 use outrider_storage::{Append, Store};
 
 use super::guest::{CHUNKS, ZEROS};

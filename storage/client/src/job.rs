@@ -1,10 +1,10 @@
 //! The store of one job: puts, presence checks, barriers and claims.
 
 mod barrier;
-mod counting;
 mod folding;
 mod named;
 mod read;
+mod replica_count;
 mod sessions;
 mod window;
 mod writable;

@@ -24,7 +24,7 @@ use crate::peers::Peers;
 use crate::store::Store;
 
 use self::walk::Findings;
-use super::followed::Followed;
+use super::layout_progress::Followed;
 
 /// Interval between checks whether an audit is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -17,7 +17,7 @@ use outrider_storage_client::transport::{
     ChunkTransport, NamedRecord, NamedStream, NumberedRecord, Opened, Opening, WindowHead,
 };
 
-use super::compared::RARELY;
+use super::name_comparison::RARELY;
 use super::*;
 use crate::peers::PeerLimits;
 use crate::store::{IndexKind, StoreConfig};

@@ -7,7 +7,7 @@ use outrider_proto::rpc;
 use tonic::Status;
 
 use crate::scrub::early::Catalogue;
-use crate::scrub::mend::Harm;
+use crate::scrub::repair::Harm;
 use crate::scrub::verify::{Asked, Progress, Scope};
 
 /// Maximum number of ids reported: half a mebibyte. Once these have been sent again, others are

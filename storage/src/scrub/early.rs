@@ -6,7 +6,7 @@
 //! - After an incremental backup, it reads a sample of the new point. If a record is bad, it reads
 //!   the whole point.
 //!
-//! Both only record what cannot be read. [`super::mend`] repairs or reports it.
+//! Both only record what cannot be read. [`super::repair`] repairs or reports it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use outrider_format::watermark::{self, Watermarks};
 use outrider_process::io::fs::forget_cached;
 
 use crate::store::Store;
-use crate::store::collecting::SegmentFile;
+use crate::store::gc::SegmentFile;
 
 use super::ScrubError;
 

@@ -11,7 +11,7 @@ use outrider_proto::ticket::Operations;
 use outrider_storage_client::frame_io::{finish_with, write_frame};
 use quinn::SendStream;
 
-use crate::collect::removal::permit;
+use crate::gc::removal::permit;
 
 use super::access::Access;
 use super::{Ending, RequestContext, refuse};

@@ -2,7 +2,7 @@
 //! indexes them after the sync. After the first disk error, it stops permanently.
 
 mod admission;
-mod collecting;
+mod gc;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::named::{NamedEntry, fence_key};
 use crate::segment::writer::{AppendError, SegmentSet};
 
 use self::admission::{DiskSpace, Room};
-use super::collecting::{Boundary, Contents, Move};
+use super::gc::{Boundary, Contents, Move};
 use super::reserve::{Reserve, has_room};
 use super::{Append, Failure, Shared};
 

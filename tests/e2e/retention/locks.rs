@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use outrider_process::runtime::clock::{Clock, ManualClock, SystemClock};
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_storage::collect::locks::Locks;
+use outrider_storage::locks::Locks;
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};

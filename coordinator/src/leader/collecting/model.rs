@@ -4,7 +4,7 @@
 //! to another node, and the coordinators are recovered from an old copy of their state.
 //!
 //! The leader of the model is the real one: [`Collecting::look`] makes its decisions. The storage
-//! nodes follow the rules of `storage/src/collect.rs`. The rules can be switched off individually.
+//! nodes follow the rules of `storage/src/gc.rs`. The rules can be switched off individually.
 //! With all rules, no order of steps loses data. Each rule is needed: the model finds an order that
 //! loses data otherwise.
 

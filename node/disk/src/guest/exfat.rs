@@ -11,8 +11,8 @@ use entry::EntrySet;
 
 use super::bytes::{u8_at, u16_at, u32_at, u64_at};
 use super::fat::table::Table;
+use super::file_cache::Recent;
 use super::file_system::{FileSystemFacts, fill};
-use super::recent::Recent;
 use super::window::Window;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
 use crate::{ByteRange, RangeSet};

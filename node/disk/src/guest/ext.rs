@@ -25,9 +25,9 @@ use inode::Inode;
 use superblock::Superblock;
 pub(super) use superblock::checksum;
 
+use super::file_cache::Recent;
 use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::patched::PatchedDisk;
-use super::recent::Recent;
 use super::window::Window;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, GuestError, Name, Stat};
 use crate::{ByteRange, RangeSet};

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use table::Table;
 
 use super::bytes::{array, slice, u8_at, u16_at, u32_at};
+use super::file_cache::Recent;
 use super::file_system::{FileSystemFacts, fill};
-use super::recent::Recent;
 use super::window::Window;
 use super::{
     Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, GuestTime, Name, Stat,

@@ -42,8 +42,8 @@ use reparse::Reparse;
 use replay::Replay;
 use runs::Run;
 
+use super::file_cache::Recent;
 use super::file_system::{FileSystemFacts, Stream, not_replayed};
-use super::recent::Recent;
 use super::window::Window;
 use super::{
     Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, GuestTime, Name, Stat,

@@ -31,8 +31,8 @@ use replay::Replay;
 use superblock::Superblock;
 
 use super::bytes::{array, slice};
+use super::file_cache::Recent;
 use super::file_system::{FileSystemFacts, fill, not_replayed};
-use super::recent::Recent;
 use super::window::Window;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
 use crate::{ByteRange, RangeSet};

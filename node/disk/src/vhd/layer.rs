@@ -15,7 +15,7 @@ use crate::block_file::{BlockFile, ByteSource};
 use crate::disk::check_bounds;
 use crate::error::FormatError;
 use crate::layer::{LayerMap, MapBuilder, Presence, ReadLayer, Run, RunSink, joined};
-use crate::places::Places;
+use crate::occupied::Places;
 use crate::{DiskError, DiskFormat, DiskInfo, DiskKind, RangeSet, bits, detect};
 
 const HEADER: &str = "dynamic header";

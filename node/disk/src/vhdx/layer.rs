@@ -13,7 +13,7 @@ use crate::block_file::{BlockFile, ByteSource};
 use crate::disk::check_bounds;
 use crate::error::FormatError;
 use crate::layer::{LayerMap, MapBuilder, Presence, ReadLayer, Run, RunSink, joined};
-use crate::places::Places;
+use crate::occupied::Places;
 use crate::{DiskError, DiskFormat, DiskInfo, bits, detect};
 
 /// One file of a chain, opened read-only. Log updates that are not yet written in place are

@@ -251,7 +251,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::collect::census::SEVERAL;
+    use crate::gc::census::SEVERAL;
 
     fn gathered(dir: &Path, limit: usize, entries: &[(u8, u32)]) -> Pages {
         let mut set = Gathering { limit, ..Gathering::new(dir) };

@@ -17,13 +17,13 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_proto::frame::Space;
 
-use super::give_way::GiveWay;
-use super::walk::Watcher;
+use super::mark::Watcher;
+use super::throttle::GiveWay;
 use crate::error::StoreError;
 use crate::index::Location;
 use crate::segment::reader::{SegmentReader, are_close};
 use crate::store::Store;
-use crate::store::collecting::{Boundary, Contents, Move, SegmentFile};
+use crate::store::gc::{Boundary, Contents, Move, SegmentFile};
 
 /// A segment is rewritten if at least this part of it is garbage, as a divisor.
 const GARBAGE: u64 = 5;

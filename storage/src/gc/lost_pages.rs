@@ -28,10 +28,10 @@ use outrider_proto::page::Links;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
 
-use super::walk::Walk;
+use super::mark::Walk;
 use super::{BATCH, CollectError};
 use crate::store::Store;
-use crate::store::collecting::{Boundary, SegmentFile};
+use crate::store::gc::{Boundary, SegmentFile};
 
 /// Maximum number of ids in each set: about 32 MiB. Garbage beyond that is kept.
 const MAX_IDS: usize = 900_000;

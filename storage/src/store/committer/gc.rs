@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::index::Location;
 use crate::named::NamedEntry;
 use crate::segment::writer::AppendError;
-use crate::store::collecting::{Boundary, Contents, Move};
+use crate::store::gc::{Boundary, Contents, Move};
 
 use super::{Committer, Room};
 

@@ -17,8 +17,8 @@ use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::layout::pg_of;
 use outrider_proto::record::Record;
 
-use crate::collect::marks::Marks;
 use crate::error::StoreError;
+use crate::gc::marks::Marks;
 use crate::index::Location;
 use crate::named::NamedEntry;
 

@@ -16,16 +16,15 @@
 
 mod census;
 pub(crate) mod compact;
-pub(crate) mod damaged;
-mod give_way;
-pub mod locks;
+pub(crate) mod lost_pages;
+mod mark;
 pub(crate) mod marks;
-mod pages;
+mod page_set;
 pub mod removal;
 mod roots;
 mod surplus;
+mod throttle;
 mod unfinished;
-mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
@@ -44,15 +43,15 @@ use crate::error::StoreError;
 use crate::named::NamedEntry;
 use crate::peers::Peers;
 use crate::store::Store;
-use crate::store::collecting::{Condemned, Share};
+use crate::store::gc::{Condemned, Share};
 
 use self::census::{Census, Counted, Owner, SEVERAL};
-pub use self::damaged::DamagedTree;
-use self::damaged::History;
-use self::give_way::GiveWay;
+pub use self::lost_pages::DamagedTree;
+use self::lost_pages::History;
+use self::mark::{Tree, Walk, WalkError, Walked};
 use self::marks::Marks;
+use self::throttle::GiveWay;
 use self::unfinished::Unfinished;
-use self::walk::{Tree, Walk, WalkError, Walked};
 
 /// Version of the collection protocol between coordinators and storage nodes. Older nodes report 0,
 /// and then nothing is collected. Nodes of version 1 erase surplus copies without asking the replicas.
@@ -298,8 +297,8 @@ impl Collector {
         if !walked.damaged.is_empty() {
             let history = History::read(&self.store).await?;
             let removable =
-                damaged::removable(&walk, &history, &walked.damaged, &order.damaged).await?;
-            let retained = damaged::retain(&walk, &boundary, &removable).await?;
+                lost_pages::removable(&walk, &history, &walked.damaged, &order.damaged).await?;
+            let retained = lost_pages::retain(&walk, &boundary, &removable).await?;
             self.progress.send_modify(|now| now.retained_bytes = retained);
         }
         work.walked = walked;
@@ -422,7 +421,7 @@ impl Collector {
         if !damaged.is_subset(&work.walked.damaged) {
             // Other nodes may be removing the pages that tell what can go, so that is left to the
             // next collection.
-            let retained = damaged::retain(&walk, &condemned.boundary, &HashSet::new()).await?;
+            let retained = lost_pages::retain(&walk, &condemned.boundary, &HashSet::new()).await?;
             self.progress.send_modify(|now| now.retained_bytes += retained);
         }
         self.phase("removing");
@@ -521,7 +520,7 @@ impl Collector {
     }
 }
 
-impl walk::Watcher for Collector {
+impl mark::Watcher for Collector {
     fn seen(&self, read: u64, known: u64) {
         self.progress.send_modify(|now| (now.done, now.total) = (read, known));
     }

@@ -21,9 +21,9 @@ use crate::replicas::{self, Copy};
 use crate::store::Store;
 
 use super::census::{Census, Owner};
-use super::give_way::GiveWay;
 use super::marks::Marks;
-use super::pages::{Difference, Entry, Gathering, Pages};
+use super::page_set::{Difference, Entry, Gathering, Pages};
+use super::throttle::GiveWay;
 
 /// Number of pages read at once.
 const PAGES: usize = 128;
@@ -255,7 +255,7 @@ impl Walk<'_> {
 
 /// Finds the next page of the set that is in `again`, and removes it from there.
 fn next_of(
-    all: &mut super::pages::Reader,
+    all: &mut super::page_set::Reader,
     again: &mut BTreeSet<ChunkId>,
 ) -> Result<Option<Entry>, WalkError> {
     if again.is_empty() {

@@ -7,7 +7,7 @@ use outrider_format::segment::{HEADER_LEN, SegmentNumber};
 use outrider_process::io::fs::{self, FsError};
 use serde::{Deserialize, Serialize};
 
-use crate::store::collecting::SegmentFile;
+use crate::store::gc::SegmentFile;
 
 /// File in the data folder.
 const FILE: &str = "scrub";

@@ -15,7 +15,7 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::{Layout, StorageNode};
 
 use crate::index::Location;
-use crate::store::collecting::Condemned;
+use crate::store::gc::Condemned;
 
 use super::Collector;
 

@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use crate::error::StoreError;
 use crate::store::Store;
 
-use super::locks::Locks;
 use super::{Order, Progress, Step};
+use crate::locks::Locks;
 
 /// Why a root record was not removed.
 #[derive(Debug, thiserror::Error)]
