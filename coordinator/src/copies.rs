@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use outrider_control::alarm::{Alarm, Code};
 use outrider_proto::ids::LayoutEpoch;
-use outrider_proto::state_backup::CopyName;
+use outrider_proto::state_backup::StateBackupName;
 use outrider_state::access::keys::Keys;
 use outrider_storage_client::transport::ChunkTransport;
 use tokio::sync::{Notify, watch};
@@ -68,7 +68,7 @@ struct TermFacts {
     /// The term in which enough nodes were read.
     surveyed: Option<u64>,
     /// Backups of older releases whose content showed that the state includes them.
-    included: BTreeSet<CopyName>,
+    included: BTreeSet<StateBackupName>,
     /// The storage nodes that are not admitted.
     objections: BTreeMap<String, Objection>,
 }

@@ -42,7 +42,7 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     let others: Vec<String> = others.map(|member| member.address.clone()).collect();
     let answers = doctor::coordinators(&others, &identity).await;
     out.extend(answers.findings);
-    out.extend(majority(config.members.len(), answers.silent));
+    out.extend(majority(config.members.len(), answers.unreachable));
     out
 }
 

@@ -11,7 +11,7 @@ use outrider_process::identity::enrolment::{
     ENROLLED, EnrolmentCa, EnrolmentError, OwnKeys, SealedEnrolment, SigningRequest,
 };
 use outrider_process::identity::renewal::RenewalError;
-use outrider_process::identity::{Identity, IdentityError, Life, PeerName, keep_certificate};
+use outrider_process::identity::{Identity, IdentityError, PeerName, Validity, keep_certificate};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
 use outrider_state::State;
@@ -62,13 +62,13 @@ impl Enroller {
         request: &SigningRequest,
         role: Role,
         name: &str,
-        shown: Option<Life>,
+        shown: Option<Validity>,
         now: SystemTime,
     ) -> Result<String, SignError> {
         if !ENROLLED.contains(&role) {
             // Keep the length of the previous validity, because the operator who issued that
             // certificate chose it.
-            let validity = shown.map_or(self.validity, Life::length);
+            let validity = shown.map_or(self.validity, Validity::length);
             return Ok(self.renewal()?.sign(request, role, name, now, validity)?);
         }
         let authority = state.enrolment.authority.as_ref().ok_or(SignError::NoAuthority)?;
@@ -77,7 +77,7 @@ impl Enroller {
         // The state keeps the first authority forever. An operator may have created one that
         // expires later.
         let own = SealedEnrolment::load(&self.dir).ok().flatten();
-        let end = |sealed: &SealedEnrolment| sealed.life().map(Life::end);
+        let end = |sealed: &SealedEnrolment| sealed.validity().map(Validity::end);
         let sealed = own.filter(|own| end(own) > end(&agreed)).unwrap_or(agreed);
         let ca = sealed.open(&self.fabric, &self.kek)?;
         Ok(ca.sign(request, role, name, now, self.validity)?)
@@ -91,11 +91,11 @@ impl Enroller {
 
     /// Renews this coordinator's own certificate. Works without any other member.
     pub(crate) fn renew_own(&self, identity: &Identity) -> Result<(), RenewalError> {
-        let chain = self.sign_own(identity.peer(), identity.life())?;
+        let chain = self.sign_own(identity.peer(), identity.validity())?;
         Ok(identity.renewed(&chain)?)
     }
 
-    fn sign_own(&self, peer: &PeerName, life: Life) -> Result<String, RenewalError> {
+    fn sign_own(&self, peer: &PeerName, life: Validity) -> Result<String, RenewalError> {
         let request = SigningRequest::parse(&OwnKeys::load(&self.dir)?.request()?)?;
         let now = SystemTime::now();
         Ok(self.renewal()?.sign(&request, peer.role, &peer.name, now, life.length())?)
@@ -107,7 +107,7 @@ impl Enroller {
         let loaded = Identity::load_with(&self.dir, Some(spare));
         let Err(IdentityError::Expired { path, peer, .. }) = &loaded else { return loaded };
         let old = std::fs::read(path).ok();
-        let life = old.and_then(|pem| Life::of(&CertificateDer::from_pem_slice(&pem).ok()?));
+        let life = old.and_then(|pem| Validity::of(&CertificateDer::from_pem_slice(&pem).ok()?));
         let Some(life) = life.filter(|_| peer.role == Role::Coordinator) else { return loaded };
         match self.sign_own(peer, life) {
             Ok(chain) => {

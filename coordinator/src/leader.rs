@@ -40,7 +40,7 @@ use outrider_control::follow::{Event, Follow};
 use outrider_control::orphans::{Bounds, Watch};
 use outrider_control::schedule::{Decision, Limits, Live, Planner};
 use outrider_control::settings::{LeaseConfig, RetentionConfig, StorageConfig};
-use outrider_process::identity::Life;
+use outrider_process::identity::Validity;
 use outrider_process::telemetry::current_traceparent;
 use outrider_proto::ids::{DutyId, FabricId, GroupId, JobId, PointId, VmKey};
 use outrider_proto::layout::Layout;
@@ -132,7 +132,7 @@ struct LeaderTerm {
     agents: BTreeMap<String, sessions::Agent>,
     storage: BTreeMap<String, sessions::Storage>,
     /// Validity of the certificates of attached members, by object.
-    certificates: BTreeMap<String, Life>,
+    certificates: BTreeMap<String, Validity>,
     /// Processes that were refused because their identity is in use.
     rivals: rivals::Rivals,
     /// Since when each host is silent, and whether that was reported to [`Follow`] already.

@@ -10,7 +10,7 @@ use outrider_proto::page::Links;
 use outrider_proto::status::status;
 use outrider_proto::wire::DecodeError;
 use outrider_proto::{error_code, rpc};
-use outrider_storage_client::{JobAccess, JobStore, JobTicket, Limits, StoreClient, StoreError};
+use outrider_storage_client::{ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -31,7 +31,7 @@ const GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CountError {
     #[error(transparent)]
-    Storage(#[from] StoreError),
+    Storage(#[from] ClientError),
     #[error("a page of the recovery point is malformed")]
     Page(#[from] DecodeError),
 }
@@ -103,7 +103,7 @@ pub(crate) async fn count(
         // The wait for unreachable nodes does not count.
         deadline = deadline.or_else(|| time_limit.map(|limit| Instant::now() + limit));
         let records = match store.get(&ids).await {
-            Err(StoreError::Missing { id, .. }) => {
+            Err(ClientError::Missing { id, .. }) => {
                 (count.fewest, count.missing) = (Some(0), Some(id));
                 break;
             }
@@ -132,7 +132,7 @@ impl Count {
         store: &JobStore,
         ids: &[ChunkId],
         timeout: Duration,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), ClientError> {
         let copies = store.count_copies(ids, &mut self.unreachable, timeout).await?;
         self.records += ids.len() as u64;
         self.fewest = self.fewest.into_iter().chain(copies.iter().copied()).min();

@@ -423,7 +423,7 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
             merge_ms: millis(config.leftovers.merge),
         },
         absent_after: config.leftovers.absent_after,
-        ca_pem: String::from_utf8_lossy(identity.authority_pem()).into_owned(),
+        ca_pem: String::from_utf8_lossy(identity.ca_pem()).into_owned(),
         enrolment: enrolment.map(|e| Authority { cert_pem: e.cert_pem, key: e.key }),
     }
 }

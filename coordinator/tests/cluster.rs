@@ -33,7 +33,7 @@ use outrider_proto::error_code;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::rpc::{self, agent_down::What, job_lease::Work};
 use outrider_proto::status::detail;
-use outrider_proto::ticket::{LIFE, Ticket};
+use outrider_proto::ticket::{Ticket, VALIDITY};
 
 fn code(status: &tonic::Status) -> String {
     detail(status).map(|d| d.code).unwrap_or_else(|| format!("{status:?}"))
@@ -399,7 +399,8 @@ async fn tickets_last_for_hours_and_storage_nodes_hear_at_once_who_was_removed()
     fabric.operator().await.run_backup(run).await.expect("runs");
     let lease = hv1.lease().await;
     let ticket = Ticket::verify(&lease.ticket, &facts.ticket_key).expect("signed by the fabric");
-    let latest = SystemClock::new().unix_millis() + u64::try_from(LIFE.as_millis()).expect("fits");
+    let latest =
+        SystemClock::new().unix_millis() + u64::try_from(VALIDITY.as_millis()).expect("fits");
     assert!(ticket.not_after_unix_ms <= latest);
     let forget = rpc::ForgetHostRequest { host: "hv1".into(), force: true };
     fabric.operator().await.forget_host(forget).await.expect("removed");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use outrider_process::net::leader::LeaderClient;
 use outrider_process::telemetry::propagate::InjectTrace;
-use outrider_proto::error_code::Class;
+use outrider_proto::error_code::ErrorClass;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::{
     AskReply, AskRequest, BindReply, BindRequest, CommitReply, CommitRequest, Duty, FinishRequest,
@@ -117,10 +117,10 @@ fn classify(doing: &'static str, failure: &Status) -> CoordinatorError {
     let reason = failure.message().to_owned();
     let class = status::detail(failure).and_then(|d| error_code::find(&d.code)).map(|c| c.class);
     match (class, failure.code()) {
-        (Some(Class::Superseded), _) | (None, Code::Aborted) => {
+        (Some(ErrorClass::Superseded), _) | (None, Code::Aborted) => {
             CoordinatorError::Superseded { reason }
         }
-        (Some(Class::Retry), _)
+        (Some(ErrorClass::Retry), _)
         | (None, Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled) => {
             CoordinatorError::Unavailable { doing, reason }
         }

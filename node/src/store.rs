@@ -194,15 +194,15 @@ impl ChunkStore for client::JobStore {
     }
 }
 
-impl From<client::StoreError> for StoreError {
-    fn from(e: client::StoreError) -> Self {
+impl From<client::ClientError> for StoreError {
+    fn from(e: client::ClientError) -> Self {
         let reason = e.to_string();
         match e {
-            client::StoreError::Fenced { .. } => Self::Fenced { reason },
-            client::StoreError::Missing { id, last: Some(last), .. } => {
+            client::ClientError::Fenced { .. } => Self::Fenced { reason },
+            client::ClientError::Missing { id, last: Some(last), .. } => {
                 Self::Unsure { id, reason: last.to_string() }
             }
-            client::StoreError::Missing { id, .. } => Self::Missing { id },
+            client::ClientError::Missing { id, .. } => Self::Missing { id },
             e if e.refusal() == Some(Refusal::Full) => Self::Full { reason },
             e if e.may_succeed_later() => Self::Unavailable { reason },
             _ => Self::Refused { reason },

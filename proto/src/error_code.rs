@@ -5,7 +5,7 @@
 
 /// What a caller may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Class {
+pub enum ErrorClass {
     /// The same request may succeed later.
     Retry,
     /// The job or VM now belongs to another host: stop.
@@ -24,7 +24,7 @@ pub struct ErrorCode {
     /// `OUT-<area>-<number>`; areas: C coordinator, S storage, N node agent, D disk, O operator.
     pub code: &'static str,
     /// How a caller should react.
-    pub class: Class,
+    pub class: ErrorClass,
     /// What the error means.
     pub meaning: &'static str,
     /// What the operator can do.
@@ -36,7 +36,7 @@ macro_rules! codes {
         $(
             #[doc = $meaning]
             pub const $name: ErrorCode = ErrorCode {
-                code: $code, class: Class::$class, meaning: $meaning, remedy: $remedy,
+                code: $code, class: ErrorClass::$class, meaning: $meaning, remedy: $remedy,
             };
         )*
         /// All codes.
@@ -45,10 +45,10 @@ macro_rules! codes {
 }
 
 codes! {
-    NOT_LEADER = "OUT-C-0001", Retry, "This coordinator is not the leader.", "Ask the leader named in the answer; clients do so by themselves.";
-    NO_LEADER = "OUT-C-0002", Retry, "No coordinator is leader right now.", "Wait a few seconds; if it lasts, a majority of the coordinators is down: start them.";
+    NOT_LEADER = "OUT-C-0001", Retry, "This coordinator is not the leader.", "Ask the leader named in the response; clients do so automatically.";
+    NO_LEADER = "OUT-C-0002", Retry, "No coordinator is leader right now.", "Wait a few seconds; if it persists, the coordinators have lost quorum: start those that are down.";
     SUPERSEDED = "OUT-C-0003", Superseded, "The job was leased to another host, or the VM moved.", "Nothing: the VM's current host continues with the job.";
-    RECEIPTS_LACKING = "OUT-C-0004", Retry, "The commit lacks receipts of enough current replicas.", "Nothing: the agent asks storage again and sends what is missing.";
+    RECEIPTS_MISSING = "OUT-C-0004", Retry, "The commit lacks receipts of enough current replicas.", "Nothing: the agent asks storage again and sends what is missing.";
     UNKNOWN_VM = "OUT-C-0005", Refused, "No VM of that name or id is known.", "List the VMs with `outrider vm list`; an agent must run on the VM's host.";
     AMBIGUOUS_NAME = "OUT-C-0006", Refused, "Several objects have this name.", "Use the id that the list shows instead of the name.";
     UNKNOWN_GROUP = "OUT-C-0007", Refused, "No protection group of that name or id is known.", "List the groups with `outrider group list`.";
@@ -56,32 +56,32 @@ codes! {
     UNKNOWN_JOB = "OUT-C-0009", Refused, "No such job.", "List the jobs with `outrider job list`.";
     BAD_NAME = "OUT-C-0010", Refused, "A name is empty, longer than 100 characters, or holds control characters.", "Choose a name of 1 to 100 characters without control characters.";
     VM_TAKEN = "OUT-C-0011", Refused, "The VM is in a protection group already.", "Take it out of its group with `outrider group edit GROUP --vm NAME --move`, or leave it out.";
-    HOST_SILENT = "OUT-C-0012", Retry, "The host's agent has not been heard from.", "Start the agent on the host named, and check the network between it and the coordinators.";
-    NO_LAYOUT = "OUT-C-0013", Retry, "Too few storage nodes have joined to keep the copies asked for.", "Start more storage nodes, or lower the number of copies.";
+    HOST_UNREACHABLE = "OUT-C-0012", Retry, "The host's agent is unreachable.", "Start the agent on the host named, and check the network between it and the coordinators.";
+    NO_LAYOUT = "OUT-C-0013", Retry, "Too few storage nodes have joined for the configured number of replicas.", "Start more storage nodes, or lower the number of replicas (`--copies`).";
     UNKNOWN_HOST = "OUT-C-0014", Refused, "No host of that name is known.", "List the hosts with `outrider host list`.";
     BUSY = "OUT-C-0015", Retry, "The request cannot be carried out now, usually because another job works on this VM.", "Try again later. A job that is in the way can be cancelled with `outrider job cancel`.";
     KEK_WRONG = "OUT-C-0016", Refused, "The key-encryption key does not open this fabric's keys.", "Start the coordinator with the key file made by `outrider fabric init`, or with the recovery kit.";
     TOKEN_REFUSED = "OUT-C-0017", Refused, "The join token is unknown, expired, used up, revoked, or for another name.", "Make a new one with `outrider fabric token create`, and copy the whole line.";
-    NAME_HELD = "OUT-C-0018", Refused, "A member of this role and name exists already, with another key.", "Join under another name, or make a token for this name with --replace.";
-    NO_ENROLMENT = "OUT-C-0019", Refused, "The coordinators have no enrolment authority.", "Put enrol.pem and enrol.key, made by `outrider fabric init`, into a coordinator's identity folder and start it again; or issue the identity with `outrider fabric issue`.";
+    NAME_IN_USE = "OUT-C-0018", Refused, "A member of this role and name exists already, with another key.", "Join under another name, or make a token for this name with --replace.";
+    NO_ENROLMENT = "OUT-C-0019", Refused, "The coordinators have no enrolment CA.", "Put enrol.pem and enrol.key, made by `outrider fabric init`, into a coordinator's identity folder and start it again; or issue the identity with `outrider fabric issue`.";
     REVOKED = "OUT-C-0020", Refused, "The certificate was revoked, or its machine was removed from the fabric.", "Operators use another identity, which `outrider fabric issue` makes. To bring a machine back, remove the folder of its identity and join with a new token.";
-    HOST_NOT_LEFT = "OUT-C-0021", Retry, "The host is not clean yet, so it cannot be forgotten.", "Wait until `outrider host retire` says that it is clean; --force forgets a host whose machine is gone.";
+    HOST_NOT_RETIRED = "OUT-C-0021", Retry, "The host is not clean yet, so it cannot be forgotten.", "Wait until `outrider host retire` reports that it is clean; --force forgets a host whose machine is gone.";
     MIXED_RELEASES = "OUT-C-0022", Retry, "Some coordinators run an older release that does not know this command.", "Upgrade and start the coordinators named, and ask again.";
-    MEMBERSHIP = "OUT-C-0023", Refused, "The coordinators cannot be changed in this way.", "Do what the sentence says; list the coordinators with `outrider coordinator list`.";
+    MEMBERSHIP = "OUT-C-0023", Refused, "The coordinators cannot be changed in this way.", "Check the members with `outrider coordinator list`, start those that are down, and add or remove one at a time, so that a quorum remains.";
     IDENTITY_SHARED = "OUT-C-0031", Refused, "Another process runs with this identity.", "Stop the one that is not wanted, or give it an identity and a data folder of its own.";
-    POINT_KEPT = "OUT-C-0041", Refused, "Something keeps the recovery point: a hold, a lock, a restore, or that it is the last good one of its VM.", "Do what the sentence says; `outrider point why` explains each point.";
+    POINT_RETAINED = "OUT-C-0041", Refused, "The recovery point is held, locked, being restored, or the last good one of its VM.", "See `outrider point why` for what retains it. Release the hold, wait for the lock or the restore to end, or confirm the last good point with --last.";
     USER_REFUSED = "OUT-C-0061", Refused, "A user or an API token of that name exists already, or none does.", "List the users with `outrider user list`.";
-    NOT_LOGGED_IN = "OUT-C-0062", Refused, "The console or the HTTP API does not know who asks.", "Log in, or send an API token that has not ended.";
-    ROLE_TOO_LOW = "OUT-C-0063", Refused, "The user's role does not allow this.", "Ask an administrator of the fabric to do it, or to give you the role that the answer names.";
-    TOO_MANY_TRIES = "OUT-C-0064", Retry, "Too many logins failed.", "Wait as long as the answer says; an operator can set a new password with `outrider user passwd`.";
-    BAD_REQUEST = "OUT-C-0065", Refused, "A request of the HTTP API cannot be understood.", "Correct what the answer names; docs/console.md lists the calls.";
+    NOT_LOGGED_IN = "OUT-C-0062", Refused, "The request to the console or the HTTP API is not authenticated.", "Log in, or send an API token that has not expired.";
+    ROLE_TOO_LOW = "OUT-C-0063", Refused, "The user's role does not allow this.", "Ask an administrator of the fabric to do it, or to give you the role that the error names.";
+    LOGIN_RATE_LIMITED = "OUT-C-0064", Retry, "Too many logins failed.", "Wait for the time that the error names; an operator can set a new password with `outrider user passwd`.";
+    BAD_REQUEST = "OUT-C-0065", Refused, "A request of the HTTP API cannot be understood.", "Correct what the error names; docs/console.md lists the calls.";
     CODE_NEEDED = "OUT-C-0066", Refused, "The user has a second factor, and the login lacks its code.", "Send the code that the authenticator app shows; `outrider user reset-code` removes the factor of a lost phone.";
-    PROVIDER_FAILED = "OUT-C-0067", Retry, "A login by the identity provider did not work.", "Try again. If it lasts, an administrator compares [console.openid] in coordinator.toml with the provider's settings; users with a password log in as before.";
-    VM_NOT_THERE = "OUT-C-0071", Refused, "The VM is off or gone: no host shows it now.", "Start it or restore it; `outrider vm list` says where it was last.";
-    VM_NOT_GONE = "OUT-C-0072", Refused, "The VM cannot be forgotten yet.", "Do what the sentence says; `outrider vm list` shows the VM's state.";
-    NOT_REVOKED = "OUT-C-0091", Refused, "The certificate cannot be revoked, or was not.", "Do what the sentence says; `outrider fabric revoked` lists what is refused.";
+    PROVIDER_FAILED = "OUT-C-0067", Retry, "A login by the identity provider did not work.", "Try again. If it persists, an administrator compares [console.openid] in coordinator.toml with the provider's settings; users with a password log in as before.";
+    VM_UNAVAILABLE = "OUT-C-0071", Refused, "The VM is off or gone: no host shows it now.", "Start it or restore it; `outrider vm list` shows its last host.";
+    VM_NOT_GONE = "OUT-C-0072", Refused, "The VM cannot be forgotten yet.", "Check its state with `outrider vm list`: a VM can be forgotten once it is gone from its hosts and has no running job or open cleanup task.";
+    NOT_REVOKED = "OUT-C-0091", Refused, "The certificate cannot be revoked, or was not.", "Compare the role, name and key with the list that `outrider fabric revoked` prints; use another identity to revoke your own.";
     STORAGE_FULL = "OUT-S-0001", Refused, "A storage node has no space left.", "Add storage, or let retention remove points.";
-    LAYOUT_REFUSED = "OUT-S-0081", Refused, "The storage nodes cannot be used in this way.", "Do what the sentence says; `outrider storage list` shows the storage nodes.";
+    LAYOUT_REFUSED = "OUT-S-0081", Refused, "The storage nodes cannot be used in this way.", "Check the storage nodes with `outrider storage list`, start those that are down, and add nodes or zones if there are too few for the replicas.";
     STORAGE_UNREACHABLE = "OUT-S-0002", Retry, "Too few storage nodes can be reached.", "Start the storage nodes named; check that UDP to their port is not blocked.";
     CHUNK_LOST = "OUT-S-0003", Broken, "No replica has a readable copy of a chunk.", "Start the storage nodes that are down; if none has it, back the VM up again and restore another point.";
     DENIED = "OUT-S-0004", Refused, "Certificate or ticket does not allow this.", "Check that the certificate was issued by this fabric for this role and host.";
@@ -92,21 +92,21 @@ codes! {
     VM_EXISTS = "OUT-N-0005", Refused, "A VM with this identity or name exists on the target.", "Restore under a new name, or with --overwrite.";
     NO_HYPERVISOR = "OUT-N-0006", Refused, "This host has no Hyper-V.", "Install the Hyper-V role, or run the agent on a Hyper-V host.";
     HOST_UNFIT = "OUT-N-0008", Refused, "The host cannot run the VM that is to be restored.", "Restore on a host that supports it, or with the option that the reason names.";
-    DISK_BROKEN = "OUT-D-0001", Broken, "A virtual disk is damaged or no virtual disk.", "Check the file named with its hypervisor; restore it if it is damaged.";
+    DISK_BROKEN = "OUT-D-0001", Broken, "A virtual disk is corrupt, or the file is not a virtual disk.", "Check the file named with its hypervisor; restore it if it is damaged.";
     PARENT_MISSING = "OUT-D-0002", Broken, "The parent of a differencing disk is missing or was changed.", "Put the parent back at the path named.";
     DISK_UNSUPPORTED = "OUT-N-0007", Refused, "A disk cannot be captured from the host.", "Protect it from inside the guest, or allow the group to leave it out.";
-    CONSISTENCY_UNREACHABLE = "OUT-N-0020", Refused, "The consistency that the group insists on cannot be reached.", "Meet one of the conditions named, or lower the group's minimum with `outrider group edit`.";
+    CONSISTENCY_UNREACHABLE = "OUT-N-0020", Refused, "The consistency that the group requires cannot be reached.", "Meet one of the conditions named, or lower the group's minimum with `outrider group edit`.";
     HOST_TOO_OLD = "OUT-N-0021", Refused, "The host is older than Windows Server 2016.", "Upgrade the host, move the VM to a newer one, or protect it from inside the guest.";
     HOST_UNUSABLE = "OUT-N-0022", Retry, "The host cannot work on the VM now: isolated, in quarantine, or without its volume.", "Look at the node and its volumes in Failover Cluster Manager; the run is repeated.";
     VM_BUSY = "OUT-N-0023", Retry, "Another operation on the VM is under way.", "Nothing: it is waited for, and the run is repeated after it.";
-    REPLICA_STATE = "OUT-N-0024", Retry, "Hyper-V Replica does not allow a backup of this VM now.", "Do what the sentence says for the state that it names; the run is repeated.";
-    NOT_BOOTED = "OUT-N-0025", Refused, "The VM was restored and started, and was not seen to boot in time.", "Look at what the reason says of its console and screen; the restored VM is there and runs as far as it got.";
+    REPLICA_STATE = "OUT-N-0024", Retry, "Hyper-V Replica does not allow a backup of this VM now.", "Check the replication health of the VM in Hyper-V Manager, and let the initial replication, resynchronisation or failover finish; the run is repeated.";
+    NOT_BOOTED = "OUT-N-0025", Refused, "The VM was restored and started, and was not seen to boot in time.", "Check the console output and the screen that the job reports; the restored VM exists and is left as it is.";
     FILES_NOT_RESTORED = "OUT-N-0026", Refused, "Files could not be restored into a VM or onto a host.", "`outrider job show JOB` has the reasons. Correct them and restore those files again, or restore them to your own machine.";
     FILE_FAILED = "OUT-N-0027", Refused, "The host could not read or write a file of the job.", "Check that the folder named is reachable, has free space, and may be written by the agent's account. On a file server, that is the host's computer account.";
-    COMMAND_FAILED = "OUT-N-0032", Retry, "A command that the group wants to run before its backups failed.", "Look at the command's output in the job (`outrider job show JOB`); repair it on the host, or let the group go on without it (`--before-must-succeed=false`).";
+    HOOK_FAILED = "OUT-N-0032", Retry, "The group's pre-backup hook failed.", "Look at the hook's output in the job (`outrider job show JOB`); repair it on the host, or let backups continue without it (`--before-must-succeed=false`).";
     SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to run the same command under their own name within seven days.";
-    HOURS_OVER = "OUT-N-0121", Retry, "The backup was stopped at the end of its group's hours.", "Nothing: it continues in the next hours and does not send again what storage has. If it never ends, give the group longer hours, or turn `--stop-at-end` off.";
-    INTERNAL = "OUT-C-9999", Bug, "Something happened that must not.", "Report it with the log of the process named.";
+    BACKUP_WINDOW_CLOSED = "OUT-N-0121", Retry, "The backup was stopped because its backup window closed.", "Nothing: it continues in the next backup window and does not send again what storage has. If it never finishes, lengthen the window, or turn `--stop-at-end` off.";
+    INTERNAL = "OUT-C-9999", Bug, "An internal error occurred.", "Report it with the log of the process named.";
 }
 
 /// Looks up a code by its text.

@@ -32,7 +32,7 @@ use crate::wire::DecodeError;
 /// ALPN protocol id.
 pub const ALPN: &[u8] = b"outrider-chunk/1";
 /// Protocol version of this release. Version 2 added [`Frame::ListNames`] and [`Frame::Names`];
-/// version 3 removes old copies of the coordinators' state; version 4 added digests; version 5
+/// version 3 removes old backups of the coordinators' state; version 4 added digests; version 5
 /// added [`Frame::VerifyLocal`].
 pub const PROTOCOL_VERSION: u16 = 5;
 /// Oldest version that this release understands.
@@ -75,7 +75,7 @@ pub enum Space {
     Root = 1,
     /// Journal entries, key = job id, then sequence as big-endian u32.
     Journal = 2,
-    /// Copies of the coordinators' state; the coordinators choose the keys.
+    /// Backups of the coordinators' state; the coordinators choose the keys.
     State = 3,
 }
 
@@ -319,7 +319,7 @@ pub enum Frame {
     Refused {
         /// Reason, for programs.
         refusal: Refusal,
-        /// One sentence for people: what was refused, why, and what to do.
+        /// One sentence for users: what was refused, why, and what to do.
         message: String,
     },
 }

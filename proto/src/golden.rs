@@ -19,8 +19,9 @@ use crate::journal::{
     FileStamp, JournalClear, JournalDisk, JournalEntry, JournalLayer, JournalStart,
 };
 use crate::manifest::{
-    CheckpointFacts, ClusterGroup, ConfigFile, DiskManifest, FormerDisk, FrozenLayer, Guardian,
-    Image, ImageFormat, Layer, Machine, Manifest, Nic, SavedCheckpoint, Security, Switch, Tree,
+    CheckpointFacts, CheckpointTree, ClusterGroup, ConfigFile, DiskManifest, FormerDisk,
+    FrozenLayer, Guardian, Image, ImageFormat, Layer, Machine, Manifest, Nic, SavedCheckpoint,
+    Security, Switch,
 };
 use crate::model::OmittedDisk;
 use crate::page::Links;
@@ -98,7 +99,7 @@ fn manifest() -> Manifest {
             format: ImageFormat::default(),
         }],
         machine: Machine::default(),
-        tree: Tree::default(),
+        tree: CheckpointTree::default(),
         tracking: Vec::new(),
     }
 }
@@ -144,7 +145,7 @@ fn manifest_with_sections() -> Manifest {
             preferred_owners: vec!["hv1".into(), "hv2".into()],
         }),
     };
-    manifest.tree = Tree {
+    manifest.tree = CheckpointTree {
         checkpoints: vec![SavedCheckpoint {
             id: checkpoint,
             parent: None,

@@ -11,8 +11,8 @@ mod format;
 mod machine;
 mod sections;
 
-pub use at_checkpoint::AtError;
-pub use checkpoints::{CheckpointFacts, FormerDisk, FrozenLayer, SavedCheckpoint, Tree};
+pub use at_checkpoint::CheckpointLookupError;
+pub use checkpoints::{CheckpointFacts, CheckpointTree, FormerDisk, FrozenLayer, SavedCheckpoint};
 pub use format::{ImageFormat, UnknownFormat};
 pub use machine::{ClusterGroup, Guardian, Image, Machine, Nic, Security, Switch};
 
@@ -29,7 +29,7 @@ use crate::wire::{DecodeError, Put, Reader};
 pub const MANIFEST_VERSION: u16 = 2;
 /// The version without sections.
 const FIRST_VERSION: u16 = 1;
-/// The version with [`Tree::former`] disks. The trees of these disks are among the clear links, so
+/// The version with [`CheckpointTree::former`] disks. The trees of these disks are among the clear links, so
 /// a release that skipped their section would report the manifest as damaged.
 const VERSION_WITH_FORMER: u16 = 3;
 
@@ -67,7 +67,7 @@ pub struct Manifest {
     pub machine: Machine,
     /// The user checkpoints of the VM (section 2).
     #[serde(skip)]
-    pub tree: Tree,
+    pub tree: CheckpointTree,
     /// Disks of the VM that the point lacks (section 6). Version 0.1.0 names them only in the
     /// reasons: see [`OmittedDisk::resolve`].
     #[serde(skip)]

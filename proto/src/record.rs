@@ -1,4 +1,4 @@
-//! The sealed record: the form of a chunk, page, root record, journal entry or state copy on the
+//! The sealed record: the form of a chunk, page, root record, journal entry or state backup on the
 //! wire and in a segment.
 //!
 //! ```text
@@ -55,7 +55,7 @@ pub enum Kind {
     Root = 3,
     /// An entry of a job's journal.
     Journal = 4,
-    /// A copy of the coordinators' state.
+    /// A backup of the coordinators' state.
     State = 5,
 }
 

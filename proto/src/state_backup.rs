@@ -1,4 +1,4 @@
-//! Keys of the state copies that coordinators store on storage nodes
+//! Keys of the state backups that coordinators store on storage nodes
 //! ([`Space::State`](crate::frame::Space)).
 //!
 //! A copy consists of sealed parts and a head that is written last. A copy without a head is
@@ -16,10 +16,10 @@
 use crate::ids::DomainId;
 
 /// Number of copies that a storage node keeps. Older ones are removed once a newer one is complete.
-pub const KEPT: usize = 2;
+pub const RETAINED_BACKUPS: usize = 2;
 /// Prefix of the keys of all heads.
-pub const HEADS: &[u8] = b"h";
-const PART: u8 = b'p';
+pub const HEAD_PREFIX: &[u8] = b"h";
+const PART_PREFIX: u8 = b'p';
 /// Prefix of the names of all key records.
 pub const KEY_RECORDS: &[u8] = b"k";
 
@@ -39,7 +39,7 @@ pub fn is_key_record(name: &[u8]) -> bool {
 /// Identifies a copy. The greatest value is the newest copy: generations are compared first, then
 /// positions in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CopyName {
+pub struct StateBackupName {
     /// Generation of the fabric. Each recovery of the coordinators starts a new one.
     pub generation: u64,
     /// Raft term of the last entry in the copy.
@@ -52,26 +52,26 @@ pub struct CopyName {
 
 /// The piece of a copy that a key refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Piece {
+pub enum StateBackupPiece {
     /// The head, which completes the copy.
     Head,
     /// A part, numbered from 0.
     Part(u32),
 }
 
-impl CopyName {
+impl StateBackupName {
     /// The key of a piece of this copy.
     #[must_use]
-    pub fn key(&self, piece: Piece) -> Vec<u8> {
+    pub fn key(&self, piece: StateBackupPiece) -> Vec<u8> {
         let mut key = Vec::with_capacity(37);
         key.push(match piece {
-            Piece::Head => HEADS[0],
-            Piece::Part(_) => PART,
+            StateBackupPiece::Head => HEAD_PREFIX[0],
+            StateBackupPiece::Part(_) => PART_PREFIX,
         });
         for number in [self.generation, self.term, self.index, self.at_unix_ms] {
             key.extend_from_slice(&number.to_be_bytes());
         }
-        if let Piece::Part(number) = piece {
+        if let StateBackupPiece::Part(number) = piece {
             key.extend_from_slice(&number.to_be_bytes());
         }
         key
@@ -79,7 +79,7 @@ impl CopyName {
 
     /// Decodes a key; `None` if it does not belong to a copy.
     #[must_use]
-    pub fn parse(key: &[u8]) -> Option<(Self, Piece)> {
+    pub fn parse(key: &[u8]) -> Option<(Self, StateBackupPiece)> {
         let (kind, rest) = key.split_first()?;
         let mut numbers = [0; 4];
         let (numbers_in, rest) = rest.split_at_checked(32)?;
@@ -87,8 +87,10 @@ impl CopyName {
             *number = u64::from_be_bytes(bytes.try_into().ok()?);
         }
         let piece = match (*kind, rest) {
-            (kind, []) if kind == HEADS[0] => Piece::Head,
-            (PART, number) => Piece::Part(u32::from_be_bytes(number.try_into().ok()?)),
+            (kind, []) if kind == HEAD_PREFIX[0] => StateBackupPiece::Head,
+            (PART_PREFIX, number) => {
+                StateBackupPiece::Part(u32::from_be_bytes(number.try_into().ok()?))
+            }
             _ => return None,
         };
         let [generation, term, index, at_unix_ms] = numbers;
@@ -102,20 +104,22 @@ mod tests {
 
     #[test]
     fn keys_come_back_and_sort_by_age() {
-        let old = CopyName { generation: 1, term: 9, index: 300, at_unix_ms: 7 };
-        let new = CopyName { generation: 2, term: 1, index: 5, at_unix_ms: 3 };
-        for piece in [Piece::Head, Piece::Part(0), Piece::Part(70_000)] {
-            assert_eq!(CopyName::parse(&old.key(piece)), Some((old, piece)));
+        let old = StateBackupName { generation: 1, term: 9, index: 300, at_unix_ms: 7 };
+        let new = StateBackupName { generation: 2, term: 1, index: 5, at_unix_ms: 3 };
+        for piece in
+            [StateBackupPiece::Head, StateBackupPiece::Part(0), StateBackupPiece::Part(70_000)]
+        {
+            assert_eq!(StateBackupName::parse(&old.key(piece)), Some((old, piece)));
             assert!(old < new && old.key(piece) < new.key(piece));
         }
-        assert!(old.key(Piece::Part(1)) < old.key(Piece::Part(256)));
+        assert!(old.key(StateBackupPiece::Part(1)) < old.key(StateBackupPiece::Part(256)));
         for bad in [
             &b""[..],
             b"h",
-            &old.key(Piece::Part(1))[..36],
-            &[old.key(Piece::Head), vec![1]].concat(),
+            &old.key(StateBackupPiece::Part(1))[..36],
+            &[old.key(StateBackupPiece::Head), vec![1]].concat(),
         ] {
-            assert_eq!(CopyName::parse(bad), None);
+            assert_eq!(StateBackupName::parse(bad), None);
         }
     }
 }

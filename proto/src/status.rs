@@ -4,7 +4,7 @@
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::error_code::{Class, ErrorCode, NOT_LEADER};
+use crate::error_code::{ErrorClass, ErrorCode, NOT_LEADER};
 use crate::rpc;
 
 /// A status with a stable code and one sentence that says what happened, to which object, why, and
@@ -29,11 +29,11 @@ pub fn not_leader(leader: impl Into<String>) -> Status {
 
 fn with_leader(code: &ErrorCode, message: String, leader: String) -> Status {
     let grpc = match code.class {
-        Class::Retry => Code::Unavailable,
-        Class::Superseded => Code::Aborted,
-        Class::Refused => Code::FailedPrecondition,
-        Class::Broken => Code::DataLoss,
-        Class::Bug => Code::Internal,
+        ErrorClass::Retry => Code::Unavailable,
+        ErrorClass::Superseded => Code::Aborted,
+        ErrorClass::Refused => Code::FailedPrecondition,
+        ErrorClass::Broken => Code::DataLoss,
+        ErrorClass::Bug => Code::Internal,
     };
     let detail = rpc::ErrorDetail { code: code.code.to_owned(), message: message.clone(), leader };
     Status::with_details(grpc, message, detail.encode_to_vec().into())

@@ -14,13 +14,13 @@ use crate::ids::{DomainId, FabricId, JobId, LeaseEpoch, VmGuid};
 use crate::wire::{DecodeError, Put, Reader};
 
 /// Validity of a ticket that is renewed together with its job's lease.
-pub const LIFE: Duration = Duration::from_secs(12 * 3600);
+pub const VALIDITY: Duration = Duration::from_secs(12 * 3600);
 /// Offset of the job id in an encoded ticket.
 const JOB: usize = 24;
 /// Offset of the expiry time in an encoded ticket.
 const NOT_AFTER: usize = 80;
 
-/// Whether a coordinator sends a new ticket: less than half of [`LIFE`] is left of the last one.
+/// Whether a coordinator sends a new ticket: less than half of [`VALIDITY`] is left of the last one.
 #[must_use]
 pub fn is_due(not_after_unix_ms: u64, now_unix_ms: u64) -> bool {
     not_after_unix_ms < now_unix_ms.saturating_add(share_of_life(2))
@@ -48,7 +48,7 @@ pub fn job_of(ticket: &[u8]) -> Option<JobId> {
 }
 
 fn share_of_life(parts: u64) -> u64 {
-    u64::try_from(LIFE.as_millis()).unwrap_or(u64::MAX) / parts
+    u64::try_from(VALIDITY.as_millis()).unwrap_or(u64::MAX) / parts
 }
 
 /// Operations that a ticket allows, as a bit set.
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn a_job_never_presents_an_ended_ticket_however_often_the_leader_changes() {
         let key = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).expect("seed of 32 bytes");
-        let life = u64::try_from(LIFE.as_millis()).expect("small");
+        let life = u64::try_from(VALIDITY.as_millis()).expect("small");
         let minute = 60_000;
         let issued = |now: u64| {
             let ticket = Ticket {

@@ -1,12 +1,12 @@
-//! Hours of the week in local time, as operators write them: `mon-fri 20:00-06:00`.
+//! Time windows within a week, in local time, as operators write them: `mon-fri 20:00-06:00`.
 
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use serde::Deserialize;
 
-/// Hours on certain days of the week. They may extend past midnight.
+/// A time range on certain days of the week. It may extend past midnight.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Hours {
+pub struct TimeWindow {
     days: [bool; 7],
     start: Time,
     /// If it is not later than the start, it is on the next day.
@@ -15,7 +15,7 @@ pub struct Hours {
 
 /// Why a text does not name hours or days.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum HoursError {
+pub enum TimeWindowError {
     /// The hours have no end.
     #[error("{0:?} has no beginning and end; write for example 20:00-06:00")]
     NoEnd(String),
@@ -27,12 +27,12 @@ pub enum HoursError {
     Day(String),
 }
 
-impl Hours {
+impl TimeWindow {
     /// Parses `20:00-06:00`, `mon-fri 20:00-06:00` or `sat,sun`.
     ///
     /// # Errors
-    /// [`HoursError`], with the invalid part of the text.
-    pub fn parse(text: &str) -> Result<Self, HoursError> {
+    /// [`TimeWindowError`], with the invalid part of the text.
+    pub fn parse(text: &str) -> Result<Self, TimeWindowError> {
         let text = tidy(text);
         let (days, hours) = match text.split_once(' ') {
             Some((days, hours)) => (days, Some(hours)),
@@ -44,8 +44,9 @@ impl Hours {
         let (start, end) = match hours {
             None => (midnight, midnight),
             Some(hours) => {
-                let (start, end) =
-                    hours.split_once('-').ok_or_else(|| HoursError::NoEnd(hours.to_owned()))?;
+                let (start, end) = hours
+                    .split_once('-')
+                    .ok_or_else(|| TimeWindowError::NoEnd(hours.to_owned()))?;
                 (time(start)?, if end == "24:00" { midnight } else { time(end)? })
             }
         };
@@ -78,9 +79,9 @@ impl Hours {
     }
 }
 
-impl TryFrom<String> for Hours {
-    type Error = HoursError;
-    fn try_from(text: String) -> Result<Self, HoursError> {
+impl TryFrom<String> for TimeWindow {
+    type Error = TimeWindowError;
+    fn try_from(text: String) -> Result<Self, TimeWindowError> {
         Self::parse(&text)
     }
 }
@@ -95,20 +96,20 @@ pub fn tidy(text: &str) -> String {
 /// Parses a time such as `22:00`.
 ///
 /// # Errors
-/// [`HoursError::Time`].
-pub fn time(text: &str) -> Result<Time, HoursError> {
+/// [`TimeWindowError::Time`].
+pub fn time(text: &str) -> Result<Time, TimeWindowError> {
     let parts = text.split_once(':').filter(|(h, m)| (1..=2).contains(&h.len()) && m.len() == 2);
     let number = |text: &str| text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok());
     parts
         .and_then(|(h, m)| Time::new(number(h)??, number(m)??, 0, 0).ok())
-        .ok_or_else(|| HoursError::Time(text.to_owned()))
+        .ok_or_else(|| TimeWindowError::Time(text.to_owned()))
 }
 
 /// Parses `daily`, `weekdays`, `weekends`, `mon,wed` or `fri-mon`. The result starts with Monday.
 ///
 /// # Errors
-/// [`HoursError::Day`].
-pub fn week(text: &str) -> Result<[bool; 7], HoursError> {
+/// [`TimeWindowError::Day`].
+pub fn week(text: &str) -> Result<[bool; 7], TimeWindowError> {
     let mut week = [false; 7];
     for part in text.split(',') {
         let (from, to) = match part {
@@ -119,7 +120,7 @@ pub fn week(text: &str) -> Result<[bool; 7], HoursError> {
                 let (from, to) = part.split_once('-').unwrap_or((part, part));
                 match (weekday(from), weekday(to)) {
                     (Some(from), Some(to)) => (index(from), index(to)),
-                    _ => return Err(HoursError::Day(part.to_owned())),
+                    _ => return Err(TimeWindowError::Day(part.to_owned())),
                 }
             }
         };

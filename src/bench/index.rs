@@ -7,7 +7,9 @@ use outrider_format::segment::SegmentNumber;
 use outrider_proto::digest::IdRange;
 use outrider_proto::ids::{ChunkId, FabricId};
 use outrider_proto::seal::Sealer;
-use outrider_storage::index::{ChunkIndex, IndexError, Location, LsmTable, SledTable, WHOLE};
+use outrider_storage::index::{
+    ChunkIndex, FULLY_INDEXED, IndexError, Location, LsmTable, SledTable,
+};
 use serde_json::json;
 
 use super::measure::{self, Measure};
@@ -118,7 +120,7 @@ fn fill(
         let entry =
             |n| (id(n), Location { segment, offset: (n - first) * u64::from(RECORD), len: RECORD });
         let entries: Vec<_> = (first..chunks.end.min(first + SEGMENT)).map(entry).collect();
-        index.insert(&entries, &[(segment, WHOLE)])?;
+        index.insert(&entries, &[(segment, FULLY_INDEXED)])?;
     }
     index.flush()
 }

@@ -16,7 +16,9 @@ use outrider_process::identity::Identity;
 use outrider_proto::ids::{
     CheckpointId, ChunkId, DiskId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
-use outrider_proto::manifest::{DiskManifest, ImageFormat, Layer, Machine, Manifest, Tree};
+use outrider_proto::manifest::{
+    CheckpointTree, DiskManifest, ImageFormat, Layer, Machine, Manifest,
+};
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
@@ -338,7 +340,7 @@ fn of_one(disk: DiskManifest) -> Manifest {
         config: vec![],
         disks: vec![disk],
         machine: Machine::default(),
-        tree: Tree::default(),
+        tree: CheckpointTree::default(),
         tracking: Vec::new(),
     }
 }

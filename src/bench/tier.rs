@@ -17,7 +17,7 @@ use outrider_proto::role::Role;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage::StorageServer;
-use outrider_storage::gc::{Order, Progress, Step};
+use outrider_storage::gc::{GcOrder, GcProgress, GcStep};
 use outrider_storage_client::{ClientRole, JobAccess, JobStore, Limits, StoreClient};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use tokio::sync::watch;
@@ -181,7 +181,7 @@ impl Tier {
         opened.store.barrier().await?;
         opened.close().await;
         let mut freed = 0;
-        for step in [Step::Mark, Step::Condemn, Step::Sweep] {
+        for step in [GcStep::Mark, GcStep::Condemn, GcStep::Sweep] {
             freed = collect(self.first(), step, [manifest.id()].into()).await?.freed_bytes;
         }
         Ok(freed)
@@ -207,16 +207,16 @@ pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, Failure> {
 /// collection.
 pub(super) async fn collect(
     server: &StorageServer,
-    step: Step,
+    step: GcStep,
     manifests: Arc<[ChunkId]>,
-) -> Result<Progress, Failure> {
-    let collection = server.orders.borrow().collection + u64::from(step == Step::Mark);
-    server.orders.send_replace(Order {
+) -> Result<GcProgress, Failure> {
+    let collection = server.orders.borrow().collection + u64::from(step == GcStep::Mark);
+    server.orders.send_replace(GcOrder {
         collection,
         step,
         manifests,
         layout: LayoutEpoch(1),
-        ..Order::default()
+        ..GcOrder::default()
     });
     let mut progress = server.progress.clone();
     let ended = progress.wait_for(|now| {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_coordinator::sizing::{Keep, collection_interval, expired};
-use outrider_storage::gc::Step;
+use outrider_storage::gc::GcStep;
 use serde_json::json;
 
 use self::guest::{Contents, Dice, Guest};
@@ -272,13 +272,13 @@ impl Year {
         let (first, second) = (self.dice.below(self.vms.len()), self.dice.below(self.vms.len()));
         let mut early = self.begin(first);
         self.storage.advance(&mut early).await?;
-        let garbage = self.step(Step::Mark).await?;
+        let garbage = self.step(GcStep::Mark).await?;
         self.storage.advance(&mut early).await?;
-        self.step(Step::Condemn).await?;
+        self.step(GcStep::Condemn).await?;
         self.commit(first, early).await?;
         let mut late = self.begin(second);
         self.storage.advance(&mut late).await?;
-        self.step(Step::Sweep).await?;
+        self.step(GcStep::Sweep).await?;
         self.commit(second, late).await?;
         self.collections += 1;
         self.removed += garbage;
@@ -286,7 +286,7 @@ impl Year {
         Ok(garbage)
     }
 
-    async fn step(&mut self, step: Step) -> Result<u64, Failure> {
+    async fn step(&mut self, step: GcStep) -> Result<u64, Failure> {
         let Self { vms, deleted, storage, .. } = self;
         storage.collect(step, every_point(vms, deleted)).await
     }

@@ -51,7 +51,7 @@ pub(super) struct Guest {
 impl Guest {
     pub(super) fn new(kit: &RecoveryKit, role: Role, name: &str) -> Result<Self, Failure> {
         let dir = tempfile::Builder::new().prefix("outrider-").tempdir()?;
-        kit.authority.issue(role, name, VALID)?.save(dir.path())?;
+        kit.ca.issue(role, name, VALID)?.save(dir.path())?;
         Ok(Self { identity: Identity::load(dir.path())?, _dir: dir })
     }
 }

@@ -74,7 +74,7 @@ fn alarms(operator: &Operator, status: &rpc::StatusReply) -> Vec<rpc::Alarm> {
         );
     }
     let identity = operator.identity();
-    if identity.life().ends_soon(outrider_process::identity::unix_now()) {
+    if identity.validity().expires_soon(outrider_process::identity::unix_now()) {
         let object = identity.peer().to_string();
         alarms.push(rpc::Alarm {
             code: "certificate-ends".to_owned(),

@@ -12,8 +12,10 @@ use outrider_console::guest_files::{
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
-use outrider_files::walk::{Step, walk};
-use outrider_files::{Cause, Choice, GuestSource, PointDisk, RecordSource, Volumes, transfer};
+use outrider_files::walk::{WalkStep, walk};
+use outrider_files::{
+    Cause, GuestSource, PointDisk, RecordSource, VolumeSelector, Volumes, transfer,
+};
 use outrider_node::store::{ChunkStore, StoreError};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::Manifest;
@@ -126,8 +128,8 @@ async fn read<T: Send + 'static>(
     with_volumes(reading, MEMORY, work).await.map_err(reported)
 }
 
-fn choice(place: &GuestPlace) -> Choice {
-    Choice { disk: place.disk, volume: place.volume.clone() }
+fn choice(place: &GuestPlace) -> VolumeSelector {
+    VolumeSelector { disk: place.disk, volume: place.volume.clone() }
 }
 
 fn list(volumes: &Volumes, wanted: GuestPlace, most: usize) -> Result<Value, Failure> {
@@ -169,16 +171,16 @@ fn find(
     };
     let (mut found, mut troubles, mut whole) = (Vec::new(), 0_u64, true);
     for place in &places {
-        let mut each = |_: &[Name], step: Step<'_>| {
+        let mut each = |_: &[Name], step: WalkStep<'_>| {
             if found.len() >= most || Instant::now() > until {
                 return Err(Ended);
             }
             match step {
-                Step::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
+                WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
                     found.push(found_json(volume, on_volume, entry, &fs.stat(entry.id)));
                 }
-                Step::Entry { .. } | Step::Note(_) => {}
-                Step::Trouble(_) => troubles += 1,
+                WalkStep::Entry { .. } | WalkStep::Note(_) => {}
+                WalkStep::Trouble(_) => troubles += 1,
             }
             Ok(())
         };

@@ -22,16 +22,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::StoreError;
 use crate::gc::removal::permit;
-use crate::locks::Locks;
+use crate::locks::PointLocks;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::store::{Append, Store};
 
-use self::layout_progress::Followed;
-use self::name_comparison::Compared;
+use self::layout_progress::LayoutProgress;
+use self::name_comparison::NameComparisons;
 
 /// Number of records fetched with one request.
-const FETCH: usize = 32;
+const FETCH_BATCH: usize = 32;
 
 /// The task that fetches missing records.
 pub struct CatchUp {
@@ -40,7 +40,7 @@ pub struct CatchUp {
     /// The node's segments and tables.
     pub store: Arc<Store>,
     /// Locks of recovery points.
-    pub locks: Arc<Locks>,
+    pub locks: Arc<PointLocks>,
     /// Other nodes.
     pub peers: Arc<Peers>,
     /// The current layout.
@@ -48,7 +48,7 @@ pub struct CatchUp {
     /// Whether data may be missing on this node. The code that answers `Have` reads it.
     pub incomplete: watch::Sender<bool>,
     /// Progress in following the layout. The registry reports it to the leader.
-    pub followed: watch::Sender<Followed>,
+    pub followed: watch::Sender<LayoutProgress>,
     /// The process's metrics.
     pub metrics: StorageMetrics,
     /// Maximum rate, bytes per second.
@@ -69,7 +69,7 @@ enum CatchUpError {
 impl CatchUp {
     /// Checks for missing records and fetches them until cancelled.
     pub async fn run(mut self, token: CancellationToken) {
-        let mut compared = Compared::default();
+        let mut compared = NameComparisons::default();
         loop {
             let work = async {
                 self.layout.mark_unchanged();
@@ -89,7 +89,7 @@ impl CatchUp {
 
     /// Checks all PGs and names once. Returns true if every other replica could be reached and
     /// nothing is missing.
-    async fn look(&self, compared: &mut Compared) -> bool {
+    async fn look(&self, compared: &mut NameComparisons) -> bool {
         let layout = self.layout.borrow().clone();
         self.begin(&layout);
         if layout.node(&self.name).is_none() {
@@ -122,7 +122,7 @@ impl CatchUp {
         layout: &Layout,
         peer: &StorageNode,
         shared: &[PgId],
-        compared: &mut Compared,
+        compared: &mut NameComparisons,
     ) -> Result<(), CatchUpError> {
         let session = self.peers.session(peer).await?;
         self.pull_differences(&*session, layout, shared).await?;
@@ -186,7 +186,7 @@ impl CatchUp {
         passed: &mut impl FnMut(&ChunkId, u64),
     ) -> Result<(), CatchUpError> {
         self.metrics.catching_up.set(i64::try_from(missing.len()).unwrap_or(i64::MAX));
-        for ids in missing.chunks(FETCH) {
+        for ids in missing.chunks(FETCH_BATCH) {
             let records = session.get(ids.to_vec()).await?;
             let appends: Vec<Append> = records
                 .into_iter()
@@ -209,7 +209,7 @@ impl CatchUp {
 
     /// Compares all names page by page, and fetches missing records one by one.
     async fn named(&self, session: &dyn ChunkSession, layout: &Layout) -> Result<(), CatchUpError> {
-        // The leader itself writes copies of the coordinators' state to every node.
+        // The leader itself writes backups of the coordinators' state to every node.
         for space in [Space::Root, Space::Journal] {
             if session.opened().version < 2 {
                 // A node with an older version cannot list names without their records.

@@ -9,11 +9,11 @@ use outrider_process::io::fs::DirLock;
 use outrider_proto::role::Role;
 
 use crate::config::Config;
-use crate::node::RENEWED;
+use crate::node::RENEWED_CERTIFICATE_DIR;
 
 /// Every barrier of a backup waits for a sync. With a slower disk, the disk limits the speed of
 /// backups.
-const SLOW: Duration = Duration::from_millis(50);
+const SLOW_SYNC: Duration = Duration::from_millis(50);
 
 /// Runs all checks.
 pub async fn examine(config: &Config) -> Vec<Finding> {
@@ -22,12 +22,12 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
         role: Role::Storage,
         name: config.name.clone(),
     };
-    let spare = config.data_dir.join(RENEWED);
+    let spare = config.data_dir.join(RENEWED_CERTIFICATE_DIR);
     let (found, identity) = doctor::identity(&config.identity_dir, Some(&spare), &wanted, false);
     let mut out = vec![found];
     out.push(doctor::folder("data_dir", &config.data_dir, config.limits.min_free.as_u64()));
     out.extend(doctor::owners(&config.identity_dir, &config.data_dir));
-    out.extend(doctor::disk(&config.data_dir, SLOW));
+    out.extend(doctor::disk(&config.data_dir, SLOW_SYNC));
     let running = DirLock::holder(&config.data_dir);
     out.push(doctor::port("listen", config.listen, Protocol::Udp, running.as_deref()));
     if let Some(address) = config.observability {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_nobody_can_connect_to_is_found() {
+    fn an_address_that_no_one_can_connect_to_is_found() {
         assert_eq!(advertised(&config("0.0.0.0:9811", "")).verdict, Verdict::Stops);
         assert_eq!(advertised(&config("10.0.0.1:9811", "")).verdict, Verdict::Good);
         let reported = advertised(&config("0.0.0.0:9811", "advertise = [\"s1.example:9811\"]"));

@@ -1,6 +1,6 @@
 //! Garbage collection: removes records that no recovery point refers to.
 //!
-//! The leading coordinator numbers collections and controls how far each storage node may proceed.
+//! The leading coordinator numbers GC runs and controls how far each storage node may proceed.
 //! Each node decides by itself which records to remove, based on root records.
 //!
 //! | step | action |
@@ -11,8 +11,8 @@
 //!
 //! A `yes` is a promise: the node keeps the chunk until the job that received the answer has ended
 //! and the node has checked for its root record. Therefore no list of chunks in use is needed. The
-//! state of a collection is not stored: after a restart, the node answers `yes` for everything that
-//! it has, and the leader starts a new collection.
+//! state of a GC run is not stored: after a restart, the node answers `yes` for everything that
+//! it has, and the leader starts a new GC run.
 
 mod census;
 pub(crate) mod compact;
@@ -43,29 +43,29 @@ use crate::error::StoreError;
 use crate::named::NamedEntry;
 use crate::peers::Peers;
 use crate::store::Store;
-use crate::store::gc::{Condemned, Share};
+use crate::store::gc::{CondemnedSet, PgRole};
 
-use self::census::{Census, Counted, Owner, SEVERAL};
+use self::census::{Census, CensusResult, RecordOwner, SEVERAL_GROUPS};
 pub use self::lost_pages::DamagedTree;
-use self::lost_pages::History;
-use self::mark::{Tree, Walk, WalkError, Walked};
-use self::marks::Marks;
-use self::throttle::GiveWay;
-use self::unfinished::Unfinished;
+use self::lost_pages::RootHistory;
+use self::mark::{MarkCoverage, MarkError, Marker, PointTree};
+use self::marks::MarkSet;
+use self::throttle::GcThrottle;
+use self::unfinished::UnfinishedJobs;
 
-/// Version of the collection protocol between coordinators and storage nodes. Older nodes report 0,
+/// Version of the GC protocol between coordinators and storage nodes. Older nodes report 0,
 /// and then nothing is collected. Nodes of version 1 erase surplus copies without asking the replicas.
-pub const VERSION: u32 = 2;
+pub const PROTOCOL_VERSION: u32 = 2;
 /// Number of entries examined or removed at once. It is limited because backups use the same
 /// writing thread.
-const BATCH: usize = 1024;
+const ENTRY_BATCH: usize = 1024;
 /// Pause before a failed step is retried.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// A step of a collection.
+/// A step of a GC run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
-    /// No collection.
+pub enum GcStep {
+    /// No GC run.
     #[default]
     None,
     /// Find all records that are referred to.
@@ -76,7 +76,7 @@ pub enum Step {
     Sweep,
 }
 
-impl Step {
+impl GcStep {
     fn next(self) -> Self {
         match self {
             Self::None => Self::Mark,
@@ -88,11 +88,11 @@ impl Step {
 
 /// The leader's instructions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Order {
-    /// Number of the collection.
+pub struct GcOrder {
+    /// Number of the GC run.
     pub collection: u64,
     /// The last step that the node may perform.
-    pub step: Step,
+    pub step: GcStep,
     /// Manifests of all points in the catalogue.
     pub manifests: Arc<[ChunkId]>,
     /// The number of each point's protection group, in the same order. Empty: unknown.
@@ -111,11 +111,11 @@ pub struct Order {
 
 /// Progress of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Number of the collection; 0: none since the start.
+pub struct GcProgress {
+    /// Number of the GC run; 0: none since the start.
     pub collection: u64,
     /// The last completed step.
-    pub reached: Step,
+    pub reached: GcStep,
     /// The current activity, as text for the operator.
     pub phase: &'static str,
     /// When this phase began.
@@ -142,7 +142,7 @@ pub struct Progress {
     pub problem: String,
 }
 
-impl Progress {
+impl GcProgress {
     /// How long this phase will take at its rate so far.
     #[must_use]
     pub fn time_left(&self) -> Option<Duration> {
@@ -153,11 +153,11 @@ impl Progress {
 
 /// Why a step has to be retried.
 #[derive(Debug, thiserror::Error)]
-enum CollectError {
+enum GcError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Walk(#[from] WalkError),
+    Walk(#[from] MarkError),
     #[error(transparent)]
     Roots(#[from] roots::RootsError),
     #[error("the segments cannot be listed")]
@@ -165,7 +165,7 @@ enum CollectError {
 }
 
 /// The task that collects garbage.
-pub struct Collector {
+pub struct GarbageCollector {
     /// This node.
     pub name: String,
     /// The node's segments and tables.
@@ -175,9 +175,9 @@ pub struct Collector {
     /// The current layout.
     pub layout: watch::Receiver<Layout>,
     /// The leader's instructions.
-    pub orders: watch::Receiver<Order>,
+    pub orders: watch::Receiver<GcOrder>,
     /// Progress of this node.
-    pub progress: watch::Sender<Progress>,
+    pub progress: watch::Sender<GcProgress>,
     /// Folder for temporary files, for lists that do not fit into memory.
     pub dir: PathBuf,
     /// Memory for marks, bytes.
@@ -186,20 +186,20 @@ pub struct Collector {
     pub rate: u64,
 }
 
-/// The state of a running collection.
+/// The state of a running GC run.
 #[derive(Default)]
-struct Work {
-    condemned: Option<Arc<Condemned>>,
-    walked: Walked,
+struct GcRun {
+    condemned: Option<Arc<CondemnedSet>>,
+    walked: MarkCoverage,
     layout: Layout,
     /// Manifests by point. They are cached because root records do not change.
     roots: BTreeMap<PointId, ChunkId>,
 }
 
-impl Collector {
+impl GarbageCollector {
     /// Follows the leader's instructions until cancelled.
     pub async fn run(mut self, token: CancellationToken) {
-        let mut work = Work::default();
+        let mut work = GcRun::default();
         loop {
             let order = self.orders.borrow_and_update().clone();
             let mut later = self.orders.clone();
@@ -209,7 +209,7 @@ impl Collector {
                         std::future::pending::<()>().await;
                     }
                     let now = later.borrow_and_update();
-                    if now.collection != order.collection || now.step == Step::None {
+                    if now.collection != order.collection || now.step == GcStep::None {
                         return;
                     }
                 }
@@ -227,31 +227,31 @@ impl Collector {
     }
 
     /// Proceeds as far as the instructions allow. It can be cancelled at any time.
-    async fn follow(&self, order: &Order, work: &mut Work) {
+    async fn follow(&self, order: &GcOrder, work: &mut GcRun) {
         let (known, reached) = {
             let now = self.progress.borrow();
             (now.collection, now.reached)
         };
         let begins = order.collection != known;
-        if order.step != Step::None
-            && (begins && order.step != Step::Mark || !begins && order.step > reached.next())
+        if order.step != GcStep::None
+            && (begins && order.step != GcStep::Mark || !begins && order.step > reached.next())
         {
             // The leader has waited for jobs that received answers from this process, not from the
             // previous one.
-            let problem = "this storage node was restarted, and takes part in the next collection";
+            let problem = "this storage node was restarted, and takes part in the next GC run";
             self.progress.send_modify(|now| problem.clone_into(&mut now.problem));
             return;
         }
-        if order.step == Step::None || begins {
+        if order.step == GcStep::None || begins {
             self.store.pardon();
             let roots = std::mem::take(&mut work.roots);
-            *work = Work { roots, ..Work::default() };
-            if order.step == Step::None {
+            *work = GcRun { roots, ..GcRun::default() };
+            if order.step == GcStep::None {
                 self.progress.send_if_modified(|now| {
-                    let idle = now.reached == Step::Sweep || now.reached == Step::None;
+                    let idle = now.reached == GcStep::Sweep || now.reached == GcStep::None;
                     let changed = !idle || !now.phase.is_empty() || !now.problem.is_empty();
                     if !idle {
-                        now.reached = Step::None;
+                        now.reached = GcStep::None;
                     }
                     now.phase = "";
                     now.problem.clear();
@@ -260,42 +260,42 @@ impl Collector {
                 return;
             }
             self.progress
-                .send_replace(Progress { collection: order.collection, ..Progress::default() });
+                .send_replace(GcProgress { collection: order.collection, ..GcProgress::default() });
         }
         while self.progress.borrow().reached < order.step {
             let step = self.progress.borrow().reached;
             let done = match step {
-                Step::None => self.mark(order, work).await,
-                Step::Mark => {
+                GcStep::None => self.mark(order, work).await,
+                GcStep::Mark => {
                     work.condemned.iter().for_each(|c| self.store.condemn(Arc::clone(c)));
-                    self.reached(Step::Condemn, "waiting for jobs");
+                    self.reached(GcStep::Condemn, "waiting for jobs");
                     Ok(())
                 }
-                Step::Condemn => self.sweep(order, work).await,
-                Step::Sweep => Ok(()),
+                GcStep::Condemn => self.sweep(order, work).await,
+                GcStep::Sweep => Ok(()),
             };
             if let Err(error) = done {
                 let why = with_causes(&error);
-                tracing::warn!(why, "the collection of space makes no progress; trying again");
+                tracing::warn!(why, "garbage collection makes no progress; will retry");
                 self.progress.send_modify(|now| now.problem = why);
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 
-    async fn mark(&self, order: &Order, work: &mut Work) -> Result<(), CollectError> {
+    async fn mark(&self, order: &GcOrder, work: &mut GcRun) -> Result<(), GcError> {
         self.phase("marking");
         work.layout = self.layout.borrow().clone();
         // Records stored from now on are not affected.
         let boundary = self.store.boundary().await?;
         let ids = self.store.status().chunks;
-        let marks = Arc::new(Marks::new(ids + ids / 8, self.memory, order.collection));
+        let marks = Arc::new(MarkSet::new(ids + ids / 8, self.memory, order.collection));
         let trees = self.trees(order, work).await?;
-        let (census, give_way) = (Census::new(ids), GiveWay::new(&self.store));
-        let walk = Walk { census: Some(&census), ..self.walk(work, &marks, &give_way) };
+        let (census, throttle) = (Census::new(ids), GcThrottle::new(&self.store));
+        let walk = Marker { census: Some(&census), ..self.walk(work, &marks, &throttle) };
         let walked = walk.mark(trees, None).await?;
         if !walked.damaged.is_empty() {
-            let history = History::read(&self.store).await?;
+            let history = RootHistory::read(&self.store).await?;
             let removable =
                 lost_pages::removable(&walk, &history, &walked.damaged, &order.damaged).await?;
             let retained = lost_pages::retain(&walk, &boundary, &removable).await?;
@@ -307,20 +307,25 @@ impl Collector {
             && work.layout.moves.is_empty()
             && work.layout.node(&self.name).is_some();
         let share = |pg| match (work.layout.keeps(&self.name, pg), settled) {
-            (true, _) => Share::Kept,
-            (false, true) => Share::Elsewhere,
-            (false, false) => Share::Unsure,
+            (true, _) => PgRole::Kept,
+            (false, true) => PgRole::Elsewhere,
+            (false, false) => PgRole::Unsure,
         };
         let groups = groups.map(share).collect();
-        let condemned = Arc::new(Condemned::new(boundary, marks, groups));
-        self.survey(order, &condemned, &work.layout, &census, &give_way).await?;
+        let condemned = Arc::new(CondemnedSet::new(boundary, marks, groups));
+        self.survey(order, &condemned, &work.layout, &census, &throttle).await?;
         work.condemned = Some(condemned);
-        self.reached(Step::Mark, "marked");
+        self.reached(GcStep::Mark, "marked");
         Ok(())
     }
 
-    fn walk<'a>(&'a self, work: &'a Work, marks: &'a Marks, give_way: &'a GiveWay<'a>) -> Walk<'a> {
-        Walk {
+    fn walk<'a>(
+        &'a self,
+        work: &'a GcRun,
+        marks: &'a MarkSet,
+        throttle: &'a GcThrottle<'a>,
+    ) -> Marker<'a> {
+        Marker {
             store: &self.store,
             peers: &self.peers,
             layout: &work.layout,
@@ -329,27 +334,31 @@ impl Collector {
             marks,
             census: None,
             seen: self,
-            give_way,
+            throttle,
         }
     }
 
     /// The trees of all root records on all nodes, and of all points in the catalogue.
-    async fn trees(&self, order: &Order, work: &mut Work) -> Result<Vec<Tree>, CollectError> {
+    async fn trees(&self, order: &GcOrder, work: &mut GcRun) -> Result<Vec<PointTree>, GcError> {
         let roots =
             roots::all(&self.store, &self.peers, &work.layout, &self.name, &mut work.roots).await?;
-        let groups = order.groups.iter().copied().chain(std::iter::repeat(SEVERAL));
+        let groups = order.groups.iter().copied().chain(std::iter::repeat(SEVERAL_GROUPS));
         let claims = order.claims.iter().copied().chain(std::iter::repeat(Claim::Kept));
-        let mut trees: BTreeMap<ChunkId, Tree> = order
+        let mut trees: BTreeMap<ChunkId, PointTree> = order
             .manifests
             .iter()
-            .zip(groups.zip(claims).map(|(group, claim)| Owner(group, claim)))
+            .zip(groups.zip(claims).map(|(group, claim)| RecordOwner(group, claim)))
             .map(|(&manifest, owner)| {
-                (manifest, Tree { manifest, point: None, listed: true, owner })
+                (manifest, PointTree { manifest, point: None, listed: true, owner })
             })
             .collect();
         for (point, manifest) in roots {
-            let new =
-                Tree { manifest, point: None, listed: false, owner: Owner(SEVERAL, Claim::Kept) };
+            let new = PointTree {
+                manifest,
+                point: None,
+                listed: false,
+                owner: RecordOwner(SEVERAL_GROUPS, Claim::Kept),
+            };
             trees.entry(manifest).or_insert(new).point = Some(point);
         }
         // The log names the point if it is damaged.
@@ -363,19 +372,19 @@ impl Collector {
     /// Marks those that unfinished backups have stored.
     async fn survey(
         &self,
-        order: &Order,
-        condemned: &Condemned,
+        order: &GcOrder,
+        condemned: &CondemnedSet,
         layout: &Layout,
         census: &Census,
-        give_way: &GiveWay<'_>,
-    ) -> Result<(), CollectError> {
+        throttle: &GcThrottle<'_>,
+    ) -> Result<(), GcError> {
         self.phase("counting");
-        let unfinished = Unfinished::new(&self.store, order)?;
-        let mut counted = Counted::default();
+        let unfinished = UnfinishedJobs::new(&self.store, order)?;
+        let mut counted = CensusResult::default();
         let mut groups: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
         let mut after = ChunkId::HOLE;
         loop {
-            let entries = self.store.entries(after, BATCH)?;
+            let entries = self.store.entries(after, ENTRY_BATCH)?;
             let Some((last, _)) = entries.last() else { break };
             after = *last;
             let unmarked = entries.iter().filter(|(id, at)| condemned.holds(id, at));
@@ -391,7 +400,7 @@ impl Collector {
                 }
             }
             self.count(entries.len());
-            give_way.pause().await;
+            throttle.pause().await;
         }
         let share = |(all, garbage): &(u64, u64)| garbage.saturating_mul(1000) / (*all).max(1);
         // Copies that other nodes now hold are removed regularly, so they do not count here.
@@ -407,31 +416,31 @@ impl Collector {
         Ok(())
     }
 
-    async fn sweep(&self, order: &Order, work: &mut Work) -> Result<(), CollectError> {
+    async fn sweep(&self, order: &GcOrder, work: &mut GcRun) -> Result<(), GcError> {
         let Some(condemned) = work.condemned.clone() else { return Ok(()) };
         if self.layout.borrow().epoch != work.layout.epoch {
-            // The leader starts a new collection; nothing is removed until then.
-            return Err(WalkError::Layout.into());
+            // The leader starts a new GC run; nothing is removed until then.
+            return Err(MarkError::Layout.into());
         }
         self.phase("marking what was committed meanwhile");
         let trees = self.trees(order, work).await?;
-        let give_way = GiveWay::new(&self.store);
-        let walk = self.walk(work, &condemned.marks, &give_way);
+        let throttle = GcThrottle::new(&self.store);
+        let walk = self.walk(work, &condemned.marks, &throttle);
         let damaged = walk.mark(trees, Some(&work.walked)).await?.damaged;
         if !damaged.is_subset(&work.walked.damaged) {
             // Other nodes may be removing the pages that tell what can go, so that is left to the
-            // next collection.
+            // next GC run.
             let retained = lost_pages::retain(&walk, &condemned.boundary, &HashSet::new()).await?;
             self.progress.send_modify(|now| now.retained_bytes += retained);
         }
         self.phase("removing");
-        let mut live = compact::Live::new(&condemned.boundary);
+        let mut live = compact::LiveSpace::new(&condemned.boundary);
         if !damaged.is_empty() || !work.walked.damaged.is_empty() {
-            History::read(&self.store).await?.files.iter().for_each(|file| live.pin(file));
+            RootHistory::read(&self.store).await?.files.iter().for_each(|file| live.pin(file));
         }
         let mut after = ChunkId::HOLE;
         loop {
-            let entries = self.store.entries(after, BATCH)?;
+            let entries = self.store.entries(after, ENTRY_BATCH)?;
             let Some((last, _)) = entries.last() else { break };
             after = *last;
             self.count(entries.len());
@@ -442,7 +451,7 @@ impl Collector {
             if !gone.is_empty() {
                 self.store.sweep(gone).await?;
             }
-            give_way.pause().await;
+            throttle.pause().await;
         }
         self.forget_journals(order, &condemned).await?;
         self.store.pardon();
@@ -454,23 +463,23 @@ impl Collector {
             })
             .await?;
         }
-        let freed = compact::compact(&self.store, &live, self.rate, &give_way, self).await?;
-        *work = Work { roots: std::mem::take(&mut work.roots), ..Work::default() };
+        let freed = compact::compact(&self.store, &live, self.rate, &throttle, self).await?;
+        *work = GcRun { roots: std::mem::take(&mut work.roots), ..GcRun::default() };
         self.progress.send_modify(|now| {
             now.freed_bytes = freed;
             now.reclaimable_bytes = 0;
         });
-        tracing::info!(freed_bytes = freed, "space was collected");
-        self.reached(Step::Sweep, "");
+        tracing::info!(freed_bytes = freed, "garbage collection finished");
+        self.reached(GcStep::Sweep, "");
         Ok(())
     }
 
     /// Removes the journals of jobs that have ended.
     async fn forget_journals(
         &self,
-        order: &Order,
-        condemned: &Condemned,
-    ) -> Result<(), CollectError> {
+        order: &GcOrder,
+        condemned: &CondemnedSet,
+    ) -> Result<(), GcError> {
         let outdated = |name: &NamedEntry| {
             let job = name.key.first_chunk::<16>().map(|id| JobId::from_bytes(*id));
             condemned.boundary.covers(&name.location)
@@ -484,10 +493,10 @@ impl Collector {
         &self,
         space: Space,
         mut look: impl FnMut(&NamedEntry) -> bool,
-    ) -> Result<(), CollectError> {
+    ) -> Result<(), GcError> {
         let mut after = Vec::new();
         loop {
-            let mut names = self.store.list_names(space, &after, BATCH)?;
+            let mut names = self.store.list_names(space, &after, ENTRY_BATCH)?;
             let Some(last) = names.last() else { return Ok(()) };
             after.clone_from(&last.key);
             names.retain(&mut look);
@@ -510,7 +519,7 @@ impl Collector {
         self.progress.send_modify(|now| now.done += more as u64);
     }
 
-    fn reached(&self, step: Step, phase: &'static str) {
+    fn reached(&self, step: GcStep, phase: &'static str) {
         self.progress.send_modify(|now| {
             now.reached = step;
             now.phase = phase;
@@ -520,7 +529,7 @@ impl Collector {
     }
 }
 
-impl mark::Watcher for Collector {
+impl mark::ProgressObserver for GarbageCollector {
     fn seen(&self, read: u64, known: u64) {
         self.progress.send_modify(|now| (now.done, now.total) = (read, known));
     }

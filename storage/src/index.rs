@@ -36,11 +36,11 @@ pub struct Location {
 }
 
 /// The indexed length of a sealed segment whose chunks are all indexed.
-pub const WHOLE: u64 = u64::MAX;
+pub const FULLY_INDEXED: u64 = u64::MAX;
 /// The indexed length of a sealed segment of named records, which have a table of their own.
-pub const NAMES: u64 = u64::MAX - 1;
+pub const NAMES_ONLY: u64 = u64::MAX - 1;
 /// Number of entries that are read at once for a summary.
-const PAGE: usize = 4096;
+const SUMMARY_BATCH: usize = 4096;
 
 /// An index operation failed. The store can only continue after a restart, which rebuilds the
 /// index.
@@ -170,7 +170,7 @@ impl ChunkIndex {
         self.change(batch, &[], &self.within(segment, 0, u64::MAX)?)
     }
 
-    /// The indexed length of each segment; [`WHOLE`] or [`NAMES`] for sealed ones.
+    /// The indexed length of each segment; [`FULLY_INDEXED`] or [`NAMES_ONLY`] for sealed ones.
     pub fn through(&self) -> Result<Vec<(SegmentNumber, u64)>, IndexError> {
         let [first, last] = [0, u64::MAX].map(SegmentNumber).map(through_key);
         let mark = |(key, value): Row| {
@@ -262,12 +262,12 @@ impl ChunkIndex {
         let (mut after, last) = IdRange { first, last: first + 255 }.bounds();
         let mut summary = Summary::new(self.has_room(byte));
         loop {
-            let entries = self.entries(after, last, PAGE)?;
+            let entries = self.entries(after, last, SUMMARY_BATCH)?;
             for (id, _) in &entries {
                 summary.add(id);
                 after = *id;
             }
-            if entries.len() < PAGE {
+            if entries.len() < SUMMARY_BATCH {
                 *self.summary_mut(byte) = Some(summary);
                 return Ok(());
             }

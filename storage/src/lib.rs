@@ -14,7 +14,7 @@
 //! | [`revoked`] | revoked certificates |
 //! | [`store`] | accepts records, syncs them in groups, and reads them |
 //! | `usage` | how much the data grows, and when the disk will be full |
-//! | [`state_backups`] | copies of the coordinators' state, as files |
+//! | [`state_backups`] | backups of the coordinators' state, as files |
 //! | [`segment`], [`index`], [`named`] | the store's files, and the tables that record where each entry is |
 
 pub mod catch_up;

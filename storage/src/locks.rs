@@ -21,7 +21,7 @@ use crate::error::OpenError;
 /// File in the data folder.
 const FILE: &str = "point-locks";
 /// Interval at which the running time is saved. A crash extends locks by at most this time.
-const KEEP: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A lock with its remaining time, as coordinators and storage nodes exchange it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl From<NewLock> for rpc::PointLock {
 
 /// Content of the file.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Kept {
+struct LockFile {
     /// Total running time of this node, milliseconds.
     ran_ms: u64,
     revision: u64,
@@ -68,15 +68,15 @@ impl Lock {
 }
 
 /// The locks of a storage node.
-pub struct Locks {
+pub struct PointLocks {
     path: PathBuf,
     clock: Arc<dyn Clock>,
     started: Duration,
     /// In this value, `ran_ms` is the running time before the current start.
-    state: Mutex<Kept>,
+    state: Mutex<LockFile>,
 }
 
-impl Locks {
+impl PointLocks {
     /// Loads the locks from a data folder.
     ///
     /// # Errors
@@ -89,7 +89,7 @@ impl Locks {
                 found: format!("{} bytes", bytes.len()),
                 expected: "the locks of recovery points",
             })?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Kept::default(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => LockFile::default(),
             Err(error) => return Err(FsError::io("read", &path)(error).into()),
         };
         let started = clock.monotonic();
@@ -153,13 +153,13 @@ impl Locks {
     pub async fn count(self: Arc<Self>, token: CancellationToken) {
         loop {
             let stop = tokio::select! {
-                () = tokio::time::sleep(KEEP) => false,
+                () = tokio::time::sleep(SAVE_INTERVAL) => false,
                 () = token.cancelled() => true,
             };
             let this = Arc::clone(&self);
             let kept = tokio::task::spawn_blocking(move || this.keep()).await;
             if let Ok(Err(error)) = kept {
-                tracing::warn!(%error, "the running time was not kept: locks of recovery points last longer");
+                tracing::warn!(%error, "cannot save the running time: locks of recovery points last longer");
             }
             if stop {
                 return;
@@ -177,13 +177,14 @@ impl Locks {
         self.save(&mut state)
     }
 
-    fn ran(&self, state: &Kept) -> u64 {
+    fn ran(&self, state: &LockFile) -> u64 {
         let since = self.clock.monotonic().saturating_sub(self.started);
         state.ran_ms.saturating_add(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn save(&self, state: &mut Kept) -> Result<(), FsError> {
-        let now = Kept { ran_ms: self.ran(state), locks: state.locks.clone(), ..Kept::default() };
+    fn save(&self, state: &mut LockFile) -> Result<(), FsError> {
+        let now =
+            LockFile { ran_ms: self.ran(state), locks: state.locks.clone(), ..LockFile::default() };
         let mut bytes = postcard::to_stdvec(&now).expect("numbers always encode");
         let sum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
@@ -192,12 +193,12 @@ impl Locks {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, LockFile> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<Kept> {
+fn decode(bytes: &[u8]) -> Option<LockFile> {
     let (body, sum) = bytes.split_last_chunk::<4>()?;
     (crc32c::crc32c(body) == u32::from_le_bytes(*sum)).then(|| postcard::from_bytes(body).ok())?
 }
@@ -210,8 +211,8 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn open(dir: &Path, clock: &Arc<ManualClock>) -> Locks {
-        Locks::open(dir, Arc::clone(clock) as Arc<dyn Clock>).expect("opens")
+    fn open(dir: &Path, clock: &Arc<ManualClock>) -> PointLocks {
+        PointLocks::open(dir, Arc::clone(clock) as Arc<dyn Clock>).expect("opens")
     }
 
     fn lock(point: PointId, until_unix_ms: u64, lasts: Duration) -> NewLock {
@@ -269,7 +270,7 @@ mod tests {
         let mut bytes = std::fs::read(&path).expect("read");
         bytes[3] ^= 1;
         std::fs::write(&path, bytes).expect("written");
-        let refused = Locks::open(dir.path(), clock).err().expect("refused");
+        let refused = PointLocks::open(dir.path(), clock).err().expect("refused");
         assert!(refused.to_string().contains("point-locks"), "{refused}");
     }
 }

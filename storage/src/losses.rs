@@ -18,11 +18,11 @@ use tokio::sync::Notify;
 /// File in the data folder: CRC-32C of the rest, then 32 bytes per lost id.
 const FILE: &str = "lost-records";
 /// Maximum number of ids remembered: 32 MiB. The next scrub or backup finds any others again.
-const MOST: usize = 1 << 20;
+const MAX_IDS: usize = 1 << 20;
 
 /// State of an id that cannot be read on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum LossState {
     /// Another replica may have it.
     Damaged,
     /// No replica has it.
@@ -33,7 +33,7 @@ pub(crate) enum Fate {
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
     path: PathBuf,
-    ids: Mutex<BTreeMap<ChunkId, Fate>>,
+    ids: Mutex<BTreeMap<ChunkId, LossState>>,
     /// Whether there are any ids. This avoids all other checks in the normal case.
     any: AtomicBool,
     /// Pages above lost records: those found by this node, and those that other nodes have reported
@@ -53,8 +53,8 @@ impl Losses {
     pub(crate) fn open(dir: &Path) -> Self {
         let path = dir.join(FILE);
         let lost = std::fs::read(&path).ok().and_then(|bytes| decode(&bytes));
-        let ids: BTreeMap<ChunkId, Fate> =
-            lost.unwrap_or_default().into_iter().map(|id| (id, Fate::Lost)).collect();
+        let ids: BTreeMap<ChunkId, LossState> =
+            lost.unwrap_or_default().into_iter().map(|id| (id, LossState::Lost)).collect();
         let any = AtomicBool::new(!ids.is_empty());
         Self { path, ids: Mutex::new(ids), any, ..Self::default() }
     }
@@ -62,8 +62,8 @@ impl Losses {
     /// Records that an id cannot be read.
     pub(crate) fn note(&self, id: ChunkId) {
         let mut ids = self.lock();
-        if ids.len() < MOST && !ids.contains_key(&id) {
-            ids.insert(id, Fate::Damaged);
+        if ids.len() < MAX_IDS && !ids.contains_key(&id) {
+            ids.insert(id, LossState::Damaged);
             self.noted.fetch_add(1, Ordering::Relaxed);
             self.any.store(true, Ordering::Release);
             drop(ids);
@@ -96,8 +96,8 @@ impl Losses {
         let mut ids = self.lock();
         let mut given_up = 0;
         for id in lost {
-            if let Some(fate) = ids.get_mut(id).filter(|fate| **fate == Fate::Damaged) {
-                *fate = Fate::Lost;
+            if let Some(fate) = ids.get_mut(id).filter(|fate| **fate == LossState::Damaged) {
+                *fate = LossState::Lost;
                 given_up += 1;
             }
         }
@@ -124,7 +124,7 @@ impl Losses {
     }
 
     /// The ids in a given state.
-    pub(crate) fn of(&self, fate: Fate) -> BTreeSet<ChunkId> {
+    pub(crate) fn of(&self, fate: LossState) -> BTreeSet<ChunkId> {
         self.lock().iter().filter(|(_, f)| **f == fate).map(|(id, _)| *id).collect()
     }
 
@@ -165,7 +165,7 @@ impl Losses {
 
     /// Saves the lost ids for the next start. Blocks.
     pub(crate) fn save(&self) -> Result<(), FsError> {
-        let lost = self.of(Fate::Lost);
+        let lost = self.of(LossState::Lost);
         if lost.is_empty() && !self.path.exists() {
             return Ok(());
         }
@@ -176,7 +176,7 @@ impl Losses {
         fs::write_atomic(&self.path, &bytes)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ChunkId, Fate>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ChunkId, LossState>> {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -205,15 +205,15 @@ mod tests {
         losses.save().expect("kept");
 
         let losses = Losses::open(dir.path());
-        assert_eq!(losses.of(Fate::Lost), BTreeSet::from([ids[1]]));
-        assert!(losses.of(Fate::Damaged).is_empty(), "found again by the next read");
+        assert_eq!(losses.of(LossState::Lost), BTreeSet::from([ids[1]]));
+        assert!(losses.of(LossState::Damaged).is_empty(), "found again by the next read");
         losses.note(ids[1]);
-        assert_eq!(losses.of(Fate::Lost).len(), 1, "it stays lost");
+        assert_eq!(losses.of(LossState::Lost).len(), 1, "it stays lost");
         losses.stored(ids.iter());
         losses.save().expect("kept");
-        assert!(Losses::open(dir.path()).of(Fate::Lost).is_empty());
+        assert!(Losses::open(dir.path()).of(LossState::Lost).is_empty());
 
-        std::fs::write(dir.path().join(FILE), [7; 40]).expect("rotten");
-        assert!(Losses::open(dir.path()).of(Fate::Lost).is_empty(), "no reason not to start");
+        std::fs::write(dir.path().join(FILE), [7; 40]).expect("corrupted");
+        assert!(Losses::open(dir.path()).of(LossState::Lost).is_empty(), "no reason not to start");
     }
 }

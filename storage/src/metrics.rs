@@ -41,7 +41,7 @@ pub struct StorageMetrics {
     /// Number of damaged records.
     pub damaged: Gauge<i64, AtomicI64>,
     /// Damaged records that were replaced with another replica's copy.
-    pub mended: Counter<u64, AtomicU64>,
+    pub repaired: Counter<u64, AtomicU64>,
     /// Records that no replica has.
     pub lost: Gauge<i64, AtomicI64>,
     /// Bytes that scrubs have read.
@@ -87,14 +87,18 @@ impl StorageMetrics {
         r.register(
             "mended_records",
             "Damaged records that the copy of another node replaced",
-            m.mended.clone(),
+            m.repaired.clone(),
         );
         r.register(
             "lost_records",
             "Records that recovery points need and no storage node has",
             m.lost.clone(),
         );
-        r.register("scrubbed_bytes", "Bytes read again to find rot", m.scrubbed_bytes.clone());
+        r.register(
+            "scrubbed_bytes",
+            "Bytes read again to find corruption",
+            m.scrubbed_bytes.clone(),
+        );
         r.register(
             "scrubbed_timestamp_seconds",
             "When all records had been read again last; 0: not yet",
@@ -103,7 +107,7 @@ impl StorageMetrics {
         r.register("group_commits", "Group commits since the start", m.commits.clone());
         r.register(
             "reclaimable_bytes",
-            "Bytes that no recovery point refers to, as the running collection counted them",
+            "Bytes that no recovery point refers to, as the running GC run counted them",
             m.reclaimable.clone(),
         );
         r.register(
@@ -121,7 +125,7 @@ impl StorageMetrics {
     }
 
     /// Updates the metrics of garbage collection.
-    pub fn collecting(&self, progress: &crate::gc::Progress) {
+    pub fn observe_gc(&self, progress: &crate::gc::GcProgress) {
         self.reclaimable.set(i64::try_from(progress.reclaimable_bytes).unwrap_or(i64::MAX));
         self.freed.set(i64::try_from(progress.freed_bytes).unwrap_or(i64::MAX));
     }

@@ -14,7 +14,7 @@ pub const FENCED_LEN: usize = 16;
 /// Sorts after every key.
 const AFTER_ALL: [u8; MAX_KEY_LEN + 2] = [u8::MAX; MAX_KEY_LEN + 2];
 /// Number of names that are read at once in a pass over the table.
-const PAGE: usize = 4096;
+const NAME_BATCH: usize = 4096;
 
 /// A named record in the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,7 +163,7 @@ impl NamedTable {
         let mut found = Vec::new();
         let mut first = Vec::new();
         loop {
-            let rows = self.names.range(&first, &AFTER_ALL, PAGE)?;
+            let rows = self.names.range(&first, &AFTER_ALL, NAME_BATCH)?;
             let Some((last, _)) = rows.last() else { return Ok(found) };
             first = [last.as_slice(), &[0]].concat();
             for row in rows {

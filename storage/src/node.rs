@@ -24,30 +24,30 @@ use tokio_util::sync::CancellationToken;
 
 use crate::catch_up::CatchUp;
 use crate::catch_up::audit::Auditor;
-use crate::catch_up::layout_progress::Followed;
+use crate::catch_up::layout_progress::LayoutProgress;
 use crate::config::Config;
 use crate::error::OpenError;
-use crate::gc::removal::Remover;
-use crate::gc::{Collector, Order, Progress};
-use crate::locks::Locks;
+use crate::gc::removal::RootRemover;
+use crate::gc::{GarbageCollector, GcOrder, GcProgress};
+use crate::locks::PointLocks;
 use crate::metrics::StorageMetrics;
 use crate::peers::{PeerLimits, Peers};
 use crate::put_windows::PutWindows;
-use crate::registry::{Collecting, Facts, Registry, Scrubbing};
-use crate::revoked::Refused;
-use crate::scrub::Scrub;
+use crate::registry::{FabricFacts, GcChannels, Registry, ScrubChannels};
+use crate::revoked::RevokedCertificates;
+use crate::scrub::Scrubber;
 use crate::scrub::early::{self, EarlyChecks};
-use crate::scrub::repair::{Harm, Mender};
-use crate::scrub::verify::{Asked, Progress as Scrubbed};
+use crate::scrub::repair::{DamageReport, Repairer};
+use crate::scrub::verify::{ScrubProgress, VerifyRequest};
 use crate::server::{self, RequestContext};
-use crate::state_backups::{CopyError, StateCopies};
+use crate::state_backups::{StateBackupError, StateBackups};
 use crate::store::{Store, StoreConfig};
-use crate::usage::Usage;
+use crate::usage::UsageHistory;
 
 /// Subfolder of the data folder for a renewed certificate.
-pub(crate) const RENEWED: &str = "certificate";
+pub(crate) const RENEWED_CERTIFICATE_DIR: &str = "certificate";
 /// Time limit for open requests during a shutdown.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the reserve file, bytes.
 const MAX_RESERVE: u64 = 64 << 20;
 /// Pause between two attempts to reopen the node. Its port and its files may still be closing.
@@ -83,9 +83,9 @@ pub enum StorageError {
     /// The fabric's generation cannot be read or stored.
     #[error(transparent)]
     Generation(#[from] GenerationError),
-    /// The folder for copies of the coordinators' state cannot be used.
-    #[error("the copies of the coordinators' state cannot be kept")]
-    Copies(#[from] CopyError),
+    /// The folder for backups of the coordinators' state cannot be used.
+    #[error("the backups of the coordinators' state cannot be stored")]
+    Copies(#[from] StateBackupError),
     /// The node cannot listen on a port.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -118,32 +118,32 @@ pub struct StorageServer {
     pub described: StorageNode,
     /// Its store.
     pub store: Arc<Store>,
-    /// Its copies of the coordinators' state.
-    pub copies: Arc<StateCopies>,
+    /// Its backups of the coordinators' state.
+    pub state_backups: Arc<StateBackups>,
     /// Sets how far garbage collection may proceed. The registry or a test writes to it.
-    pub orders: watch::Sender<Order>,
+    pub orders: watch::Sender<GcOrder>,
     /// Progress of garbage collection.
-    pub progress: watch::Receiver<Progress>,
+    pub progress: watch::Receiver<GcProgress>,
     /// Sets the data to verify immediately. The registry or a test writes to it.
-    pub asked: watch::Sender<Vec<Asked>>,
+    pub requests: watch::Sender<Vec<VerifyRequest>>,
     /// Progress of the scrub.
-    pub scrubbed: watch::Receiver<Scrubbed>,
+    pub scrubbed: watch::Receiver<ScrubProgress>,
     /// Lost and damaged data.
-    pub harm: watch::Receiver<Harm>,
+    pub damage: watch::Receiver<DamageReport>,
     /// Starts the checks that do not wait for the scrub.
-    pub early: early::Requests,
+    pub early: early::CheckRequests,
     /// Locks of recovery points.
-    pub locks: Arc<Locks>,
+    pub locks: Arc<PointLocks>,
     /// Sets the layout. The registry or a test writes to it.
     pub layout: watch::Sender<Layout>,
     /// Sets the public key that verifies tickets.
     pub ticket_key: watch::Sender<Option<[u8; 32]>>,
     /// Sets the revoked certificates.
-    pub refused: watch::Sender<Refused>,
+    pub refused: watch::Sender<RevokedCertificates>,
     /// Whether data may be missing on this node.
     pub incomplete: watch::Receiver<bool>,
     /// Progress of this node in following the layout.
-    pub followed: watch::Receiver<Followed>,
+    pub followed: watch::Receiver<LayoutProgress>,
     metrics: StorageMetrics,
     tasks: TaskGroup,
 }
@@ -218,15 +218,15 @@ impl StorageServer {
         let store = Arc::new(store);
         tasks.spawn("load-index", Arc::clone(&store).load_index(tasks.token()));
         let generation = Arc::new(Generation::open(&config.data_dir)?);
-        let copies = Arc::new(StateCopies::open(&config.data_dir, generation)?);
-        let locks = Arc::new(Locks::open(&config.data_dir, Arc::new(SystemClock::new()))?);
+        let state_backups = Arc::new(StateBackups::open(&config.data_dir, generation)?);
+        let locks = Arc::new(PointLocks::open(&config.data_dir, Arc::new(SystemClock::new()))?);
         tasks.spawn("locks", Arc::clone(&locks).count(tasks.token()));
-        let facts = Facts::load(&config.data_dir);
+        let facts = FabricFacts::load(&config.data_dir);
         let (layout, layout_view) = watch::channel(facts.layout);
         let (ticket_key, ticket_view) = watch::channel(facts.ticket_key);
         let (refused, refused_view) = watch::channel(facts.refused);
         let (incomplete_sender, incomplete) = watch::channel(true);
-        let (followed_sender, followed) = watch::channel(Followed::default());
+        let (followed_sender, followed) = watch::channel(LayoutProgress::default());
         let window = u32::try_from(limits.connection_window.as_u64()).unwrap_or(u32::MAX);
         let client = ClientLimits {
             connection_window: window,
@@ -236,7 +236,7 @@ impl StorageServer {
         let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Storage, &client)?;
         let peer_limits = PeerLimits {
             queue_bytes: bytes(limits.forward_queue),
-            patience: limits.forward_patience,
+            queue_timeout: limits.forward_patience,
             pauses: (client.first_pause, client.longest_pause),
         };
         let peers = Arc::new(Peers::new(
@@ -245,13 +245,13 @@ impl StorageServer {
             peer_limits,
             tasks.child("peers"),
         ));
-        let figures = StorageMetrics::register(metrics);
+        let storage_metrics = StorageMetrics::register(metrics);
         let context = Arc::new(RequestContext {
             fabric: config.fabric,
             name: config.name.clone(),
             identity: Arc::clone(&identity),
             store: Arc::clone(&store),
-            copies: Arc::clone(&copies),
+            state_backups: Arc::clone(&state_backups),
             locks: Arc::clone(&locks),
             windows: PutWindows::new(limits.windows),
             peers: Arc::clone(&peers),
@@ -260,7 +260,7 @@ impl StorageServer {
             refused: refused_view,
             catching_up: incomplete.clone(),
             clock: Arc::new(SystemClock::new()),
-            metrics: figures.clone(),
+            metrics: storage_metrics.clone(),
             barrier: limits.barrier,
             peer_request: limits.peer_request,
         });
@@ -274,9 +274,9 @@ impl StorageServer {
         let address = listener.local_addr().map_err(failed)?;
         let budget = limits.receive_budget.as_u64();
         server::serve(context, listener, budget, window, &tasks);
-        let (orders, ordered) = watch::channel(Order::default());
-        let (progress_sender, progress) = watch::channel(Progress::default());
-        let collector = Collector {
+        let (orders, ordered) = watch::channel(GcOrder::default());
+        let (progress_sender, progress) = watch::channel(GcProgress::default());
+        let collector = GarbageCollector {
             name: config.name.clone(),
             store: Arc::clone(&store),
             peers: Arc::clone(&peers),
@@ -288,18 +288,18 @@ impl StorageServer {
             rate: limits.compact_rate.as_u64(),
         };
         tasks.spawn("collector", collector.run(tasks.token()));
-        let (harm_sender, harm) = watch::channel(Harm::default());
-        let mender = Mender {
+        let (damage_sender, damage) = watch::channel(DamageReport::default());
+        let repairer = Repairer {
             name: config.name.clone(),
             store: Arc::clone(&store),
             peers: Arc::clone(&peers),
             layout: layout_view.clone(),
             incomplete: incomplete.clone(),
-            harm: harm_sender,
-            metrics: figures.clone(),
+            damage: damage_sender,
+            metrics: storage_metrics.clone(),
             rate: limits.catch_up_rate.as_u64(),
         };
-        tasks.spawn("mender", mender.run(tasks.token()));
+        tasks.spawn("mender", repairer.run(tasks.token()));
         let checks = EarlyChecks {
             name: config.name.clone(),
             store: Arc::clone(&store),
@@ -309,19 +309,19 @@ impl StorageServer {
             rate: limits.scrub_rate.as_u64(),
         };
         let early = checks.spawn(&tasks);
-        let (asked, asked_view) = watch::channel(Vec::new());
-        let (scrubbed_sender, scrubbed) = watch::channel(Scrubbed::default());
-        let scrub = Scrub {
+        let (requests, requests_view) = watch::channel(Vec::new());
+        let (scrubbed_sender, scrubbed) = watch::channel(ScrubProgress::default());
+        let scrub = Scrubber {
             name: config.name.clone(),
             store: Arc::clone(&store),
             peers: Arc::clone(&peers),
             layout: layout_view.clone(),
             incomplete: incomplete.clone(),
-            asked: asked_view,
+            requests: requests_view,
             progress: scrubbed_sender,
             clock: Arc::new(SystemClock::new()),
             dir: config.data_dir.clone(),
-            metrics: figures.clone(),
+            metrics: storage_metrics.clone(),
             interval: config.scrub_interval,
             rate: limits.scrub_rate.as_u64(),
         };
@@ -344,7 +344,7 @@ impl StorageServer {
             layout: layout_view,
             incomplete: incomplete_sender,
             followed: followed_sender,
-            metrics: figures.clone(),
+            metrics: storage_metrics.clone(),
             rate: limits.catch_up_rate.as_u64(),
             every: limits.catch_up_every,
         };
@@ -370,12 +370,12 @@ impl StorageServer {
             address,
             described,
             store,
-            copies,
+            state_backups,
             orders,
             progress,
-            asked,
+            requests,
             scrubbed,
-            harm,
+            damage,
             early,
             locks,
             layout,
@@ -383,14 +383,14 @@ impl StorageServer {
             refused,
             incomplete,
             followed,
-            metrics: figures,
+            metrics: storage_metrics,
             tasks,
         })
     }
 
     /// Stops serving, makes everything durable, and closes the store.
     pub async fn shutdown(self) {
-        let report = self.tasks.shutdown(GRACE).await;
+        let report = self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         tracing::info!(%report, "storage node stopped");
         let closing = tokio::task::spawn_blocking(move || drop(self.store)).await;
         if closing.is_err() {
@@ -419,12 +419,12 @@ pub async fn run(
     loop {
         let began = Instant::now();
         match serve(&mut config, &mut ready, hold_off, registered, &token).await {
-            Ok(Stop::Cancelled) => return Ok(()),
-            Ok(Stop::Outranked(known)) => {
+            Ok(StopReason::Cancelled) => return Ok(()),
+            Ok(StopReason::Outranked(known)) => {
                 tracing::warn!(registered = %known, "the data folder or the clock of this node was set back: reopening the store with a higher incarnation");
                 (registered, failures) = (known, 0);
             }
-            Ok(Stop::SpaceReturned) => {
+            Ok(StopReason::SpaceReturned) => {
                 tracing::info!("there is disk space again: reopening the store");
                 let is_repeated = began.elapsed() < hold_off + Duration::from_secs(5);
                 hold_off = if is_repeated { hold_off * 2 + REOPEN_PAUSE } else { Duration::ZERO };
@@ -444,7 +444,7 @@ pub async fn run(
 }
 
 /// Why a node has closed.
-enum Stop {
+enum StopReason {
     Cancelled,
     SpaceReturned,
     /// The coordinators have this higher incarnation from an earlier start.
@@ -459,10 +459,10 @@ async fn serve(
     hold_off: Duration,
     registered: NodeIncarnation,
     token: &CancellationToken,
-) -> Result<Stop, StorageError> {
+) -> Result<StopReason, StorageError> {
     // Kubernetes mounts identities read-only, so a renewed certificate is stored in the data
     // folder.
-    let spare = config.data_dir.join(RENEWED);
+    let spare = config.data_dir.join(RENEWED_CERTIFICATE_DIR);
     let identity = Arc::new(Identity::load_with(&config.identity_dir, Some(&spare))?);
     let tasks = TaskGroup::new("storage");
     let mut metrics = Metrics::new("storage", &config.name);
@@ -489,21 +489,21 @@ async fn serve(
         fabric: config.fabric,
         node: server.described.clone(),
         store: Arc::clone(&server.store),
-        copies: Arc::clone(&server.copies),
-        collecting: Collecting {
+        state_backups: Arc::clone(&server.state_backups),
+        gc: GcChannels {
             orders: server.orders.clone(),
             progress: server.progress.clone(),
-            remover: Remover {
+            remover: RootRemover {
                 store: Arc::clone(&server.store),
                 locks: Arc::clone(&server.locks),
                 orders: server.orders.subscribe(),
                 progress: server.progress.clone(),
             },
         },
-        scrubbing: Scrubbing {
-            asked: server.asked.clone(),
+        scrubbing: ScrubChannels {
+            requests: server.requests.clone(),
             progress: server.scrubbed.clone(),
-            harm: server.harm.clone(),
+            damage: server.damage.clone(),
             early: server.early.clone(),
         },
         metrics: server.metrics.clone(),
@@ -513,7 +513,7 @@ async fn serve(
         incomplete: server.incomplete.clone(),
         followed: server.followed.clone(),
         dir: config.data_dir.clone(),
-        usage: Usage::open(&config.data_dir, config.limits.min_free.as_u64()),
+        usage: UsageHistory::open(&config.data_dir, config.limits.min_free.as_u64()),
         every: config.limits.status_every,
     };
     tasks.spawn_critical("registry", registry.run(tasks.token()));
@@ -536,12 +536,12 @@ async fn serve(
     };
     let broken = tasks.token();
     let stop = tokio::select! {
-        () = token.cancelled() => Ok(Stop::Cancelled),
-        () = space_returned => Ok(Stop::SpaceReturned),
-        Some(known) = outranked_by.recv() => Ok(Stop::Outranked(known)),
+        () = token.cancelled() => Ok(StopReason::Cancelled),
+        () = space_returned => Ok(StopReason::SpaceReturned),
+        Some(known) = outranked_by.recv() => Ok(StopReason::Outranked(known)),
         () = broken.cancelled() => Err(StorageError::Ended { name: config.name.clone() }),
     };
-    let report = tasks.shutdown(GRACE).await;
+    let report = tasks.shutdown(SHUTDOWN_TIMEOUT).await;
     tracing::info!(%report, "storage node stops");
     server.shutdown().await;
     stop

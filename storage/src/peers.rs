@@ -17,7 +17,7 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_storage_client::TransportError;
 use outrider_storage_client::put_queue::{PutQueue, QueueLimits, QueuedPut};
 use outrider_storage_client::transport::{
-    ChunkSession, ChunkTransport, NumberedRecord, Opening, WindowHead,
+    ChunkSession, ChunkTransport, NumberedRecord, SessionRequest, WindowHead,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ pub struct PeerLimits {
     /// Maximum size of the queue for each node, bytes.
     pub queue_bytes: usize,
     /// Maximum wait for space in a full queue.
-    pub patience: Duration,
+    pub queue_timeout: Duration,
     /// First and maximum pause between attempts to connect to a node.
     pub pauses: (Duration, Duration),
 }
@@ -40,7 +40,7 @@ pub struct Peers {
     transport: Arc<dyn ChunkTransport>,
     layout: watch::Receiver<Layout>,
     limits: PeerLimits,
-    links: Mutex<HashMap<String, Arc<Link>>>,
+    links: Mutex<HashMap<String, Arc<PeerLink>>>,
     tasks: TaskGroup,
 }
 
@@ -80,29 +80,29 @@ impl Peers {
         let bytes = numbered.record.bytes().len().clamp(1, self.limits.queue_bytes.max(1));
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX);
         let acquire = Arc::clone(&link.budget).acquire_many_owned(wanted);
-        let patience = if link.is_slow() { Duration::ZERO } else { self.limits.patience };
-        let Ok(Ok(permit)) = tokio::time::timeout(patience, acquire).await else {
+        let queue_timeout = if link.is_slow() { Duration::ZERO } else { self.limits.queue_timeout };
+        let Ok(Ok(permit)) = tokio::time::timeout(queue_timeout, acquire).await else {
             link.call_slow();
             return false;
         };
-        let item = Item { node: node.clone(), head, numbered, permit, token };
+        let item = ForwardedRecord { node: node.clone(), head, numbered, permit, token };
         link.sender.try_send(item).is_ok()
     }
 
-    fn link(&self, name: &str) -> Arc<Link> {
+    fn link(&self, name: &str) -> Arc<PeerLink> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(link) = links.get(name) {
             return Arc::clone(link);
         }
         let (sender, receiver) = mpsc::channel(4096);
-        let link = Arc::new(Link {
+        let link = Arc::new(PeerLink {
             sender,
             budget: Arc::new(Semaphore::new(self.limits.queue_bytes.max(1))),
             transport: Arc::clone(&self.transport),
             layout: self.layout.clone(),
             tasks: self.tasks.spawner(),
             slow_until: Mutex::new(Instant::now()),
-            slot: Mutex::new(Slot::New),
+            slot: Mutex::new(LinkState::New),
             backoff: Mutex::new(Backoff::new(
                 self.limits.pauses.0,
                 self.limits.pauses.1,
@@ -121,7 +121,7 @@ impl Peers {
     }
 }
 
-struct Item {
+struct ForwardedRecord {
     node: StorageNode,
     head: WindowHead,
     numbered: NumberedRecord,
@@ -130,19 +130,19 @@ struct Item {
 }
 
 #[derive(Clone)]
-struct Up {
+struct PeerConnection {
     session: Arc<dyn ChunkSession>,
     queue: PutQueue,
 }
 
-type Connecting = Shared<BoxFuture<'static, Result<Up, TransportError>>>;
+type ConnectFuture = Shared<BoxFuture<'static, Result<PeerConnection, TransportError>>>;
 
-enum Slot {
+enum LinkState {
     New,
     /// Contains the error of the last attempt. Callers do not wait for a node that did not answer
     /// before.
-    Connecting(Connecting, Option<TransportError>),
-    Up(Up),
+    Connecting(ConnectFuture, Option<TransportError>),
+    Up(PeerConnection),
     Down {
         until: Instant,
         error: TransportError,
@@ -150,94 +150,97 @@ enum Slot {
 }
 
 /// After a timeout, full queues of this node are not waited for during this time.
-const SLOW: Duration = Duration::from_secs(5);
+const SLOW_PEER_PENALTY: Duration = Duration::from_secs(5);
 
-struct Link {
-    sender: mpsc::Sender<Item>,
+struct PeerLink {
+    sender: mpsc::Sender<ForwardedRecord>,
     budget: Arc<Semaphore>,
     transport: Arc<dyn ChunkTransport>,
     layout: watch::Receiver<Layout>,
     tasks: TaskSpawner,
     slow_until: Mutex<Instant>,
-    slot: Mutex<Slot>,
+    slot: Mutex<LinkState>,
     backoff: Mutex<Backoff>,
 }
 
-impl Link {
-    async fn work(&self, mut receiver: mpsc::Receiver<Item>) {
+impl PeerLink {
+    async fn work(&self, mut receiver: mpsc::Receiver<ForwardedRecord>) {
         while let Some(item) = receiver.recv().await {
             // If a record cannot be sent, it is dropped together with its token. The barrier then
             // detects that it is missing.
             if let Ok(up) = self.up(&item.node).await {
-                let Item { head, numbered, permit, token, .. } = item;
+                let ForwardedRecord { head, numbered, permit, token, .. } = item;
                 let _ = up.queue.send(QueuedPut { head, numbered, permit, token }).await;
             }
         }
     }
 
-    async fn up(&self, node: &StorageNode) -> Result<Up, TransportError> {
+    async fn up(&self, node: &StorageNode) -> Result<PeerConnection, TransportError> {
         let connecting = {
             let mut slot = self.lock();
-            if let Slot::Connecting(connecting, _) = &*slot
+            if let LinkState::Connecting(connecting, _) = &*slot
                 && let Some(connected) = connecting.peek().cloned()
             {
                 *slot = self.settled(connected);
             }
             match &*slot {
-                Slot::Up(up) if !up.session.is_closed() && !up.queue.has_failed() => {
+                LinkState::Up(up) if !up.session.is_closed() && !up.queue.has_failed() => {
                     return Ok(up.clone());
                 }
-                Slot::Down { until, error } => {
+                LinkState::Down { until, error } => {
                     let error = error.clone();
                     if Instant::now() >= *until {
                         let connecting = self.connect(node.clone());
-                        *slot = Slot::Connecting(connecting.clone(), Some(error.clone()));
+                        *slot = LinkState::Connecting(connecting.clone(), Some(error.clone()));
                         self.tasks.spawn("reconnect", connecting.map(drop));
                     }
                     return Err(error);
                 }
-                Slot::Connecting(_, Some(error)) => return Err(error.clone()),
-                Slot::Connecting(connecting, None) => connecting.clone(),
-                Slot::New | Slot::Up(_) => {
-                    if let Slot::Up(up) = &*slot {
+                LinkState::Connecting(_, Some(error)) => return Err(error.clone()),
+                LinkState::Connecting(connecting, None) => connecting.clone(),
+                LinkState::New | LinkState::Up(_) => {
+                    if let LinkState::Up(up) = &*slot {
                         up.session.close();
                     }
                     let connecting = self.connect(node.clone());
-                    *slot = Slot::Connecting(connecting.clone(), None);
+                    *slot = LinkState::Connecting(connecting.clone(), None);
                     connecting
                 }
             }
         };
         let connected = connecting.clone().await;
         let mut slot = self.lock();
-        if matches!(&*slot, Slot::Connecting(now, _) if now.ptr_eq(&connecting)) {
+        if matches!(&*slot, LinkState::Connecting(now, _) if now.ptr_eq(&connecting)) {
             *slot = self.settled(connected.clone());
         }
         connected
     }
 
     /// The state after an attempt to connect.
-    fn settled(&self, connected: Result<Up, TransportError>) -> Slot {
+    fn settled(&self, connected: Result<PeerConnection, TransportError>) -> LinkState {
         let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         match connected {
             Ok(up) => {
                 backoff.reset();
-                Slot::Up(up)
+                LinkState::Up(up)
             }
-            Err(error) => Slot::Down { until: Instant::now() + backoff.next_wait(), error },
+            Err(error) => LinkState::Down { until: Instant::now() + backoff.next_wait(), error },
         }
     }
 
-    fn connect(&self, node: StorageNode) -> Connecting {
+    fn connect(&self, node: StorageNode) -> ConnectFuture {
         let (transport, tasks) = (Arc::clone(&self.transport), self.tasks.clone());
         let layout_epoch = self.layout.borrow().epoch;
         async move {
-            let opening =
-                Opening { session: SessionId::random(), layout_epoch, ticket: bytes::Bytes::new() };
+            let opening = SessionRequest {
+                session: SessionId::random(),
+                layout_epoch,
+                ticket: bytes::Bytes::new(),
+            };
             let session = transport.open(&node, opening).await?;
             let limits = QueueLimits { records: 1024, batch: 4 << 20, lanes: 4 };
             let queue = PutQueue::start(Arc::clone(&session), limits, &tasks);
-            Ok(Up { session, queue })
+            Ok(PeerConnection { session, queue })
         }
         .boxed()
         .shared()
@@ -248,10 +251,11 @@ impl Link {
     }
 
     fn call_slow(&self) {
-        *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + SLOW;
+        *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) =
+            Instant::now() + SLOW_PEER_PENALTY;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Slot> {
+    fn lock(&self) -> MutexGuard<'_, LinkState> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

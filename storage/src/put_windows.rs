@@ -13,7 +13,7 @@ use outrider_storage_client::transport::WindowHead;
 use tokio_util::task::TaskTracker;
 
 /// Maximum number of puts remembered beyond a gap, per PG of a window.
-const AHEAD: usize = 8192;
+const MAX_OUT_OF_ORDER: usize = 8192;
 
 /// The windows of all sessions. Their number is limited: the least recently used ones are forgotten
 /// first.
@@ -31,20 +31,20 @@ struct State {
 
 #[derive(Debug, Default)]
 struct OneWindow {
-    pgs: HashMap<PgId, Numbers>,
+    pgs: HashMap<PgId, ReceivedPuts>,
     /// Tracks the puts that are being forwarded to each replica.
     forwarded: HashMap<String, TaskTracker>,
     touched: u64,
 }
 
 #[derive(Debug, Default)]
-struct Numbers {
+struct ReceivedPuts {
     through: u32,
     ahead: BTreeSet<u32>,
     haves: u32,
 }
 
-impl Numbers {
+impl ReceivedPuts {
     fn note(&mut self, sequence: u32) {
         if sequence <= self.through {
             return;
@@ -54,7 +54,7 @@ impl Numbers {
             while self.ahead.remove(&(self.through + 1)) {
                 self.through += 1;
             }
-        } else if self.ahead.len() < AHEAD {
+        } else if self.ahead.len() < MAX_OUT_OF_ORDER {
             self.ahead.insert(sequence);
         }
     }
@@ -81,7 +81,7 @@ impl PutWindows {
     #[must_use]
     pub fn receipt(&self, head: WindowHead, pgs: &[PgId]) -> Vec<PgReceipt> {
         self.with(head, |w| {
-            let said = |&pg: &PgId| {
+            let reported = |&pg: &PgId| {
                 let numbers = w.pgs.get(&pg);
                 PgReceipt {
                     pg,
@@ -89,7 +89,7 @@ impl PutWindows {
                     haves: numbers.map_or(0, |n| n.haves),
                 }
             };
-            pgs.iter().map(said).collect()
+            pgs.iter().map(reported).collect()
         })
     }
 

@@ -24,18 +24,18 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::catch_up::layout_progress::Followed;
-use crate::gc::removal::Remover;
-use crate::gc::{self, DamagedTree, Order, Progress, Step};
+use crate::catch_up::layout_progress::LayoutProgress;
+use crate::gc::removal::RootRemover;
+use crate::gc::{self, DamagedTree, GcOrder, GcProgress, GcStep};
 use crate::locks::NewLock;
 use crate::metrics::StorageMetrics;
-use crate::revoked::Refused;
+use crate::revoked::RevokedCertificates;
 use crate::scrub::early;
-use crate::scrub::repair::Harm;
-use crate::scrub::verify::{Asked, Progress as Scrubbed};
-use crate::state_backups::StateCopies;
+use crate::scrub::repair::DamageReport;
+use crate::scrub::verify::{ScrubProgress, VerifyRequest};
+use crate::state_backups::StateBackups;
 use crate::store::Store;
-use crate::usage::Usage;
+use crate::usage::UsageHistory;
 
 /// File in the data folder for the last known facts.
 const FILE: &str = "fabric-facts";
@@ -48,7 +48,7 @@ const LOCKS_PER_REPORT: usize = 10_000;
 
 /// The last data received from the coordinators.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Facts {
+pub struct FabricFacts {
     /// The current layout.
     pub layout: Layout,
     /// Public key that verifies tickets.
@@ -56,10 +56,10 @@ pub struct Facts {
     /// Revoked certificates. They follow the other fields in the file, because older releases wrote
     /// only those.
     #[serde(skip)]
-    pub refused: Refused,
+    pub refused: RevokedCertificates,
 }
 
-impl Facts {
+impl FabricFacts {
     /// Reads the facts from a data folder; empty if there are none or they cannot be read.
     #[must_use]
     pub fn load(dir: &Path) -> Self {
@@ -92,13 +92,13 @@ pub struct Registry {
     pub node: StorageNode,
     /// The store, whose state is reported.
     pub store: Arc<Store>,
-    /// Copies of the coordinators' state, which are reported. They also remember the fabric's
+    /// Backups of the coordinators' state, which are reported. They also remember the fabric's
     /// generation.
-    pub copies: Arc<StateCopies>,
+    pub state_backups: Arc<StateBackups>,
     /// Channels of garbage collection.
-    pub collecting: Collecting,
+    pub gc: GcChannels,
     /// Channels of the scrub.
-    pub scrubbing: Scrubbing,
+    pub scrubbing: ScrubChannels,
     /// The process's metrics.
     pub metrics: StorageMetrics,
     /// Publishes the layout.
@@ -106,15 +106,15 @@ pub struct Registry {
     /// Publishes the ticket key.
     pub ticket_key: watch::Sender<Option<[u8; 32]>>,
     /// Publishes the revoked certificates.
-    pub refused: watch::Sender<Refused>,
+    pub refused: watch::Sender<RevokedCertificates>,
     /// Whether data may be missing on this node.
     pub incomplete: watch::Receiver<bool>,
     /// Progress of this node in following the layout.
-    pub followed: watch::Receiver<Followed>,
+    pub followed: watch::Receiver<LayoutProgress>,
     /// Data folder.
     pub dir: PathBuf,
     /// History of the data folder's free space.
-    pub usage: Usage,
+    pub usage: UsageHistory,
     /// Interval between reports.
     pub every: Duration,
     /// Asks for the node to be reopened above the incarnation that the coordinators have for it.
@@ -122,25 +122,25 @@ pub struct Registry {
 }
 
 /// Channels for the leader's instructions about recovery points and garbage collection.
-pub struct Collecting {
-    /// Publishes how far a collection may proceed.
-    pub orders: watch::Sender<Order>,
-    /// Progress of the collection.
-    pub progress: watch::Receiver<Progress>,
+pub struct GcChannels {
+    /// Publishes how far a GC run may proceed.
+    pub orders: watch::Sender<GcOrder>,
+    /// Progress of the GC run.
+    pub progress: watch::Receiver<GcProgress>,
     /// Removes root records, unless they are locked.
-    pub remover: Remover,
+    pub remover: RootRemover,
 }
 
 /// Channels for the operators' verification requests and their results.
-pub struct Scrubbing {
+pub struct ScrubChannels {
     /// Publishes the data to verify immediately.
-    pub asked: watch::Sender<Vec<Asked>>,
+    pub requests: watch::Sender<Vec<VerifyRequest>>,
     /// Progress of the scrub.
-    pub progress: watch::Receiver<Scrubbed>,
+    pub progress: watch::Receiver<ScrubProgress>,
     /// Lost and damaged data.
-    pub harm: watch::Receiver<Harm>,
+    pub damage: watch::Receiver<DamageReport>,
     /// Starts the checks that do not wait for the scrub.
-    pub early: early::Requests,
+    pub early: early::CheckRequests,
 }
 
 impl Registry {
@@ -185,12 +185,12 @@ impl Registry {
         let hello = rpc::StorageHello {
             node: Some((&self.node).into()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            generation: self.copies.generation().highest(),
-            holds_data: !self.copies.is_empty() || self.store.status().chunks > 0,
-            collects: gc::VERSION,
+            generation: self.state_backups.generation().highest(),
+            holds_data: !self.state_backups.is_empty() || self.store.status().chunks > 0,
+            collects: gc::PROTOCOL_VERSION,
             reports_locks: true,
         };
-        self.collecting.remover.locks.reset_revision();
+        self.gc.remover.locks.reset_revision();
         self.send(&up, rpc::storage_up::What::Hello(hello)).await?;
         let outgoing = futures::stream::unfold(outgoing, |mut outgoing| async move {
             outgoing.recv().await.map(|message| (message, outgoing))
@@ -200,10 +200,10 @@ impl Registry {
         *was_accepted = true;
         tracing::info!(leader = self.leader.target(), "attached to the leader");
         let mut reports = tokio::time::interval(self.every);
-        let mut progress = self.collecting.progress.clone();
+        let mut progress = self.gc.progress.clone();
         let mut followed = self.followed.clone();
-        let mut said = Step::None;
-        let mut harm = self.scrubbing.harm.clone();
+        let mut reported = GcStep::None;
+        let mut damage = self.scrubbing.damage.clone();
         loop {
             tokio::select! {
                 message = down.message() => {
@@ -217,11 +217,11 @@ impl Registry {
                     }
                     match message.what {
                         Some(rpc::storage_down::What::Collection(order)) => {
-                            self.collecting.orders.send_replace(read_order(&order)?);
+                            self.gc.orders.send_replace(read_order(&order)?);
                         }
                         Some(rpc::storage_down::What::Remove(remove)) => {
                             let records = remove.records.into_iter().map(Into::into).collect();
-                            let removed = self.collecting.remover.remove(records).await;
+                            let removed = self.gc.remover.remove(records).await;
                             self.send(&up, rpc::storage_up::What::Removed(removed)).await?;
                         }
                         Some(rpc::storage_down::What::Locks(locks)) => {
@@ -233,11 +233,11 @@ impl Registry {
                             self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
                         }
                         Some(rpc::storage_down::What::ListLocks(_)) => {
-                            let locks = self.collecting.remover.locks.list();
+                            let locks = self.gc.remover.locks.list();
                             self.report_locks(&up, &locks, None).await?;
                         }
                         Some(rpc::storage_down::What::Verify(orders)) => {
-                            self.scrubbing.asked.send_replace(wire::orders(orders)?);
+                            self.scrubbing.requests.send_replace(wire::orders(orders)?);
                         }
                         Some(rpc::storage_down::What::Doubted(doubted)) => {
                             self.store.losses().doubt_as_reported(wire::ids(&doubted.ids)?);
@@ -253,15 +253,15 @@ impl Registry {
                         _ => self.take(message)?,
                     }
                 }
-                Ok(()) = harm.changed() => {
-                    harm.mark_unchanged();
+                Ok(()) = damage.changed() => {
+                    damage.mark_unchanged();
                     self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
                 }
                 Ok(()) = progress.changed() => {
                     // Report immediately, because the leader waits for each step.
                     let reached = progress.borrow_and_update().reached;
-                    if reached != said {
-                        said = reached;
+                    if reached != reported {
+                        reported = reached;
                         self.send(&up, rpc::storage_up::What::Status(self.status())).await?;
                     }
                 }
@@ -306,7 +306,7 @@ impl Registry {
                         facts.fabric, self.fabric
                     )));
                 }
-                if let Err(error) = self.copies.generation().admit(facts.generation) {
+                if let Err(error) = self.state_backups.generation().admit(facts.generation) {
                     tracing::error!(%error, leader = self.leader.target(), "ignoring a coordinator");
                     return Err(Status::failed_precondition(error.to_string()));
                 }
@@ -324,13 +324,13 @@ impl Registry {
             }
             Some(_) | None => {}
         }
-        let facts = Facts {
+        let facts = FabricFacts {
             layout: self.layout.borrow().clone(),
             ticket_key: *self.ticket_key.borrow(),
             refused: self.refused.borrow().clone(),
         };
         if let Err(error) = facts.save(&self.dir) {
-            tracing::warn!(%error, "the layout was not kept; this node will need a coordinator at its next start");
+            tracing::warn!(%error, "cannot save the layout; this node will need a coordinator at its next start");
         }
         Ok(())
     }
@@ -347,12 +347,12 @@ impl Registry {
             });
         }
         let points: Vec<_> = locks.iter().map(|lock| lock.point).collect();
-        let (known, revision) = (Arc::clone(&self.collecting.remover.locks), message.revision);
+        let (known, revision) = (Arc::clone(&self.gc.remover.locks), message.revision);
         let kept = tokio::task::spawn_blocking(move || known.take(revision, &locks)).await;
         if let Ok(Err(error)) = kept {
-            tracing::error!(%error, "locks of recovery points cannot be kept; the coordinators do not count on them");
+            tracing::error!(%error, "cannot save the locks of recovery points; they are not confirmed to the coordinators");
         }
-        Ok(points.iter().filter_map(|point| self.collecting.remover.locks.get(point)).collect())
+        Ok(points.iter().filter_map(|point| self.gc.remover.locks.get(point)).collect())
     }
 
     /// Answers the locks of a revision, or without one the request for all locks.
@@ -383,8 +383,8 @@ impl Registry {
         let trend = free.and_then(|free| self.usage.note(now_ms, free));
         let trend = trend.map(|trend| trend.within(self.store.quota_left()));
         self.metrics.filling(free, trend);
-        let collection = self.collecting.progress.borrow().clone();
-        self.metrics.collecting(&collection);
+        let collection = self.gc.progress.borrow().clone();
+        self.metrics.observe_gc(&collection);
         let catching_up = *self.incomplete.borrow();
         let state = match (&status.failed, status.full, catching_up) {
             (Some(_), _, _) if self.store.awaits_space() => "full",
@@ -402,12 +402,12 @@ impl Registry {
             state: state.to_owned(),
             catching_up_ids: u64::try_from(self.metrics.catching_up.get()).unwrap_or(0),
             damaged_records: status.damaged,
-            state_copies: self.copies.count(),
+            state_copies: self.state_backups.count(),
             collection: Some(write_progress(collection)),
-            locks_revision: self.collecting.remover.locks.revision(),
+            locks_revision: self.gc.remover.locks.revision(),
             layout: Some((&*self.followed.borrow()).into()),
             scrub: Some(wire::progress(&self.scrubbing.progress.borrow())),
-            harm: wire::harm(&self.scrubbing.harm.borrow(), self.store.losses().revision()),
+            harm: wire::damage(&self.scrubbing.damage.borrow(), self.store.losses().revision()),
             growth_bytes_per_day: trend.map(|trend| trend.bytes_per_day),
             full_in_days: trend.and_then(|trend| trend.full_in_days),
         }
@@ -420,17 +420,17 @@ fn registered_incarnation(refusal: &Status) -> Option<NodeIncarnation> {
     value.to_str().ok()?.parse().ok().map(NodeIncarnation)
 }
 
-fn read_order(order: &rpc::CollectionOrder) -> Result<Order, Status> {
+fn read_order(order: &rpc::CollectionOrder) -> Result<GcOrder, Status> {
     let step = match order.step() {
-        rpc::CollectionStep::None => Step::None,
-        rpc::CollectionStep::Mark => Step::Mark,
-        rpc::CollectionStep::Condemn => Step::Condemn,
-        rpc::CollectionStep::Sweep => Step::Sweep,
+        rpc::CollectionStep::None => GcStep::None,
+        rpc::CollectionStep::Mark => GcStep::Mark,
+        rpc::CollectionStep::Condemn => GcStep::Condemn,
+        rpc::CollectionStep::Sweep => GcStep::Sweep,
     };
     let (manifests, rest) = order.manifests.as_chunks::<32>();
     let (jobs, odd) = order.open_jobs.as_chunks::<16>();
     if !rest.is_empty() || !odd.is_empty() {
-        return Err(Status::invalid_argument("a list of ids in a collection's order is cut short"));
+        return Err(Status::invalid_argument("a list of ids in a GC run's order is cut short"));
     }
     let damaged = order.damaged.iter().filter_map(|tree| {
         Some(DamagedTree {
@@ -439,7 +439,7 @@ fn read_order(order: &rpc::CollectionOrder) -> Result<Order, Status> {
             taken_ms: tree.taken_unix_ms,
         })
     });
-    Ok(Order {
+    Ok(GcOrder {
         damaged: damaged.collect(),
         collection: order.collection,
         step,
@@ -456,12 +456,12 @@ fn read_order(order: &rpc::CollectionOrder) -> Result<Order, Status> {
     })
 }
 
-fn write_progress(progress: Progress) -> rpc::CollectionProgress {
+fn write_progress(progress: GcProgress) -> rpc::CollectionProgress {
     let reached = match progress.reached {
-        Step::None => rpc::CollectionStep::None,
-        Step::Mark => rpc::CollectionStep::Mark,
-        Step::Condemn => rpc::CollectionStep::Condemn,
-        Step::Sweep => rpc::CollectionStep::Sweep,
+        GcStep::None => rpc::CollectionStep::None,
+        GcStep::Mark => rpc::CollectionStep::Mark,
+        GcStep::Condemn => rpc::CollectionStep::Condemn,
+        GcStep::Sweep => rpc::CollectionStep::Sweep,
     };
     rpc::CollectionProgress {
         collection: progress.collection,
@@ -495,18 +495,24 @@ mod tests {
             members: vec!["operator/ann".into()],
             keys: vec![vec![1; 32]],
         };
-        let refused = Refused::try_from(message).expect("well-formed");
-        let facts =
-            Facts { ticket_key: Some([7; 32]), refused: refused.clone(), ..Facts::default() };
+        let refused = RevokedCertificates::try_from(message).expect("well-formed");
+        let facts = FabricFacts {
+            ticket_key: Some([7; 32]),
+            refused: refused.clone(),
+            ..FabricFacts::default()
+        };
         facts.save(dir.path()).expect("saved");
-        let loaded = Facts::load(dir.path());
+        let loaded = FabricFacts::load(dir.path());
         assert_eq!((loaded.ticket_key, loaded.refused), (Some([7; 32]), refused));
         let bytes = std::fs::read(dir.path().join(FILE)).expect("read");
         let earlier: Earlier = postcard::from_bytes(&bytes).expect("it ignores what follows");
         assert_eq!(earlier.1, Some([7; 32]));
         let bytes = postcard::to_stdvec(&earlier).expect("encoded");
         std::fs::write(dir.path().join(FILE), bytes).expect("written");
-        let loaded = Facts::load(dir.path());
-        assert_eq!((loaded.ticket_key, loaded.refused), (Some([7; 32]), Refused::default()));
+        let loaded = FabricFacts::load(dir.path());
+        assert_eq!(
+            (loaded.ticket_key, loaded.refused),
+            (Some([7; 32]), RevokedCertificates::default())
+        );
     }
 }

@@ -12,7 +12,7 @@ use crate::peers::Peers;
 
 /// The result of asking the other replicas for an id.
 #[derive(Debug)]
-pub(crate) enum Copy {
+pub(crate) enum ReplicaRead {
     /// A node has a valid copy.
     Found(Record),
     /// All nodes of the layout were asked, and none has a copy.
@@ -28,12 +28,13 @@ pub(crate) async fn fetch(
     layout: &Layout,
     name: &str,
     ids: &[ChunkId],
-) -> Vec<Copy> {
-    let mut copies: Vec<Copy> = ids.iter().map(|_| Copy::Nowhere).collect();
+) -> Vec<ReplicaRead> {
+    let mut copies: Vec<ReplicaRead> = ids.iter().map(|_| ReplicaRead::Nowhere).collect();
     for place in 0..layout.nodes.len() {
         let mut by_node: BTreeMap<&str, (&StorageNode, Vec<usize>)> = BTreeMap::new();
         for (index, id) in ids.iter().enumerate() {
-            let Some(pg) = layout.pg_of(id).filter(|_| !matches!(copies[index], Copy::Found(_)))
+            let Some(pg) =
+                layout.pg_of(id).filter(|_| !matches!(copies[index], ReplicaRead::Found(_)))
             else {
                 continue;
             };
@@ -52,14 +53,16 @@ pub(crate) async fn fetch(
                     for (index, record) in indexes.into_iter().zip(given) {
                         let good = |r: &Record| r.id() == ids[index] && r.verify().is_ok();
                         if let Some(record) = record.filter(good) {
-                            copies[index] = Copy::Found(record);
+                            copies[index] = ReplicaRead::Found(record);
                         }
                     }
                 }
                 Err(source) => {
                     for index in indexes {
-                        copies[index] =
-                            Copy::Unknown { node: node.name.clone(), source: source.clone() };
+                        copies[index] = ReplicaRead::Unknown {
+                            node: node.name.clone(),
+                            source: source.clone(),
+                        };
                     }
                 }
             }

@@ -10,14 +10,14 @@ use tonic::Status;
 
 /// The revoked certificates, as last received from a coordinator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RevokedCertificates {
     /// `role/name`: all certificates of that name.
     members: BTreeSet<String>,
     /// SHA-256 of public keys.
     keys: BTreeSet<[u8; 32]>,
 }
 
-impl Refused {
+impl RevokedCertificates {
     /// Whether a certificate with this name and key was revoked.
     #[must_use]
     pub fn includes(&self, peer: &PeerName, key: &[u8; 32]) -> bool {
@@ -26,7 +26,7 @@ impl Refused {
     }
 }
 
-impl TryFrom<rpc::RefusedCertificates> for Refused {
+impl TryFrom<rpc::RefusedCertificates> for RevokedCertificates {
     type Error = Status;
 
     fn try_from(message: rpc::RefusedCertificates) -> Result<Self, Status> {
@@ -52,12 +52,12 @@ mod tests {
             members: vec!["operator/ann".into()],
             keys: vec![vec![7; 32]],
         };
-        let refused = Refused::try_from(message).expect("good");
+        let refused = RevokedCertificates::try_from(message).expect("good");
         let peer = |role, name: &str| PeerName { fabric: "f".into(), role, name: name.into() };
         assert!(refused.includes(&peer(Role::Operator, "ann"), &[1; 32]));
         assert!(refused.includes(&peer(Role::Node, "hv1"), &[7; 32]));
         assert!(!refused.includes(&peer(Role::Node, "ann"), &[1; 32]));
         let short = rpc::RefusedCertificates { members: vec![], keys: vec![vec![7; 31]] };
-        assert!(Refused::try_from(short).is_err());
+        assert!(RevokedCertificates::try_from(short).is_err());
     }
 }

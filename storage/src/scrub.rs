@@ -3,7 +3,7 @@
 //!
 //! | part | purpose |
 //! | --- | --- |
-//! | `Scrub` | reads all segments within `scrub_interval`, or immediately when an operator requests it |
+//! | `Scrubber` | reads all segments within `scrub_interval`, or immediately when an operator requests it |
 //! | `pace`, `place` | the read rate, and the position from which to continue after a restart |
 //! | `part` | reads a part of a segment and finds the records in damaged ranges |
 //! | [`early`] | looks for missing root records after a start, and samples new recovery points |
@@ -31,21 +31,21 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::StoreError;
-use crate::losses::Fate;
+use crate::losses::LossState;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::store::Store;
 use crate::store::gc::SegmentFile;
 
-use self::pace::Pace;
-use self::position::Place;
-use self::trace::Trace;
-use self::verify::{Asked, Progress, Scope};
+use self::pace::ScrubPace;
+use self::position::ScrubPosition;
+use self::trace::LossTrace;
+use self::verify::{ScrubProgress, VerifyRequest, VerifyScope};
 
 /// Interval at which the position is saved, and thus the amount of work that a crash repeats.
-const KEEP: Duration = Duration::from_secs(10);
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after an error.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Why a part could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ enum ScrubError {
 }
 
 /// The task that verifies records.
-pub(crate) struct Scrub {
+pub(crate) struct Scrubber {
     pub(crate) name: String,
     pub(crate) store: Arc<Store>,
     pub(crate) peers: Arc<Peers>,
@@ -65,8 +65,8 @@ pub(crate) struct Scrub {
     /// Whether data may be missing on this node.
     pub(crate) incomplete: watch::Receiver<bool>,
     /// Verification requests of operators.
-    pub(crate) asked: watch::Receiver<Vec<Asked>>,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) requests: watch::Receiver<Vec<VerifyRequest>>,
+    pub(crate) progress: watch::Sender<ScrubProgress>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) dir: PathBuf,
     pub(crate) metrics: StorageMetrics,
@@ -75,27 +75,27 @@ pub(crate) struct Scrub {
     pub(crate) rate: u64,
 }
 
-impl Scrub {
+impl Scrubber {
     /// Verifies records until cancelled.
     pub(crate) async fn run(mut self, token: CancellationToken) {
-        let mut place = Place::load(&self.dir);
+        let mut place = ScrubPosition::load(&self.dir);
         let (mut kept, mut files) = (Instant::now(), Vec::new());
         loop {
             let work = async {
                 let rest = match self.step(&mut place, &mut files).await {
                     Ok(rest) => rest,
                     Err(error) => {
-                        tracing::warn!(%error, "the scrub does not get on; it is tried again");
-                        AGAIN
+                        tracing::warn!(%error, "the scrub failed; will retry");
+                        RETRY_PAUSE
                     }
                 };
-                if kept.elapsed() >= KEEP || rest >= KEEP {
+                if kept.elapsed() >= SAVE_INTERVAL || rest >= SAVE_INTERVAL {
                     self.keep(&place).await;
                     kept = Instant::now();
                 }
                 tokio::select! {
                     () = tokio::time::sleep(rest) => {}
-                    _ = self.asked.changed() => {}
+                    _ = self.requests.changed() => {}
                 }
             };
             tokio::select! {
@@ -106,43 +106,43 @@ impl Scrub {
         self.keep(&place).await;
     }
 
-    async fn keep(&self, place: &Place) {
+    async fn keep(&self, place: &ScrubPosition) {
         let (place, dir) = (place.clone(), self.dir.clone());
         let kept = tokio::task::spawn_blocking(move || place.save(&dir)).await;
         if let Ok(Err(error)) = kept {
-            tracing::warn!(%error, "how far the scrub is was not kept; after a restart it begins earlier");
+            tracing::warn!(%error, "cannot save the position of the scrub; it repeats some work after a restart");
         }
     }
 
     /// Processes a request, or reads the next part. Returns the pause before the next step.
     async fn step(
         &self,
-        place: &mut Place,
+        place: &mut ScrubPosition,
         files: &mut Vec<SegmentFile>,
     ) -> Result<Duration, ScrubError> {
-        let asked = self.asked.borrow().clone();
-        self.progress.send_if_modified(|progress| progress.forget_all_but(&asked));
-        let next = asked.iter().find(|asked| !self.progress.borrow().has_done(asked));
+        let requests = self.requests.borrow().clone();
+        self.progress.send_if_modified(|progress| progress.forget_all_but(&requests));
+        let next = requests.iter().find(|requests| !self.progress.borrow().has_done(requests));
         match next {
-            Some(Asked { id, scope: Scope::Tree(manifest) }) => {
+            Some(VerifyRequest { id, scope: VerifyScope::Tree(manifest) }) => {
                 self.tree(id, *manifest).await?;
                 return Ok(Duration::ZERO);
             }
-            Some(Asked { id, .. }) if !self.progress.borrow().answers.contains_key(id) => {
+            Some(VerifyRequest { id, .. }) if !self.progress.borrow().answers.contains_key(id) => {
                 place.begin(self.clock.unix_millis());
                 self.progress.send_modify(|progress| progress.begin(id));
             }
             _ => {}
         }
-        self.part(place, files, next.map(|asked| asked.id.as_str())).await
+        self.part(place, files, next.map(|requests| requests.id.as_str())).await
     }
 
     /// Reads a part of a segment.
     async fn part(
         &self,
-        place: &mut Place,
+        place: &mut ScrubPosition,
         files: &mut Vec<SegmentFile>,
-        asked: Option<&str>,
+        requests: Option<&str>,
     ) -> Result<Duration, ScrubError> {
         let now = self.clock.unix_millis();
         if place.began_ms == 0 || place.began_ms > now {
@@ -155,34 +155,34 @@ impl Scrub {
         }
         let total: u64 = files.iter().map(|file| file.len).sum();
         let elapsed = Duration::from_millis(now - place.began_ms);
-        let pace = Pace { interval: self.interval, rate: self.rate };
+        let pace = ScrubPace { interval: self.interval, rate: self.rate };
         let Some((file, from)) = place.next(files) else {
-            let rest = pace.rest(elapsed, total, total, 0, asked.is_some());
+            let rest = pace.rest(elapsed, total, total, 0, requests.is_some());
             if !rest.is_zero() {
                 return Ok(rest);
             }
             let bad = part::without_file(&self.store, files).await?;
-            self.found(asked, 0, 0, bad + self.absent().await?);
+            self.found(requests, 0, 0, bad + self.absent().await?);
             place.ended_ms = now;
             self.metrics.scrubbed_at.set(i64::try_from(now / 1000).unwrap_or(i64::MAX));
-            tracing::info!(bytes = place.done, "every record was read again");
+            tracing::info!(bytes = place.done, "scrub finished");
             place.begin(now);
-            if let Some(id) = asked {
+            if let Some(id) = requests {
                 self.progress.send_modify(|progress| progress.end(id));
             }
-            self.tell(place, total);
+            self.report_progress(place, total);
             return Ok(Duration::ZERO);
         };
         let read = part::read(&self.store, file, from).await?;
         self.metrics.scrubbed_bytes.inc_by(read.bytes);
         place.read(file, read.next, read.bytes);
-        self.found(asked, read.records, read.bytes, read.bad);
-        if let Some(id) = asked {
+        self.found(requests, read.records, read.bytes, read.bad);
+        if let Some(id) = requests {
             self.progress.send_modify(|progress| progress.total(id, total));
         }
-        self.tell(place, total);
+        self.report_progress(place, total);
         let done = place.done.min(total);
-        Ok(pace.rest(elapsed, done, total, read.bytes, asked.is_some()))
+        Ok(pace.rest(elapsed, done, total, read.bytes, requests.is_some()))
     }
 
     /// Counts records that recovery points need and that this node should have, but whose absence
@@ -193,13 +193,13 @@ impl Scrub {
             return Ok(0);
         }
         let (layout, losses) = (self.layout.borrow().clone(), self.store.losses());
-        let (before, lost) = (losses.noted(), losses.of(Fate::Lost));
-        let trace = Trace::new(&self.store, &self.peers, &layout, &self.name, lost);
+        let (before, lost) = (losses.noted(), losses.of(LossState::Lost));
+        let trace = LossTrace::new(&self.store, &self.peers, &layout, &self.name, lost);
         trace.with_absent().all().await?;
         Ok(losses.noted().saturating_sub(before))
     }
 
-    fn tell(&self, place: &Place, total: u64) {
+    fn report_progress(&self, place: &ScrubPosition, total: u64) {
         self.progress.send_modify(|progress| {
             progress.began_ms = place.began_ms;
             progress.ended_ms = place.ended_ms;
@@ -208,8 +208,8 @@ impl Scrub {
         });
     }
 
-    fn found(&self, asked: Option<&str>, records: u64, bytes: u64, bad: u64) {
-        if let Some(id) = asked {
+    fn found(&self, requests: Option<&str>, records: u64, bytes: u64, bad: u64) {
+        if let Some(id) = requests {
             self.progress.send_modify(|progress| progress.add(id, records, bytes, bad));
         }
     }
@@ -220,12 +220,12 @@ impl Scrub {
         let layout = self.layout.borrow().clone();
         let losses = self.store.losses();
         let before = losses.noted();
-        let heard = |records, bytes| {
+        let on_progress = |records, bytes| {
             self.progress.send_modify(|progress| progress.set(id, records, bytes));
         };
-        let lost = losses.of(Fate::Lost);
-        let mut trace = Trace::new(&self.store, &self.peers, &layout, &self.name, lost)
-            .with_contents(&heard, self.rate);
+        let lost = losses.of(LossState::Lost);
+        let mut trace = LossTrace::new(&self.store, &self.peers, &layout, &self.name, lost)
+            .with_contents(&on_progress, self.rate);
         trace.tree(manifest).await?;
         let bad = losses.noted().saturating_sub(before);
         self.progress.send_modify(|progress| {

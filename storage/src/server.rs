@@ -28,19 +28,19 @@ use tokio::sync::watch;
 use tracing::Instrument;
 
 use crate::error::StoreError;
-use crate::locks::Locks;
+use crate::locks::PointLocks;
 use crate::metrics::StorageMetrics;
 use crate::peers::Peers;
 use crate::put_windows::PutWindows;
-use crate::revoked::Refused;
-use crate::state_backups::{CopyError, StateCopies};
+use crate::revoked::RevokedCertificates;
+use crate::state_backups::{StateBackupError, StateBackups};
 use crate::store::Store;
 
-use self::access::Access;
-use self::receive_budget::{LEAST, ReceiveBudget};
+use self::access::SessionAccess;
+use self::receive_budget::{MIN_SHARE, ReceiveBudget};
 
 /// Time limit for a handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The parts of the node that requests use.
 pub struct RequestContext {
@@ -52,10 +52,10 @@ pub struct RequestContext {
     pub identity: Arc<Identity>,
     /// The node's segments and tables.
     pub store: Arc<Store>,
-    /// Copies of the coordinators' state.
-    pub copies: Arc<StateCopies>,
+    /// Backups of the coordinators' state.
+    pub state_backups: Arc<StateBackups>,
     /// Locks of recovery points.
-    pub locks: Arc<Locks>,
+    pub locks: Arc<PointLocks>,
     /// Put windows that are open or were confirmed.
     pub windows: PutWindows,
     /// Other nodes.
@@ -65,7 +65,7 @@ pub struct RequestContext {
     /// Public key that verifies tickets; `None` until a coordinator has sent it.
     pub ticket_key: watch::Receiver<Option<[u8; 32]>>,
     /// Revoked certificates.
-    pub refused: watch::Receiver<Refused>,
+    pub refused: watch::Receiver<RevokedCertificates>,
     /// Whether data may be missing on this node.
     pub catching_up: watch::Receiver<bool>,
     /// Clock for checking tickets.
@@ -80,14 +80,14 @@ pub struct RequestContext {
 
 /// Why a request ends without a normal answer.
 #[derive(Debug)]
-pub(crate) enum Ending {
+pub(crate) enum RequestError {
     /// The request is refused, and the client receives the reason.
     Refused(Refusal, String),
     /// The stream or connection is lost.
     Broken(FrameIoError),
 }
 
-impl From<FrameIoError> for Ending {
+impl From<FrameIoError> for RequestError {
     fn from(error: FrameIoError) -> Self {
         if error.is_protocol() {
             Self::Refused(Refusal::Protocol, error.to_string())
@@ -97,7 +97,7 @@ impl From<FrameIoError> for Ending {
     }
 }
 
-impl From<StoreError> for Ending {
+impl From<StoreError> for RequestError {
     fn from(error: StoreError) -> Self {
         let refusal = match &error {
             StoreError::Full { .. } | StoreError::Failed { out_of_space: true, .. } => {
@@ -113,23 +113,23 @@ impl From<StoreError> for Ending {
     }
 }
 
-impl From<CopyError> for Ending {
-    fn from(error: CopyError) -> Self {
+impl From<StateBackupError> for RequestError {
+    fn from(error: StateBackupError) -> Self {
         let refusal = match &error {
-            CopyError::Name => Refusal::Protocol,
-            CopyError::Generation(_) | CopyError::Outdated | CopyError::KeyExists => {
-                Refusal::Denied
-            }
-            CopyError::Fs(_) => Refusal::Io,
-            CopyError::Closed => Refusal::Unavailable,
+            StateBackupError::Name => Refusal::Protocol,
+            StateBackupError::Generation(_)
+            | StateBackupError::Outdated
+            | StateBackupError::KeyExists => Refusal::Denied,
+            StateBackupError::Fs(_) => Refusal::Io,
+            StateBackupError::Closed => Refusal::Unavailable,
         };
         Self::Refused(refusal, with_causes(&error))
     }
 }
 
 /// Refuses a request with a message for the client.
-pub(crate) fn refuse<T>(refusal: Refusal, message: impl Into<String>) -> Result<T, Ending> {
-    Err(Ending::Refused(refusal, message.into()))
+pub(crate) fn refuse<T>(refusal: Refusal, message: impl Into<String>) -> Result<T, RequestError> {
+    Err(RequestError::Refused(refusal, message.into()))
 }
 
 /// Accepts connections until the group is stopped. `budget` is the total receive window of all
@@ -154,7 +154,8 @@ pub fn serve(
                 (Arc::clone(&context), spawner.clone(), token.clone());
             let budget = Arc::clone(&budget);
             spawner.spawn("connection", async move {
-                let Ok(Ok(connection)) = tokio::time::timeout(HANDSHAKE, incoming).await else {
+                let Ok(Ok(connection)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming).await
+                else {
                     return;
                 };
                 let _share = budget.join(connection.clone());
@@ -182,14 +183,14 @@ pub fn listener(
     window: u32,
 ) -> Result<quinn::ServerConfig, outrider_process::identity::IdentityError> {
     let mut settings = tuning::server(window);
-    settings.receive_window(LEAST.into());
+    settings.receive_window(MIN_SHARE.into());
     identity.quinn_server(&[ALPN], Arc::new(settings))
 }
 
 async fn converse(context: &Arc<RequestContext>, connection: &Connection, tasks: &TaskSpawner) {
-    let access = match tokio::time::timeout(HANDSHAKE, greet(context, connection)).await {
+    let access = match tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(context, connection)).await {
         Ok(Ok(access)) => Arc::new(access),
-        Ok(Err(Ending::Refused(refusal, message))) => {
+        Ok(Err(RequestError::Refused(refusal, message))) => {
             context.metrics.refused.inc();
             tracing::warn!(?refusal, message, peer = %connection.remote_address(), "connection refused");
             let code = if refusal == Refusal::Protocol { close::PROTOCOL } else { close::DENIED };
@@ -199,7 +200,7 @@ async fn converse(context: &Arc<RequestContext>, connection: &Connection, tasks:
             connection.close(code.into(), message.as_bytes());
             return;
         }
-        Ok(Err(Ending::Broken(_))) | Err(_) => return,
+        Ok(Err(RequestError::Broken(_))) | Err(_) => return,
     };
     tracing::debug!(peer = %access, "session opened");
     while let Ok((send, recv)) = connection.accept_bi().await {
@@ -210,16 +211,19 @@ async fn converse(context: &Arc<RequestContext>, connection: &Connection, tasks:
     }
 }
 
-async fn greet(context: &RequestContext, connection: &Connection) -> Result<Access, Ending> {
-    let lost = |e: quinn::ConnectionError| Ending::Broken(FrameIoError::Broken(e.into()));
+async fn greet(
+    context: &RequestContext,
+    connection: &Connection,
+) -> Result<SessionAccess, RequestError> {
+    let lost = |e: quinn::ConnectionError| RequestError::Broken(FrameIoError::Broken(e.into()));
     let (mut send, recv) = connection.accept_bi().await.map_err(lost)?;
     let mut recv = FrameReader::new(recv);
     let access = match open(context, connection, &mut send, &mut recv).await {
         Ok(access) => access,
-        Err(Ending::Refused(refusal, message)) => {
+        Err(RequestError::Refused(refusal, message)) => {
             let refused = Frame::Refused { refusal, message: message.clone() };
             finish_with(&mut send, &refused).await?;
-            return Err(Ending::Refused(refusal, message));
+            return Err(RequestError::Refused(refusal, message));
         }
         Err(broken) => return Err(broken),
     };
@@ -238,12 +242,12 @@ async fn open(
     connection: &Connection,
     send: &mut SendStream,
     recv: &mut FrameReader,
-) -> Result<Access, Ending> {
+) -> Result<SessionAccess, RequestError> {
     let Frame::Hello { version, oldest, role } = recv.expect("Hello").await? else {
         return refuse(Refusal::Protocol, "a session begins with Hello");
     };
-    let ours = Frame::Hello { version: PROTOCOL_VERSION, oldest: OLDEST_VERSION, role: 2 };
-    write_frame(send, &ours).await?;
+    let own_hello = Frame::Hello { version: PROTOCOL_VERSION, oldest: OLDEST_VERSION, role: 2 };
+    write_frame(send, &own_hello).await?;
     if common_version(version, oldest).is_none() {
         return refuse(
             Refusal::Protocol,
@@ -267,27 +271,27 @@ async fn open(
         }
         Err(error) => return refuse(Refusal::Denied, error.to_string()),
     };
-    let says = match peer.role {
+    let certified = match peer.role {
         Role::Node => 1,
         Role::Storage => 2,
         Role::Operator => 3,
         Role::Coordinator => 4,
     };
-    if says != role {
+    if certified != role {
         return refuse(
             Refusal::Denied,
-            format!("{peer} said Hello as role {role}, its certificate says {says}"),
+            format!("{peer} sent Hello as role {role}, but its certificate has role {certified}"),
         );
     }
     let Frame::Open { session, ticket, .. } = recv.expect("Open").await? else {
         return refuse(Refusal::Protocol, "Hello is followed by Open");
     };
-    Access::check(context, peer, key, session, &ticket)
+    SessionAccess::check(context, peer, key, session, &ticket)
 }
 
 async fn answer(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     mut send: SendStream,
     mut recv: FrameReader,
 ) {
@@ -336,13 +340,15 @@ async fn answer(
     .await;
     match outcome {
         Ok(()) => {}
-        Err(Ending::Refused(refusal, message)) => {
+        Err(RequestError::Refused(refusal, message)) => {
             context.metrics.refused.inc();
             tracing::info!(?refusal, message, peer = %access, "request refused");
             recv.stop(close::DENIED);
             // This fails if the client is gone, which is fine.
             let _ = finish_with(&mut send, &Frame::Refused { refusal, message }).await;
         }
-        Err(Ending::Broken(error)) => tracing::debug!(%error, peer = %access, "request broken off"),
+        Err(RequestError::Broken(error)) => {
+            tracing::debug!(%error, peer = %access, "request broken off")
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Copies of the coordinators' state, with one file per record.
+//! Backups of the coordinators' state, with one file per record.
 //!
 //! Records in segments cannot be removed individually, and a new copy is made every 15 minutes.
 //! Copies are therefore stored in separate files, so that old ones can be removed. The node reads
@@ -14,7 +14,9 @@ use bytes::Bytes;
 use outrider_process::identity::generation::{Generation, GenerationError};
 use outrider_process::io::fs::{self, FsError};
 use outrider_proto::record::Record;
-use outrider_proto::state_backup::{CopyName, KEPT, Piece, is_key_record};
+use outrider_proto::state_backup::{
+    RETAINED_BACKUPS, StateBackupName, StateBackupPiece, is_key_record,
+};
 
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
@@ -24,23 +26,23 @@ const EXTENSION: &str = "record";
 
 /// Why a record of a copy was not stored.
 #[derive(Debug, thiserror::Error)]
-pub enum CopyError {
+pub enum StateBackupError {
     /// The key does not belong to a copy.
-    #[error("the key does not name a part of a state copy")]
+    #[error("the key does not name a part of a state backup")]
     Name,
     /// The coordinator is from before a recovery.
     #[error(transparent)]
     Generation(#[from] GenerationError),
     /// The node already has newer copies.
     #[error(
-        "this node holds {KEPT} newer copies of the coordinators' state: the coordinator that sent this one was set back in time"
+        "this node holds {RETAINED_BACKUPS} newer backups of the coordinators' state: the coordinator that sent this one was set back in time"
     )]
     Outdated,
     /// The node has another key record under this name.
     #[error("this node holds another key record of that name, and never replaces one")]
     KeyExists,
     /// A file operation failed.
-    #[error("the copy of the coordinators' state was not kept")]
+    #[error("the backup of the coordinators' state was not stored")]
     Fs(#[from] FsError),
     /// The node is shutting down.
     #[error("this node is shutting down")]
@@ -49,7 +51,7 @@ pub enum CopyError {
 
 /// The copies of a storage node.
 #[derive(Debug)]
-pub struct StateCopies {
+pub struct StateBackups {
     dir: PathBuf,
     key_dir: PathBuf,
     generation: Arc<Generation>,
@@ -59,18 +61,18 @@ pub struct StateCopies {
     writing: Mutex<()>,
 }
 
-impl StateCopies {
+impl StateBackups {
     /// Opens the copies in a data folder.
     ///
     /// # Errors
-    /// [`CopyError::Fs`].
-    pub fn open(data_dir: &Path, generation: Arc<Generation>) -> Result<Self, CopyError> {
+    /// [`StateBackupError::Fs`].
+    pub fn open(data_dir: &Path, generation: Arc<Generation>) -> Result<Self, StateBackupError> {
         let dir = data_dir.join(FOLDER);
         fs::create_dir_durable(&dir)?;
         let mut keys = BTreeSet::new();
         for entry in std::fs::read_dir(&dir).map_err(FsError::io("list", &dir))? {
             let path = entry.map_err(FsError::io("list", &dir))?.path();
-            match key_of(&path).filter(|key| CopyName::parse(key).is_some()) {
+            match key_of(&path).filter(|key| StateBackupName::parse(key).is_some()) {
                 Some(key) => {
                     keys.insert(key);
                 }
@@ -128,33 +130,37 @@ impl StateCopies {
     /// newest copies are removed.
     ///
     /// # Errors
-    /// [`CopyError`].
-    pub async fn put(self: &Arc<Self>, key: Vec<u8>, record: Bytes) -> Result<(), CopyError> {
+    /// [`StateBackupError`].
+    pub async fn put(
+        self: &Arc<Self>,
+        key: Vec<u8>,
+        record: Bytes,
+    ) -> Result<(), StateBackupError> {
         let this = Arc::clone(self);
         let written = tokio::task::spawn_blocking(move || this.write(key, &record)).await;
-        written.map_err(|_| CopyError::Closed)?
+        written.map_err(|_| StateBackupError::Closed)?
     }
 
-    fn write(&self, key: Vec<u8>, record: &[u8]) -> Result<(), CopyError> {
+    fn write(&self, key: Vec<u8>, record: &[u8]) -> Result<(), StateBackupError> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if is_key_record(&key) {
             return self.write_key_record(key, record);
         }
-        let (name, piece) = CopyName::parse(&key).ok_or(CopyError::Name)?;
+        let (name, piece) = StateBackupName::parse(&key).ok_or(StateBackupError::Name)?;
         self.generation.admit(name.generation)?;
-        if heads(&self.lock()).filter(|other| *other > name).count() >= KEPT {
-            return Err(CopyError::Outdated);
+        if heads(&self.lock()).filter(|other| *other > name).count() >= RETAINED_BACKUPS {
+            return Err(StateBackupError::Outdated);
         }
         fs::write_atomic(&self.path(&key), record)?;
         self.lock().insert(key);
-        if piece == Piece::Head {
+        if piece == StateBackupPiece::Head {
             self.prune();
         }
         Ok(())
     }
 
     /// Stores a key record. An existing file is replaced only if it fails its checksums.
-    fn write_key_record(&self, key: Vec<u8>, record: &[u8]) -> Result<(), CopyError> {
+    fn write_key_record(&self, key: Vec<u8>, record: &[u8]) -> Result<(), StateBackupError> {
         let path = self.path(&key);
         let id_of = |bytes: Vec<u8>| Record::decode(bytes.into()).ok().map(|record| record.id());
         let existing = match std::fs::read(&path) {
@@ -166,7 +172,7 @@ impl StateCopies {
             fs::create_dir_durable(&self.key_dir)?;
             fs::write_atomic(&path, record)?;
         } else if existing != id_of(record.to_vec()) {
-            return Err(CopyError::KeyExists);
+            return Err(StateBackupError::KeyExists);
         }
         self.lock().insert(key);
         Ok(())
@@ -176,17 +182,18 @@ impl StateCopies {
     /// tries again.
     fn prune(&self) {
         let keys = self.lock().clone();
-        let mut whole: Vec<CopyName> = heads(&keys).collect();
+        let mut whole: Vec<StateBackupName> = heads(&keys).collect();
         whole.sort_unstable_by(|a, b| b.cmp(a));
-        let Some(oldest) = whole.get(KEPT - 1).copied() else { return };
+        let Some(oldest) = whole.get(RETAINED_BACKUPS - 1).copied() else { return };
         // Heads are removed first, so that a copy without all of its parts never looks complete.
-        let old = |key: &&Vec<u8>| CopyName::parse(key).is_some_and(|(name, _)| name < oldest);
+        let old =
+            |key: &&Vec<u8>| StateBackupName::parse(key).is_some_and(|(name, _)| name < oldest);
         let old: Vec<Vec<u8>> = keys.iter().filter(old).cloned().collect();
         for key in old {
             let path = self.path(&key);
             match std::fs::remove_file(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    tracing::warn!(%error, path = %path.display(), "an old copy of the coordinators' state was not removed");
+                    tracing::warn!(%error, path = %path.display(), "an old backup of the coordinators' state was not removed");
                     return;
                 }
                 _ => {
@@ -210,9 +217,9 @@ impl StateCopies {
     }
 }
 
-fn heads(keys: &BTreeSet<Vec<u8>>) -> impl Iterator<Item = CopyName> {
-    keys.iter().filter_map(|key| match CopyName::parse(key)? {
-        (name, Piece::Head) => Some(name),
+fn heads(keys: &BTreeSet<Vec<u8>>) -> impl Iterator<Item = StateBackupName> {
+    keys.iter().filter_map(|key| match StateBackupName::parse(key)? {
+        (name, StateBackupPiece::Head) => Some(name),
         _ => None,
     })
 }
@@ -237,17 +244,21 @@ mod tests {
 
     use super::*;
 
-    fn open(dir: &Path) -> Arc<StateCopies> {
+    fn open(dir: &Path) -> Arc<StateBackups> {
         let generation = Arc::new(Generation::open(dir).expect("a generation"));
-        Arc::new(StateCopies::open(dir, generation).expect("opens"))
+        Arc::new(StateBackups::open(dir, generation).expect("opens"))
     }
 
-    fn name(generation: u64, index: u64) -> CopyName {
-        CopyName { generation, term: 1, index, at_unix_ms: 0 }
+    fn name(generation: u64, index: u64) -> StateBackupName {
+        StateBackupName { generation, term: 1, index, at_unix_ms: 0 }
     }
 
-    async fn copy(copies: &Arc<StateCopies>, name: CopyName) -> Result<(), CopyError> {
-        for piece in [Piece::Part(0), Piece::Part(1), Piece::Head] {
+    async fn copy(
+        copies: &Arc<StateBackups>,
+        name: StateBackupName,
+    ) -> Result<(), StateBackupError> {
+        for piece in [StateBackupPiece::Part(0), StateBackupPiece::Part(1), StateBackupPiece::Head]
+        {
             copies.put(name.key(piece), Bytes::from_static(b"sealed")).await?;
         }
         Ok(())
@@ -258,7 +269,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_two_copies_stay_and_older_ones_are_really_gone() {
+    async fn the_newest_two_backups_stay_and_older_ones_are_deleted() {
         let dir = tempfile::tempdir().expect("a folder");
         let copies = open(dir.path());
         for index in 1..=5 {
@@ -266,10 +277,10 @@ mod tests {
             assert_eq!(copies.count(), index.min(2));
         }
         assert_eq!(files(dir.path()), 6, "two copies of three records");
-        let unfinished = name(0, 6).key(Piece::Part(0));
+        let unfinished = name(0, 6).key(StateBackupPiece::Part(0));
         copies.put(unfinished.clone(), Bytes::from_static(b"sealed")).await.expect("kept");
         let older = copy(&copies, name(0, 3)).await.expect_err("two are newer");
-        assert!(matches!(older, CopyError::Outdated), "{older}");
+        assert!(matches!(older, StateBackupError::Outdated), "{older}");
         drop(copies);
 
         std::fs::write(dir.path().join(FOLDER).join("68.record.tmp"), b"torn").expect("written");
@@ -278,7 +289,10 @@ mod tests {
         // After a recovery, the log has few entries but a new generation.
         copy(&copies, name(1, 1)).await.expect("kept");
         copy(&copies, name(1, 2)).await.expect("kept");
-        assert_eq!(copies.keys(b"h"), [name(1, 1).key(Piece::Head), name(1, 2).key(Piece::Head)]);
+        assert_eq!(
+            copies.keys(b"h"),
+            [name(1, 1).key(StateBackupPiece::Head), name(1, 2).key(StateBackupPiece::Head)]
+        );
         assert!(copies.keys(&unfinished).is_empty() && files(dir.path()) == 6);
         let before = copy(&copies, name(0, 99)).await.expect_err("from before the recovery");
         assert!(before.to_string().contains("outrider coordinator add"), "{before}");
@@ -307,7 +321,7 @@ mod tests {
         assert!(!copies.is_empty());
         copies.put(key.clone(), sealed(&key, b"wrapped")).await.expect("a repeated request");
         let other = copies.put(key.clone(), sealed(&key, b"other")).await.expect_err("refused");
-        assert!(matches!(other, CopyError::KeyExists), "{other}");
+        assert!(matches!(other, StateBackupError::KeyExists), "{other}");
         for generation in 1..=4 {
             copy(&copies, name(generation, 1)).await.expect("stored");
         }

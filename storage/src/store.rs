@@ -37,8 +37,8 @@ use crate::segment::disk::{Disk, SystemDisk};
 use crate::segment::reader::SegmentReader;
 
 use self::committer::{Command, Committer};
-use self::gc::Condemned;
-use self::opening::Opened;
+use self::gc::CondemnedSet;
+use self::opening::StoreParts;
 use self::reserve::{Reserve, has_room};
 
 /// Type of the chunk index.
@@ -137,16 +137,16 @@ pub struct StoreStatus {
 }
 
 /// Why a store accepts no more writes.
-struct Failure {
+struct WriteFailure {
     why: String,
     out_of_space: bool,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct StoreState {
     config: StoreConfig,
     index: ChunkIndex,
     named: NamedTable,
-    failed: OnceLock<Failure>,
+    failed: OnceLock<WriteFailure>,
     stored_bytes: AtomicU64,
     free_bytes: AtomicU64,
     segments: AtomicU64,
@@ -156,13 +156,13 @@ pub(crate) struct Shared {
     full: std::sync::atomic::AtomicBool,
     /// Records that this node cannot read.
     losses: Losses,
-    /// Records that the current collection is about to remove.
-    condemned: RwLock<Option<Arc<Condemned>>>,
+    /// Records that the current GC run is about to remove.
+    condemned: RwLock<Option<Arc<CondemnedSet>>>,
 }
 
 /// The store. When it is dropped, it makes all accepted records durable and ends its thread.
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     reader: Arc<SegmentReader>,
     incarnation: NodeIncarnation,
     commands: Option<mpsc::Sender<Command>>,
@@ -199,7 +199,7 @@ impl Store {
         if !has_room(dir) {
             reserve.release();
         }
-        let open = |frozen| Opened::new(dir, &config, Arc::clone(&disk), frozen);
+        let open = |frozen| StoreParts::new(dir, &config, Arc::clone(&disk), frozen);
         let opened = match has_room(dir).then(|| open(false)) {
             Some(Ok(opened)) => opened,
             Some(Err(error)) if has_room(dir) => return Err(error),
@@ -208,13 +208,13 @@ impl Store {
                 open(true)?
             }
         };
-        let Opened { index, named, db, set, report } = opened;
+        let StoreParts { index, named, db, set, report } = opened;
         let (incarnation, segments) = (set.place().incarnation, set.place().dir.clone());
         let failed = OnceLock::new();
         if set.place().frozen {
             tracing::error!(path = %dir.display(), "the disk is full: this node serves only reads until there is space");
             let why = "no space was left at its start".to_owned();
-            failed.get_or_init(|| Failure { why, out_of_space: true });
+            failed.get_or_init(|| WriteFailure { why, out_of_space: true });
         }
         tracing::info!(
             %incarnation,
@@ -225,7 +225,7 @@ impl Store {
             damaged = report.damage.len(),
             "store opened"
         );
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(StoreState {
             named,
             index,
             failed,
@@ -315,7 +315,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Tables`].
     pub fn contains(&self, id: &ChunkId) -> Result<bool, StoreError> {
-        // Held across the lookup, so that no collection removes the chunk and ends in between.
+        // Held across the lookup, so that no GC run removes the chunk and ends in between.
         let condemned = self.shared.condemned.read().unwrap_or_else(PoisonError::into_inner);
         let found = match condemned.as_ref().filter(|condemned| condemned.is_unwanted(id)) {
             Some(condemned) => {
@@ -351,7 +351,7 @@ impl Store {
         }
     }
 
-    /// The digest of the durable ids in each range. Chunks that the current collection is about to
+    /// The digest of the durable ids in each range. Chunks that the current GC run is about to
     /// remove count until they are gone.
     ///
     /// # Errors
@@ -495,12 +495,12 @@ impl std::fmt::Debug for Store {
     }
 }
 
-impl Shared {
+impl StoreState {
     fn check_failed(&self) -> Result<(), StoreError> {
         self.failed.get().map_or(Ok(()), |failure| Err(self.failure(failure)))
     }
 
-    fn failure(&self, Failure { why, out_of_space }: &Failure) -> StoreError {
+    fn failure(&self, WriteFailure { why, out_of_space }: &WriteFailure) -> StoreError {
         let node = self.config.node.clone();
         StoreError::Failed { node, why: why.clone(), out_of_space: *out_of_space }
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "usage";
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days that are remembered.
-const DAYS: usize = 8;
+const HISTORY_DAYS: usize = 8;
 
 /// Free space at a moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,15 +38,15 @@ impl Trend {
 }
 
 /// The history of a disk's free space.
-pub struct Usage {
+pub struct UsageHistory {
     path: PathBuf,
     /// The node takes no new data with less free space than this, bytes.
     reserve: u64,
     samples: Mutex<Vec<Sample>>,
 }
 
-impl Usage {
-    /// Loads the history from a data folder. It begins anew if it cannot be read.
+impl UsageHistory {
+    /// Loads the history from a data folder. It starts again if it cannot be read.
     pub(crate) fn open(dir: &Path, reserve: u64) -> Self {
         let path = dir.join(FILE);
         let read = std::fs::read(&path).ok();
@@ -77,7 +77,7 @@ fn add(samples: &mut Vec<Sample>, now: Sample) -> bool {
         return false;
     }
     samples.push(now);
-    let old = samples.len().saturating_sub(DAYS);
+    let old = samples.len().saturating_sub(HISTORY_DAYS);
     samples.drain(..old);
     true
 }
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn a_usual_day_tells_when_the_disk_is_full() {
         let dir = tempfile::tempdir().expect("a folder");
-        let usage = Usage::open(dir.path(), 20 * GIB);
+        let usage = UsageHistory::open(dir.path(), 20 * GIB);
         let hour = |n: u64| 1_700_000_000_000 + n * 3_600_000;
         assert_eq!(usage.note(hour(0), 1000 * GIB), None);
         assert_eq!(usage.note(hour(23), 900 * GIB), None, "not a day yet");
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(expected.within(u64::MAX), expected, "there is no quota");
         assert_eq!(expected.within(75 * GIB).full_in_days, Some(7), "the quota ends first");
         // The history outlives a restart, and a clock that was set back.
-        let usage = Usage::open(dir.path(), 20 * GIB);
+        let usage = UsageHistory::open(dir.path(), 20 * GIB);
         assert_eq!(usage.note(hour(5 * 24 + 1), 560 * GIB), Some(expected));
         assert_eq!(usage.note(hour(3 * 24), 560 * GIB), Some(expected));
         assert_eq!(usage.note(hour(0), 560 * GIB), None);

@@ -22,13 +22,13 @@ use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage_client::transport::{
-    ChunkSession, ChunkTransport, NumberedRecord, Opening, WindowHead,
+    ChunkSession, ChunkTransport, NumberedRecord, SessionRequest, WindowHead,
 };
-use outrider_storage_client::{BarrierError, ClientRole, JobAccess, StoreError, TransportError};
+use outrider_storage_client::{BarrierError, ClientError, ClientRole, JobAccess, TransportError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use cluster::{Cluster, domain, issue, put_all, record, rot, sealer, until};
+use cluster::{Cluster, corrupt, domain, issue, put_all, record, sealer, until};
 
 const BACKUP: Operations = Operations::BACKUP;
 
@@ -150,7 +150,7 @@ async fn a_dead_replica_gives_no_receipt_and_catches_up_when_it_is_back() {
 /// The node answers `no` for the record until it has a good copy, from a client or, as in this
 /// test, from another replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotten_copy_is_fetched_from_another_replica() {
+async fn a_corrupt_copy_is_fetched_from_another_replica() {
     let cluster = Cluster::start(3, 3, 3).await;
     let agent = cluster.agent("hv1");
     let client = cluster.client(&agent, ClientRole::Agent);
@@ -158,7 +158,7 @@ async fn a_rotten_copy_is_fetched_from_another_replica() {
     let ids = put_all(&store, 0..20).await;
     store.barrier().await.expect("durable on all three");
     let s2 = &cluster.nodes["s2"].store;
-    rot(s2.dir(), &record(7));
+    corrupt(s2.dir(), &record(7));
     assert!(s2.get(ids[7]).await.expect("asked").is_none());
     until("the copy is fetched", || s2.contains(&ids[7]).expect("asked")).await;
     assert!(s2.get(ids[7]).await.expect("asked").is_some_and(|r| r.id() == ids[7]));
@@ -172,7 +172,7 @@ async fn strangers_and_borrowed_tickets_are_refused() {
     let node = cluster.nodes["s1"].described.clone();
     let open = async |transport: &dyn ChunkTransport, ticket: Bytes| {
         let opening =
-            Opening { session: SessionId::random(), layout_epoch: LayoutEpoch(1), ticket };
+            SessionRequest { session: SessionId::random(), layout_epoch: LayoutEpoch(1), ticket };
         transport.open(&node, opening).await.map(drop)
     };
     let denied = |result: Result<(), TransportError>| {
@@ -203,7 +203,7 @@ async fn strangers_and_borrowed_tickets_are_refused() {
     );
     let mut renamed = node.clone();
     renamed.name = "s9".to_owned();
-    let opening = Opening {
+    let opening = SessionRequest {
         session: SessionId::random(),
         layout_epoch: LayoutEpoch(1),
         ticket: Bytes::new(),
@@ -222,12 +222,12 @@ async fn a_backup_ticket_cannot_read_data_nor_write_for_other_jobs() {
     let ids = put_all(&store, 0..3).await;
     store.barrier().await.expect("durable");
     let read = store.get(&ids).await;
-    assert!(matches!(read, Err(StoreError::Refused { .. })), "{read:?}");
+    assert!(matches!(read, Err(ClientError::Refused { .. })), "{read:?}");
 
     let transport = cluster.transport(&agent, ClientRole::Agent);
     let job = JobId::random();
     let session = SessionId::random();
-    let opening = Opening {
+    let opening = SessionRequest {
         session,
         layout_epoch: LayoutEpoch(1),
         ticket: cluster.access(job, "hv1", Operations::RESTORE).ticket.current(),
@@ -272,7 +272,7 @@ async fn a_removed_host_is_refused_at_once_in_open_sessions_too() {
     let key = key_id_of(&certificate.expect("a certificate")).expect("a key");
     let message = rpc::RefusedCertificates { members: vec![], keys: vec![key.to_vec()] };
     cluster.nodes["s1"].refused.send_replace(message.try_into().expect("well-formed"));
-    let refused = |result: Result<Vec<Presence>, StoreError>| {
+    let refused = |result: Result<Vec<Presence>, ClientError>| {
         let error = result.expect_err("refused").to_string();
         assert!(error.contains("the certificate of node/hv1 was revoked"), "{error}");
     };
@@ -349,7 +349,7 @@ async fn a_coordinator_reads_data_only_with_a_ticket() {
     let (job, lease_epoch) = (JobId::random(), LeaseEpoch(0));
     let alone = client.open_job(JobAccess { job, ticket: Bytes::new().into(), lease_epoch });
     let read = alone.get(&ids).await;
-    assert!(matches!(read, Err(StoreError::Refused { .. })), "{read:?}");
+    assert!(matches!(read, Err(ClientError::Refused { .. })), "{read:?}");
     let of_another = cluster.job(&client, "c1", Operations::RESTORE).get(&ids).await;
     assert!(of_another.is_err(), "{of_another:?}");
     let read = cluster.job(&client, "c2", Operations::RESTORE).get(&ids).await;
@@ -382,11 +382,11 @@ async fn a_stale_lease_cannot_write_the_journal() {
     store.put_named(Space::Journal, key, 5, sealed).await.expect("kept");
     let (key, sealed) = entry(2);
     let stale = store.put_named(Space::Journal, key, 4, sealed).await;
-    assert!(matches!(stale, Err(StoreError::Fenced { .. })), "{stale:?}");
+    assert!(matches!(stale, Err(ClientError::Fenced { .. })), "{stale:?}");
     let listed = store.list_named(Space::Journal, &job.to_bytes()).await.expect("listed");
     assert_eq!(listed.len(), 1);
     let foreign = store.list_named(Space::Journal, &[9; 16]).await;
-    assert!(matches!(foreign, Err(StoreError::Refused { .. })), "{foreign:?}");
+    assert!(matches!(foreign, Err(ClientError::Refused { .. })), "{foreign:?}");
     cluster.shutdown().await;
 }
 

@@ -15,7 +15,7 @@ use outrider_proto::record::Record;
 use outrider_storage::segment::disk::{Disk, DiskFile, SystemDisk};
 use outrider_storage::{Append, IndexKind, OpenError, Store, StoreConfig, StoreError};
 
-use cluster::{record, rot};
+use cluster::{corrupt, record};
 
 /// A disk that tracks which data was synced. It can lose all other data, become full, or fail to
 /// sync.
@@ -242,7 +242,7 @@ async fn a_lost_index_is_rebuilt_with_the_same_answers_and_incarnations_grow() {
     assert_eq!(refused, Err(StoreError::Fenced { seen: 3, given: 2 }), "fences survive, too");
 }
 
-/// A collection would take the chunks of roots that are not in the table for garbage.
+/// A GC run would take the chunks of roots that are not in the table for garbage.
 #[tokio::test]
 async fn names_and_chunks_come_back_whichever_of_their_tables_is_lost_or_damaged() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -468,7 +468,7 @@ async fn without_watermarks_damage_costs_the_damaged_record_only() {
 }
 
 #[tokio::test]
-async fn a_rotten_record_is_forgotten_counted_once_and_taken_in_again() {
+async fn a_corrupt_record_is_dropped_counted_once_and_accepted_again() {
     for index in [IndexKind::Disk, IndexKind::Memory] {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || Store::open(dir.path(), config(index)).expect("opened");
@@ -476,8 +476,8 @@ async fn a_rotten_record_is_forgotten_counted_once_and_taken_in_again() {
         let ids = put(&store, 0..20).await;
         store.sync().await.expect("synced");
         assert!(store.status().segments > 2, "the first ones are sealed");
-        rot(dir.path(), &record(0));
-        rot(dir.path(), &record(1));
+        corrupt(dir.path(), &record(0));
+        corrupt(dir.path(), &record(1));
         assert!(store.get(ids[0]).await.expect("asked").is_none());
         assert!(store.get(ids[0]).await.expect("asked").is_none());
         assert_eq!(store.status().damaged, 1, "once");
@@ -507,12 +507,12 @@ async fn a_rotten_record_is_forgotten_counted_once_and_taken_in_again() {
 }
 
 #[tokio::test]
-async fn records_that_are_read_together_keep_their_order_and_a_rotten_one_fails_alone() {
+async fn records_that_are_read_together_keep_their_order_and_a_corrupt_one_fails_alone() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(dir.path(), config(IndexKind::Memory)).expect("opened");
     put(&store, 0..20).await;
     store.sync().await.expect("synced");
-    rot(dir.path(), &record(2));
+    corrupt(dir.path(), &record(2));
     // Backwards, across segments, with a gap, one record twice, and one that was never stored.
     let numbers: Vec<u32> = (0..20).rev().filter(|n| *n != 9).chain([11, 99]).collect();
     let ids: Vec<_> = numbers.iter().map(|n| record(*n).id()).collect();
@@ -524,14 +524,14 @@ async fn records_that_are_read_together_keep_their_order_and_a_rotten_one_fails_
 }
 
 #[tokio::test]
-async fn a_rotten_named_record_is_taken_in_again_and_its_fence_stays() {
+async fn a_corrupt_named_record_is_accepted_again_and_its_fence_stays() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(dir.path(), config(IndexKind::Disk)).expect("opened");
     let provenance = append(record(1)).provenance;
     let name = Name { space: Space::Journal as u8, key: vec![5; 20], fence: 3 };
     let entry = journal();
     store.put_named(name.clone(), provenance, entry.clone()).await.expect("kept");
-    rot(dir.path(), &entry);
+    corrupt(dir.path(), &entry);
     let find = || store.find_named(Space::Journal, &[5; 20]).expect("asked");
     let found = find().expect("not read yet");
     assert!(store.get_named(Space::Journal, &found).await.is_none());

@@ -22,7 +22,7 @@ impl Fabric {
         let kit = RecoveryKit {
             fabric: self.ca.fabric().parse().expect("an id"),
             kek: load_kek(&self.dir().join("kek")).expect("a key"),
-            authority: FabricCa::from_key(self.ca.fabric(), &self.ca.key_pkcs8(), begin, end)
+            ca: FabricCa::from_key(self.ca.fabric(), &self.ca.key_pkcs8(), begin, end)
                 .expect("an authority"),
             storage,
             made: today(),

@@ -5,7 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use outrider_format::scan::{Extent, Found, scan};
+use outrider_format::scan::{Extent, ScannedEntry, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind};
 use outrider_format::watermark::{self, Watermarks};
 use outrider_proto::ids::ChunkId;
@@ -59,7 +59,7 @@ pub fn ids(folder: &Path) -> BTreeSet<ChunkId> {
             let Ok(file) = File::open(&path) else { continue 'again };
             let len = file.metadata().expect("a file").len();
             let extent = Extent { len, watermark: 0 };
-            let visit = |found: Found| {
+            let visit = |found: ScannedEntry| {
                 ids.insert(found.record.id());
             };
             scan(&file, extent, visit).expect("readable");
@@ -142,7 +142,7 @@ pub fn good_records(folder: &Path) -> BTreeSet<ChunkId> {
         let len = file.metadata().expect("a file").len();
         if matches!(header.kind, SegmentKind::Data | SegmentKind::Pages) {
             let extent = Extent { len, watermark: len };
-            let note = |record: Found| {
+            let note = |record: ScannedEntry| {
                 found.insert(record.record.id());
             };
             scan(&file, extent, note).expect("readable");

@@ -107,7 +107,7 @@ impl Operator {
 
     /// Renews the operator's own certificate during the last third of its lifetime.
     async fn renew_if_due(&self) {
-        let due = self.identity.life().due() <= unix_now();
+        let due = self.identity.validity().due() <= unix_now();
         if !due || self.renewed.swap(true, Ordering::Relaxed) {
             return;
         }

@@ -197,7 +197,7 @@ impl Member {
             reached: self.replica().read(|state| state.members.level),
             clock_ms: self.clock().unix_millis(),
             certificate_ends_ms: ends.saturating_mul(1000),
-            certificate_ends_soon: identity.life().ends_soon(unix_now()),
+            certificate_ends_soon: identity.validity().expires_soon(unix_now()),
             free_bytes: self.space().free(),
             takes_part: *self.takes_part().borrow(),
             process: self.process(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use outrider_control::follow::Event;
 use outrider_control::{schedule, wire};
-use outrider_process::identity::{Life, PeerName};
+use outrider_process::identity::{PeerName, Validity};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{ChunkId, DutyId, JobId, VmKey};
@@ -385,7 +385,7 @@ impl Agent for AgentService {
             let (job, epoch) = wire::held("FinishRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
             let now = self.leader.member().clock().unix_millis();
-            if r.error_code == error_code::HOURS_OVER.code {
+            if r.error_code == error_code::BACKUP_WINDOW_CLOSED.code {
                 // The job continues in the next hours. It has not failed.
                 let why = "its hours ended".to_owned();
                 let not_before_ms = now.saturating_add(self.leader.settings().limits.back_off_ms);
@@ -452,8 +452,8 @@ impl AgentService {
 }
 
 /// Validity of the caller's certificate.
-pub(super) fn certificate_life<T>(request: &Request<T>) -> Option<Life> {
-    request.peer_certs()?.first().and_then(Life::of)
+pub(super) fn certificate_life<T>(request: &Request<T>) -> Option<Validity> {
+    request.peer_certs()?.first().and_then(Validity::of)
 }
 
 /// Handles one message of an agent's stream.

@@ -8,7 +8,7 @@ use outrider_process::causes::with_causes;
 use outrider_process::identity::enrolment::{SigningRequest, key_id_of};
 use outrider_process::identity::renewal::RenewalError;
 use outrider_process::identity::token::token_key_of;
-use outrider_process::identity::{Life, PeerName, peer_of_request};
+use outrider_process::identity::{PeerName, Validity, peer_of_request};
 use outrider_proto::error_code::{self, DENIED};
 use outrider_proto::ids::token_id;
 use outrider_proto::role::Role;
@@ -117,7 +117,7 @@ impl Certificates for CertificatesService {
         }
         let certs = request.peer_certs();
         let shown = certs.as_ref().and_then(|c| c.first());
-        let (life, shown) = (shown.and_then(Life::of), shown.and_then(key_id_of));
+        let (life, shown) = (shown.and_then(Validity::of), shown.and_then(key_id_of));
         let signing =
             SigningRequest::parse(&request.into_inner().signing_request).map_err(bad_request)?;
         if shown != Some(signing.key_id()) {
@@ -135,7 +135,7 @@ impl Certificates for CertificatesService {
         if replaced {
             // With the operator's permission, another machine has taken over this name.
             return Err(status(
-                &error_code::NAME_HELD,
+                &error_code::NAME_IN_USE,
                 format!(
                     "{peer} has joined with another key since; this machine's certificate is not renewed"
                 ),
@@ -154,7 +154,7 @@ fn issue(
     signing: &SigningRequest,
     role: Role,
     name: &str,
-    shown: Option<Life>,
+    shown: Option<Validity>,
 ) -> Result<rpc::IssuedCertificate, Status> {
     let now = UNIX_EPOCH + Duration::from_millis(leader.member().clock().unix_millis());
     let (chain, coordinators) = leader.member().replica().read(|state| {
@@ -166,8 +166,8 @@ fn issue(
     Ok(rpc::IssuedCertificate { chain_pem, ca_pem, coordinators })
 }
 
-fn life_of(chain_pem: &str) -> Option<Life> {
-    Life::of(&CertificateDer::from_pem_slice(chain_pem.as_bytes()).ok()?)
+fn life_of(chain_pem: &str) -> Option<Validity> {
+    Validity::of(&CertificateDer::from_pem_slice(chain_pem.as_bytes()).ok()?)
 }
 
 fn bad_request(error: impl std::fmt::Display) -> Status {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::LayoutEpoch;
-use outrider_proto::state_backup::CopyName;
+use outrider_proto::state_backup::StateBackupName;
 use outrider_state::coordinators::state_backups::Position;
 use outrider_state::coordinators::takeover::{Missed, Takeover};
 use outrider_state::{Change, Outcome, State};
@@ -18,7 +18,7 @@ use crate::recovery::nodes::{Holdings, Nodes, ReadError};
 
 impl Leader {
     /// The backups that the state is not known to include, oldest first.
-    pub(crate) fn unknown_backups(&self, holdings: &Holdings) -> Vec<CopyName> {
+    pub(crate) fn unknown_backups(&self, holdings: &Holdings) -> Vec<StateBackupName> {
         let (position, included) = (self.position(), self.copies().lock().term.included.clone());
         self.member().replica().read(|state| {
             let unknown = holdings.backups.iter().filter(|(name, (head, _))| {
@@ -110,7 +110,7 @@ impl Leader {
 
     async fn take_over(
         &self,
-        name: &CopyName,
+        name: &StateBackupName,
         mut backup: State,
         verdict: Verdict,
     ) -> Result<(), BackupError> {

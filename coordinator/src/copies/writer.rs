@@ -12,7 +12,7 @@ use outrider_proto::frame::{Refusal, Space};
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::seal::SealError;
-use outrider_proto::state_backup::CopyName;
+use outrider_proto::state_backup::StateBackupName;
 use outrider_raft::ProposeError;
 use outrider_state::access::keys::Keys;
 use outrider_state::coordinators::state_backups::Position;
@@ -313,7 +313,7 @@ impl Copier {
         let highest = names.fold(state.backups.floor, Position::max);
         let Position { generation, term, index } =
             if highest > own { Position { index: highest.index + 1, ..highest } } else { own };
-        let name = CopyName { generation, term, index, at_unix_ms: at_ms };
+        let name = StateBackupName { generation, term, index, at_unix_ms: at_ms };
         let (parts, mut sealed) = mpsc::channel(PARTS);
         let sealer = self.access.sealer.clone();
         let ca_pem = self.leader.settings().ca_pem.clone();

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_rfc3339_seconds;
 use outrider_control::alarm::{Alarm, Code};
-use outrider_process::identity::{Life, PeerName, unix_now};
+use outrider_process::identity::{PeerName, Validity, unix_now};
 use outrider_proto::role::Role;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -19,7 +19,7 @@ const OTHERS: &str = "its log says why it was not renewed; `outrider fabric rene
 
 impl Leader {
     /// Records the validity of a member's certificate, from a handshake or after it was issued.
-    pub(crate) fn certificate_of(&self, peer: &PeerName, life: Option<Life>) {
+    pub(crate) fn certificate_of(&self, peer: &PeerName, life: Option<Validity>) {
         let Some(life) = life else { return };
         let object = match peer.role {
             Role::Node => format!("host/{}", peer.name),
@@ -57,9 +57,9 @@ impl Leader {
         }
         let authority = self.member().replica().read(|state| {
             let authority = state.enrolment.authority.as_ref()?;
-            Life::of(&CertificateDer::from_pem_slice(authority.cert_pem.as_bytes()).ok()?)
+            Validity::of(&CertificateDer::from_pem_slice(authority.cert_pem.as_bytes()).ok()?)
         });
-        if let Some(life) = authority.filter(|life| life.ends_soon(now)) {
+        if let Some(life) = authority.filter(|life| life.expires_soon(now)) {
             alarms.push(Alarm::new(
                 Code::AuthorityEnds,
                 "fabric",
@@ -77,7 +77,7 @@ impl Leader {
     pub(super) fn certificate_alarms(&self) -> Vec<Alarm> {
         let now = unix_now();
         let alarms = self.with_term(|term| {
-            let soon = term.certificates.iter().filter(|(_, life)| life.ends_soon(now));
+            let soon = term.certificates.iter().filter(|(_, life)| life.expires_soon(now));
             soon.map(|(object, life)| ends(object, life.end(), now, OTHERS)).collect()
         });
         alarms.unwrap_or_default()

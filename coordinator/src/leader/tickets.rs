@@ -40,7 +40,7 @@ impl Leader {
     ) -> Issued {
         let operations = operations(&job.work);
         let life = match renews {
-            true => ticket::LIFE,
+            true => ticket::VALIDITY,
             false if operations.allows(Operations::GET_DATA) => LONGEST_RESTORE,
             false => LONGEST_BACKUP,
         };

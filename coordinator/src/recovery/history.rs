@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use outrider_proto::state_backup::CopyName;
+use outrider_proto::state_backup::StateBackupName;
 use outrider_state::State;
 use outrider_state::coordinators::state_backups::Position;
 
@@ -25,7 +25,12 @@ pub(crate) enum Verdict {
 
 /// Whether the head of a backup proves that the state, which is at `position` in its log, includes
 /// the backup. If not, [`judge`] decides by its content.
-pub(crate) fn includes(state: &State, position: Position, name: &CopyName, head: &Head) -> bool {
+pub(crate) fn includes(
+    state: &State,
+    position: Position,
+    name: &StateBackupName,
+    head: &Head,
+) -> bool {
     match head.stamp {
         Some(stamp) => state.backups.includes(stamp),
         None => {
@@ -37,7 +42,12 @@ pub(crate) fn includes(state: &State, position: Position, name: &CopyName, head:
 }
 
 /// Compares a state, which is at `position` in its log, with the content of a backup.
-pub(crate) fn judge(state: &State, position: Position, name: &CopyName, backup: &State) -> Verdict {
+pub(crate) fn judge(
+    state: &State,
+    position: Position,
+    name: &StateBackupName,
+    backup: &State,
+) -> Verdict {
     let is_included = match backup.backups.latest {
         Some(stamp) => state.backups.includes(stamp),
         // Older releases do not number their backups.
@@ -101,7 +111,8 @@ mod tests {
     /// The verdict for a state at log index 10 and a backup at `index`.
     fn verdict(state: &State, backup: &State, index: u64) -> Verdict {
         let position = Position { generation: state.generation, term: 1, index: 10 };
-        let name = CopyName { generation: backup.generation, term: 1, index, at_unix_ms: 5000 };
+        let name =
+            StateBackupName { generation: backup.generation, term: 1, index, at_unix_ms: 5000 };
         judge(state, position, &name, backup)
     }
 

@@ -11,11 +11,11 @@ use outrider_proto::ids::{DomainId, LayoutEpoch, NodeIncarnation, PointId, Sessi
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
-use outrider_proto::state_backup::{CopyName, HEADS, KEY_RECORDS, Piece};
+use outrider_proto::state_backup::{HEAD_PREFIX, KEY_RECORDS, StateBackupName, StateBackupPiece};
 use outrider_state::State;
 use outrider_state::access::keys::{Domain, Keys};
 use outrider_storage_client::TransportError;
-use outrider_storage_client::transport::{ChunkSession, ChunkTransport, Opening};
+use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 
 use super::seal::{CopySealer, Head};
 
@@ -33,9 +33,9 @@ pub(crate) struct Nodes {
 #[derive(Default)]
 pub(crate) struct Holdings {
     /// Complete state backups, with the names of the nodes that hold each.
-    pub(crate) backups: BTreeMap<CopyName, (Head, BTreeSet<String>)>,
+    pub(crate) backups: BTreeMap<StateBackupName, (Head, BTreeSet<String>)>,
     /// Heads that cannot be opened, with the node and the reason.
-    pub(crate) unreadable: Vec<(CopyName, String, String)>,
+    pub(crate) unreadable: Vec<(StateBackupName, String, String)>,
     /// Key records by name, with the names of the nodes that hold each.
     pub(crate) keys: BTreeMap<Vec<u8>, (Keys, BTreeSet<String>)>,
 }
@@ -132,7 +132,7 @@ pub(crate) fn nameless(address: &str) -> StorageNode {
 impl Nodes {
     /// Connects to all nodes that answer.
     pub(crate) async fn connect(transport: &dyn ChunkTransport, nodes: &[StorageNode]) -> Self {
-        let opening = || Opening {
+        let opening = || SessionRequest {
             session: SessionId::random(),
             layout_epoch: LayoutEpoch(0),
             ticket: bytes::Bytes::new(),
@@ -199,7 +199,7 @@ impl Nodes {
     pub(crate) async fn holdings(&mut self, sealer: &CopySealer) -> Holdings {
         let lists = self.sessions.iter().map(|session| {
             let list = |prefix: &[u8]| session.list_named(Space::State, prefix.to_vec());
-            try_join(list(HEADS), list(KEY_RECORDS))
+            try_join(list(HEAD_PREFIX), list(KEY_RECORDS))
         });
         let lists = join_all(lists).await;
         let (mut found, mut failed) = (Holdings::default(), BTreeSet::new());
@@ -214,7 +214,10 @@ impl Nodes {
                 }
             };
             for named in heads {
-                let Some((name, Piece::Head)) = CopyName::parse(&named.key) else { continue };
+                let Some((name, StateBackupPiece::Head)) = StateBackupName::parse(&named.key)
+                else {
+                    continue;
+                };
                 match sealer.open_head(&name, &named.record) {
                     Ok(head) => {
                         let known = found.backups.entry(name);
@@ -245,14 +248,17 @@ impl Nodes {
     pub(crate) async fn read(
         &self,
         sealer: &CopySealer,
-        name: &CopyName,
+        name: &StateBackupName,
         head: &Head,
     ) -> Result<State, ReadError> {
         let mut text = Vec::new();
         for number in 0..head.parts() {
             let mut part = Err(ReadError::Damaged { number: number + 1, parts: head.parts() });
             for session in &self.sessions {
-                match session.list_named(Space::State, name.key(Piece::Part(number))).await {
+                match session
+                    .list_named(Space::State, name.key(StateBackupPiece::Part(number)))
+                    .await
+                {
                     Ok(found) => {
                         let mut records = found.iter().map(|named| &named.record);
                         let open = |record| sealer.open_part(name, head, number, record).ok();

@@ -14,7 +14,7 @@ use outrider_proto::wire::DecodeError;
 use outrider_state::access::keys::Keys;
 use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
 use outrider_state::points::Point;
-use outrider_storage_client::{JobStore, StoreError};
+use outrider_storage_client::{ClientError, JobStore};
 
 use crate::keys::{KeyRing, KeysError};
 use crate::replica_count::{CountError, count};
@@ -38,7 +38,7 @@ pub(crate) enum NotAPoint {
     Other(PointId),
     /// The storage nodes could not answer. Retry later.
     #[error("storage could not say whether it is complete")]
-    Storage(#[source] StoreError),
+    Storage(#[source] ClientError),
 }
 
 impl NotAPoint {
@@ -48,10 +48,10 @@ impl NotAPoint {
     }
 }
 
-impl From<StoreError> for NotAPoint {
-    fn from(error: StoreError) -> Self {
+impl From<ClientError> for NotAPoint {
+    fn from(error: ClientError) -> Self {
         match error {
-            StoreError::Missing { id, .. } => Self::Lacking(id),
+            ClientError::Missing { id, .. } => Self::Lacking(id),
             other => Self::Storage(other),
         }
     }

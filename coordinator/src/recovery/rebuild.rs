@@ -187,7 +187,7 @@ pub fn rebuild(
         made.kek = Some(config.kek_file.clone());
     }
     if !holds_identity(&config.identity_dir) {
-        let mut identity = kit.authority.issue(Role::Coordinator, &config.name, VALID)?;
+        let mut identity = kit.ca.issue(Role::Coordinator, &config.name, VALID)?;
         if !found.ca_pem.is_empty() {
             // Hosts compare the certificate itself when they renew their own.
             identity.ca_pem.clone_from(&found.ca_pem);
@@ -196,10 +196,10 @@ pub fn rebuild(
             Some(known) => {
                 SealedEnrolment { cert_pem: known.cert_pem.clone(), key: known.key.clone() }
             }
-            None => kit.authority.enrolment(&kit.kek)?,
+            None => kit.ca.enrolment(&kit.kek)?,
         };
         enrolment.save(&config.identity_dir)?;
-        kit.authority.renewal(&kit.kek)?.save_renewal(&config.identity_dir)?;
+        kit.ca.renewal(&kit.kek)?.save_renewal(&config.identity_dir)?;
         identity.save(&config.identity_dir)?;
         made.identity = Some(config.identity_dir.clone());
     }

@@ -9,7 +9,7 @@ use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer};
-use outrider_proto::state_backup::{CopyName, Piece, key_record_name};
+use outrider_proto::state_backup::{StateBackupName, StateBackupPiece, key_record_name};
 use outrider_state::State;
 use outrider_state::access::keys::{Domain, Keys};
 use outrider_state::coordinators::state_backups::Stamp;
@@ -93,8 +93,12 @@ impl CopySealer {
     }
 
     /// Opens the head of a copy.
-    pub(crate) fn open_head(&self, name: &CopyName, record: &Record) -> Result<Head, OpenError> {
-        let plain = self.open(&name.key(Piece::Head), record)?;
+    pub(crate) fn open_head(
+        &self,
+        name: &StateBackupName,
+        record: &Record,
+    ) -> Result<Head, OpenError> {
+        let plain = self.open(&name.key(StateBackupPiece::Head), record)?;
         let head: Head = serde_json::from_slice(&plain).map_err(OpenError::Content)?;
         if head.fabric != self.fabric {
             return Err(OpenError::Fabric(head.fabric));
@@ -108,7 +112,7 @@ impl CopySealer {
     /// Opens a part that a head lists.
     pub(crate) fn open_part(
         &self,
-        name: &CopyName,
+        name: &StateBackupName,
         head: &Head,
         number: u32,
         record: &Record,
@@ -116,7 +120,7 @@ impl CopySealer {
         if head.parts.get(number as usize) != Some(&record.id()) {
             return Err(OpenError::Name);
         }
-        self.open(&name.key(Piece::Part(number)), record)
+        self.open(&name.key(StateBackupPiece::Part(number)), record)
     }
 
     /// Seals one key record for each dedup domain, and returns the records by name.
@@ -145,7 +149,7 @@ impl CopySealer {
     /// returns whether to continue. At most one part of the text is in memory at a time.
     pub(crate) fn cut(
         &self,
-        name: &CopyName,
+        name: &StateBackupName,
         state: &State,
         ca_pem: &str,
         take: impl FnMut(Vec<u8>, Record) -> bool,
@@ -168,7 +172,7 @@ impl CopySealer {
             points: state.points.len() as u64,
             stamp: state.backups.latest,
         };
-        let (key, plain) = (name.key(Piece::Head), serde_json::to_vec(&head)?);
+        let (key, plain) = (name.key(StateBackupPiece::Head), serde_json::to_vec(&head)?);
         let record = self.seal(&key, &plain).map_err(io::Error::other)?;
         if (cutter.take)(key, record) { Ok(()) } else { Err(given_up()) }
     }
@@ -189,7 +193,7 @@ pub(crate) fn keys_digest(keys: &Keys) -> String {
 /// Seals the text of the state while it is written.
 struct Cutter<'a, F> {
     sealer: &'a CopySealer,
-    name: &'a CopyName,
+    name: &'a StateBackupName,
     buffer: Vec<u8>,
     parts: Vec<ChunkId>,
     take: F,
@@ -201,7 +205,7 @@ impl<F: FnMut(Vec<u8>, Record) -> bool> Cutter<'_, F> {
             return Ok(());
         }
         let number = u32::try_from(self.parts.len()).map_err(io::Error::other)?;
-        let key = self.name.key(Piece::Part(number));
+        let key = self.name.key(StateBackupPiece::Part(number));
         let record = self.sealer.seal(&key, &self.buffer).map_err(io::Error::other)?;
         self.buffer.clear();
         self.parts.push(record.id());
@@ -249,7 +253,7 @@ mod tests {
         for member in 0..40_000 {
             state.advertised.insert(member, format!("{member:0>100}"));
         }
-        let name = CopyName { generation: 3, term: 2, index: 9, at_unix_ms: 1 };
+        let name = StateBackupName { generation: 3, term: 2, index: 9, at_unix_ms: 1 };
         let mut records = Vec::new();
         let take = |key: Vec<u8>, record: Record| {
             records.push((key, record));
@@ -257,7 +261,7 @@ mod tests {
         };
         sealer.cut(&name, &state, "PEM", take).expect("sealed");
         let (key, head) = records.pop().expect("a head");
-        assert_eq!(key, name.key(Piece::Head));
+        assert_eq!(key, name.key(StateBackupPiece::Head));
         let head = sealer.open_head(&name, &head).expect("opens");
         assert_eq!((head.parts(), records.len(), head.ca_pem.as_str()), (3, 3, "PEM"));
         let mut text = Vec::new();

@@ -12,7 +12,7 @@ use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
-use outrider_proto::state_backup::CopyName;
+use outrider_proto::state_backup::StateBackupName;
 use outrider_state::State;
 use outrider_state::coordinators::state_backups::Position;
 use outrider_state::points::Point;
@@ -128,7 +128,7 @@ pub(crate) struct Access {
 /// A state backup from which no other one descends. There are several if coordinators went on
 /// without knowing of each other.
 struct History {
-    name: CopyName,
+    name: StateBackupName,
     ca_pem: String,
     state: State,
     /// The nodes whose newest state backup belongs to this history.
@@ -201,7 +201,7 @@ impl Search<'_> {
                  settings are missing"
                     .to_owned(),
             );
-            let name = CopyName { generation: 0, term: 0, index: 0, at_unix_ms: 0 };
+            let name = StateBackupName { generation: 0, term: 0, index: 0, at_unix_ms: 0 };
             let (ca_pem, followers) = (String::new(), BTreeSet::new());
             histories.push(History { name, ca_pem, state, followers });
         }
@@ -390,7 +390,7 @@ fn list(nodes: &Nodes) -> String {
     nodes.names().into_iter().collect::<Vec<_>>().join(", ")
 }
 
-fn moment(name: &CopyName) -> String {
+fn moment(name: &StateBackupName) -> String {
     let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(name.at_unix_ms);
     humantime::format_rfc3339_seconds(time).to_string()
 }

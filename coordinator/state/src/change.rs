@@ -348,19 +348,19 @@ impl Refusal {
             | Self::TokenRevoked { .. }
             | Self::TokenName { .. }
             | Self::TooManyTokens(_) => &error_code::TOKEN_REFUSED,
-            Self::NameHeld { .. } => &error_code::NAME_HELD,
+            Self::NameHeld { .. } => &error_code::NAME_IN_USE,
             Self::People(PeopleRefusal::OutOfScope(_)) => &error_code::ROLE_TOO_LOW,
             Self::People(_) => &error_code::USER_REFUSED,
             Self::Revoked { .. } | Self::CertificateRevoked { .. } => &error_code::REVOKED,
             Self::NotRevoked(_) | Self::TooManyRevocations(_) | Self::KeysChanged => {
                 &error_code::NOT_REVOKED
             }
-            Self::NotLeaving(_) | Self::NotClean { .. } => &error_code::HOST_NOT_LEFT,
+            Self::NotLeaving(_) | Self::NotClean { .. } => &error_code::HOST_NOT_RETIRED,
             Self::PointKept { .. }
             | Self::LastPoint { .. }
             | Self::PointDeleted(_)
             | Self::TooLate(_)
-            | Self::Unconfirmed => &error_code::POINT_KEPT,
+            | Self::Unconfirmed => &error_code::POINT_RETAINED,
             Self::Layout(_) => &error_code::LAYOUT_REFUSED,
             Self::UnknownDuty(_)
             | Self::StorageRemoved(_)

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::block_file::ByteSource;
 use crate::error::FormatError;
-use crate::vhd::{self, Placed};
+use crate::vhd::{self, LocatedFooter};
 use crate::{DiskChain, DiskError, DiskFormat, RawDisk, ReadDisk, vhdx};
 
 /// Opens any supported virtual disk, with all its parents.
@@ -48,7 +48,7 @@ pub(crate) fn format_of(path: &Path, source: &dyn ByteSource) -> Result<DiskForm
         };
     }
     let footer = vhd::find_footer(path, source, len)?;
-    let is_fixed = footer.as_ref().is_some_and(Placed::is_fixed);
+    let is_fixed = footer.as_ref().is_some_and(LocatedFooter::is_fixed);
     match (footer.is_some(), is_vhdx) {
         (true, _) if named(["vhd", "avhd"]) => Ok(DiskFormat::Vhd),
         (false, true) if named(["vhd", "avhd"]) => refuse(

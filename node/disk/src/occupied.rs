@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 /// Disjoint intervals, joined where they touch. A file written in order needs only one.
-pub(crate) struct Places {
+pub(crate) struct OccupiedRanges {
     unit: u64,
     /// Start to end, in units.
     taken: BTreeMap<u64, u64>,
 }
 
-impl Places {
+impl OccupiedRanges {
     /// All intervals are rounded outwards to multiples of `unit`.
     pub(crate) fn new(unit: u64) -> Self {
         Self { unit, taken: BTreeMap::new() }
@@ -38,11 +38,11 @@ impl Places {
 
 #[cfg(test)]
 mod tests {
-    use super::Places;
+    use super::OccupiedRanges;
 
     #[test]
     fn a_place_is_given_once_and_neighbours_are_joined() {
-        let mut places = Places::new(10);
+        let mut places = OccupiedRanges::new(10);
         for (start, len) in [(20, 10), (0, 10), (10, 10), (100, 5), (30, 7)] {
             assert!(places.take(start, len), "{start}");
         }

@@ -22,7 +22,7 @@ pub use layer::VhdLayer;
 pub use locator::ParentPaths;
 pub use writer::VhdWriter;
 
-pub(crate) use footer::{Placed, find as find_footer};
+pub(crate) use footer::{LocatedFooter, find as find_footer};
 
 /// The fields of a VHD's structures.
 type Fields<'a> = crate::fields::Fields<'a, crate::fields::Big>;

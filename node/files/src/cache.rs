@@ -7,17 +7,17 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use outrider_proto::ids::ChunkId;
 
 /// Bytes shared by several readers.
-pub(crate) type Bytes = Arc<[u8]>;
+pub(crate) type SharedBytes = Arc<[u8]>;
 
-pub(crate) struct Cache {
-    state: Mutex<State>,
+pub(crate) struct ChunkCache {
+    state: Mutex<CacheState>,
     /// Signals that a fetch succeeded or failed.
     changed: Condvar,
     limit: usize,
 }
 
 #[derive(Default)]
-struct State {
+struct CacheState {
     slots: HashMap<ChunkId, Slot>,
     bytes: usize,
     clock: u64,
@@ -27,12 +27,12 @@ enum Slot {
     /// A thread is fetching it.
     Coming,
     Here {
-        bytes: Bytes,
+        bytes: SharedBytes,
         used: u64,
     },
 }
 
-impl Cache {
+impl ChunkCache {
     /// Creates a cache of up to `limit` bytes, not counting bytes that readers still hold.
     pub(crate) fn new(limit: usize) -> Self {
         Self { state: Mutex::default(), changed: Condvar::new(), limit }
@@ -43,15 +43,15 @@ impl Cache {
     pub(crate) fn get<E>(
         &self,
         wanted: &[ChunkId],
-        mut fetch: impl FnMut(&[ChunkId]) -> Result<Vec<Bytes>, E>,
-    ) -> Result<Vec<Bytes>, E> {
-        let mut found: Vec<Option<Bytes>> = vec![None; wanted.len()];
+        mut fetch: impl FnMut(&[ChunkId]) -> Result<Vec<SharedBytes>, E>,
+    ) -> Result<Vec<SharedBytes>, E> {
+        let mut found: Vec<Option<SharedBytes>> = vec![None; wanted.len()];
         let mut state = self.lock();
         loop {
             let (claimed, waits) = state.look(wanted, &mut found);
             if !claimed.is_empty() {
                 drop(state);
-                let claim = Claim { cache: self, ids: &claimed };
+                let claim = FetchClaim { cache: self, ids: &claimed };
                 let fetched = fetch(&claimed)?;
                 std::mem::forget(claim);
                 state = self.lock();
@@ -70,16 +70,20 @@ impl Cache {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CacheState> {
         // The lock is held only for simple updates, so a poisoned lock still holds valid data.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl CacheState {
     /// Takes the cached ids and claims those that no thread is fetching. Returns the claimed ids,
     /// and whether another thread is fetching some of the rest.
-    fn look(&mut self, wanted: &[ChunkId], found: &mut [Option<Bytes>]) -> (Vec<ChunkId>, bool) {
+    fn look(
+        &mut self,
+        wanted: &[ChunkId],
+        found: &mut [Option<SharedBytes>],
+    ) -> (Vec<ChunkId>, bool) {
         let (mut claimed, mut waits) = (Vec::new(), false);
         for (id, found) in wanted.iter().zip(found).filter(|(_, found)| found.is_none()) {
             self.clock += 1;
@@ -99,7 +103,7 @@ impl State {
     }
 
     /// Adds bytes to the cache and evicts the least recently used entries.
-    fn keep(&mut self, id: ChunkId, bytes: Bytes, limit: usize) {
+    fn keep(&mut self, id: ChunkId, bytes: SharedBytes, limit: usize) {
         self.bytes += bytes.len();
         self.clock += 1;
         self.slots.insert(id, Slot::Here { bytes, used: self.clock });
@@ -116,12 +120,12 @@ impl State {
 }
 
 /// Releases claimed slots if the fetch fails.
-struct Claim<'a> {
-    cache: &'a Cache,
+struct FetchClaim<'a> {
+    cache: &'a ChunkCache,
     ids: &'a [ChunkId],
 }
 
-impl Drop for Claim<'_> {
+impl Drop for FetchClaim<'_> {
     fn drop(&mut self) {
         let mut state = self.cache.lock();
         for id in self.ids {
@@ -142,13 +146,13 @@ mod tests {
         ChunkId([n; 32])
     }
 
-    fn content(ids: &[ChunkId]) -> Vec<Bytes> {
-        ids.iter().map(|id| Bytes::from(&id.0[..10])).collect()
+    fn content(ids: &[ChunkId]) -> Vec<SharedBytes> {
+        ids.iter().map(|id| SharedBytes::from(&id.0[..10])).collect()
     }
 
     #[test]
     fn the_longest_unused_goes_first() {
-        let cache = Cache::new(25);
+        let cache = ChunkCache::new(25);
         let mut fetched = Vec::new();
         let mut ask = |ids: &[ChunkId]| {
             let got = cache.get(ids, |missing| {
@@ -167,8 +171,8 @@ mod tests {
 
     #[test]
     fn many_threads_fetch_a_piece_once_and_a_failure_leaves_nothing_behind() {
-        let cache = Cache::new(1 << 20);
-        cache.get(&[id(1)], |_| Err::<Vec<Bytes>, _>(())).expect_err("it failed");
+        let cache = ChunkCache::new(1 << 20);
+        cache.get(&[id(1)], |_| Err::<Vec<SharedBytes>, _>(())).expect_err("it failed");
         let fetches = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..8 {

@@ -7,7 +7,7 @@ use outrider_proto::page::Links;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 
-use crate::cache::{Bytes, Cache};
+use crate::cache::{ChunkCache, SharedBytes};
 use crate::error::{Cause, ReadError};
 
 /// Reads records from storage.
@@ -19,20 +19,20 @@ pub trait RecordSource: Send + Sync {
     fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause>;
 }
 
-pub(crate) struct Chunks {
+pub(crate) struct ChunkReader {
     source: Arc<dyn RecordSource>,
     sealer: Sealer,
-    cache: Cache,
+    cache: ChunkCache,
 }
 
-impl Chunks {
+impl ChunkReader {
     /// `memory` is the cache size in bytes.
     pub(crate) fn new(source: Arc<dyn RecordSource>, sealer: Sealer, memory: usize) -> Self {
-        Self { source, sealer, cache: Cache::new(memory) }
+        Self { source, sealer, cache: ChunkCache::new(memory) }
     }
 
     /// Reads data chunks, in the order of `ids`.
-    pub(crate) fn data(&self, ids: &[ChunkId]) -> Result<Vec<Bytes>, ReadError> {
+    pub(crate) fn data(&self, ids: &[ChunkId]) -> Result<Vec<SharedBytes>, ReadError> {
         self.cache.get(ids, |missing| {
             let records = self.records(missing)?;
             records.iter().map(|record| Ok(self.sealer.open(record)?.into())).collect()
@@ -56,7 +56,7 @@ impl Chunks {
     }
 
     /// The ids of a page's children, concatenated.
-    fn children(&self, record: &Record, level: u8) -> Result<Bytes, ReadError> {
+    fn children(&self, record: &Record, level: u8) -> Result<SharedBytes, ReadError> {
         let id = record.id();
         // Opening the record authenticates its links.
         self.sealer.open(record)?;

@@ -12,9 +12,9 @@ use crate::error::{ContentError, FilesError};
 use crate::volumes::{Volume, path_of};
 
 /// Bytes per read.
-const PIECE: u64 = 2 << 20;
+const READ_BYTES: u64 = 2 << 20;
 /// Number of threads that read a large file.
-const READERS: usize = 4;
+const READER_THREADS: usize = 4;
 /// Bytes of zeros per write.
 const ZEROS: usize = 64 << 10;
 
@@ -123,7 +123,7 @@ impl<'a> Content<'a> {
     /// # Errors
     /// [`ContentError`].
     pub fn head(&self) -> Result<Vec<u8>, ContentError> {
-        self.piece(ByteRange::new(0, self.size.min(PIECE)))
+        self.piece(ByteRange::new(0, self.size.min(READ_BYTES)))
     }
 
     fn read_ahead(
@@ -134,11 +134,11 @@ impl<'a> Content<'a> {
             // Each thread reads every READERS-th piece and is at most two pieces ahead. If this
             // function returns early, the receivers are dropped and the threads stop at their next
             // piece.
-            let readers: Vec<Receiver<_>> = (0..READERS)
+            let readers: Vec<Receiver<_>> = (0..READER_THREADS)
                 .map(|reader| {
                     let (sender, receiver) = sync_channel(1);
                     scope.spawn(move || {
-                        for piece in self.pieces().skip(reader).step_by(READERS) {
+                        for piece in self.pieces().skip(reader).step_by(READER_THREADS) {
                             let bytes = self.piece(piece);
                             let failed = bytes.is_err();
                             if sender.send(bytes).is_err() || failed {
@@ -160,8 +160,8 @@ impl<'a> Content<'a> {
     /// The ranges of the individual reads, in order and without holes.
     fn pieces(&self) -> impl Iterator<Item = ByteRange> + '_ {
         self.data.iter().flat_map(|range| {
-            let starts = (range.start..range.end()).step_by(PIECE as usize);
-            starts.map(move |start| ByteRange::new(start, PIECE.min(range.end() - start)))
+            let starts = (range.start..range.end()).step_by(READ_BYTES as usize);
+            starts.map(move |start| ByteRange::new(start, READ_BYTES.min(range.end() - start)))
         })
     }
 

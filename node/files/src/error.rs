@@ -123,7 +123,7 @@ pub enum ContentError {
         size: u64,
     },
     /// A reader thread panicked.
-    #[error("reading was given up: this is a fault of this program")]
+    #[error("a reader thread panicked; this is a bug, please report it")]
     Reader,
     /// Writing to the target failed.
     #[error("could not write the content: {0}")]

@@ -15,10 +15,10 @@ use outrider_disk::guest::{GuestTime, Name, Stat};
 
 use crate::content::{Content, Part};
 use crate::error::ContentError;
-use crate::names::{Rules, UNFINISHED};
+use crate::names::{NameRules, TEMPORARY_PREFIX};
 use crate::system;
 use crate::times::{is_same, system_time};
-use crate::transfer::{Made, Target, TargetError};
+use crate::transfer::{FileOutcome, Target, TargetError};
 
 /// Options for restored files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Folder {
         std::fs::create_dir_all(path)?;
         let dir = Dir::open_ambient_dir(path, ambient_authority())?;
         let run = RandomState::new().build_hasher().finish();
-        let unfinished = format!("{UNFINISHED}{run:016x}-");
+        let unfinished = format!("{TEMPORARY_PREFIX}{run:016x}-");
         let folder = Self { dir, options, unfinished, count: 0, directories: Vec::new() };
         folder.clean(Path::new("."));
         Ok(folder)
@@ -70,7 +70,7 @@ impl Folder {
         for entry in entries.flatten() {
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            if name.starts_with(UNFINISHED)
+            if name.starts_with(TEMPORARY_PREFIX)
                 && !name.starts_with(&self.unfinished)
                 && let Err(error) = entry.remove_file()
             {
@@ -161,8 +161,8 @@ fn refused(doing: &'static str) -> impl FnOnce(io::Error) -> TargetError {
 }
 
 impl Target for Folder {
-    fn rules(&self) -> Rules {
-        Rules::here()
+    fn rules(&self) -> NameRules {
+        NameRules::here()
     }
 
     fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError> {
@@ -186,10 +186,10 @@ impl Target for Folder {
         path: &[u8],
         stat: &Stat,
         content: &Content<'_>,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let path = system::path(path);
         if self.is_there(&path, stat)? {
-            return Ok(Made::Same);
+            return Ok(FileOutcome::Same);
         }
         self.count += 1;
         let part = path.with_file_name(format!("{}{}", self.unfinished, self.count));
@@ -199,7 +199,7 @@ impl Target for Folder {
         {
             tracing::debug!(%error, path = %part.display(), "a half-written file stays");
         }
-        written.map(|()| Made::New)
+        written.map(|()| FileOutcome::New)
     }
 
     fn hard_link(&mut self, path: &[u8], first: &[u8]) -> Result<bool, TargetError> {
@@ -222,12 +222,12 @@ impl Target for Folder {
         _stat: &Stat,
         to: &Name,
         directory: bool,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let path = system::path(path);
         if let Some(there) = self.there(&path)? {
             let target = self.dir.read_link_contents(&path).ok();
             if target.is_some_and(|t| t == system::path(to.as_bytes())) {
-                return Ok(Made::Same);
+                return Ok(FileOutcome::Same);
             }
             if there.is_dir() || !self.options.overwrite {
                 return Err(TargetError::This(DIFFERENT.into()));
@@ -236,7 +236,7 @@ impl Target for Folder {
         }
         system::symbolic_link(&self.dir, to.as_bytes(), &path, directory)
             .map_err(refused("create the link"))?;
-        Ok(Made::New)
+        Ok(FileOutcome::New)
     }
 
     fn finish(&mut self) -> Result<Vec<(Vec<u8>, String)>, TargetError> {

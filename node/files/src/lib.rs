@@ -48,5 +48,5 @@ pub use error::{Cause, ContentError, FilesError, ReadError};
 pub use listing::list;
 pub use point::{GuestSource, disks, open, sources};
 pub use point_disk::PointDisk;
-pub use transfer::{Report, transfer};
-pub use volumes::{Choice, Place, Volume, Volumes};
+pub use transfer::{TransferReport, transfer};
+pub use volumes::{GuestFile, Volume, VolumeSelector, Volumes};

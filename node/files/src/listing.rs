@@ -2,7 +2,7 @@
 
 use outrider_disk::guest::{Entry, GuestError, Stat, path};
 
-use crate::volumes::Place;
+use crate::volumes::GuestFile;
 
 /// The content of a directory.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub struct Listing {
 
 /// Lists a directory. Blocks.
 #[must_use]
-pub fn list(place: &Place<'_>) -> Listing {
+pub fn list(place: &GuestFile<'_>) -> Listing {
     let (entries, end) = path::readable(place.fs, place.found.id);
     let mut items: Vec<_> = entries.into_iter().map(|entry| (entry, None)).collect();
     // File systems store file metadata in the order of ids, so reading in this order fetches each

@@ -14,11 +14,11 @@ mod table;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use outrider_disk::guest::resolve::{Found, MAX_LINKS};
+use outrider_disk::guest::resolve::{MAX_LINKS, ResolvedPath};
 use outrider_disk::guest::{FileKind, GuestError, Name, path};
 
 use crate::error::FilesError;
-use crate::volumes::{Place, Volume, path_of};
+use crate::volumes::{GuestFile, Volume, path_of};
 use device::Device;
 use table::MountEntry;
 
@@ -52,7 +52,7 @@ pub(crate) enum MountSource {
 }
 
 /// A file of the volume with this index.
-type Node = (usize, Found);
+type Node = (usize, ResolvedPath);
 
 /// A path of the guest in a tree of mounts.
 pub(crate) struct GuestPath<'a> {
@@ -197,7 +197,7 @@ impl Mounts {
         volumes: &'a [Volume],
         path: &[u8],
         follow: bool,
-    ) -> Result<Result<Place<'a>, FilesError>, FilesError> {
+    ) -> Result<Result<GuestFile<'a>, FilesError>, FilesError> {
         if let Some(why) = &self.unreadable {
             let mount = format!("the guest's mounts on {} are unknown ({why})", volumes[self.root]);
             return Err(FilesError::Mount { path: Name::from_bytes(path).to_string(), mount });
@@ -303,7 +303,7 @@ impl Mounts {
 
 impl<'a> GuestPath<'a> {
     /// The place of a file that the guest sees at this path.
-    pub(crate) fn place(self, (volume, found): &Node) -> Result<Place<'a>, FilesError> {
+    pub(crate) fn place(self, (volume, found): &Node) -> Result<GuestFile<'a>, FilesError> {
         let volumes = self.volumes;
         let mut place = volumes[*volume].root()?;
         place.found = found.clone();
@@ -342,7 +342,7 @@ fn child(
         _ => None,
     };
     let names = parent.names.iter().cloned().chain([entry.name]).collect();
-    Ok(((*at, Found { names, id: entry.id, kind: entry.kind }), target))
+    Ok(((*at, ResolvedPath { names, id: entry.id, kind: entry.kind }), target))
 }
 
 fn reversed_parts(path: &[u8]) -> Vec<Name> {

@@ -5,11 +5,11 @@
 use outrider_disk::guest::Name;
 
 /// Prefix of the temporary names of incomplete files. No restored file has such a name.
-pub const UNFINISHED: &str = ".outrider-part-";
+pub const TEMPORARY_PREFIX: &str = ".outrider-part-";
 
 /// The file names that a target allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rules {
+pub enum NameRules {
     /// Any bytes except `/` and zero.
     Unix,
     /// The rules of Windows: no device names, no `<>:"|?*`, no control characters, valid text only.
@@ -18,7 +18,7 @@ pub enum Rules {
     Zip,
 }
 
-impl Rules {
+impl NameRules {
     /// The rules for local folders.
     #[must_use]
     pub const fn here() -> Self {
@@ -51,7 +51,7 @@ impl Rules {
 
     /// Whether the name as a whole has a special meaning. One of its bytes is then escaped.
     fn is_special(self, name: &[u8]) -> bool {
-        if matches!(name, b"." | b"..") || name.starts_with(UNFINISHED.as_bytes()) {
+        if matches!(name, b"." | b"..") || name.starts_with(TEMPORARY_PREFIX.as_bytes()) {
             return true;
         }
         let stem = name.split(|b| *b == b'.').next().unwrap_or_default().trim_ascii_end();
@@ -170,7 +170,7 @@ mod tests {
         }
     }
 
-    fn of(rules: Rules, name: &[u8]) -> String {
+    fn of(rules: NameRules, name: &[u8]) -> String {
         let (out, changed) = rules.apply(&Name::from_bytes(name));
         assert_eq!(changed, out != name);
         String::from_utf8_lossy(&out).into_owned()
@@ -178,15 +178,15 @@ mod tests {
 
     #[test]
     fn no_name_leads_out_of_its_folder() {
-        for rules in [Rules::Unix, Rules::Windows, Rules::Zip] {
+        for rules in [NameRules::Unix, NameRules::Windows, NameRules::Zip] {
             for name in [&b""[..], b".", b"..", b"/", b"../../x", b"/etc/passwd", b"a\0b"] {
                 let name = of(rules, name);
                 assert!(!["", ".", ".."].contains(&name.as_str()), "{rules:?}");
                 assert!(!name.contains(['/', '\0']), "{rules:?} {name}");
             }
         }
-        assert_eq!(of(Rules::Zip, br"..\x"), "..%5Cx");
-        assert_eq!(of(Rules::Unix, b".."), "%2E.");
+        assert_eq!(of(NameRules::Zip, br"..\x"), "..%5Cx");
+        assert_eq!(of(NameRules::Unix, b".."), "%2E.");
     }
 
     #[test]
@@ -194,12 +194,12 @@ mod tests {
         for name in
             ["백업 备份 🦊", "a%20b", "...", ".bashrc", "con", "x\u{1b}[2J", "a:b\\c", "end."]
         {
-            assert_eq!(of(Rules::Unix, name.as_bytes()), name);
+            assert_eq!(of(NameRules::Unix, name.as_bytes()), name);
         }
         for name in ["백업 备份 🦊", ".bashrc", "console.txt", "com10", "COM", "nul1"] {
-            assert_eq!(of(Rules::Windows, name.as_bytes()), name);
+            assert_eq!(of(NameRules::Windows, name.as_bytes()), name);
         }
-        assert_eq!(of(Rules::Unix, b"\xff\xfe"), "\u{fffd}\u{fffd}", "bytes stay, too");
+        assert_eq!(of(NameRules::Unix, b"\xff\xfe"), "\u{fffd}\u{fffd}", "bytes stay, too");
     }
 
     #[test]
@@ -215,8 +215,8 @@ mod tests {
             ("a:b?", "a%3Ab%3F"),
             ("x\u{1b}[2J", "x%1B[2J"),
         ] {
-            assert_eq!(of(Rules::Windows, name.as_bytes()), expected);
+            assert_eq!(of(NameRules::Windows, name.as_bytes()), expected);
         }
-        assert_eq!(of(Rules::Windows, b"\xffa"), "%FFa");
+        assert_eq!(of(NameRules::Windows, b"\xffa"), "%FFa");
     }
 }

@@ -7,10 +7,10 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::Manifest;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
-use outrider_storage_client::{JobStore, StoreError};
+use outrider_storage_client::{ClientError, JobStore};
 use tokio::runtime::Handle;
 
-use crate::chunks::{Chunks, RecordSource};
+use crate::chunks::{ChunkReader, RecordSource};
 use crate::error::{Cause, ReadError};
 use crate::point_disk::PointDisk;
 
@@ -41,9 +41,9 @@ pub async fn open(
     memory: usize,
 ) -> Result<Vec<GuestSource>, ReadError> {
     let store = Stored { store, runtime: Handle::current() };
-    let of_store = |e: StoreError| ReadError::Store(e.into());
+    let of_store = |e: ClientError| ReadError::Store(e.into());
     let record = Box::pin(store.store.get(&[manifest])).await.map_err(of_store)?.pop();
-    let manifest = Manifest::open(&sealer, &record.ok_or_else(|| of_store(StoreError::Closed))?)?;
+    let manifest = Manifest::open(&sealer, &record.ok_or_else(|| of_store(ClientError::Closed))?)?;
     Ok(sources(Arc::new(store), sealer, &manifest, memory))
 }
 
@@ -73,7 +73,7 @@ pub fn disks(
     manifest: &Manifest,
     memory: usize,
 ) -> Vec<PointDisk> {
-    let chunks = Arc::new(Chunks::new(source, sealer, memory));
+    let chunks = Arc::new(ChunkReader::new(source, sealer, memory));
     let disks = manifest.disks.iter().filter_map(|disk| {
         // The last layer is the complete disk at the recovery point. Opening the manifest fails if
         // a disk has no layers.

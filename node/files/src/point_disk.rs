@@ -8,15 +8,15 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::{DiskManifest, Layer};
 use outrider_proto::page::FANOUT;
 
-use crate::chunks::Chunks;
+use crate::chunks::ChunkReader;
 use crate::error::ReadError;
 
 /// Number of chunks fetched together: 4 MiB at the usual chunk size.
-const TOGETHER: u64 = 16;
+const FETCH_BATCH: u64 = 16;
 
 /// One disk of a recovery point.
 pub struct PointDisk {
-    chunks: Arc<Chunks>,
+    chunks: Arc<ChunkReader>,
     layer: Layer,
     chunk_size: u64,
     info: DiskInfo,
@@ -27,7 +27,7 @@ pub struct PointDisk {
 impl PointDisk {
     /// `name` is used in error messages.
     pub(crate) fn new(
-        chunks: Arc<Chunks>,
+        chunks: Arc<ChunkReader>,
         disk: &DiskManifest,
         layer: Layer,
         chunk_size: u32,
@@ -60,7 +60,7 @@ impl PointDisk {
         let end = offset + buf.len() as u64;
         let mut first = offset / self.chunk_size;
         while first * self.chunk_size < end {
-            let last = (first + TOGETHER).min(end.div_ceil(self.chunk_size));
+            let last = (first + FETCH_BATCH).min(end.div_ceil(self.chunk_size));
             let ids =
                 (first..last).map(|chunk| self.id_of(chunk)).collect::<Result<Vec<_>, _>>()?;
             let there: Vec<ChunkId> = ids.iter().copied().filter(|id| !id.is_hole()).collect();

@@ -1,6 +1,6 @@
 //! Copies a guest's files and folders to a target: a local folder or an archive.
 //!
-//! A file that fails does not stop the others: the [`Report`] lists it with the reason. Symbolic
+//! A file that fails does not stop the others: the [`TransferReport`] lists it with the reason. Symbolic
 //! links are created last, so that nothing is ever written through a link of the guest.
 
 use std::collections::{HashMap, HashSet};
@@ -9,18 +9,18 @@ use outrider_disk::guest::{FileId, FileKind, FileSystem, Name, Stat};
 
 use crate::content::Content;
 use crate::error::{ContentError, FilesError};
-use crate::names::Rules;
-use crate::volumes::{Place, Volume, path_of};
-use crate::walk::{Step, walk};
+use crate::names::NameRules;
+use crate::volumes::{GuestFile, Volume, path_of};
+use crate::walk::{WalkStep, walk};
 
 /// Maximum number of problems that are listed; further ones are only counted.
-const KEPT: usize = 1000;
+const MAX_LISTED_PROBLEMS: usize = 1000;
 
-/// A destination for files. Paths consist of names from [`Rules::apply`], joined by `/`, without a
+/// A destination for files. Paths consist of names from [`NameRules::apply`], joined by `/`, without a
 /// leading `/`.
 pub trait Target {
     /// The naming rules of the target.
-    fn rules(&self) -> Rules;
+    fn rules(&self) -> NameRules;
 
     /// Creates a directory, or uses an existing one.
     ///
@@ -37,7 +37,7 @@ pub trait Target {
         path: &[u8],
         stat: &Stat,
         content: &Content<'_>,
-    ) -> Result<Made, TargetError>;
+    ) -> Result<FileOutcome, TargetError>;
 
     /// Creates a hard link to a file that was created earlier. Returns `false` if the target cannot
     /// do this and needs a copy.
@@ -57,14 +57,14 @@ pub trait Target {
         stat: &Stat,
         to: &Name,
         directory: bool,
-    ) -> Result<Made, TargetError>;
+    ) -> Result<FileOutcome, TargetError>;
 
     /// Called once before [`Target::finish`], with the result so far. An archive can list in it what
     /// is missing.
     ///
     /// # Errors
     /// [`TargetError`].
-    fn conclude(&mut self, _report: &Report) -> Result<(), TargetError> {
+    fn conclude(&mut self, _report: &TransferReport) -> Result<(), TargetError> {
         Ok(())
     }
 
@@ -78,7 +78,7 @@ pub trait Target {
 
 /// The outcome for a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Made {
+pub enum FileOutcome {
     /// The file was created.
     New,
     /// The file already existed with this size and time.
@@ -101,7 +101,7 @@ pub enum TargetError {
 
 /// The result of a transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct TransferReport {
     /// Files created.
     pub files: u64,
     /// Total size of the new files in bytes.
@@ -128,7 +128,7 @@ pub struct Report {
     pub problem_count: u64,
 }
 
-impl Report {
+impl TransferReport {
     /// The intended differences from the guest's files, with at most `named` changed names.
     #[must_use]
     pub fn notes(&self, named: usize) -> Vec<String> {
@@ -150,7 +150,7 @@ impl Report {
 
     fn problem(&mut self, names: &[Name], why: String) {
         self.problem_count += 1;
-        if self.problems.len() < KEPT {
+        if self.problems.len() < MAX_LISTED_PROBLEMS {
             self.problems.push((path_of(names), why));
         }
     }
@@ -162,14 +162,14 @@ impl Report {
 /// # Errors
 /// The error that ended the transfer, as a sentence. The report lists all other errors.
 pub fn transfer(
-    places: &[Place<'_>],
+    places: &[GuestFile<'_>],
     target: &mut dyn Target,
-    progress: &mut dyn FnMut(&Report),
-) -> Result<Report, String> {
+    progress: &mut dyn FnMut(&TransferReport),
+) -> Result<TransferReport, String> {
     let mut transfer = Transfer {
         target,
         progress,
-        report: Report::default(),
+        report: TransferReport::default(),
         firsts: HashMap::new(),
         links: Vec::new(),
     };
@@ -192,8 +192,8 @@ pub fn transfer(
 
 struct Transfer<'t> {
     target: &'t mut dyn Target,
-    progress: &'t mut dyn FnMut(&Report),
-    report: Report,
+    progress: &'t mut dyn FnMut(&TransferReport),
+    report: TransferReport,
     /// The first path of each file with several hard links, by disk, volume and file id.
     firsts: HashMap<(usize, String, FileId), Vec<u8>>,
     links: Vec<Link>,
@@ -219,8 +219,8 @@ struct Item<'a> {
 }
 
 impl Transfer<'_> {
-    fn place(&mut self, place: &Place<'_>) -> Result<(), String> {
-        let (Place { volume, fs, found, .. }, names) = (place, place.names());
+    fn place(&mut self, place: &GuestFile<'_>) -> Result<(), String> {
+        let (GuestFile { volume, fs, found, .. }, names) = (place, place.names());
         // The parent directories of the place are not created.
         let above = names.len().saturating_sub(1);
         if !names.is_empty() {
@@ -232,15 +232,15 @@ impl Transfer<'_> {
         }
         walk(place, &mut |names, step| {
             match step {
-                Step::Entry { volume, fs, entry, .. } => {
+                WalkStep::Entry { volume, fs, entry, .. } => {
                     let path = self.path(names, above);
                     self.item(Item { volume, fs, names, path, id: entry.id })?;
                 }
-                Step::Trouble(why) => self.report.problem(names, why),
-                Step::Note(note) if self.report.mounts.len() < KEPT => {
+                WalkStep::Trouble(why) => self.report.problem(names, why),
+                WalkStep::Note(note) if self.report.mounts.len() < MAX_LISTED_PROBLEMS => {
                     self.report.mounts.push(note);
                 }
-                Step::Note(_) => {}
+                WalkStep::Note(_) => {}
             }
             Ok(())
         })
@@ -252,7 +252,7 @@ impl Transfer<'_> {
         let mut path = Vec::new();
         for (at, name) in names.iter().enumerate().skip(above) {
             let (bytes, changed) = rules.apply(name);
-            if changed && at + 1 == names.len() && self.report.renamed.len() < KEPT {
+            if changed && at + 1 == names.len() && self.report.renamed.len() < MAX_LISTED_PROBLEMS {
                 let given = Name::from_bytes(bytes.clone()).to_string();
                 self.report.renamed.push((path_of(names), given));
             }
@@ -339,11 +339,11 @@ impl Transfer<'_> {
         };
         let made = self.target.file(&item.path, stat, &content);
         match self.took(item.names, made)? {
-            Some(Made::New) => {
+            Some(FileOutcome::New) => {
                 self.report.files += 1;
                 self.report.bytes += stat.size;
             }
-            Some(Made::Same) => self.report.same += 1,
+            Some(FileOutcome::Same) => self.report.same += 1,
             None => return Ok(()),
         }
         if stat.links > 1 {
@@ -352,7 +352,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Report, String> {
+    fn finish(mut self) -> Result<TransferReport, String> {
         for link in std::mem::take(&mut self.links) {
             let made = self.target.symbolic_link(&link.path, &link.stat, &link.to, link.directory);
             if self.took(&link.names, made)?.is_some() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use outrider_disk::guest::lvm::{self, LogicalVolume, PhysicalVolume};
 use outrider_disk::guest::partition;
-use outrider_disk::guest::resolve::{Found, resolve};
+use outrider_disk::guest::resolve::{ResolvedPath, resolve};
 use outrider_disk::guest::{
     Content as Holds, FileSystem, GuestDisk, GuestError, Limits, Name, Stat,
 };
@@ -50,7 +50,7 @@ pub struct Volume {
 
 /// Selects volumes. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Choice {
+pub struct VolumeSelector {
     /// Number of a disk, starting at 1.
     pub disk: Option<usize>,
     /// Name of a volume.
@@ -58,13 +58,13 @@ pub struct Choice {
 }
 
 /// A file of a volume.
-pub struct Place<'a> {
+pub struct GuestFile<'a> {
     /// The volume.
     pub volume: &'a Volume,
     /// Its file system.
     pub fs: &'a dyn FileSystem,
     /// The file.
-    pub found: Found,
+    pub found: ResolvedPath,
     /// The selected alternate stream (`FILE:STREAM`, NTFS).
     pub stream: Option<Name>,
     /// Set if the file was found through the mounts of a Linux guest.
@@ -144,13 +144,13 @@ impl Volumes {
     /// [`FilesError`].
     pub fn locate(
         &self,
-        choice: &Choice,
+        choice: &VolumeSelector,
         path: &[u8],
         follow: bool,
-    ) -> Result<Place<'_>, FilesError> {
+    ) -> Result<GuestFile<'_>, FilesError> {
         let mut chosen = self.choose(choice)?;
-        let (mut places, mut errors) = (Vec::<Place<'_>>::new(), Vec::new());
-        if *choice == Choice::default() {
+        let (mut places, mut errors) = (Vec::<GuestFile<'_>>::new(), Vec::new());
+        if *choice == VolumeSelector::default() {
             for mounts in self.mounts() {
                 chosen
                     .retain(|volume| !std::ptr::eq(*volume, &raw const self.volumes[mounts.root]));
@@ -193,7 +193,7 @@ impl Volumes {
     }
 
     /// Notes the mounts that hide a place that was found on its own volume, or parts of it.
-    fn with_notes<'a>(&self, mut place: Place<'a>) -> Place<'a> {
+    fn with_notes<'a>(&self, mut place: GuestFile<'a>) -> GuestFile<'a> {
         let index = self.volumes.iter().position(|volume| std::ptr::eq(volume, place.volume));
         if let Some(index) = index.filter(|_| place.fs.case_sensitive()) {
             let notes = self.mounts().iter().flat_map(|m| m.notes_on(index, &place.found.names));
@@ -206,7 +206,7 @@ impl Volumes {
     ///
     /// # Errors
     /// [`FilesError::NoVolume`], [`FilesError::NothingReadable`].
-    pub fn choose(&self, choice: &Choice) -> Result<Vec<&Volume>, FilesError> {
+    pub fn choose(&self, choice: &VolumeSelector) -> Result<Vec<&Volume>, FilesError> {
         let fits = |volume: &&Volume| {
             choice.disk.is_none_or(|disk| disk == volume.disk)
                 && choice.volume.as_ref().is_none_or(|name| *name == volume.name)
@@ -325,7 +325,7 @@ impl Volume {
     ///
     /// # Errors
     /// [`FilesError::Volume`].
-    pub fn root(&self) -> Result<Place<'_>, FilesError> {
+    pub fn root(&self) -> Result<GuestFile<'_>, FilesError> {
         self.locate(b"/", false).map_err(|source| self.error(source))
     }
 
@@ -337,7 +337,7 @@ impl Volume {
         })
     }
 
-    pub(crate) fn locate(&self, path: &[u8], follow: bool) -> Result<Place<'_>, GuestError> {
+    pub(crate) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, GuestError> {
         let fs = self.readable()?;
         let (path, stream) = match fs.case_sensitive() {
             true => (path, None),
@@ -345,7 +345,7 @@ impl Volume {
         };
         let stream = stream.map(Name::from_bytes);
         let found = resolve(fs, path, follow)?;
-        Ok(Place { volume: self, fs, found, stream, guest_path: None, notes: Vec::new() })
+        Ok(GuestFile { volume: self, fs, found, stream, guest_path: None, notes: Vec::new() })
     }
 
     /// Wraps an error with the description of this volume.
@@ -375,7 +375,7 @@ fn split_stream(path: &[u8]) -> (&[u8], Option<&[u8]>) {
     (&path[..colon], (!stream.is_empty()).then_some(stream))
 }
 
-impl<'a> Place<'a> {
+impl<'a> GuestFile<'a> {
     /// The properties of the file.
     ///
     /// # Errors
@@ -389,7 +389,7 @@ impl<'a> Place<'a> {
     /// # Errors
     /// [`FilesError`].
     pub fn content(&self, stat: &Stat) -> Result<Content<'a>, FilesError> {
-        let Place { volume, fs, found, stream, .. } = self;
+        let GuestFile { volume, fs, found, stream, .. } = self;
         let Some(wanted) = stream else {
             return Content::of(volume, *fs, found.id, &found.names, stat);
         };

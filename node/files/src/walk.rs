@@ -6,10 +6,10 @@ use std::collections::HashSet;
 use outrider_disk::guest::{Entry, FileId, FileKind, FileSystem, GuestError, Name, path};
 
 use crate::mounts::{GuestPath, Mount, MountSource};
-use crate::volumes::{Place, Volume};
+use crate::volumes::{GuestFile, Volume};
 
 /// A step of a walk.
-pub enum Step<'a> {
+pub enum WalkStep<'a> {
     /// A directory entry. If it is a directory, its content follows.
     Entry {
         /// The volume that stores the file.
@@ -23,19 +23,19 @@ pub enum Step<'a> {
     },
     /// The directory cannot be listed, or only in part, for this reason.
     Trouble(String),
-    /// A remark on a mount point that is no error.
+    /// A remark on a mount point that is not an error.
     Note(String),
 }
 
-/// Called for each step with its whole path, which begins with [`Place::names`], and the step itself.
-pub type Visit<'a, E> = dyn FnMut(&[Name], Step<'_>) -> Result<(), E> + 'a;
+/// Called for each step with its whole path, which begins with [`GuestFile::names`], and the step itself.
+pub type Visit<'a, E> = dyn FnMut(&[Name], WalkStep<'_>) -> Result<(), E> + 'a;
 
 /// Walks through a directory and everything below it. A damaged disk may list a directory within
 /// itself, so each directory of a mount is entered only once.
 ///
 /// # Errors
 /// Errors from `each`, which end the walk.
-pub fn walk<E>(start: &Place<'_>, each: &mut Visit<'_, E>) -> Result<(), E> {
+pub fn walk<E>(start: &GuestFile<'_>, each: &mut Visit<'_, E>) -> Result<(), E> {
     let mut reached = HashSet::new();
     walk_mount(start, &mut reached, each)?;
     let below = start.guest_path.iter().flat_map(|path| path.mounts.below(&path.names));
@@ -43,7 +43,7 @@ pub fn walk<E>(start: &Place<'_>, each: &mut Visit<'_, E>) -> Result<(), E> {
         if !matches!(mount.source, MountSource::NotOnDisk(_)) {
             let why =
                 "the way to that directory is missing or unreadable; name it as a path of its own";
-            each(point, Step::Trouble(format!("{}; {why}", mount.describe(point))))?;
+            each(point, WalkStep::Trouble(format!("{}; {why}", mount.describe(point))))?;
         }
     }
     Ok(())
@@ -51,7 +51,7 @@ pub fn walk<E>(start: &Place<'_>, each: &mut Visit<'_, E>) -> Result<(), E> {
 
 /// `reached` collects the mount points that were met.
 fn walk_mount<E>(
-    start: &Place<'_>,
+    start: &GuestFile<'_>,
     reached: &mut HashSet<Vec<Name>>,
     each: &mut Visit<'_, E>,
 ) -> Result<(), E> {
@@ -70,7 +70,7 @@ fn walk_mount<E>(
         volume.renew();
         names.push(entry.name.clone());
         on_volume.push(entry.name.clone());
-        let own = Step::Entry { volume, fs, on_volume: &on_volume, entry: &entry };
+        let own = WalkStep::Entry { volume, fs, on_volume: &on_volume, entry: &entry };
         let mount =
             start.guest_path.as_ref().and_then(|tree| Some((tree, tree.mounts.at(&names)?)));
         if let Some((tree, mount)) = mount {
@@ -86,7 +86,7 @@ fn walk_mount<E>(
                     continue;
                 }
                 let error = GuestError::damaged("a directory", "it is listed in two places");
-                each(&names, Step::Trouble(error.to_string()))?;
+                each(&names, WalkStep::Trouble(error.to_string()))?;
             }
         }
         names.pop();
@@ -100,15 +100,17 @@ fn walk_mount<E>(
 fn cross<E>(
     point: GuestPath<'_>,
     mount: &Mount,
-    beneath: Option<Step<'_>>,
+    beneath: Option<WalkStep<'_>>,
     reached: &mut HashSet<Vec<Name>>,
     each: &mut Visit<'_, E>,
 ) -> Result<(), E> {
     let names = point.names.clone();
     let mounted = match &mount.source {
-        MountSource::Volume(node) => point.place(node).map_err(|e| Step::Trouble(e.to_string())),
-        MountSource::NotOnDisk(_) => Err(Step::Note(mount.describe(&names))),
-        MountSource::Unknown(_) => Err(Step::Trouble(mount.describe(&names))),
+        MountSource::Volume(node) => {
+            point.place(node).map_err(|e| WalkStep::Trouble(e.to_string()))
+        }
+        MountSource::NotOnDisk(_) => Err(WalkStep::Note(mount.describe(&names))),
+        MountSource::Unknown(_) => Err(WalkStep::Trouble(mount.describe(&names))),
     };
     let place = match mounted {
         Ok(place) => place,
@@ -118,16 +120,16 @@ fn cross<E>(
     };
     let (volume, found) = (place.volume, &place.found);
     for doubt in place.doubts() {
-        each(&names, Step::Note(format!("{volume}: {doubt}")))?;
+        each(&names, WalkStep::Note(format!("{volume}: {doubt}")))?;
     }
     let entry = Entry { name: names[names.len() - 1].clone(), id: found.id, kind: found.kind };
-    each(&names, Step::Entry { volume, fs: place.fs, on_volume: &found.names, entry: &entry })?;
+    each(&names, WalkStep::Entry { volume, fs: place.fs, on_volume: &found.names, entry: &entry })?;
     if found.kind == FileKind::Directory { walk_mount(&place, reached, each) } else { Ok(()) }
 }
 
 /// The entries of a directory, in reverse order of names.
 fn enter<E>(
-    within: &Place<'_>,
+    within: &GuestFile<'_>,
     directory: FileId,
     names: &[Name],
     each: &mut Visit<'_, E>,
@@ -135,7 +137,7 @@ fn enter<E>(
     within.volume.renew();
     let (mut entries, end) = path::readable(within.fs, directory);
     if let Err(error) = end {
-        each(names, Step::Trouble(error.to_string()))?;
+        each(names, WalkStep::Trouble(error.to_string()))?;
     }
     entries.reverse();
     Ok(entries)

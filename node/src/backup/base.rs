@@ -216,7 +216,7 @@ fn decide(
 mod tests {
     use super::*;
     use outrider_proto::ids::{CheckpointId, JobId, PointId, VmGuid, VmKey, VmRole};
-    use outrider_proto::manifest::{DiskManifest, ImageFormat, Layer, Machine, Tree};
+    use outrider_proto::manifest::{CheckpointTree, DiskManifest, ImageFormat, Layer, Machine};
     use outrider_proto::model::BoundDisk;
 
     const SIZE: u64 = 1 << 30;
@@ -283,7 +283,7 @@ mod tests {
                     format: ImageFormat::default(),
                 }],
                 machine: Machine::default(),
-                tree: Tree::default(),
+                tree: CheckpointTree::default(),
                 tracking: Vec::new(),
             }),
             disks: vec![DiskFacts { disk, size: SIZE, slot: "a\\0\\0\\D".into() }],

@@ -5,7 +5,7 @@ use futures::FutureExt;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PgId, PointId, VmIncarnation, VmKey};
 use outrider_proto::journal::JournalEntry;
-use outrider_proto::manifest::{DiskManifest, Layer, Manifest, Tree};
+use outrider_proto::manifest::{CheckpointTree, DiskManifest, Layer, Manifest};
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CommitOutcome};
 
@@ -142,7 +142,7 @@ fn manifest(
     let mut disks: Vec<DiskManifest> = disks.collect();
     let tree = match &captured.layers {
         Some(layers) => layers.describe(of_layers, &mut disks),
-        None => Tree::default(),
+        None => CheckpointTree::default(),
     };
     let mut reasons = captured.start.reasons.clone();
     reasons.extend(captured.said.iter().cloned());

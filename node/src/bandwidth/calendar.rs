@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use outrider_proto::time_window::Hours;
+use outrider_proto::time_window::TimeWindow;
 
 use crate::config::Rate;
 
@@ -18,7 +18,7 @@ pub(crate) struct Calendar {
     /// The limit outside of all windows.
     pub(crate) usual: Rate,
     /// The first window that contains a time applies.
-    pub(crate) windows: Vec<(Hours, Rate)>,
+    pub(crate) windows: Vec<(TimeWindow, Rate)>,
 }
 
 /// A limit, and when another one follows.
@@ -76,7 +76,7 @@ mod tests {
     const SLOW: Rate = Rate::BytesPerSecond(20 << 20);
 
     fn calendar(zone: &str, windows: &[(&str, Rate)]) -> Calendar {
-        let hours = |text: &str| Hours::parse(text).expect("hours");
+        let hours = |text: &str| TimeWindow::parse(text).expect("hours");
         Calendar {
             zone: TimeZone::get(zone).expect("a zone"),
             usual: Rate::Unlimited,

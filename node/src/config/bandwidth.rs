@@ -2,7 +2,7 @@
 
 use jiff::tz::TimeZone;
 use outrider_hypervisor::config::parse_bytes;
-use outrider_proto::time_window::Hours;
+use outrider_proto::time_window::TimeWindow;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
@@ -26,7 +26,7 @@ pub struct BandwidthConfig {
 #[serde(deny_unknown_fields)]
 pub struct BandwidthWindow {
     /// When the limits apply.
-    pub hours: Hours,
+    pub hours: TimeWindow,
     /// Limit for backups.
     pub limit: Rate,
     /// Limit for restores.

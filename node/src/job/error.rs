@@ -3,7 +3,7 @@
 use outrider_disk::DiskError;
 use outrider_hypervisor::lease::LeaseLost;
 use outrider_hypervisor::{HypervisorError, RetryHint};
-use outrider_proto::error_code::{self, Class, ErrorCode};
+use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
@@ -243,9 +243,9 @@ impl JobError {
             Self::CheckpointGone { .. } | Self::VmEnded { .. } | Self::OtherImages { .. } => {
                 error_code::CHECKPOINT_GONE
             }
-            Self::HoursOver { .. } => error_code::HOURS_OVER,
-            Self::ReceiptsLacking { .. } => error_code::RECEIPTS_LACKING,
-            Self::Command { .. } => error_code::COMMAND_FAILED,
+            Self::HoursOver { .. } => error_code::BACKUP_WINDOW_CLOSED,
+            Self::ReceiptsLacking { .. } => error_code::RECEIPTS_MISSING,
+            Self::Command { .. } => error_code::HOOK_FAILED,
             Self::Restore(RestoreError::Store(e)) => of_store(e),
             Self::Restore(RestoreError::Disk(DiskError::Io { source, .. }))
             | Self::File { source, .. }
@@ -281,7 +281,7 @@ impl JobError {
             Self::Pipeline(PipelineError::Source(e)) | Self::Disk(e) if is_missing(e) => true,
             Self::Consistency(_) | Self::File { .. } => false,
             Self::Coordinator(e) => matches!(e, CoordinatorError::Unavailable { .. }),
-            _ => self.code().class == Class::Retry,
+            _ => self.code().class == ErrorClass::Retry,
         }
     }
 

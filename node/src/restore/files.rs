@@ -145,7 +145,7 @@ pub(super) fn paths(files: &[DiskFile], folder: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 pub(super) mod tests {
     use outrider_proto::ids::{ChunkId, DiskId};
-    use outrider_proto::manifest::{CheckpointFacts, FormerDisk, SavedCheckpoint, Tree};
+    use outrider_proto::manifest::{CheckpointFacts, CheckpointTree, FormerDisk, SavedCheckpoint};
 
     use super::*;
 
@@ -228,7 +228,7 @@ pub(super) mod tests {
         let mut manifest = manifest();
         manifest.disks = vec![disk("data-1", &[1]), disk("data", &[2]), disk("DATA-1", &[3])];
         manifest.disks[2].file_name = "Data.VHDX".into();
-        manifest.tree = Tree::default();
+        manifest.tree = CheckpointTree::default();
         manifest.tree.layers = vec![vec![]; 3];
         let names: Vec<_> = flat(&manifest, |_| "vhdx").into_iter().map(|file| file.name).collect();
         assert_eq!(names, ["data-1.vhdx", "data-1 (2).vhdx", "Data-2.vhdx"]);

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use into_vm::IntoVm;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
-use outrider_files::{Cause, Choice, RecordSource, Report, Volumes, transfer};
+use outrider_files::{Cause, RecordSource, TransferReport, VolumeSelector, Volumes, transfer};
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::model::parse;
 use outrider_proto::record::Record;
@@ -128,9 +128,9 @@ impl Attempt {
     }
 
     /// Copies the files. Also returns where the guest might see something else. Blocks.
-    fn copy(&self, volumes: &Volumes) -> Result<(Report, Vec<String>), JobError> {
+    fn copy(&self, volumes: &Volumes) -> Result<(TransferReport, Vec<String>), JobError> {
         let WantedFiles { paths, disk, volume } = self.work.files.clone().unwrap_or_default();
-        let choice = Choice {
+        let choice = VolumeSelector {
             disk: (disk > 0).then_some(disk as usize),
             volume: Some(volume).filter(|name| !name.is_empty()),
         };
@@ -145,7 +145,8 @@ impl Attempt {
         });
         let mut doubts: Vec<String> = doubts.collect();
         doubts.dedup();
-        let progress = &mut |so_far: &Report| Stats::set(&self.stats.read_bytes, so_far.bytes);
+        let progress =
+            &mut |so_far: &TransferReport| Stats::set(&self.stats.read_bytes, so_far.bytes);
         let report = transfer(&places, &mut *self.target()?, progress).map_err(JobError::Files)?;
         Ok((report, doubts))
     }

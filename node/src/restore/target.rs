@@ -331,7 +331,7 @@ pub(super) mod tests {
     use outrider_hypervisor::facts::DiskFileFormat;
     use outrider_hypervisor::{PowerState, VmDisk};
     use outrider_proto::ids::{CheckpointId, JobId, PointId, VmIncarnation, VmKey, VmRole};
-    use outrider_proto::manifest::{Machine, Tree};
+    use outrider_proto::manifest::{CheckpointTree, Machine};
 
     /// The manifest of a VM without disks.
     pub(in crate::restore) fn manifest() -> Manifest {
@@ -356,7 +356,7 @@ pub(super) mod tests {
             config: vec![],
             disks: vec![],
             machine: Machine::default(),
-            tree: Tree::default(),
+            tree: CheckpointTree::default(),
             tracking: Vec::new(),
         }
     }

@@ -138,7 +138,7 @@ fn refuse_mistyped_paths(path: &Path, text: &str) -> Result<(), ConfigError> {
         let key = key_at(text, index + 1);
         if key.ends_with("dir") || key.ends_with("file") {
             let problem = String::from(match is_home {
-                true => "`~` has no meaning here: write the whole path",
+                true => "`~` has no meaning here: write the full path",
                 false => {
                     r"a backslash in double quotes begins an escape; write Windows paths in single quotes: 'C:\Backup'"
                 }
@@ -278,7 +278,7 @@ impl fmt::Display for Suggestion<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self(Some(nearest), _) => write!(f, "; did you mean {nearest}?"),
-            Self(None, []) => write!(f, "; no key may stand here"),
+            Self(None, []) => write!(f, "; no key is allowed here"),
             Self(None, known) => write!(f, "; known here: {}", known.join(", ")),
         }
     }
@@ -395,7 +395,7 @@ mod tests {
         assert!(refused("coordinators = []").contains("at least one"));
         assert!(refused("coordinators = [\"c1:9801\", \"c2\"]").contains("\"c2\" has no port"));
         let home = refused("coordinators = [\"c1:9801\"]\ndata_dir = '~/x'");
-        assert!(home.starts_with("s.toml:2: data_dir: ") && home.contains("whole path"), "{home}");
+        assert!(home.starts_with("s.toml:2: data_dir: ") && home.contains("full path"), "{home}");
     }
 
     #[test]

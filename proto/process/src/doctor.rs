@@ -24,13 +24,13 @@ use crate::net::ports::BindError;
 use outrider_proto::role::Role;
 
 /// Time limit for a coordinator's answer.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum difference between clocks that count as synchronised, seconds. Answers only carry whole
 /// seconds.
-const SAME_TIME: i64 = 2;
+const MAX_CLOCK_SKEW_SECONDS: i64 = 2;
 /// Number of writes that time a disk, and the time limit for all of them.
-const SYNCS: usize = 20;
-const TIMING: Duration = Duration::from_secs(3);
+const SYNC_SAMPLES: usize = 20;
+const SYNC_TEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,11 +97,11 @@ pub fn identity(
         );
         return (found(Verdict::Stops, detail), None);
     }
-    let life = identity.life();
+    let life = identity.validity();
     let end = day(life.end());
-    let finding = if life.ends_soon(unix_now()) {
+    let finding = if life.expires_soon(unix_now()) {
         let detail = format!(
-            "the certificate of {peer} ends on {end} and was not renewed; see docs/operations/certificates.md"
+            "the certificate of {peer} expires on {end} and was not renewed; see docs/operations/certificates.md"
         );
         found(Verdict::Differs, detail)
     } else {
@@ -213,8 +213,8 @@ pub fn disk(path: &Path, slow: Duration) -> Option<Finding> {
     // `folder` reports when nothing can be written here.
     let mut file = tempfile::tempfile_in(there).ok()?;
     let begun = Instant::now();
-    let mut times = Vec::with_capacity(SYNCS);
-    while times.len() < SYNCS && begun.elapsed() < TIMING {
+    let mut times = Vec::with_capacity(SYNC_SAMPLES);
+    while times.len() < SYNC_SAMPLES && begun.elapsed() < SYNC_TEST_TIMEOUT {
         let one = Instant::now();
         if let Err(error) = file.write_all(&[0x5a; 4096]).and_then(|()| file.sync_data()) {
             let detail =
@@ -286,38 +286,41 @@ pub fn port(
 
 /// Results of contacting the coordinators.
 #[derive(Debug)]
-pub struct Answers {
+pub struct CoordinatorChecks {
     /// One finding per coordinator.
     pub findings: Vec<Finding>,
     /// Number of coordinators that did not answer.
-    pub silent: usize,
+    pub unreachable: usize,
 }
 
 /// Asks coordinators whether they know this identity, and compares clocks. A single coordinator
 /// that does not answer is not an obstacle.
-pub async fn coordinators(addresses: &[String], identity: &Identity) -> Answers {
+pub async fn coordinators(addresses: &[String], identity: &Identity) -> CoordinatorChecks {
     let asked = addresses.iter().map(|address| async move {
         let answer = ask(address, identity).await;
-        let silent = answer.is_err();
+        let unreachable = answer.is_err();
         let (verdict, detail) = match answer {
-            Ok(ahead) => heard(ahead),
+            Ok(ahead) => judge_clock(ahead),
             Err(why) => {
                 let detail =
                     format!("no answer ({why}): start it, and check address, port and firewalls");
                 (Verdict::Differs, detail)
             }
         };
-        (Finding::new("coordinators", address.clone(), verdict, detail), silent)
+        (Finding::new("coordinators", address.clone(), verdict, detail), unreachable)
     });
-    let (findings, silent): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
-    Answers { findings, silent: silent.into_iter().filter(|silent| *silent).count() }
+    let (findings, unreachable): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+    CoordinatorChecks {
+        findings,
+        unreachable: unreachable.into_iter().filter(|unreachable| *unreachable).count(),
+    }
 }
 
 /// As [`coordinators`], for a member that needs at least one of them to work.
 pub async fn any_coordinator(addresses: &[String], identity: &Identity) -> Vec<Finding> {
     let answers = coordinators(addresses, identity).await;
     let mut findings = answers.findings;
-    if answers.silent == addresses.len() {
+    if answers.unreachable == addresses.len() {
         let detail = match addresses {
             [] => "the configuration names none: list at least one in `coordinators`",
             _ => "none of them answers, and one has to",
@@ -327,9 +330,9 @@ pub async fn any_coordinator(addresses: &[String], identity: &Identity) -> Vec<F
     findings
 }
 
-fn heard(ahead: Option<i64>) -> (Verdict, String) {
+fn judge_clock(ahead: Option<i64>) -> (Verdict, String) {
     match ahead {
-        Some(ahead) if ahead.abs() > SAME_TIME => {
+        Some(ahead) if ahead.abs() > MAX_CLOCK_SKEW_SECONDS => {
             let way = if ahead > 0 { "ahead of" } else { "behind" };
             let detail = format!(
                 "answers; its clock is {} s {way} this machine's: have both set by a time server",
@@ -347,8 +350,8 @@ async fn ask(address: &str, identity: &Identity) -> Result<Option<i64>, String> 
     let channel = Endpoint::from_shared(format!("https://{address}"))
         .and_then(|endpoint| endpoint.tls_config(identity.tonic_client_tls(Role::Coordinator)))
         .map_err(|e| with_causes(&e))?
-        .connect_timeout(ANSWER)
-        .timeout(ANSWER)
+        .connect_timeout(RESPONSE_TIMEOUT)
+        .timeout(RESPONSE_TIMEOUT)
         .connect()
         .await
         .map_err(|e| with_causes(&e))?;
@@ -405,11 +408,11 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_wrong_is_reported_with_its_direction() {
-        assert_eq!(heard(Some(-2)).0, Verdict::Good);
-        let (verdict, detail) = heard(Some(10_800));
+        assert_eq!(judge_clock(Some(-2)).0, Verdict::Good);
+        let (verdict, detail) = judge_clock(Some(10_800));
         assert_eq!(verdict, Verdict::Differs);
         assert!(detail.contains("10800 s ahead of"), "{detail}");
-        assert!(heard(Some(-5)).1.contains("5 s behind"));
+        assert!(judge_clock(Some(-5)).1.contains("5 s behind"));
         let mut answer = MetadataMap::new();
         assert_eq!(ahead(&answer), None);
         answer.insert("date", "Sun, 06 Nov 1994 08:49:37 GMT".parse().expect("ASCII"));

@@ -6,8 +6,8 @@
 //! mutual authentication; there is no alternative.
 //!
 //! An identity directory holds `ca.pem`, `cert.pem`, `key.pem` and `sign.pk8` ([`sign`]). There are
-//! two ways to create it. An operator issues it on the machine that has the authority ([`ca`]). Or
-//! a machine creates its own keys and the coordinators' [`enrolment`] authority signs them: the
+//! two ways to create it. An operator issues it on the machine that has the CA ([`ca`]). Or
+//! a machine creates its own keys and the coordinators' [`enrolment`] CA signs them: the
 //! machine proves a join [`token`] over a separate kind of connection ([`join_tls`]).
 
 pub mod ca;
@@ -31,13 +31,13 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::io::fs;
-use current::{Current, Pem, Shown};
+use current::{CurrentCertificate, LoadedCertificate, PemPair};
 
 pub use error::{IdentityError, PeerError};
 pub use peer::{PeerName, key_of_connection, peer_of, peer_of_connection, peer_of_request};
 pub use sign::SigningKey;
 pub use tls::ring_provider;
-pub use validity::{Life, unix_now};
+pub use validity::{Validity, unix_now};
 
 /// File names inside an identity directory.
 mod file {
@@ -45,7 +45,7 @@ mod file {
     pub(super) const CERT: &str = "cert.pem";
     pub(super) const KEY: &str = "key.pem";
     pub(super) const SIGN: &str = "sign.pk8";
-    /// Coordinators only: the enrolment authority, and the renewal authority for coordinators and
+    /// Coordinators only: the enrolment CA, and the renewal CA for coordinators and
     /// operators.
     pub(super) const ENROL_CERT: &str = "enrol.pem";
     pub(super) const ENROL_KEY: &str = "enrol.key";
@@ -62,7 +62,7 @@ pub struct Identity {
     spare: Option<PathBuf>,
     ca: CertificateDer<'static>,
     ca_pem: Vec<u8>,
-    current: Arc<Current>,
+    current: Arc<CurrentCertificate>,
     signing: SigningKey,
 }
 
@@ -91,11 +91,11 @@ impl Identity {
         let ca = CertificateDer::from_pem_slice(&ca_pem).map_err(|_| {
             IdentityError::Unreadable { path: dir.join(file::CA), expected: "a PEM certificate" }
         })?;
-        let (peer, shown) = newest(dir, spare, &ca)?;
+        let (peer, loaded) = newest(dir, spare, &ca)?;
         let signing_path = dir.join(file::SIGN);
         let signing = SigningKey::from_pkcs8(&read_private(&signing_path)?)
             .ok_or(IdentityError::Unreadable { path: signing_path, expected: "an Ed25519 key" })?;
-        let current = Arc::new(Current::new(shown));
+        let current = Arc::new(CurrentCertificate::new(loaded));
         let (dir, spare) = (dir.to_owned(), spare.map(Path::to_owned));
         Ok(Self { peer, dir, spare, ca, ca_pem, current, signing })
     }
@@ -105,7 +105,7 @@ impl Identity {
     /// # Errors
     /// [`IdentityError`]; the old certificate stays in use.
     pub fn reload(&self) -> Result<(), IdentityError> {
-        let (peer, shown) = newest(&self.dir, self.spare.as_deref(), &self.ca)?;
+        let (peer, loaded) = newest(&self.dir, self.spare.as_deref(), &self.ca)?;
         if peer != self.peer {
             return Err(IdentityError::Changed {
                 dir: self.dir.clone(),
@@ -113,7 +113,7 @@ impl Identity {
                 found: peer.to_string(),
             });
         }
-        self.current.replace(shown);
+        self.current.replace(loaded);
         Ok(())
     }
 
@@ -141,13 +141,13 @@ impl Identity {
         &self.dir
     }
 
-    /// The authority's certificate.
-    pub fn authority(&self) -> &CertificateDer<'static> {
+    /// The CA's certificate.
+    pub fn ca_cert(&self) -> &CertificateDer<'static> {
         &self.ca
     }
 
-    /// The authority's certificate as PEM.
-    pub fn authority_pem(&self) -> &[u8] {
+    /// The CA's certificate as PEM.
+    pub fn ca_pem(&self) -> &[u8] {
         &self.ca_pem
     }
 
@@ -159,18 +159,18 @@ impl Identity {
 
     /// Expiry time of the certificate, seconds since 1970.
     pub fn not_after_unix(&self) -> i64 {
-        self.current.validity().1
+        self.current.validity_unix().1
     }
 
     /// Start of the certificate's validity, seconds since 1970.
     pub fn not_before_unix(&self) -> i64 {
-        self.current.validity().0
+        self.current.validity_unix().0
     }
 
     /// The validity period of the certificate.
-    pub fn life(&self) -> Life {
-        let (not_before, not_after) = self.current.validity();
-        Life::new(not_before, not_after)
+    pub fn validity(&self) -> Validity {
+        let (not_before, not_after) = self.current.validity_unix();
+        Validity::new(not_before, not_after)
     }
 }
 
@@ -218,10 +218,10 @@ fn newest(
     dir: &Path,
     spare: Option<&Path>,
     ca: &CertificateDer<'static>,
-) -> Result<(PeerName, Shown), IdentityError> {
-    let own = shown(dir, dir, ca);
+) -> Result<(PeerName, LoadedCertificate), IdentityError> {
+    let own = loaded(dir, dir, ca);
     let spare = spare.filter(|spare| spare.join(file::CERT).exists());
-    let renewed = spare.and_then(|spare| shown(spare, dir, ca).ok());
+    let renewed = spare.and_then(|spare| loaded(spare, dir, ca).ok());
     match (own, renewed) {
         (Ok((peer, own)), Some((other, renewed)))
             if other != peer || renewed.not_after <= own.not_after =>
@@ -234,13 +234,13 @@ fn newest(
 }
 
 /// Reads and checks a certificate, and the key that belongs to it.
-fn shown(
+fn loaded(
     certs: &Path,
     dir: &Path,
     ca: &CertificateDer<'static>,
-) -> Result<(PeerName, Shown), IdentityError> {
+) -> Result<(PeerName, LoadedCertificate), IdentityError> {
     let (cert_path, key_path) = (certs.join(file::CERT), dir.join(file::KEY));
-    let pem = Pem { cert: read(&cert_path)?, key: read_private(&key_path)? };
+    let pem = PemPair { cert: read(&cert_path)?, key: read_private(&key_path)? };
     let chain = CertificateDer::pem_slice_iter(&pem.cert)
         .collect::<Result<Vec<_>, _>>()
         .ok()
@@ -258,7 +258,7 @@ fn shown(
     let (not_before, not_after) = tls::check_validity(&cert_path, &peer, &chain[0])?;
     let certified = Arc::new(tls::certified(&cert_path, &key_path, &chain, &key)?);
     tls::check_issuer(dir, &peer, ca, &chain)?;
-    Ok((peer, Shown { certified, pem: Arc::new(pem), not_before, not_after }))
+    Ok((peer, LoadedCertificate { certified, pem: Arc::new(pem), not_before, not_after }))
 }
 
 fn sha256(bytes: &[u8]) -> [u8; 32] {

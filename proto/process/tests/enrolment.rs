@@ -1,4 +1,4 @@
-//! Tests in real handshakes what the enrolment authority can and cannot issue.
+//! Tests in real handshakes what the enrolment CA can and cannot issue.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ struct Fabric {
 
 impl Fabric {
     fn new() -> Self {
-        let ca = FabricCa::create(FABRIC).expect("an authority");
+        let ca = FabricCa::create(FABRIC).expect("a CA");
         let kek = KeyEncryptionKey::generate();
-        let sealed = ca.enrolment(&kek).expect("an enrolment authority");
+        let sealed = ca.enrolment(&kek).expect("an enrolment CA");
         Self { ca, kek, sealed, dir: tempfile::tempdir().expect("a folder") }
     }
 
@@ -44,19 +44,19 @@ impl Fabric {
     }
 
     /// Creates an identity for `role` as a joining machine does: with its own keys, signed by the
-    /// authority.
+    /// CA.
     fn enrolled(&self, role: Role, name: &str) -> PathBuf {
         self.signed_by(&self.sealed, role, name)
     }
 
-    fn signed_by(&self, authority: &SealedEnrolment, role: Role, name: &str) -> PathBuf {
+    fn signed_by(&self, ca: &SealedEnrolment, role: Role, name: &str) -> PathBuf {
         let dir = self.dir.path().join(format!("enrolled-{role}-{name}"));
         let request = OwnKeys::load_or_make(&dir).expect("made").request().expect("a request");
         let request = SigningRequest::parse(&request).expect("a request");
-        let authority = authority.open(FABRIC, &self.kek).expect("opens");
-        let chain = authority
+        let ca = ca.open(FABRIC, &self.kek).expect("opens");
+        let chain = ca
             .sign(&request, role, name, SystemTime::now(), DAY)
-            .expect("the authority itself signs anything");
+            .expect("the CA itself signs anything");
         save_certificate(&dir, self.ca.cert_pem(), &chain).expect("saved");
         dir
     }
@@ -117,7 +117,7 @@ async fn an_enrolled_machine_is_a_member_like_an_issued_one() {
 }
 
 #[tokio::test]
-async fn the_enrolment_authority_cannot_make_coordinators_or_operators() {
+async fn the_enrolment_ca_cannot_make_coordinators_or_operators() {
     let fabric = Fabric::new();
     for role in [Role::Coordinator, Role::Operator] {
         let error = Identity::load(&fabric.enrolled(role, "evil")).expect_err("no member");
@@ -155,15 +155,15 @@ async fn the_enrolment_authority_cannot_make_coordinators_or_operators() {
 }
 
 #[tokio::test]
-async fn the_renewal_authority_makes_coordinators_and_operators_and_nothing_else() {
+async fn the_renewal_ca_makes_coordinators_and_operators_and_nothing_else() {
     let fabric = Fabric::new();
-    let renewal = fabric.ca.renewal(&fabric.kek).expect("an authority");
+    let renewal = fabric.ca.renewal(&fabric.kek).expect("a CA");
     for role in [Role::Node, Role::Storage] {
         let error = Identity::load(&fabric.signed_by(&renewal, role, "n")).expect_err("no member");
         assert!(matches!(error, IdentityError::OtherFabric { .. }), "{error}");
     }
     // A renewed coordinator can serve, and connect to, members that know only the fabric's
-    // authority.
+    // CA.
     let renewed = fabric.signed_by(&renewal, Role::Coordinator, "c1");
     let renewed = Identity::load(&renewed).expect("loads");
     let issued = fabric.issued(Role::Coordinator, "c2");
@@ -179,10 +179,10 @@ async fn the_renewal_authority_makes_coordinators_and_operators_and_nothing_else
     }
 }
 
-/// The authority's constraints limit DNS names, but not URI names. A certificate whose two names
+/// The CA's constraints limit DNS names, but not URI names. A certificate whose two names
 /// disagree therefore identifies no member.
 #[test]
-fn a_role_that_its_dns_name_does_not_tell_is_nobody() {
+fn a_role_that_its_dns_name_does_not_tell_is_no_one() {
     let fabric = Fabric::new();
     let aad = format!("enrolment key of fabric {FABRIC}");
     let stolen = fabric.kek.unwrap("it", aad.as_bytes(), &fabric.sealed.key).expect("opens");
@@ -203,25 +203,25 @@ fn a_role_that_its_dns_name_does_not_tell_is_nobody() {
 async fn who_joins_proves_the_token_and_believes_its_own_fabric_only() {
     let fabric = Fabric::new();
     let coordinator = fabric.issued(Role::Coordinator, "c1");
-    let token_for = |authority: &CertificateDer<'_>| {
-        JoinToken::new(FABRIC.into(), Role::Node, None, authority, 0, vec!["x:1".into()])
+    let token_for = |ca: &CertificateDer<'_>| {
+        JoinToken::new(FABRIC.into(), Role::Node, None, ca, 0, vec!["x:1".into()])
     };
-    let token = token_for(coordinator.authority());
+    let token = token_for(coordinator.ca_cert());
     let (config, pinned) = joining_client(&token, &[]).expect("client");
     let server = || coordinator.joining_server(&[]).expect("server");
     let (seen, reported) = handshake(server(), config, "join.outrider.internal").await;
     reported.expect("accepted");
     let proven = seen.expect("accepted").first().and_then(token_key_of);
     assert_eq!(proven, Some(token.public_key()));
-    assert_eq!(pinned.authority(), Some(coordinator.authority()));
+    assert_eq!(pinned.ca_cert(), Some(coordinator.ca_cert()));
 
     // The token belongs to another fabric.
     let other = Fabric::new().issued(Role::Coordinator, "c1");
-    let (config, pinned) = joining_client(&token_for(other.authority()), &[]).expect("client");
+    let (config, pinned) = joining_client(&token_for(other.ca_cert()), &[]).expect("client");
     let (_, reported) = handshake(server(), config, "join.outrider.internal").await;
     let error = reported.expect_err("refused");
-    assert!(error.to_string().contains(&PinError::OtherAuthority.to_string()), "{error}");
-    assert_eq!(pinned.authority(), None);
+    assert!(error.to_string().contains(&PinError::OtherCa.to_string()), "{error}");
+    assert_eq!(pinned.ca_cert(), None);
 
     // Another member of the fabric poses as a coordinator.
     let storage = fabric.issued(Role::Storage, "s1");
@@ -275,7 +275,7 @@ async fn a_renewed_certificate_is_shown_in_the_next_handshake() {
 }
 
 #[test]
-fn an_enrolment_authority_opens_with_its_own_key_and_in_its_own_fabric_only() {
+fn an_enrolment_ca_opens_with_its_own_key_and_in_its_own_fabric_only() {
     let fabric = Fabric::new();
     let dir = fabric.dir.path().join("c1");
     assert!(SealedEnrolment::load(&dir).expect("nothing there").is_none());

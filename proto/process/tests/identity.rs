@@ -224,7 +224,7 @@ async fn a_server_refuses_strangers_and_those_whose_time_is_over() {
     let expired = fabric.ca.issue_between(Role::Node, "n-1", now - 2 * DAY, now - DAY);
     answer_to(&fabric, Some(&good)).await.expect("a member");
     answer_to(&fabric, None).await.expect_err("no certificate");
-    answer_to(&fabric, Some(&stranger)).await.expect_err("another authority");
+    answer_to(&fabric, Some(&stranger)).await.expect_err("another CA");
     answer_to(&fabric, Some(&expired.expect("issued"))).await.expect_err("expired");
 }
 
@@ -269,7 +269,7 @@ fn an_expired_or_future_certificate_is_a_sentence_with_its_date() {
 }
 
 #[test]
-fn a_foreign_authority_a_foreign_key_and_a_missing_file_are_distinguished() {
+fn a_foreign_ca_a_foreign_key_and_a_missing_file_are_distinguished() {
     let ours = Fabric::new("ours");
     let theirs = Fabric::new("theirs");
     let dir = ours.member_dir(Role::Storage, "s-1");
@@ -299,9 +299,9 @@ fn a_foreign_authority_a_foreign_key_and_a_missing_file_are_distinguished() {
     assert!(text.contains("cert.pem is missing"), "{text}");
 }
 
-/// A different authority with the same name and fabric id must be rejected.
+/// A different CA with the same name and fabric id must be rejected.
 #[test]
-fn a_second_authority_of_the_same_name_is_another_fabric() {
+fn a_second_ca_of_the_same_name_is_another_fabric() {
     let (one, two) = (Fabric::new("twin"), Fabric::new("twin"));
     let dir = one.member_dir(Role::Node, "n-1");
     std::fs::write(dir.join("ca.pem"), two.ca.cert_pem()).expect("written");
@@ -322,7 +322,7 @@ fn a_key_that_others_can_read_is_refused() {
 }
 
 #[test]
-fn an_authority_survives_saving_and_issues_as_before() {
+fn a_ca_survives_saving_and_issues_as_before() {
     let fabric = Fabric::new("fab 하나");
     let dir = fabric.dir.path().join("ca");
     fabric.ca.save(&dir).expect("saved");
@@ -332,7 +332,7 @@ fn an_authority_survives_saving_and_issues_as_before() {
     let issued = loaded.issue(Role::Operator, "kim", DAY).expect("issued");
     issued.save(&member).expect("saved");
     std::fs::write(member.join("ca.pem"), fabric.ca.cert_pem()).expect("written");
-    let identity = Identity::load(&member).expect("the same authority");
+    let identity = Identity::load(&member).expect("the same CA");
     let signature = identity.signing_key().sign(b"message");
     assert!(sign::verify(&identity.signing_key().public_key(), b"message", &signature));
     assert!(loaded.issue(Role::Node, "", DAY).is_err());

@@ -129,7 +129,7 @@ impl FabricDir {
         let kit = RecoveryKit {
             fabric: fabric.map_err(|_| SetupError::InvalidFabricId(self.id().to_owned()))?,
             kek: load_kek(&self.kek_file())?,
-            authority: FabricCa::load(&self.dir.join("ca"))?,
+            ca: FabricCa::load(&self.dir.join("ca"))?,
             storage,
             made: today(),
         };

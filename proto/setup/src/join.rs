@@ -4,7 +4,7 @@ use std::path::Path;
 
 use outrider_process::identity::join::JoinError;
 use outrider_process::identity::token::JoinToken;
-use outrider_proto::error_code::{self, Class};
+use outrider_proto::error_code::{self, ErrorClass};
 
 use crate::SetupError;
 
@@ -28,12 +28,12 @@ pub fn host_name() -> Result<String, SetupError> {
 pub fn is_refusal(error: &JoinError) -> bool {
     match error {
         JoinError::Refused { code: Some(code), .. } => {
-            error_code::find(code).is_some_and(|code| code.class == Class::Refused)
+            error_code::find(code).is_some_and(|code| code.class == ErrorClass::Refused)
         }
         JoinError::Refused { code: None, .. }
         | JoinError::OtherName { .. }
         | JoinError::Occupied { .. }
         | JoinError::Impostor { .. } => true,
-        JoinError::Identity(_) | JoinError::Unreachable { .. } | JoinError::OtherAuthority => false,
+        JoinError::Identity(_) | JoinError::Unreachable { .. } | JoinError::OtherCa => false,
     }
 }

@@ -1,11 +1,11 @@
 //! A recovery point as of one of its checkpoints: the state of the VM at that moment, without a
 //! checkpoint tree.
 
-use super::{DiskManifest, FrozenLayer, Manifest, SavedCheckpoint, Tree};
+use super::{CheckpointTree, DiskManifest, FrozenLayer, Manifest, SavedCheckpoint};
 
 /// Why a recovery point cannot be shown as of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AtError {
+pub enum CheckpointLookupError {
     /// The recovery point does not hold the checkpoint.
     #[error(
         "recovery point {point} holds no checkpoint {wanted:?}; it holds {}",
@@ -37,8 +37,8 @@ impl Manifest {
     /// cluster group) are those of the point itself.
     ///
     /// # Errors
-    /// [`AtError`].
-    pub fn at(&self, wanted: &str) -> Result<Self, AtError> {
+    /// [`CheckpointLookupError`].
+    pub fn at(&self, wanted: &str) -> Result<Self, CheckpointLookupError> {
         let found = self.find(wanted)?;
         let frozen = |disk: &DiskManifest, layers: &[FrozenLayer]| {
             let at = layers.iter().position(|l| l.checkpoint == found.id)?;
@@ -56,12 +56,12 @@ impl Manifest {
             disks,
             machine,
             config: found.config.clone(),
-            tree: Tree::default(),
+            tree: CheckpointTree::default(),
             ..self.clone()
         })
     }
 
-    fn find(&self, wanted: &str) -> Result<&SavedCheckpoint, AtError> {
+    fn find(&self, wanted: &str) -> Result<&SavedCheckpoint, CheckpointLookupError> {
         let all = &self.tree.checkpoints;
         let id = |c: &SavedCheckpoint| c.id.to_string();
         if let Some(found) = all.iter().find(|c| id(c).eq_ignore_ascii_case(wanted)) {
@@ -73,11 +73,11 @@ impl Manifest {
             [found] => Ok(found),
             [] => {
                 let held = all.iter().map(|c| format!("{:?}", c.name)).collect();
-                Err(AtError::Unknown { point, wanted, held })
+                Err(CheckpointLookupError::Unknown { point, wanted, held })
             }
             several => {
                 let ids = several.iter().map(|c| id(c)).collect();
-                Err(AtError::Ambiguous { point, wanted, ids })
+                Err(CheckpointLookupError::Ambiguous { point, wanted, ids })
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::ids::CheckpointId;
 
 /// The checkpoint tree of a VM. Empty if the VM had no checkpoints or they were not kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tree {
+pub struct CheckpointTree {
     /// Checkpoints, parents before children.
     pub checkpoints: Vec<SavedCheckpoint>,
     /// The parent checkpoint of the point itself.
@@ -81,7 +81,7 @@ pub struct FormerDisk {
 
 /// Why a tree does not match its disks.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TreeError {
+pub(super) enum CheckpointTreeError {
     #[error("layers without checkpoints")]
     NoCheckpoints,
     #[error("checkpoint {0} is out of order")]
@@ -94,7 +94,7 @@ pub(super) enum TreeError {
     Twice { slot: String },
 }
 
-impl Tree {
+impl CheckpointTree {
     /// Finds a checkpoint by its id.
     #[must_use]
     pub fn checkpoint(&self, id: CheckpointId) -> Option<&SavedCheckpoint> {
@@ -125,35 +125,35 @@ impl Tree {
 
     /// Checks that the tree matches the disks: each disk has one more layer than the tree
     /// describes, and parents precede children.
-    pub(super) fn check(&self, disks: &[DiskManifest]) -> Result<(), TreeError> {
+    pub(super) fn check(&self, disks: &[DiskManifest]) -> Result<(), CheckpointTreeError> {
         if self.checkpoints.is_empty() {
             let flat = self.layers.iter().all(Vec::is_empty) && self.former.is_empty();
             return match flat && disks.iter().all(|d| d.layers.len() == 1) {
                 true => Ok(()),
-                false => Err(TreeError::NoCheckpoints),
+                false => Err(CheckpointTreeError::NoCheckpoints),
             };
         }
         let before =
             |at: usize, id: CheckpointId| self.checkpoints.iter().take(at).any(|c| c.id == id);
         for (at, checkpoint) in self.checkpoints.iter().enumerate() {
             if before(at, checkpoint.id) || checkpoint.parent.is_some_and(|p| !before(at, p)) {
-                return Err(TreeError::OutOfOrder(checkpoint.id));
+                return Err(CheckpointTreeError::OutOfOrder(checkpoint.id));
             }
         }
         let known = |id: CheckpointId| before(self.checkpoints.len(), id);
         if self.current.is_some_and(|c| !known(c)) || self.layers.len() != disks.len() {
-            return Err(TreeError::OtherDisks);
+            return Err(CheckpointTreeError::OtherDisks);
         }
         let former = self.former.iter().map(|f| (&f.disk, &f.layers, f.layers.len()));
         let now =
             disks.iter().zip(&self.layers).map(|(disk, layers)| (disk, layers, layers.len() + 1));
         for (disk, layers, expected) in now.chain(former) {
             if disk.layers.len() != expected || !layers.iter().all(|l| known(l.checkpoint)) {
-                return Err(TreeError::StrayLayers { slot: disk.slot.clone() });
+                return Err(CheckpointTreeError::StrayLayers { slot: disk.slot.clone() });
             }
             for (at, layer) in layers.iter().enumerate() {
                 if layers.iter().take(at).any(|l| l.checkpoint == layer.checkpoint) {
-                    return Err(TreeError::Twice { slot: disk.slot.clone() });
+                    return Err(CheckpointTreeError::Twice { slot: disk.slot.clone() });
                 }
             }
         }

@@ -2,8 +2,8 @@
 //! know.
 
 use super::{
-    CheckpointFacts, DiskManifest, FormerDisk, FrozenLayer, ImageFormat, Machine, Manifest, Tree,
-    UnknownFormat,
+    CheckpointFacts, CheckpointTree, DiskManifest, FormerDisk, FrozenLayer, ImageFormat, Machine,
+    Manifest, UnknownFormat,
 };
 
 /// Maximum number of sections in a manifest.
@@ -34,7 +34,7 @@ pub(super) enum SectionError {
 }
 
 /// A disk in section 5: the disk, its format and a description of its layers.
-type Former = (DiskManifest, u8, Vec<FrozenLayer>);
+type FormerDisksSection = (DiskManifest, u8, Vec<FrozenLayer>);
 
 pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::Error> {
     let mut sections = Vec::new();
@@ -42,7 +42,7 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
         sections.push((MACHINE, postcard::to_stdvec(&manifest.machine)?));
     }
     let tree = &manifest.tree;
-    if *tree != Tree::default() {
+    if *tree != CheckpointTree::default() {
         sections.push((TREE, postcard::to_stdvec(tree)?));
     }
     if manifest.disks.iter().any(|d| d.format != ImageFormat::default()) {
@@ -110,7 +110,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
             }
         }
         FORMER_DISKS => {
-            let former: Vec<Former> = postcard::from_bytes(content).map_err(failed)?;
+            let former: Vec<FormerDisksSection> = postcard::from_bytes(content).map_err(failed)?;
             for (mut disk, format, layers) in former {
                 disk.format = format.try_into()?;
                 manifest.tree.former.push(FormerDisk { disk, layers });

@@ -12,7 +12,7 @@ use std::fmt;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use outrider_proto::error_code::{self, Class, ErrorCode};
+use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::status;
 use serde::Serialize;
 use tonic::Status;
@@ -224,7 +224,7 @@ impl CommandError {
 }
 
 fn exit_of(code: &ErrorCode) -> Exit {
-    if code.class == Class::Refused { Exit::Refused } else { Exit::Failed }
+    if code.class == ErrorClass::Refused { Exit::Refused } else { Exit::Failed }
 }
 
 /// Appends the chain of causes, without those that an earlier message already contains.

@@ -18,8 +18,8 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::removal::Removal;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
-use outrider_storage::gc::Step;
-use outrider_storage::gc::removal::Remover;
+use outrider_storage::gc::GcStep;
+use outrider_storage::gc::removal::RootRemover;
 use outrider_storage::{Append, Store};
 
 use super::guest::{CHUNKS, ZEROS};
@@ -66,7 +66,7 @@ impl Backup {
 
 pub(super) struct Storage {
     tier: Tier,
-    remover: Remover,
+    remover: RootRemover,
     sealer: Sealer,
     segments: PathBuf,
     /// The chunk of each content that was ever stored.
@@ -93,7 +93,7 @@ impl Storage {
         })
         .await?;
         let server = tier.first();
-        let remover = Remover {
+        let remover = RootRemover {
             store: Arc::clone(&server.store),
             locks: Arc::clone(&server.locks),
             orders: server.orders.subscribe(),
@@ -242,7 +242,7 @@ impl Storage {
     /// Takes one step of a collection. Returns the bytes that no point refers to.
     pub(super) async fn collect<'a>(
         &mut self,
-        step: Step,
+        step: GcStep,
         points: impl Iterator<Item = &'a Arc<Point>>,
     ) -> Result<u64, Failure> {
         let (manifests, meter) = (points.map(|point| point.manifest).collect(), Meter::start());

@@ -128,7 +128,7 @@ async fn create(options: Create, json: bool) -> Done {
         identity.peer().fabric.clone(),
         role,
         options.name.clone(),
-        identity.authority(),
+        identity.ca_cert(),
         expires_unix,
         addresses.clone(),
     );

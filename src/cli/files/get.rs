@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use outrider_disk::guest::{FileKind, Stat};
 use outrider_files::folder::{Folder, Options};
-use outrider_files::names::Rules;
-use outrider_files::transfer::{Made, Target};
-use outrider_files::{Content, ContentError, Place};
+use outrider_files::names::NameRules;
+use outrider_files::transfer::{FileOutcome, Target};
+use outrider_files::{Content, ContentError, GuestFile};
 use serde_json::json;
 
 use super::source::{Opened, Source, failure, warn};
@@ -75,10 +75,10 @@ fn get(opened: &Opened, path: &OsStr, to: Option<&Path>, overwrite: bool, json: 
     if json {
         output::json(&json!({
             "ok": true, "point_id": opened.point(), "file": file, "size_bytes": content.size,
-            "unchanged": made == Made::Same, "fetched_bytes": opened.fetched(),
+            "unchanged": made == FileOutcome::Same, "fetched_bytes": opened.fetched(),
         }));
     } else {
-        let was = if made == Made::Same { ", was there already" } else { "" };
+        let was = if made == FileOutcome::Same { ", was there already" } else { "" };
         println!("{}: {}{was}", file.display(), bytes(content.size));
     }
     Ok(ExitCode::SUCCESS)
@@ -86,19 +86,19 @@ fn get(opened: &Opened, path: &OsStr, to: Option<&Path>, overwrite: bool, json: 
 
 /// Creates the target file. If `to` is a folder, the file in it gets the guest's name.
 fn make(
-    place: &Place<'_>,
+    place: &GuestFile<'_>,
     stat: &Stat,
     content: &Content<'_>,
     to: &Path,
     overwrite: bool,
-) -> Result<(PathBuf, Made), Failure> {
+) -> Result<(PathBuf, FileOutcome), Failure> {
     let failed = |what: String| {
         let failure = Failure::refused(format!("{} was not made", to.display()));
         failure.because(what)
     };
     let (folder, name) = if to.is_dir() {
         let guest = place.names().last();
-        (to, guest.map(|name| Rules::here().apply(name).0).unwrap_or_default())
+        (to, guest.map(|name| NameRules::here().apply(name).0).unwrap_or_default())
     } else {
         let name = to.file_name().ok_or_else(|| failed("it names no file".into()))?;
         let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty());

@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use outrider_files::archive::{Tar, Zip};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
-use outrider_files::{Place, Report, transfer};
+use outrider_files::{GuestFile, TransferReport, transfer};
 use serde_json::json;
 
 use super::remote::Remote;
@@ -72,7 +72,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         let mut places = Vec::new();
         for path in &paths {
             let place = opened.locate(path.as_encoded_bytes(), false)?;
-            let is_told = |p: &Place<'_>| {
+            let is_told = |p: &GuestFile<'_>| {
                 std::ptr::eq(p.volume, place.volume) && p.doubts() == place.doubts()
             };
             if !places.iter().any(is_told) {
@@ -109,7 +109,10 @@ fn is_stdout(file: &Path) -> bool {
     file.as_os_str() == "-"
 }
 
-fn run_transfer(places: &[Place<'_>], target: &mut dyn Target) -> Result<Report, Failure> {
+fn run_transfer(
+    places: &[GuestFile<'_>],
+    target: &mut dyn Target,
+) -> Result<TransferReport, Failure> {
     let bar = if std::io::stderr().is_terminal() {
         ProgressBar::new_spinner()
     } else {
@@ -129,8 +132,8 @@ fn run_transfer(places: &[Place<'_>], target: &mut dyn Target) -> Result<Report,
 fn archive(
     file: &Path,
     overwrite: bool,
-    write: impl FnOnce(&mut dyn Write) -> Result<Report, Failure>,
-) -> Result<Report, Failure> {
+    write: impl FnOnce(&mut dyn Write) -> Result<TransferReport, Failure>,
+) -> Result<TransferReport, Failure> {
     if is_stdout(file) {
         return write(&mut BufWriter::new(std::io::stdout().lock()));
     }
@@ -149,7 +152,7 @@ fn archive(
     Ok(report)
 }
 
-fn summarize(opened: &Opened, to: &Path, report: &Report, json: bool) -> Done {
+fn summarize(opened: &Opened, to: &Path, report: &TransferReport, json: bool) -> Done {
     let whole = report.problem_count == 0;
     if json {
         let pairs = |pairs: &[(String, String)], second: &str| -> Vec<serde_json::Value> {
@@ -213,7 +216,7 @@ mod tests {
         assert_eq!(count(), 1);
         let made = archive(&file, false, |out| {
             out.write_all(b"archive")?;
-            Ok(Report::default())
+            Ok(TransferReport::default())
         });
         assert!(made.is_ok());
         let read = |path: &Path| std::fs::read_to_string(path).expect("there");

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use outrider_disk::guest::Name;
 use outrider_files::names::Pattern;
 use outrider_files::volumes::path_of;
-use outrider_files::walk::{Step, walk};
-use outrider_files::{Place, Volume};
+use outrider_files::walk::{WalkStep, walk};
+use outrider_files::{GuestFile, Volume};
 use serde_json::json;
 
 use super::shown::found_json;
@@ -48,9 +48,9 @@ fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool)
     };
     for place in &places {
         warn(place);
-        let mut each = |path: &[Name], step: Step<'_>| {
+        let mut each = |path: &[Name], step: WalkStep<'_>| {
             match step {
-                Step::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
+                WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
                     let stat = fs.stat(entry.id);
                     if json {
                         let mut value = found_json(volume, on_volume, entry, &stat);
@@ -67,9 +67,9 @@ fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool)
                         );
                     }
                 }
-                Step::Entry { .. } => {}
-                Step::Note(note) => eprintln!("note: {note}"),
-                Step::Trouble(why) => {
+                WalkStep::Entry { .. } => {}
+                WalkStep::Note(note) => eprintln!("note: {note}"),
+                WalkStep::Trouble(why) => {
                     troubles += 1;
                     eprintln!(
                         "error: {}: {} was not searched whole: {why}",
@@ -92,7 +92,7 @@ fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool)
 }
 
 /// The root of a volume. If it cannot be read, the error is reported.
-fn root(volume: &Volume) -> Option<Place<'_>> {
+fn root(volume: &Volume) -> Option<GuestFile<'_>> {
     let place = volume.root();
     if let Err(error) = &place {
         eprintln!("error: {error}");

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use outrider_coordinator::latest_point;
-use outrider_files::{Choice, FilesError, Place, Volumes};
+use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
 use outrider_proto::shell::quote;
 
 use crate::cli::connect::Connection;
@@ -43,7 +43,7 @@ pub(super) struct Which {
 /// An open recovery point.
 pub(super) struct Opened {
     pub(super) volumes: Volumes,
-    pub(super) choice: Choice,
+    pub(super) choice: VolumeSelector,
     reading: Reading,
 }
 
@@ -54,7 +54,7 @@ impl Source {
         work: impl FnOnce(&Opened) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let reading = Box::pin(self.reading()).await?;
-        let choice = Choice { disk: self.disk, volume: self.volume };
+        let choice = VolumeSelector { disk: self.disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
             let opened = Opened { volumes, choice, reading };
             let result = work(&opened);
@@ -102,13 +102,13 @@ impl Opened {
     }
 
     /// The file at a path. With `follow`, a link at the end of the path is resolved.
-    pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<Place<'_>, Failure> {
+    pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, Failure> {
         self.volumes.locate(&self.choice, path, follow).map_err(failure)
     }
 }
 
 /// Warns where the guest's own driver might show something different.
-pub(super) fn warn(place: &Place<'_>) {
+pub(super) fn warn(place: &GuestFile<'_>) {
     for doubt in place.doubts() {
         eprintln!("note: {}: {doubt}", place.volume);
     }

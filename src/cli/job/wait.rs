@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use outrider_proto::error_code::VM_NOT_THERE;
+use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::rpc;
 
 use super::progress::Progress;
@@ -72,7 +72,7 @@ pub(in crate::cli) async fn follow(
 /// count like VMs that were known to be so when the run began.
 fn take_skipped(jobs: &mut Vec<rpc::Job>) -> Vec<rpc::SkippedVm> {
     let is_skipped =
-        |job: &rpc::Job| job.state == "cancelled" && job.error_code == VM_NOT_THERE.code;
+        |job: &rpc::Job| job.state == "cancelled" && job.error_code == VM_UNAVAILABLE.code;
     if jobs.iter().all(is_skipped) {
         return Vec::new();
     }
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_vm_that_is_gone_is_skipped_unless_it_is_the_only_one() {
         let by_operator = rpc::Job { state: "cancelled".into(), ..Default::default() };
-        let gone = rpc::Job { error_code: VM_NOT_THERE.code.into(), ..by_operator.clone() };
+        let gone = rpc::Job { error_code: VM_UNAVAILABLE.code.into(), ..by_operator.clone() };
         assert!(take_skipped(&mut vec![gone.clone()]).is_empty());
         let mut jobs = vec![gone, by_operator.clone()];
         assert_eq!(take_skipped(&mut jobs).len(), 1);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use outrider_format::fsck::{Checked, Verdict, check, repair, segments};
+use outrider_format::fsck::{CheckResult, Verdict, check, repair, segments};
 use outrider_process::io::fs::{DirLock, FsError};
 use serde_json::json;
 
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &Fsck, json: bool) -> Done {
     Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn tell(checked: &Checked, done: Option<&str>) {
+fn tell(checked: &CheckResult, done: Option<&str>) {
     println!("{} {}", word(checked.verdict), checked.path.display());
     for problem in &checked.problems {
         println!("    {problem}");

@@ -35,7 +35,7 @@ pub enum TransportError {
     Lost {
         /// Name of the storage node.
         node: String,
-        /// The reason, as text for people.
+        /// The reason, as text for users.
         why: String,
     },
     /// The node refused the request.
@@ -83,7 +83,7 @@ impl TransportError {
 
 /// A request that the storage nodes could not fulfil.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
+pub enum ClientError {
     /// The coordinators have not created a layout yet.
     #[error(
         "there is no storage layout yet: start enough storage nodes and wait until they have joined"
@@ -161,7 +161,7 @@ pub enum StoreError {
     Closed,
 }
 
-impl StoreError {
+impl ClientError {
     /// Whether a retry may succeed once more nodes are available.
     #[must_use]
     pub fn may_succeed_later(&self) -> bool {
@@ -213,5 +213,5 @@ pub enum BarrierError {
     },
     /// No node could be asked about the records. The state is kept, so a retry may succeed.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] ClientError),
 }

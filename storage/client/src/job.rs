@@ -25,19 +25,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::JobAccess;
-use crate::error::{StoreError, TransportError};
+use crate::error::{ClientError, TransportError};
 use crate::limits::Limits;
 use crate::put_queue::QueuedPut;
 use crate::transport::{ChunkTransport, NumberedRecord};
 
-use self::sessions::{NodeSession, Sessions};
-use self::window::Claim;
+use self::sessions::{JobSessions, NodeSession};
+use self::window::ClosedWindow;
 
 pub use self::folding::ClaimFolder;
 
 /// Statistics of a job's store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct JobStoreStats {
     /// Number of records put.
     pub put_records: u64,
     /// Sealed size of those records, bytes.
@@ -66,11 +66,11 @@ pub struct Stats {
 /// The store of one job. Many tasks may call its methods at the same time. Cheap to clone.
 #[derive(Clone)]
 pub struct JobStore {
-    inner: Arc<Inner>,
+    inner: Arc<JobStoreInner>,
     keys: Option<Arc<Sealer>>,
 }
 
-struct Inner {
+struct JobStoreInner {
     access: JobAccess,
     layout: watch::Receiver<Layout>,
     limits: Limits,
@@ -78,14 +78,14 @@ struct Inner {
     /// Shared with the other jobs of the client.
     in_flight: Arc<Semaphore>,
     closed: CancellationToken,
-    sessions: Sessions,
-    state: Mutex<State>,
+    sessions: JobSessions,
+    state: Mutex<JobState>,
     barrier: Semaphore,
 }
 
 #[derive(Default)]
-struct State {
-    claims: Vec<Claim>,
+struct JobState {
+    claims: Vec<ClosedWindow>,
     claims_made: u64,
     /// Size of the claims at which they are folded next, bytes.
     fold_at: usize,
@@ -93,7 +93,7 @@ struct State {
     suspects: Vec<ChunkId>,
     /// A PG with too few writable replicas. Nothing is sent until it has enough.
     blocked: Option<PgId>,
-    stats: Stats,
+    stats: JobStoreStats,
 }
 
 impl JobStore {
@@ -106,9 +106,9 @@ impl JobStore {
         folder: Option<Arc<dyn ClaimFolder>>,
         tasks: TaskGroup,
     ) -> Self {
-        let state = State { fold_at: limits.fold_claims, ..State::default() };
-        let sessions = Sessions::new(transport, access.clone(), limits.clone(), tasks);
-        let inner = Inner {
+        let state = JobState { fold_at: limits.fold_claims, ..JobState::default() };
+        let sessions = JobSessions::new(transport, access.clone(), limits.clone(), tasks);
+        let inner = JobStoreInner {
             access,
             layout,
             limits,
@@ -139,12 +139,12 @@ impl JobStore {
     /// the record.
     ///
     /// # Errors
-    /// [`StoreError::NoReplica`] if no replica of a PG can be reached.
-    pub async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, StoreError> {
+    /// [`ClientError::NoReplica`] if no replica of a PG can be reached.
+    pub async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, ClientError> {
         let layout = self.inner.layout()?;
         let mut by_pg: BTreeMap<PgId, Vec<usize>> = BTreeMap::new();
         for (index, id) in ids.iter().enumerate() {
-            let pg = layout.pg_of(id).ok_or(StoreError::NoLayout)?;
+            let pg = layout.pg_of(id).ok_or(ClientError::NoLayout)?;
             by_pg.entry(pg).or_default().push(index);
         }
         let mut answers = vec![Presence::Unknown; ids.len()];
@@ -182,7 +182,7 @@ impl JobStore {
                     Err(error) => {
                         self.inner.failed_over(&session, &error)?;
                         for index in part {
-                            let pg = layout.pg_of(&ids[index]).ok_or(StoreError::NoLayout)?;
+                            let pg = layout.pg_of(&ids[index]).ok_or(ClientError::NoLayout)?;
                             let tried = rounds.entry(pg).or_default();
                             if !tried.iter().any(|n| n == session.node()) {
                                 tried.push(session.node().to_owned());
@@ -210,14 +210,14 @@ impl JobStore {
     /// too many bytes are in flight. Only [`JobStore::barrier`] shows whether the record arrived.
     ///
     /// # Errors
-    /// [`StoreError::NoReplica`] if no replica accepts it; [`StoreError::TooFewWritable`] while a
+    /// [`ClientError::NoReplica`] if no replica accepts it; [`ClientError::TooFewWritable`] while a
     /// barrier waits for a replica that is full or read-only.
-    pub async fn put(&self, record: Record) -> Result<(), StoreError> {
+    pub async fn put(&self, record: Record) -> Result<(), ClientError> {
         self.inner.check_unblocked().await?;
         let bytes = record.bytes().len();
         let mut permit = Some(self.permit(bytes).await?);
         let layout = self.inner.layout()?;
-        let pg = layout.pg_of(&record.id()).ok_or(StoreError::NoLayout)?;
+        let pg = layout.pg_of(&record.id()).ok_or(ClientError::NoLayout)?;
         let mut tried = Vec::new();
         let mut last = None;
         loop {
@@ -248,18 +248,18 @@ impl JobStore {
     }
 
     /// Waits until this many bytes may be in flight.
-    async fn permit(&self, bytes: usize) -> Result<OwnedSemaphorePermit, StoreError> {
+    async fn permit(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ClientError> {
         let wanted = bytes.clamp(1, self.inner.limits.in_flight.max(1));
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         let permits = Arc::clone(&self.inner.in_flight);
         let acquired = self.inner.closed.run_until_cancelled(permits.acquire_many_owned(wanted));
-        acquired.await.and_then(Result::ok).ok_or(StoreError::Closed)
+        acquired.await.and_then(Result::ok).ok_or(ClientError::Closed)
     }
 
     /// The claims for a commit: every window closed so far, with its receipts or folded.
     #[must_use]
     pub fn claims(&self) -> Vec<rpc::WindowClaim> {
-        self.inner.lock().claims.iter().map(Claim::to_rpc).collect()
+        self.inner.lock().claims.iter().map(ClosedWindow::to_rpc).collect()
     }
 
     /// Removes the claims of these PGs, because their ids have been looked up again.
@@ -273,7 +273,7 @@ impl JobStore {
 
     /// Current statistics.
     #[must_use]
-    pub fn stats(&self) -> Stats {
+    pub fn stats(&self) -> JobStoreStats {
         self.inner.lock().stats
     }
 
@@ -290,10 +290,10 @@ impl std::fmt::Debug for JobStore {
     }
 }
 
-impl Inner {
-    fn layout(&self) -> Result<Layout, StoreError> {
+impl JobStoreInner {
+    fn layout(&self) -> Result<Layout, ClientError> {
         let layout = self.layout.borrow().clone();
-        if layout.pgs.is_empty() { Err(StoreError::NoLayout) } else { Ok(layout) }
+        if layout.pgs.is_empty() { Err(ClientError::NoLayout) } else { Ok(layout) }
     }
 
     /// A session with the most preferred replica of a PG that has not been tried.
@@ -303,7 +303,7 @@ impl Inner {
         pg: PgId,
         tried: &mut Vec<String>,
         last: &mut Option<TransportError>,
-    ) -> Result<Arc<NodeSession>, StoreError> {
+    ) -> Result<Arc<NodeSession>, ClientError> {
         let online = layout.replicas_of(pg).filter(|n| n.online);
         // `online` is only a hint: a node without a connection to the leader may still answer.
         let offline = layout.replicas_of(pg).filter(|n| !n.online);
@@ -314,7 +314,7 @@ impl Inner {
             match self.sessions.with(node, layout.epoch).await {
                 Ok(session) => return Ok(session),
                 Err(error) => {
-                    if let Some(refused) = StoreError::final_refusal(&error) {
+                    if let Some(refused) = ClientError::final_refusal(&error) {
                         return Err(refused);
                     }
                     tracing::debug!(%error, node = %node.name, "storage node passed over");
@@ -323,13 +323,17 @@ impl Inner {
                 }
             }
         }
-        Err(StoreError::NoReplica { pg, last: last.take() })
+        Err(ClientError::NoReplica { pg, last: last.take() })
     }
 
     /// Handles a failed request. Abandons the session, or returns an error if every other replica
     /// would refuse as well.
-    fn failed_over(&self, session: &NodeSession, error: &TransportError) -> Result<(), StoreError> {
-        if let Some(refused) = StoreError::final_refusal(error) {
+    fn failed_over(
+        &self,
+        session: &NodeSession,
+        error: &TransportError,
+    ) -> Result<(), ClientError> {
+        if let Some(refused) = ClientError::final_refusal(error) {
             return Err(refused);
         }
         tracing::info!(%error, node = session.node(), "another replica is used");
@@ -340,7 +344,7 @@ impl Inner {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, JobState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

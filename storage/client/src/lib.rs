@@ -21,8 +21,8 @@ pub mod quic;
 pub mod transport;
 
 pub use client::{JobAccess, StoreClient};
-pub use error::{BarrierError, StoreError, TransportError};
-pub use job::{ClaimFolder, JobStore, Stats};
+pub use error::{BarrierError, ClientError, TransportError};
+pub use job::{ClaimFolder, JobStore, JobStoreStats};
 pub use job_ticket::JobTicket;
 pub use limits::Limits;
 pub use transport::{ClientRole, NamedRecord};

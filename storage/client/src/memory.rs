@@ -21,8 +21,8 @@ use outrider_proto::record::Record;
 
 use crate::error::TransportError;
 use crate::transport::{
-    ChunkSession, ChunkTransport, NamedRecord, NamedStream, NumberedRecord, Opened, Opening,
-    WindowHead,
+    ChunkSession, ChunkTransport, NamedRecord, NamedStream, NumberedRecord, SessionInfo,
+    SessionRequest, WindowHead,
 };
 
 /// The simulated nodes, their layout, and methods to make them fail.
@@ -202,7 +202,7 @@ pub struct MemoryTransport(pub Arc<MemoryTier>);
 struct MemorySession {
     tier: Arc<MemoryTier>,
     index: usize,
-    opened: Opened,
+    opened: SessionInfo,
     closed: std::sync::atomic::AtomicBool,
 }
 
@@ -232,7 +232,7 @@ impl ChunkTransport for MemoryTransport {
     async fn open(
         &self,
         node: &StorageNode,
-        opening: Opening,
+        opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
         let unreachable = || TransportError::Unreachable {
             node: node.name.clone(),
@@ -244,7 +244,7 @@ impl ChunkTransport for MemoryTransport {
         if !nodes[index].up {
             return Err(unreachable());
         }
-        let opened = Opened {
+        let opened = SessionInfo {
             fabric: self.0.fabric,
             node: node.name.clone(),
             incarnation: nodes[index].incarnation,
@@ -259,7 +259,7 @@ impl ChunkTransport for MemoryTransport {
 
 #[async_trait]
 impl ChunkSession for MemorySession {
-    fn opened(&self) -> &Opened {
+    fn opened(&self) -> &SessionInfo {
         &self.opened
     }
 
@@ -293,11 +293,11 @@ impl ChunkSession for MemorySession {
             let keepers = self.keepers(pg);
             let sure = |n: &&usize| nodes[**n].up && nodes[**n].durable.contains_key(&id);
             let confirmed = keepers.iter().filter(sure).count();
-            let silent = keepers.iter().any(|&n| !nodes[n].up);
+            let unreachable = keepers.iter().any(|&n| !nodes[n].up);
             answers.push(if confirmed >= min {
                 *nodes[self.index].haves.entry((head, pg)).or_default() += 1;
                 Presence::Yes
-            } else if confirmed > 0 && silent {
+            } else if confirmed > 0 && unreachable {
                 Presence::Unknown
             } else {
                 Presence::No
@@ -338,7 +338,7 @@ impl ChunkSession for MemorySession {
             let node = &mut nodes[speaker];
             let taken = std::mem::take(&mut node.taken);
             node.durable.extend(taken);
-            let said = pgs.iter().filter(|(pg, _)| self.keepers(*pg).contains(&speaker));
+            let reported = pgs.iter().filter(|(pg, _)| self.keepers(*pg).contains(&speaker));
             let receipt = Receipt {
                 fabric: self.tier.fabric,
                 job: head.job,
@@ -347,7 +347,7 @@ impl ChunkSession for MemorySession {
                 node: self.tier.layout.nodes[speaker].name.clone(),
                 incarnation: node.incarnation,
                 layout_epoch: head.layout_epoch,
-                pgs: said
+                pgs: reported
                     .map(|&(pg, _)| PgReceipt {
                         pg,
                         puts_through: node.contiguous(head, pg),

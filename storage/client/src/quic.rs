@@ -23,7 +23,7 @@ use quinn::{Connection, Endpoint};
 use crate::error::TransportError;
 use crate::frame_io::{FrameReader, write_frame};
 use crate::limits::Limits;
-use crate::transport::{ChunkSession, ChunkTransport, ClientRole, Opened, Opening};
+use crate::transport::{ChunkSession, ChunkTransport, ClientRole, SessionInfo, SessionRequest};
 
 use self::session::QuicSession;
 
@@ -175,8 +175,8 @@ impl QuicTransport {
         connection: &Connection,
         node: &StorageNode,
         address: &str,
-        opening: Opening,
-    ) -> Result<Opened, TransportError> {
+        opening: SessionRequest,
+    ) -> Result<SessionInfo, TransportError> {
         let peer = peer_of_connection(connection);
         // If only an address is known, as in a recovery kit, any storage node of the fabric is
         // accepted.
@@ -236,7 +236,7 @@ impl QuicTransport {
                         found: format!("{name} of fabric {fabric}"),
                     });
                 }
-                Ok(Opened { fabric, node: name, incarnation, layout_epoch, version })
+                Ok(SessionInfo { fabric, node: name, incarnation, layout_epoch, version })
             }
             other => Err(session::unexpected(&node.name, "Opened", other)),
         }
@@ -248,7 +248,7 @@ impl ChunkTransport for QuicTransport {
     async fn open(
         &self,
         node: &StorageNode,
-        opening: Opening,
+        opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
         let mut last = TransportError::Unreachable {
             node: node.name.clone(),

@@ -32,7 +32,7 @@ pub enum ClientRole {
 
 /// Parameters for opening a session.
 #[derive(Debug, Clone)]
-pub struct Opening {
+pub struct SessionRequest {
     /// Chosen by the client, different for every connection.
     pub session: SessionId,
     /// Layout epoch that the client uses.
@@ -43,7 +43,7 @@ pub struct Opening {
 
 /// The node's description of itself when the session was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Opened {
+pub struct SessionInfo {
     /// Id of the fabric.
     pub fabric: FabricId,
     /// Name of the storage node.
@@ -101,7 +101,7 @@ pub trait ChunkTransport: Send + Sync + 'static {
     async fn open(
         &self,
         node: &StorageNode,
-        opening: Opening,
+        opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError>;
 }
 
@@ -110,7 +110,7 @@ pub trait ChunkTransport: Send + Sync + 'static {
 #[async_trait]
 pub trait ChunkSession: Send + Sync + 'static {
     /// The node's description of itself.
-    fn opened(&self) -> &Opened;
+    fn opened(&self) -> &SessionInfo;
 
     /// Sends records of a window. Returns how many the node accepted; they are not durable yet.
     async fn put(
@@ -128,7 +128,7 @@ pub trait ChunkSession: Send + Sync + 'static {
     ) -> Result<Vec<Presence>, TransportError>;
 
     /// Checks whether ids are durable on this node alone. Storage nodes only, and coordinators if
-    /// [`Opened::version`] is at least 5.
+    /// [`SessionInfo::version`] is at least 5.
     async fn have_local(&self, ids: Vec<ChunkId>) -> Result<Vec<Presence>, TransportError>;
 
     /// Checks whether this node is a replica of the ids at a layout epoch, and can read them from
@@ -175,7 +175,7 @@ pub trait ChunkSession: Send + Sync + 'static {
     }
 
     /// The names of a space that follow `after`, in key order, each with its fence; empty at the
-    /// end. Storage nodes only, and only if [`Opened::version`] is at least 2.
+    /// end. Storage nodes only, and only if [`SessionInfo::version`] is at least 2.
     async fn list_names(
         &self,
         space: Space,
@@ -187,7 +187,7 @@ pub trait ChunkSession: Send + Sync + 'static {
     async fn list_pg(&self, pg: PgId, after: ChunkId) -> Result<Vec<ChunkId>, TransportError>;
 
     /// The digest of this node's ids in each range. Storage nodes only, and only if
-    /// [`Opened::version`] is at least 4.
+    /// [`SessionInfo::version`] is at least 4.
     async fn digests(&self, ranges: Vec<IdRange>) -> Result<Vec<Digest>, TransportError>;
 
     /// The next ids on this node that follow `after`, up to `last`; empty at the end. Available

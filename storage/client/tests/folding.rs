@@ -99,7 +99,7 @@ async fn a_folded_claim_takes_the_place_of_many_and_what_was_dropped_meanwhile_s
 }
 
 #[tokio::test]
-async fn claims_are_kept_when_nobody_folds_them_or_the_answer_leaves_something_out() {
+async fn claims_are_kept_when_no_one_folds_them_or_the_answer_leaves_something_out() {
     let (store, mut asked, _keep) = store(Limits { fold_claims: 1, ..Limits::default() });
     for (round, spoil) in [
         |_| None,

@@ -11,11 +11,11 @@ use outrider_proto::ids::{ChunkId, DomainId, JobId, KeyEpoch, LeaseEpoch, Writer
 use outrider_proto::layout::StorageNode;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
-use outrider_proto::ticket::LIFE;
+use outrider_proto::ticket::VALIDITY;
 use outrider_storage_client::memory::{MemoryTier, MemoryTransport};
-use outrider_storage_client::transport::{ChunkSession, ChunkTransport, Opening};
+use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 use outrider_storage_client::{
-    BarrierError, JobAccess, JobStore, JobTicket, Limits, StoreClient, StoreError, TransportError,
+    BarrierError, ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient, TransportError,
 };
 use tokio::sync::watch;
 
@@ -102,7 +102,7 @@ impl ChunkTransport for Doors {
     async fn open(
         &self,
         node: &StorageNode,
-        opening: Opening,
+        opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
         self.1.lock().expect("no panic").push(opening.ticket.clone());
         self.0.open(node, opening).await
@@ -121,7 +121,8 @@ async fn a_renewed_ticket_opens_a_new_session_and_only_what_is_not_durable_is_se
     let (_sender, layout) = watch::channel(tier.layout());
     let doors = Arc::new(Doors(MemoryTransport(Arc::clone(&tier)), Mutex::default()));
     let client = StoreClient::over(doors.clone(), layout, Limits::default());
-    let [first, hardly_later, next] = [LIFE, LIFE + LIFE / 24, LIFE + LIFE / 2].map(ticket);
+    let [first, hardly_later, next] =
+        [VALIDITY, VALIDITY + VALIDITY / 24, VALIDITY + VALIDITY / 2].map(ticket);
     let current = JobTicket::from(first.clone());
     let access =
         JobAccess { job: JobId::random(), ticket: current.clone(), lease_epoch: LeaseEpoch(1) };
@@ -191,8 +192,8 @@ async fn with_too_few_replicas_nothing_is_claimed_and_nothing_is_forgotten() {
     assert_eq!(lost.len(), ids.len());
     assert!(store.claims().is_empty());
     fixture.tier.stop("s1");
-    assert!(matches!(store.have(&ids).await, Err(StoreError::NoReplica { .. })));
-    assert!(matches!(store.put(record(1)).await, Err(StoreError::NoReplica { .. })));
+    assert!(matches!(store.have(&ids).await, Err(ClientError::NoReplica { .. })));
+    assert!(matches!(store.put(record(1)).await, Err(ClientError::NoReplica { .. })));
 }
 
 #[tokio::test]
@@ -253,7 +254,7 @@ async fn a_lost_copy_is_read_from_another_replica() {
     }
     assert_eq!(store.get(&ids).await.expect("the third has it").len(), 10);
     fixture.tier.lose("s3", ids[3]);
-    assert!(matches!(store.get(&ids).await, Err(StoreError::Missing { id, .. }) if id == ids[3]));
+    assert!(matches!(store.get(&ids).await, Err(ClientError::Missing { id, .. }) if id == ids[3]));
 }
 
 #[tokio::test]
@@ -266,12 +267,12 @@ async fn a_stale_fence_is_refused_and_the_newest_entry_is_listed() {
     fixture.tier.stop("s3");
     store.put_named(Space::Journal, key(2), 6, record(2)).await.expect("two of three");
     let stale = store.put_named(Space::Journal, key(3), 5, record(3)).await;
-    assert!(matches!(stale, Err(StoreError::Fenced { .. })), "{stale:?}");
+    assert!(matches!(stale, Err(ClientError::Fenced { .. })), "{stale:?}");
     let listed = store.list_named(Space::Journal, &[7; 16]).await.expect("listed");
     assert_eq!(listed.iter().map(|n| n.fence).collect::<Vec<_>>(), [5, 6]);
     fixture.tier.stop("s2");
     let few = store.list_named(Space::Journal, &[7; 16]).await;
-    assert!(matches!(few, Err(StoreError::TooFewNodes { needed: 2, .. })), "{few:?}");
+    assert!(matches!(few, Err(ClientError::TooFewNodes { needed: 2, .. })), "{few:?}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Tests that connections use only the networks that the operator allows (O8). Each test runs in
+//! Tests that connections use only the networks that the operator allows. Each test runs in
 //! its own network namespace with addresses in several networks.
 
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +16,7 @@ use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_storage_client::quic::QuicTransport;
-use outrider_storage_client::transport::{ChunkTransport, Opening};
+use outrider_storage_client::transport::{ChunkTransport, SessionRequest};
 use outrider_storage_client::{ClientRole, Limits};
 
 const INSIDE: &str = "OUTRIDER_TEST_NAMESPACE";
@@ -67,7 +67,7 @@ fn network(text: &str) -> Network {
 }
 
 fn identity(dir: &std::path::Path) -> Identity {
-    let ca = FabricCa::create("f").expect("an authority");
+    let ca = FabricCa::create("f").expect("a CA");
     let issued = ca.issue(Role::Node, "hv1", Duration::from_secs(3600)).expect("issued");
     issued.save(dir).expect("saved");
     Identity::load(dir).expect("loads")
@@ -94,7 +94,7 @@ async fn knock(transport: &QuicTransport, at: &[&str]) -> (IpAddr, usize) {
         sockets.push(tokio::net::UdpSocket::bind((address, 0)).await.expect("an address of ours"));
     }
     let addresses = sockets.iter().map(|s| s.local_addr().expect("bound").to_string()).collect();
-    let opening = Opening {
+    let opening = SessionRequest {
         session: SessionId::random(),
         layout_epoch: LayoutEpoch(1),
         ticket: bytes::Bytes::new(),
@@ -104,13 +104,13 @@ async fn knock(transport: &QuicTransport, at: &[&str]) -> (IpAddr, usize) {
     let knocks = sockets.iter().zip(&mut buffers).enumerate().map(|(place, (socket, buffer))| {
         Box::pin(async move { (socket.recv_from(buffer).await.expect("a datagram").1.ip(), place) })
     });
-    let heard = tokio::time::timeout(DEADLINE, async {
+    let received = tokio::time::timeout(DEADLINE, async {
         tokio::select! {
             (first, ..) = futures::future::select_all(knocks) => Ok(first),
             opened = transport.open(&node, opening) => Err(opened.map(drop)),
         }
     });
-    heard.await.expect("somebody knocks").unwrap_or_else(|e| panic!("nobody knocked: {e:?}"))
+    received.await.expect("somebody knocks").unwrap_or_else(|e| panic!("nobody knocked: {e:?}"))
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn connections_leave_from_the_preferred_network_and_never_through_a_forbid
 
     // Connections to a forbidden network are refused, and the message gives the reason.
     let avoiding = transport("avoid = [\"10.79.0.0/16\"]");
-    let opening = Opening {
+    let opening = SessionRequest {
         session: SessionId::random(),
         layout_epoch: LayoutEpoch(1),
         ticket: bytes::Bytes::new(),
@@ -159,13 +159,13 @@ async fn connections_leave_from_the_preferred_network_and_never_through_a_forbid
         let channel = leader.channel().await?;
         OperatorClient::new(channel).status(rpc::StatusRequest {}).await.map(drop)
     };
-    let heard = tokio::time::timeout(DEADLINE, async {
+    let received = tokio::time::timeout(DEADLINE, async {
         tokio::select! {
             accepted = listener.accept() => accepted.expect("somebody").1.ip(),
             answer = dial("source = [\"10.78.0.0/16\"]", address) => panic!("{answer:?}"),
         }
     });
-    assert_eq!(heard.await.expect("somebody calls"), from("10.78.0.1"));
+    assert_eq!(received.await.expect("somebody calls"), from("10.78.0.1"));
     let refused = dial("source = [\"10.99.0.0/16\"]", address).await.expect_err("no such address");
     assert!(refused.message().contains("10.99.0.0/16"), "{refused}");
 }

@@ -35,7 +35,7 @@ impl Drop for World {
 async fn world() -> World {
     let folder = tempfile::tempdir().expect("a folder");
     let fabric = FabricId::random();
-    let ca = FabricCa::create(&fabric.to_string()).expect("an authority");
+    let ca = FabricCa::create(&fabric.to_string()).expect("a CA");
     let load = |role, name: &str| {
         let dir = folder.path().join(name);
         ca.issue(role, name, Duration::from_secs(3600)).expect("issued").save(&dir).expect("saved");

@@ -29,7 +29,7 @@ pub enum Verdict {
 
 /// The result of checking a segment.
 #[derive(Debug)]
-pub struct Checked {
+pub struct CheckResult {
     /// The file.
     pub path: PathBuf,
     /// State of the segment.
@@ -60,14 +60,20 @@ pub fn segments(dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// [`FormatError::Io`]: the disk cannot read it.
-pub fn check(path: &Path) -> Result<Checked, FormatError> {
+pub fn check(path: &Path) -> Result<CheckResult, FormatError> {
     let found = match inspect(path) {
         Ok(found) => found,
         Err(FormatError::Malformed { source, .. }) => {
             let bytes = std::fs::metadata(path).map_or(0, |m| m.len());
             let problems = vec![format!("its header is damaged: {source}")];
             let path = path.to_owned();
-            return Ok(Checked { path, verdict: Verdict::Unreadable, records: 0, bytes, problems });
+            return Ok(CheckResult {
+                path,
+                verdict: Verdict::Unreadable,
+                records: 0,
+                bytes,
+                problems,
+            });
         }
         Err(error) => return Err(error),
     };
@@ -90,7 +96,7 @@ pub fn check(path: &Path) -> Result<Checked, FormatError> {
         problems.push(format!("{torn} bytes behind the last record were never acknowledged"));
     }
     let (records, bytes) = (found.scan.records, found.file_len);
-    Ok(Checked { path: path.to_owned(), verdict, records, bytes, problems })
+    Ok(CheckResult { path: path.to_owned(), verdict, records, bytes, problems })
 }
 
 fn torn(found: &Inspection) -> u64 {

@@ -17,7 +17,7 @@ use crate::segment::{ALIGNMENT, HEADER_LEN};
 
 /// A valid record found by a scan.
 #[derive(Debug)]
-pub struct Found {
+pub struct ScannedEntry {
     /// Offset of its entry.
     pub offset: u64,
     /// Head of its entry.
@@ -66,7 +66,7 @@ pub struct Extent {
 pub fn scan(
     file: &(impl ReadAt + ?Sized),
     extent: Extent,
-    visit: impl FnMut(Found),
+    visit: impl FnMut(ScannedEntry),
 ) -> io::Result<ScanReport> {
     scan_part(file, extent, HEADER_LEN..u64::MAX, visit)
 }
@@ -80,16 +80,16 @@ pub fn scan_part(
     file: &(impl ReadAt + ?Sized),
     extent: Extent,
     part: Range<u64>,
-    mut visit: impl FnMut(Found),
+    mut visit: impl FnMut(ScannedEntry),
 ) -> io::Result<ScanReport> {
     let mut report = ScanReport { verified_len: part.start.min(extent.len), ..Default::default() };
-    let mut window = Window::new(file, extent.len);
+    let mut window = ScanBuffer::new(file, extent.len);
     let mut at = part.start;
     while at < extent.len.min(part.end) {
         match window.entry(at)? {
             Ok((head, record)) => {
                 let next = at + head.padded_len();
-                visit(Found { offset: at, head, record });
+                visit(ScannedEntry { offset: at, head, record });
                 report.records += 1;
                 at = next.min(extent.len);
                 report.verified_len = at;
@@ -119,7 +119,7 @@ pub fn scan_part(
 }
 
 /// A buffer that moves along the file.
-struct Window<'a, F: ?Sized> {
+struct ScanBuffer<'a, F: ?Sized> {
     file: &'a F,
     len: u64,
     start: u64,
@@ -136,11 +136,11 @@ enum NoEntry {
 }
 
 /// Length of each read, bytes.
-const READ: usize = 4 << 20;
+const READ_LEN: usize = 4 << 20;
 /// Maximum length of an entry's head, bytes.
-const HEAD: usize = PREFIX_LEN + NAME_LEN + outrider_proto::record::HEADER_LEN;
+const MAX_HEAD_LEN: usize = PREFIX_LEN + NAME_LEN + outrider_proto::record::HEADER_LEN;
 
-impl<'a, F: ReadAt + ?Sized> Window<'a, F> {
+impl<'a, F: ReadAt + ?Sized> ScanBuffer<'a, F> {
     fn new(file: &'a F, len: u64) -> Self {
         Self { file, len, start: 0, bytes: Bytes::new() }
     }
@@ -151,7 +151,7 @@ impl<'a, F: ReadAt + ?Sized> Window<'a, F> {
         let want = want.min(left);
         let end = offset + want as u64;
         if offset < self.start || end > self.start + self.bytes.len() as u64 {
-            let mut buffer = vec![0; left.min(want.max(READ))];
+            let mut buffer = vec![0; left.min(want.max(READ_LEN))];
             self.file.read_exact_at(&mut buffer, offset)?;
             self.start = offset;
             self.bytes = buffer.into();
@@ -162,7 +162,7 @@ impl<'a, F: ReadAt + ?Sized> Window<'a, F> {
 
     /// Reads the entry at an offset, or returns why there is none.
     fn entry(&mut self, offset: u64) -> io::Result<Result<(EntryHead, Record), NoEntry>> {
-        let head = match EntryHead::decode(&self.at(offset, HEAD)?) {
+        let head = match EntryHead::decode(&self.at(offset, MAX_HEAD_LEN)?) {
             Ok(head) => head,
             Err(error) => return Ok(Err(error.into())),
         };
@@ -183,7 +183,7 @@ impl<'a, F: ReadAt + ?Sized> Window<'a, F> {
 /// # Errors
 /// The operating system's error; `InvalidData` if the bytes are not the head of an entry.
 pub fn read_head(file: &(impl ReadAt + ?Sized), offset: u64, len: u32) -> io::Result<EntryHead> {
-    let mut buffer = vec![0; HEAD.min(len as usize)];
+    let mut buffer = vec![0; MAX_HEAD_LEN.min(len as usize)];
     file.read_exact_at(&mut buffer, offset)?;
     let invalid = |e: DecodeError| io::Error::new(io::ErrorKind::InvalidData, e.to_string());
     EntryHead::decode(&buffer).map_err(invalid)

@@ -39,7 +39,7 @@ pub enum SegmentKind {
     Data = 1,
     /// Pages and manifests.
     Pages = 2,
-    /// Root records and copies of the coordinators' state.
+    /// Root records and backups of the coordinators' state.
     Roots = 3,
     /// Journal entries.
     Journals = 4,

@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::peers::Peers;
 use crate::store::Store;
 
-use self::walk::Findings;
-use super::layout_progress::Followed;
+use self::walk::AuditFindings;
+use super::layout_progress::LayoutProgress;
 
 /// Interval between checks whether an audit is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,7 +57,7 @@ impl Audit {
         kept.iter().copied().filter(|pg| !self.complete.contains_key(pg)).chain(outdated).collect()
     }
 
-    fn record(&mut self, layout: &Layout, kept: &BTreeSet<PgId>, findings: Findings) {
+    fn record(&mut self, layout: &Layout, kept: &BTreeSet<PgId>, findings: AuditFindings) {
         self.complete.retain(|pg, _| !findings.lacking.contains(pg));
         if !findings.partial {
             self.complete.extend(kept.difference(&findings.lacking).map(|pg| (*pg, layout.epoch)));
@@ -84,7 +84,7 @@ pub(crate) struct Auditor {
     pub(crate) peers: Arc<Peers>,
     pub(crate) layout: watch::Receiver<Layout>,
     /// Shows how far catch-up is, and receives the results.
-    pub(crate) followed: watch::Sender<Followed>,
+    pub(crate) followed: watch::Sender<LayoutProgress>,
     /// A read-only node does not catch up, and fetches nothing.
     pub(crate) read_only: bool,
     /// Maximum rate of fetching, bytes per second.
@@ -182,16 +182,24 @@ mod tests {
         let mut layout = Layout { epoch: LayoutEpoch(1), ..Layout::default() };
         let (mut audit, kept) = (Audit::default(), pgs([0, 1, 2]));
         assert_eq!(audit.due(&layout, &kept), kept, "a start forgets everything");
-        audit.record(&layout, &kept, Findings { partial: true, ..Findings::default() });
+        audit.record(&layout, &kept, AuditFindings { partial: true, ..AuditFindings::default() });
         assert_eq!(audit.unconfirmed, kept, "an unreachable page may refer to any of them");
-        audit.record(&layout, &kept, Findings { lacking: pgs([1]), ..Findings::default() });
+        audit.record(
+            &layout,
+            &kept,
+            AuditFindings { lacking: pgs([1]), ..AuditFindings::default() },
+        );
         assert_eq!(audit.unconfirmed, pgs([1]));
 
         layout.epoch = LayoutEpoch(2);
         let (sources, to) = (vec![], vec![]);
         layout.moves.push(Move { pg: PgId(2), sources, to, switched: true, since: layout.epoch });
         assert_eq!(audit.due(&layout, &kept), pgs([1, 2]));
-        audit.record(&layout, &kept, Findings { lacking: pgs([0]), ..Findings::default() });
+        audit.record(
+            &layout,
+            &kept,
+            AuditFindings { lacking: pgs([0]), ..AuditFindings::default() },
+        );
         assert_eq!(audit.unconfirmed, pgs([0]), "an earlier result is withdrawn");
         assert!(audit.is_complete_since(PgId(2), layout.epoch));
     }

@@ -10,11 +10,11 @@ use outrider_storage_client::transport::ChunkSession;
 use super::{CatchUp, CatchUpError};
 
 /// The first protocol version with digests.
-const DIGESTS: u16 = 4;
+const FIRST_VERSION_WITH_DIGESTS: u16 = 4;
 /// A range with no more ids than this is listed instead of being divided.
-const FEW: u64 = 256;
+const MAX_LISTED_IDS: u64 = 256;
 /// Number of parts into which a range is divided.
-const PARTS: u16 = 32;
+const SPLIT_FACTOR: u16 = 32;
 
 impl CatchUp {
     /// Fetches all records of these PGs that the other node has and this one lacks.
@@ -24,7 +24,7 @@ impl CatchUp {
         layout: &Layout,
         pgs: &[PgId],
     ) -> Result<(), CatchUpError> {
-        if session.opened().version < DIGESTS {
+        if session.opened().version < FIRST_VERSION_WITH_DIGESTS {
             for &pg in pgs {
                 self.pull(session, layout, pg, |_, _| {}).await?;
             }
@@ -42,13 +42,14 @@ impl CatchUp {
                     continue;
                 }
                 // Dividing saves nothing if a large share is missing: all parts would differ.
-                let far_behind = remote.count.saturating_sub(local.count) >= remote.count / FEW;
-                if remote.count <= FEW || far_behind || range.first == range.last {
+                let far_behind =
+                    remote.count.saturating_sub(local.count) >= remote.count / MAX_LISTED_IDS;
+                if remote.count <= MAX_LISTED_IDS || far_behind || range.first == range.last {
                     let (first, last) = range.bounds();
                     let list = |after| session.list_ids(first.max(after), last);
                     self.pull_listed(session, layout, pg, list, |_, _| {}).await?;
                 } else {
-                    open.extend(range.split(PARTS).map(|part| (pg, part)));
+                    open.extend(range.split(SPLIT_FACTOR).map(|part| (pg, part)));
                 }
             }
         }

@@ -9,7 +9,7 @@ use super::audit::Audit;
 
 /// The results of the checks so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Followed {
+pub struct LayoutProgress {
     /// Layout epoch that this node uses.
     pub epoch: LayoutEpoch,
     /// For PGs that move: the layout epoch at which the last complete check of their sources
@@ -31,8 +31,8 @@ pub struct Followed {
     pub audit: Audit,
 }
 
-impl From<&Followed> for rpc::LayoutSeen {
-    fn from(now: &Followed) -> Self {
+impl From<&LayoutProgress> for rpc::LayoutSeen {
+    fn from(now: &LayoutProgress) -> Self {
         Self {
             epoch: now.epoch.0,
             pg: now.looked.keys().map(|pg| pg.0.into()).collect(),

@@ -78,7 +78,7 @@ impl CatchUp {
                     tracing::debug!(%error, peer = %peer.name, pg = %m.pg, "a source of a placement group was not reached");
                 }
                 Err(error) => {
-                    tracing::warn!(%error, pg = %m.pg, "a placement group is not taken over");
+                    tracing::warn!(%error, pg = %m.pg, "cannot copy a placement group to this node");
                     return false;
                 }
             }

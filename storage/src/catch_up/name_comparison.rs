@@ -10,15 +10,15 @@ use outrider_storage_client::transport::ChunkSession;
 
 /// All names are compared again after this many checks without a comparison, because a writer may
 /// have reached only the other node.
-pub(super) const RARELY: u32 = 20;
+pub(super) const FULL_COMPARISON_EVERY: u32 = 20;
 
 /// The last comparison with each node.
 #[derive(Default)]
-pub(super) struct Compared {
-    peers: HashMap<String, Seen>,
+pub(super) struct NameComparisons {
+    peers: HashMap<String, LastComparison>,
 }
 
-struct Seen {
+struct LastComparison {
     session: Weak<dyn ChunkSession>,
     damaged: u64,
     looks: u32,
@@ -26,7 +26,7 @@ struct Seen {
     epoch: LayoutEpoch,
 }
 
-impl Compared {
+impl NameComparisons {
     /// Whether this check has to compare all names: after a start, a lost session or new damage on
     /// this node, if the last comparison was long ago, or if it was made before the epoch in
     /// `asked`.
@@ -40,7 +40,7 @@ impl Compared {
         seen.looks += 1;
         let same = std::ptr::addr_eq(seen.session.as_ptr(), Arc::as_ptr(session));
         let early = asked.is_some_and(|epoch| seen.epoch < epoch);
-        !same || seen.damaged != damaged || seen.looks > RARELY || early
+        !same || seen.damaged != damaged || seen.looks > FULL_COMPARISON_EVERY || early
     }
 
     /// Records that all names were compared over this session. `damaged` is the value before the
@@ -51,7 +51,7 @@ impl Compared {
         damaged: u64,
         epoch: LayoutEpoch,
     ) {
-        let seen = Seen { session: Arc::downgrade(session), damaged, looks: 0, epoch };
+        let seen = LastComparison { session: Arc::downgrade(session), damaged, looks: 0, epoch };
         self.peers.insert(session.opened().node.clone(), seen);
     }
 

@@ -14,10 +14,11 @@ use outrider_proto::journal::{JournalClear, JournalEntry};
 use outrider_proto::record::Record;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_storage_client::transport::{
-    ChunkTransport, NamedRecord, NamedStream, NumberedRecord, Opened, Opening, WindowHead,
+    ChunkTransport, NamedRecord, NamedStream, NumberedRecord, SessionInfo, SessionRequest,
+    WindowHead,
 };
 
-use super::name_comparison::RARELY;
+use super::name_comparison::FULL_COMPARISON_EVERY;
 use super::*;
 use crate::peers::PeerLimits;
 use crate::store::{IndexKind, StoreConfig};
@@ -36,7 +37,7 @@ struct Other {
 
 struct Link {
     other: Arc<Other>,
-    opened: Opened,
+    opened: SessionInfo,
     closed: Arc<AtomicBool>,
 }
 
@@ -50,9 +51,9 @@ impl ChunkTransport for Transport {
     async fn open(
         &self,
         node: &StorageNode,
-        opening: Opening,
+        opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
-        let opened = Opened {
+        let opened = SessionInfo {
             fabric: FabricId::from_bytes([7; 16]),
             node: node.name.clone(),
             incarnation: node.incarnation,
@@ -73,7 +74,7 @@ impl Link {
 
 #[async_trait]
 impl ChunkSession for Link {
-    fn opened(&self) -> &Opened {
+    fn opened(&self) -> &SessionInfo {
         &self.opened
     }
     async fn put(&self, _: WindowHead, _: Vec<NumberedRecord>) -> Result<u32, TransportError> {
@@ -227,7 +228,7 @@ async fn catch_up_with(version: u16) -> u32 {
     let transport = Arc::new(Transport { other: Arc::clone(&other), last: Mutex::default() });
     let limits = PeerLimits {
         queue_bytes: 1,
-        patience: Duration::ZERO,
+        queue_timeout: Duration::ZERO,
         pauses: (Duration::from_millis(1), Duration::from_millis(1)),
     };
     let tasks = TaskGroup::new("test");
@@ -235,7 +236,9 @@ async fn catch_up_with(version: u16) -> u32 {
     let catch_up = CatchUp {
         name: "s1".to_owned(),
         store: Arc::clone(&store),
-        locks: Arc::new(Locks::open(dir.path(), Arc::new(SystemClock::new())).expect("opened")),
+        locks: Arc::new(
+            PointLocks::open(dir.path(), Arc::new(SystemClock::new())).expect("opened"),
+        ),
         peers: Arc::new(peers),
         layout: view,
         incomplete: watch::channel(true).0,
@@ -244,14 +247,14 @@ async fn catch_up_with(version: u16) -> u32 {
         rate: u64::MAX,
         every: Duration::ZERO,
     };
-    let mut compared = Compared::default();
+    let mut compared = NameComparisons::default();
     let here = |n: u8| store.find_named(Space::Journal, &[n; 20]).expect("asked");
     let lists = || other.lists.load(Ordering::SeqCst);
 
     assert!(catch_up.look(&mut compared).await, "after a start");
     assert!((1..=5).all(|n| here(n).is_some()));
     assert!(!other.ahead.load(Ordering::SeqCst), "one was sent before the one before was kept");
-    for _ in 0..RARELY {
+    for _ in 0..FULL_COMPARISON_EVERY {
         assert!(catch_up.look(&mut compared).await);
     }
     assert_eq!(lists(), 1, "nothing can have been missed");
@@ -269,14 +272,14 @@ async fn catch_up_with(version: u16) -> u32 {
         let at = bytes.windows(32).position(|w| w == named(2).record.id().0);
         if let Some(at) = at {
             bytes[at] ^= 1;
-            std::fs::write(&path, bytes).expect("rotten");
+            std::fs::write(&path, bytes).expect("corrupted");
         }
     }
-    let rotten = here(2).expect("listed");
-    assert!(store.get_named(Space::Journal, &rotten).await.is_none());
+    let corrupted = here(2).expect("listed");
+    assert!(store.get_named(Space::Journal, &corrupted).await.is_none());
     assert!(catch_up.look(&mut compared).await, "after damage");
-    let mended = here(2).expect("there again");
-    assert!(store.get_named(Space::Journal, &mended).await.is_some());
+    let repaired = here(2).expect("there again");
+    assert!(store.get_named(Space::Journal, &repaired).await.is_some());
     assert!(catch_up.look(&mut compared).await);
     assert_eq!(lists(), 4);
     tasks.shutdown(Duration::from_secs(5)).boxed().await;

@@ -10,17 +10,17 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::rpc::Claim;
 
 /// Number of records in the sample, about.
-const SAMPLE: u64 = 1 << 16;
+const SAMPLE_SIZE: u64 = 1 << 16;
 
 /// Stands for a group if several refer to a record, or if it is not known which.
-pub(super) const SEVERAL: u16 = u16::MAX;
+pub(super) const SEVERAL_GROUPS: u16 = u16::MAX;
 
 /// The protection group whose points refer to a record, and their strongest claim on it. The leader
 /// numbers the groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Owner(pub(super) u16, pub(super) Claim);
+pub(super) struct RecordOwner(pub(super) u16, pub(super) Claim);
 
-impl Owner {
+impl RecordOwner {
     /// The owner of a record to which the points of both refer.
     pub(super) fn and(self, other: Self) -> Self {
         let claim = match (self.1, other.1) {
@@ -28,13 +28,13 @@ impl Owner {
             (Claim::Deleted, Claim::Deleted) => Claim::Deleted,
             _ => Claim::Kept,
         };
-        Self(if self.0 == other.0 { self.0 } else { SEVERAL }, claim)
+        Self(if self.0 == other.0 { self.0 } else { SEVERAL_GROUPS }, claim)
     }
 }
 
 /// The result of a census, bytes.
 #[derive(Debug, Default)]
-pub(super) struct Counted {
+pub(super) struct CensusResult {
     /// What only one group uses, by its number.
     pub(super) groups: Vec<u64>,
     pub(super) locked: u64,
@@ -46,17 +46,17 @@ pub(super) struct Counted {
 pub(super) struct Census {
     /// One in so many records is in the sample.
     one_in: u64,
-    owners: Mutex<HashMap<ChunkId, Owner>>,
+    owners: Mutex<HashMap<ChunkId, RecordOwner>>,
 }
 
 impl Census {
     /// Creates a census of a store with this many records.
     pub(super) fn new(records: u64) -> Self {
-        Self { one_in: (records / SAMPLE).max(1), owners: Mutex::default() }
+        Self { one_in: (records / SAMPLE_SIZE).max(1), owners: Mutex::default() }
     }
 
     /// Notes that a point of this group refers to the record.
-    pub(super) fn note(&self, id: &ChunkId, owner: Owner) {
+    pub(super) fn note(&self, id: &ChunkId, owner: RecordOwner) {
         if self.has(id) {
             let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
             owners.entry(*id).and_modify(|known| *known = known.and(owner)).or_insert(owner);
@@ -64,18 +64,18 @@ impl Census {
     }
 
     /// Adds a record of the store to the space of its owner.
-    pub(super) fn count(&self, id: &ChunkId, bytes: u64, counted: &mut Counted) {
+    pub(super) fn count(&self, id: &ChunkId, bytes: u64, counted: &mut CensusResult) {
         if !self.has(id) {
             return;
         }
         let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(&Owner(group, claim)) = owners.get(id) else { return };
+        let Some(&RecordOwner(group, claim)) = owners.get(id) else { return };
         match claim {
             Claim::Locked => counted.locked += bytes * self.one_in,
             Claim::Deleted => counted.waiting += bytes * self.one_in,
             Claim::Kept => {}
         }
-        if group != SEVERAL {
+        if group != SEVERAL_GROUPS {
             let (group, space) = (usize::from(group), &mut counted.groups);
             if space.len() <= group {
                 space.resize(group + 1, 0);
@@ -108,11 +108,11 @@ mod tests {
                 let refers = if owner == 0 { n < COUNT / 2 } else { n >= COUNT / 4 };
                 if refers {
                     let claim = if owner == 0 { Claim::Deleted } else { Claim::Locked };
-                    census.note(&id(n), Owner(owner, claim));
+                    census.note(&id(n), RecordOwner(owner, claim));
                 }
             }
         }
-        let mut space = Counted::default();
+        let mut space = CensusResult::default();
         (0..COUNT).for_each(|n| census.count(&id(n), 10, &mut space));
         let found = [space.groups[0], space.groups[1], space.waiting, space.locked];
         let expected = [1, 2, 1, 3].map(|quarters| quarters * COUNT / 4 * 10);

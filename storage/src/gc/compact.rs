@@ -17,27 +17,27 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber};
 use outrider_proto::frame::Space;
 
-use super::mark::Watcher;
-use super::throttle::GiveWay;
+use super::mark::ProgressObserver;
+use super::throttle::GcThrottle;
 use crate::error::StoreError;
 use crate::index::Location;
 use crate::segment::reader::{SegmentReader, are_close};
 use crate::store::Store;
-use crate::store::gc::{Boundary, Contents, Move, SegmentFile};
+use crate::store::gc::{Boundary, RecordMove, SegmentContents, SegmentFile};
 
 /// A segment is rewritten if at least this part of it is garbage, as a divisor.
-const GARBAGE: u64 = 5;
+const MIN_GARBAGE_DIVISOR: u64 = 5;
 /// Further segments are rewritten while there is more garbage in all of them together than this
-/// part of the referenced data, as a divisor. What becomes garbage before the next collection comes
+/// part of the referenced data, as a divisor. What becomes garbage before the next GC run comes
 /// on top of it.
-const SLACK: u64 = 16;
+const MAX_TOTAL_GARBAGE_DIVISOR: u64 = 16;
 /// An unsealed segment is sealed early for compaction only if it has at least this much garbage,
 /// bytes.
-const WORTHWHILE: u64 = 1 << 20;
+const MIN_GARBAGE_TO_SEAL: u64 = 1 << 20;
 /// The records in so many bytes of a segment are moved at once.
-const BATCH: u64 = 2 << 20;
+const MOVE_BATCH_BYTES: u64 = 2 << 20;
 /// Batches that are read and verified while an earlier one is written.
-const READS: usize = 4;
+const READ_AHEAD_BATCHES: usize = 4;
 
 /// Space that an entry takes up in its segment, including its line in the footer, bytes.
 fn taken(at: &Location) -> u64 {
@@ -45,12 +45,12 @@ fn taken(at: &Location) -> u64 {
 }
 
 /// The space that is in use in each segment.
-pub(super) struct Live<'a> {
+pub(super) struct LiveSpace<'a> {
     boundary: &'a Boundary,
     before: BTreeMap<SegmentNumber, u64>,
 }
 
-impl<'a> Live<'a> {
+impl<'a> LiveSpace<'a> {
     pub(super) fn new(boundary: &'a Boundary) -> Self {
         Self { boundary, before: BTreeMap::new() }
     }
@@ -77,17 +77,17 @@ impl<'a> Live<'a> {
 /// Compacts segments with enough garbage and returns the disk space that was freed, in bytes.
 pub(super) async fn compact(
     store: &Arc<Store>,
-    live: &Live<'_>,
+    live: &LiveSpace<'_>,
     rate: u64,
-    give_way: &GiveWay<'_>,
-    watcher: &impl Watcher,
+    throttle: &GcThrottle<'_>,
+    watcher: &impl ProgressObserver,
 ) -> io::Result<u64> {
     let files = store.segment_files()?;
     let sizes: BTreeMap<_, _> = files.iter().map(|file| (file.number, live.of(file))).collect();
     let live = |file: &SegmentFile| sizes.get(&file.number).copied().unwrap_or(file.len);
     for file in files.iter().filter(|file| !file.sealed) {
         let garbage = file.len.saturating_sub(HEADER_LEN + live(file));
-        if garbage >= WORTHWHILE && garbage >= file.len / GARBAGE {
+        if garbage >= MIN_GARBAGE_TO_SEAL && garbage >= file.len / MIN_GARBAGE_DIVISOR {
             match store.seal(file.number).await {
                 // Removing other segments may make room for its footer.
                 Ok(()) | Err(StoreError::Full { .. }) => {}
@@ -101,8 +101,8 @@ pub(super) async fn compact(
     for file in chosen {
         watcher.seen(done, total);
         done += live(&file);
-        give_way.pause().await;
-        match one(store, file, rate, give_way).await {
+        throttle.pause().await;
+        match one(store, file, rate, throttle).await {
             Ok(written) => freed += file.len.saturating_sub(written),
             Err(error) => {
                 tracing::warn!(segment = %file.number, %error, "a segment was not compacted; it stays as it is");
@@ -116,12 +116,12 @@ pub(super) async fn compact(
 /// with the least to write come first.
 fn worthwhile(mut files: Vec<(SegmentFile, u64)>) -> Vec<SegmentFile> {
     let garbage = |(file, live): &(SegmentFile, u64)| file.len.saturating_sub(HEADER_LEN + live);
-    let allowed = files.iter().map(|(_, live)| live).sum::<u64>() / SLACK;
+    let allowed = files.iter().map(|(_, live)| live).sum::<u64>() / MAX_TOTAL_GARBAGE_DIVISOR;
     let mut left: u64 = files.iter().map(garbage).sum();
     let thousandths = |file: &(SegmentFile, u64)| garbage(file) * 1000 / file.0.len.max(1);
     files.sort_by_key(|file| std::cmp::Reverse(thousandths(file)));
     let chosen = files.iter().take_while(|file| {
-        let rewrite = garbage(file) >= file.0.len / GARBAGE || left > allowed;
+        let rewrite = garbage(file) >= file.0.len / MIN_GARBAGE_DIVISOR || left > allowed;
         left = left.saturating_sub(garbage(file));
         rewrite
     });
@@ -137,7 +137,7 @@ async fn one(
     store: &Arc<Store>,
     file: SegmentFile,
     rate: u64,
-    give_way: &GiveWay<'_>,
+    throttle: &GcThrottle<'_>,
 ) -> io::Result<u64> {
     let path = segment::path(&store.segments_dir(), file.number, true);
     let number = file.number;
@@ -152,14 +152,14 @@ async fn one(
             let mut moves = Vec::with_capacity(part.len());
             for run in part.chunk_by(are_close) {
                 let read = run.iter().zip(reader.read_run(run)?);
-                moves.extend(read.map(|(at, (head, record))| Move::new(*at, head, record)));
+                moves.extend(read.map(|(at, (head, record))| RecordMove::new(*at, head, record)));
             }
             Ok(moves)
         })
     };
-    let parts = places.chunk_by(|a, b| a.offset / BATCH == b.offset / BATCH);
+    let parts = places.chunk_by(|a, b| a.offset / MOVE_BATCH_BYTES == b.offset / MOVE_BATCH_BYTES);
     let parts: Vec<_> = parts.map(<[Location]>::to_vec).collect();
-    let mut parts = futures::stream::iter(parts).map(read).buffered(READS);
+    let mut parts = futures::stream::iter(parts).map(read).buffered(READ_AHEAD_BATCHES);
     let mut written = 0;
     loop {
         let began = tokio::time::Instant::now();
@@ -168,7 +168,7 @@ async fn one(
         store.relocate(moves).await.map_err(io::Error::other)?;
         written += bytes;
         // Limits the rate, because backups and restores use the same disk.
-        give_way
+        throttle
             .pause_until(began + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
             .await;
     }
@@ -192,7 +192,7 @@ fn left_in(
     file: &File,
     len: u64,
     number: SegmentNumber,
-) -> io::Result<(Vec<Location>, Contents)> {
+) -> io::Result<(Vec<Location>, SegmentContents)> {
     use outrider_format::ReadAt;
     let mut header = [0; HEADER_LEN as usize];
     file.read_exact_at(&mut header, 0)?;
@@ -201,7 +201,7 @@ fn left_in(
     let place =
         |line: &FooterLine| Location { segment: number, offset: line.offset, len: line.len };
     let failed = |error: StoreError| io::Error::other(error);
-    let (mut left, mut contents) = (Vec::new(), Contents::default());
+    let (mut left, mut contents) = (Vec::new(), SegmentContents::default());
     if matches!(header.kind, SegmentKind::Data | SegmentKind::Pages) {
         for line in &footer.lines {
             contents.ids.push(line.id);
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn what_backups_store_during_a_collection_is_not_taken_for_garbage() {
         let boundary = Boundary { next: SegmentNumber(2), open: [(SegmentNumber(1), 600)].into() };
-        let mut live = Live::new(&boundary);
+        let mut live = LiveSpace::new(&boundary);
         let at = |offset| Location { segment: SegmentNumber(1), offset, len: 100 };
         live.add(&at(200));
         live.add(&at(700));

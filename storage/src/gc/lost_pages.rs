@@ -1,6 +1,6 @@
 //! Garbage collection while a recovery point has lost a page.
 //!
-//! The page may come back with a disk that was not mounted, and nobody knows what lies below it. An
+//! The page may come back with a disk that was not mounted, and what lies below it is unknown. An
 //! unmarked record is then not proven to be garbage. It is removed only if it is known to belong to a
 //! removed point, and has no likely place below the lost page:
 //!
@@ -28,15 +28,15 @@ use outrider_proto::page::Links;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
 
-use super::mark::Walk;
-use super::{BATCH, CollectError};
+use super::mark::Marker;
+use super::{ENTRY_BATCH, GcError};
 use crate::store::Store;
 use crate::store::gc::{Boundary, SegmentFile};
 
 /// Maximum number of ids in each set: about 32 MiB. Garbage beyond that is kept.
 const MAX_IDS: usize = 900_000;
 /// Number of pages or manifests read at once. A manifest can have 2 MiB of links.
-const READS: usize = 16;
+const PAGE_BATCH: usize = 16;
 
 /// The VM and the time of a damaged recovery point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,14 +51,14 @@ pub struct DamagedTree {
 
 /// All root records in a node's segments, including those of removed points.
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct RootHistory {
     /// The segments. They must not be compacted while a point is damaged.
     pub(super) files: Vec<SegmentFile>,
     /// In the order of the segments.
     roots: Vec<Root>,
 }
 
-impl History {
+impl RootHistory {
     pub(super) async fn read(store: &Arc<Store>) -> io::Result<Self> {
         let (files, dir) = (store.segment_files()?, store.segments_dir());
         let read = move || -> io::Result<Self> {
@@ -107,11 +107,11 @@ impl History {
 /// The unmarked records on this node that may be removed although the trees in `damaged` have lost
 /// pages. `reported` are the damaged points that the leader knows of.
 pub(super) async fn removable(
-    walk: &Walk<'_>,
-    history: &History,
+    walk: &Marker<'_>,
+    history: &RootHistory,
     damaged: &BTreeSet<ChunkId>,
     reported: &[DamagedTree],
-) -> Result<HashSet<ChunkId>, CollectError> {
+) -> Result<HashSet<ChunkId>, GcError> {
     let found = history.roots.iter().filter(|root| damaged.contains(&root.manifest));
     let found = found.map(|root| DamagedTree {
         manifest: root.manifest,
@@ -149,7 +149,7 @@ pub(super) async fn removable(
         damaged.iter().copied().chain(reported.iter().map(|tree| tree.manifest)).collect();
     let later = history.later_jobs(&all, &last_damaged);
     let suspects: Vec<ChunkId> = suspects.into_iter().collect();
-    for part in suspects.chunks(BATCH) {
+    for part in suspects.chunks(ENTRY_BATCH) {
         let mut records = Vec::new();
         for id in part {
             records.extend(walk.store.place(id)?.map(|at| (*id, at)));
@@ -162,16 +162,16 @@ pub(super) async fn removable(
 
 /// The unmarked records on this node in what is left of these trees, and whether that is all of them.
 async fn unmarked_below(
-    walk: &Walk<'_>,
+    walk: &Marker<'_>,
     mut pending: Vec<ChunkId>,
-) -> Result<(HashSet<ChunkId>, bool), CollectError> {
+) -> Result<(HashSet<ChunkId>, bool), GcError> {
     let mut seen: HashSet<ChunkId> = pending.iter().copied().collect();
     let mut found = HashSet::new();
     while !pending.is_empty() {
         if seen.len().max(found.len()) >= MAX_IDS {
             return Ok((found, false));
         }
-        let pages = pending.split_off(pending.len().saturating_sub(READS));
+        let pages = pending.split_off(pending.len().saturating_sub(PAGE_BATCH));
         let mut ids = pages.clone();
         for record in walk.fetch(&pages).await?.into_iter().flatten() {
             let Ok(links) = Links::decode(record.clear()) else { continue };
@@ -188,7 +188,7 @@ async fn unmarked_below(
                 found.insert(id);
             }
         }
-        walk.give_way.pause().await;
+        walk.throttle.pause().await;
     }
     Ok((found, true))
 }
@@ -196,13 +196,13 @@ async fn unmarked_below(
 /// Marks all records before the boundary, except for the `removable` ones. Returns the size of those
 /// that were unmarked, bytes.
 pub(super) async fn retain(
-    walk: &Walk<'_>,
+    walk: &Marker<'_>,
     boundary: &Boundary,
     removable: &HashSet<ChunkId>,
-) -> Result<u64, CollectError> {
+) -> Result<u64, GcError> {
     let (mut after, mut bytes) = (ChunkId::HOLE, 0);
     loop {
-        let entries = walk.store.entries(after, BATCH)?;
+        let entries = walk.store.entries(after, ENTRY_BATCH)?;
         let Some((last, _)) = entries.last() else { return Ok(bytes) };
         after = *last;
         for (id, at) in &entries {
@@ -211,6 +211,6 @@ pub(super) async fn retain(
                 bytes += u64::from(at.len);
             }
         }
-        walk.give_way.pause().await;
+        walk.throttle.pause().await;
     }
 }

@@ -17,27 +17,27 @@ use outrider_storage_client::TransportError;
 
 use crate::error::StoreError;
 use crate::peers::Peers;
-use crate::replicas::{self, Copy};
+use crate::replicas::{self, ReplicaRead};
 use crate::store::Store;
 
-use super::census::{Census, Owner};
-use super::marks::Marks;
-use super::page_set::{Difference, Entry, Gathering, Pages};
-use super::throttle::GiveWay;
+use super::census::{Census, RecordOwner};
+use super::marks::MarkSet;
+use super::page_set::{PageEntry, PageSet, PageSetBuilder, PageSetDifference};
+use super::throttle::GcThrottle;
 
 /// Number of pages read at once.
-const PAGES: usize = 128;
+const PAGE_BATCH: usize = 128;
 /// Number of manifests read at once. A manifest can have 2 MiB of links.
-const MANIFESTS: usize = 8;
+const MANIFEST_BATCH: usize = 8;
 
 /// Why not everything could be marked.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WalkError {
+pub(super) enum MarkError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("storage node {node} did not give its pages")]
+    #[error("storage node {node} did not return the requested pages")]
     Peer { node: String, source: TransportError },
-    #[error("the list of pages cannot be kept")]
+    #[error("cannot write the list of pages")]
     Io(#[from] std::io::Error),
     #[error("the layout changed")]
     Layout,
@@ -45,7 +45,7 @@ pub(super) enum WalkError {
 
 /// The tree of a recovery point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tree {
+pub(super) struct PointTree {
     pub(super) manifest: ChunkId,
     /// The point, if its root record has been read.
     pub(super) point: Option<PointId>,
@@ -53,14 +53,14 @@ pub(super) struct Tree {
     /// their jobs can have failed before they were complete.
     pub(super) listed: bool,
     /// The protection group of the point.
-    pub(super) owner: Owner,
+    pub(super) owner: RecordOwner,
 }
 
-/// The pages and manifests that a collection has read so far.
+/// The pages and manifests that a GC run has read so far.
 #[derive(Debug, Default)]
-pub(super) struct Walked {
+pub(super) struct MarkCoverage {
     /// Pages by level.
-    levels: Vec<Pages>,
+    levels: Vec<PageSet>,
     manifests: BTreeSet<ChunkId>,
     /// Pages that were missing or malformed. The content below them was not marked.
     skipped: BTreeSet<ChunkId>,
@@ -68,10 +68,10 @@ pub(super) struct Walked {
     pub(super) damaged: BTreeSet<ChunkId>,
 }
 
-impl Walked {
-    fn skip(&mut self, entry: &Entry, trees: &[Tree]) {
+impl MarkCoverage {
+    fn skip(&mut self, entry: &PageEntry, trees: &[PointTree]) {
         self.skipped.insert(entry.id);
-        let Tree { manifest, point, listed, .. } = trees[entry.tree as usize];
+        let PointTree { manifest, point, listed, .. } = trees[entry.tree as usize];
         let page = entry.id.short();
         if !listed {
             tracing::info!(%page, "a job that made no recovery point left an incomplete tree");
@@ -82,36 +82,36 @@ impl Walked {
 }
 
 /// Receives the progress of a walk.
-pub(super) trait Watcher: Sync {
+pub(super) trait ProgressObserver: Sync {
     /// Reports the number of pages read, and the number of pages known.
     fn seen(&self, read: u64, known: u64);
 }
 
 /// A walk over trees.
-pub(super) struct Walk<'a> {
+pub(super) struct Marker<'a> {
     pub(super) store: &'a Arc<Store>,
     pub(super) peers: &'a Peers,
     pub(super) layout: &'a Layout,
     pub(super) name: &'a str,
     /// Folder for temporary files, for lists that do not fit into memory.
     pub(super) dir: &'a Path,
-    pub(super) marks: &'a Marks,
+    pub(super) marks: &'a MarkSet,
     pub(super) census: Option<&'a Census>,
-    pub(super) seen: &'a dyn Watcher,
-    pub(super) give_way: &'a GiveWay<'a>,
+    pub(super) seen: &'a dyn ProgressObserver,
+    pub(super) throttle: &'a GcThrottle<'a>,
 }
 
-impl Walk<'_> {
+impl Marker<'_> {
     /// Marks the trees and everything below them, except for content that `before` already covers.
     /// Returns what this walk has covered.
     ///
     /// # Errors
-    /// [`WalkError`]: some content may not be marked.
+    /// [`MarkError`]: some content may not be marked.
     pub(super) async fn mark(
         &self,
-        mut trees: Vec<Tree>,
-        before: Option<&Walked>,
-    ) -> Result<Walked, WalkError> {
+        mut trees: Vec<PointTree>,
+        before: Option<&MarkCoverage>,
+    ) -> Result<MarkCoverage, MarkError> {
         if let Some(before) = before {
             trees.retain(|tree| !before.manifests.contains(&tree.manifest));
         }
@@ -119,17 +119,17 @@ impl Walk<'_> {
         // in the catalogue come first.
         trees.sort_by_key(|tree| (!tree.listed, tree.manifest));
         trees.dedup_by_key(|tree| tree.manifest);
-        let mut walked = Walked::default();
-        let mut levels: BTreeMap<u8, Gathering> =
-            (1..=MAX_LEVEL).map(|level| (level, Gathering::new(self.dir))).collect();
+        let mut walked = MarkCoverage::default();
+        let mut levels: BTreeMap<u8, PageSetBuilder> =
+            (1..=MAX_LEVEL).map(|level| (level, PageSetBuilder::new(self.dir))).collect();
         let (mut read, mut known) = (0, trees.len() as u64);
         let numbers: Vec<u32> = (0..).take(trees.len()).collect();
-        for part in numbers.chunks(MANIFESTS) {
+        for part in numbers.chunks(MANIFEST_BATCH) {
             let entries = part.iter().map(|&tree| {
-                let Tree { manifest, owner, .. } = trees[tree as usize];
-                Entry { id: manifest, tree, owner }
+                let PointTree { manifest, owner, .. } = trees[tree as usize];
+                PageEntry { id: manifest, tree, owner }
             });
-            let entries: Vec<Entry> = entries.collect();
+            let entries: Vec<PageEntry> = entries.collect();
             for (entry, links) in self.read(&entries, &trees, &mut walked).await? {
                 walked.manifests.insert(entry.id);
                 known += self.take(&links, entry, &mut levels)?;
@@ -137,16 +137,16 @@ impl Walk<'_> {
             read += part.len() as u64;
             self.seen.seen(read, known);
         }
-        let nothing = Pages::default();
+        let nothing = PageSet::default();
         while let Some((level, gathered)) = levels.pop_last() {
             let pages = gathered.finish();
             let old = before.and_then(|before| before.levels.get(usize::from(MAX_LEVEL - level)));
-            let mut left = Difference::new(&pages, old.unwrap_or(&nothing));
+            let mut left = PageSetDifference::new(&pages, old.unwrap_or(&nothing));
             // The content below pages that were missing in the earlier walk has not been marked
             // yet.
             let mut again = before.map(|before| before.skipped.clone()).unwrap_or_default();
             let mut all = pages.reader();
-            let mut part = Vec::with_capacity(PAGES);
+            let mut part = Vec::with_capacity(PAGE_BATCH);
             loop {
                 let next = match left.next()? {
                     Some(entry) => {
@@ -156,7 +156,7 @@ impl Walk<'_> {
                     None => next_of(&mut all, &mut again)?,
                 };
                 part.extend(next);
-                if part.len() < PAGES && next.is_some() {
+                if part.len() < PAGE_BATCH && next.is_some() {
                     continue;
                 }
                 if part.is_empty() {
@@ -182,14 +182,14 @@ impl Walk<'_> {
     fn take(
         &self,
         links: &Links,
-        from: Entry,
-        levels: &mut BTreeMap<u8, Gathering>,
-    ) -> Result<u64, WalkError> {
+        from: PageEntry,
+        levels: &mut BTreeMap<u8, PageSetBuilder>,
+    ) -> Result<u64, MarkError> {
         let mut pages = 0;
         for Link { level, id } in links.children() {
             match levels.get_mut(&level) {
                 Some(level) => {
-                    level.add(Entry { id, ..from })?;
+                    level.add(PageEntry { id, ..from })?;
                     pages += 1;
                 }
                 None => self.mark_id(&id, from.owner),
@@ -198,7 +198,7 @@ impl Walk<'_> {
         Ok(pages)
     }
 
-    fn mark_id(&self, id: &ChunkId, owner: Owner) {
+    fn mark_id(&self, id: &ChunkId, owner: RecordOwner) {
         // Ids that only other nodes hold would needlessly fill the set of marks.
         if self.layout.pg_of(id).is_none_or(|pg| self.layout.keeps(self.name, pg)) {
             self.marks.mark(id);
@@ -214,11 +214,11 @@ impl Walk<'_> {
     /// Marks pages or manifests and reads their links.
     async fn read(
         &self,
-        entries: &[Entry],
-        trees: &[Tree],
-        walked: &mut Walked,
-    ) -> Result<Vec<(Entry, Links)>, WalkError> {
-        self.give_way.pause().await;
+        entries: &[PageEntry],
+        trees: &[PointTree],
+        walked: &mut MarkCoverage,
+    ) -> Result<Vec<(PageEntry, Links)>, MarkError> {
+        self.throttle.pause().await;
         let ids: Vec<ChunkId> = entries.iter().map(|entry| entry.id).collect();
         entries.iter().for_each(|entry| self.mark_id(&entry.id, entry.owner));
         let mut links = Vec::with_capacity(ids.len());
@@ -233,20 +233,22 @@ impl Walk<'_> {
 
     /// Reads records from this node, then from the others. `None` if they all answer that they do
     /// not have the record.
-    pub(super) async fn fetch(&self, ids: &[ChunkId]) -> Result<Vec<Option<Record>>, WalkError> {
+    pub(super) async fn fetch(&self, ids: &[ChunkId]) -> Result<Vec<Option<Record>>, MarkError> {
         let own = join_all(ids.iter().map(|id| self.store.get(*id))).await;
         let mut records: Vec<Option<Record>> = own.into_iter().collect::<Result<_, _>>()?;
         let absent: Vec<usize> = (0..ids.len()).filter(|at| records[*at].is_none()).collect();
         if !absent.is_empty() && self.layout.pgs.is_empty() {
-            return Err(WalkError::Layout);
+            return Err(MarkError::Layout);
         }
         let wanted: Vec<ChunkId> = absent.iter().map(|at| ids[*at]).collect();
         let copies = replicas::fetch(self.peers, self.layout, self.name, &wanted).await;
         for (at, copy) in absent.into_iter().zip(copies) {
             match copy {
-                Copy::Found(record) => records[at] = Some(record),
-                Copy::Nowhere => {}
-                Copy::Unknown { node, source } => return Err(WalkError::Peer { node, source }),
+                ReplicaRead::Found(record) => records[at] = Some(record),
+                ReplicaRead::Nowhere => {}
+                ReplicaRead::Unknown { node, source } => {
+                    return Err(MarkError::Peer { node, source });
+                }
             }
         }
         Ok(records)
@@ -255,9 +257,9 @@ impl Walk<'_> {
 
 /// Finds the next page of the set that is in `again`, and removes it from there.
 fn next_of(
-    all: &mut super::page_set::Reader,
+    all: &mut super::page_set::PageSetReader,
     again: &mut BTreeSet<ChunkId>,
-) -> Result<Option<Entry>, WalkError> {
+) -> Result<Option<PageEntry>, MarkError> {
     if again.is_empty() {
         return Ok(None);
     }

@@ -8,23 +8,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use outrider_proto::ids::ChunkId;
 
 /// Bits per id. With eight probes, 0.06% of the garbage remains.
-const BITS: u64 = 16;
+const BITS_PER_ID: u64 = 16;
 const PROBES: u64 = 8;
 /// Minimum size in 64-bit words, so that small stores have room for ids that are added during a
 /// collection.
-const LEAST: u64 = 1 << 13;
+const MIN_WORDS: u64 = 1 << 13;
 
 /// The marked ids. Ids can be marked while other threads read.
-pub(crate) struct Marks {
+pub(crate) struct MarkSet {
     words: Vec<AtomicU64>,
     salt: u64,
 }
 
-impl Marks {
+impl MarkSet {
     /// Creates a set with room for about `expected` ids that uses at most `limit` bytes.
     pub(crate) fn new(expected: u64, limit: u64, salt: u64) -> Self {
-        let wanted = expected.saturating_mul(BITS) / 64;
-        let words = wanted.min(limit / 8).max(LEAST);
+        let wanted = expected.saturating_mul(BITS_PER_ID) / 64;
+        let words = wanted.min(limit / 8).max(MIN_WORDS);
         let words = usize::try_from(words).unwrap_or(usize::MAX);
         Self { words: (0..words).map(|_| AtomicU64::new(0)).collect(), salt }
     }
@@ -60,7 +60,7 @@ impl Marks {
     }
 }
 
-impl std::fmt::Debug for Marks {
+impl std::fmt::Debug for MarkSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Marks").field("bytes", &(self.words.len() * 8)).finish_non_exhaustive()
     }
@@ -84,13 +84,14 @@ mod tests {
     #[test]
     fn no_marked_id_is_ever_missing_and_few_others_are_taken_for_marked() {
         const COUNT: u32 = 200_000;
-        let marks = Marks::new(u64::from(COUNT), u64::MAX, 7);
+        let marks = MarkSet::new(u64::from(COUNT), u64::MAX, 7);
         (0..COUNT).for_each(|n| marks.mark(&id(n)));
         assert!((0..COUNT).all(|n| marks.contains(&id(n))));
-        let wrong = |marks: &Marks| (COUNT..2 * COUNT).filter(|n| marks.contains(&id(*n))).count();
+        let wrong =
+            |marks: &MarkSet| (COUNT..2 * COUNT).filter(|n| marks.contains(&id(*n))).count();
         assert!(wrong(&marks) < 400, "{} of {COUNT}", wrong(&marks));
         // Too little memory leaves more garbage, but never loses data.
-        let small = Marks::new(u64::from(COUNT), 100_000, 7);
+        let small = MarkSet::new(u64::from(COUNT), 100_000, 7);
         (0..COUNT).for_each(|n| small.mark(&id(n)));
         assert!((0..COUNT).all(|n| small.contains(&id(n))));
     }
@@ -98,7 +99,7 @@ mod tests {
     #[test]
     fn another_salt_takes_other_ids_for_marked() {
         let wrong = |salt| -> Vec<u32> {
-            let marks = Marks::new(0, 0, salt);
+            let marks = MarkSet::new(0, 0, salt);
             (0..60_000).for_each(|n| marks.mark(&id(n)));
             (60_000..160_000).filter(|n| marks.contains(&id(*n))).collect()
         };

@@ -12,47 +12,47 @@ use outrider_format::ReadAt;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::rpc::Claim;
 
-use super::census::Owner;
+use super::census::RecordOwner;
 
 /// Number of entries kept in memory: 17 MiB. Further entries are written to an unnamed file.
 const IN_MEMORY: usize = 400_000;
 /// Number of entries read from a file at once.
-const READ: usize = 4096;
+const READ_BATCH: usize = 4096;
 /// Length of an entry in a file, bytes.
-const ENTRY: usize = 39;
+const ENTRY_LEN: usize = 39;
 
 /// A page, the number of the first tree that refers to it, and the group to which all of its trees
 /// belong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Entry {
+pub(super) struct PageEntry {
     pub(super) id: ChunkId,
     pub(super) tree: u32,
-    pub(super) owner: Owner,
+    pub(super) owner: RecordOwner,
 }
 
 /// A set to which pages can be added.
 #[derive(Debug)]
-pub(super) struct Gathering {
+pub(super) struct PageSetBuilder {
     dir: PathBuf,
     limit: usize,
-    buffer: Vec<Entry>,
-    runs: Vec<Arc<Run>>,
+    buffer: Vec<PageEntry>,
+    runs: Vec<Arc<SortedRun>>,
 }
 
 /// A complete set, which can only be read.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Pages {
-    runs: Vec<Arc<Run>>,
+pub(super) struct PageSet {
+    runs: Vec<Arc<SortedRun>>,
 }
 
 /// A sorted sequence of entries.
 #[derive(Debug)]
-enum Run {
-    Memory(Vec<Entry>),
+enum SortedRun {
+    Memory(Vec<PageEntry>),
     File { file: File, count: u64 },
 }
 
-impl Gathering {
+impl PageSetBuilder {
     /// Creates an empty set. Its unnamed files are stored in `dir`.
     pub(super) fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned(), limit: IN_MEMORY, buffer: Vec::new(), runs: Vec::new() }
@@ -62,11 +62,11 @@ impl Gathering {
     ///
     /// # Errors
     /// The operating system's error for the temporary file.
-    pub(super) fn add(&mut self, entry: Entry) -> io::Result<()> {
+    pub(super) fn add(&mut self, entry: PageEntry) -> io::Result<()> {
         if self.buffer.len() >= self.limit {
             self.tidy();
             if self.buffer.len() > self.limit / 2 {
-                let run = Run::write(&self.dir, &self.buffer)?;
+                let run = SortedRun::write(&self.dir, &self.buffer)?;
                 self.runs.push(Arc::new(run));
                 self.buffer.clear();
             }
@@ -88,21 +88,21 @@ impl Gathering {
     }
 
     /// Completes the set.
-    pub(super) fn finish(mut self) -> Pages {
+    pub(super) fn finish(mut self) -> PageSet {
         self.tidy();
         self.buffer.shrink_to_fit();
         if !self.buffer.is_empty() {
-            self.runs.push(Arc::new(Run::Memory(self.buffer)));
+            self.runs.push(Arc::new(SortedRun::Memory(self.buffer)));
         }
-        Pages { runs: self.runs }
+        PageSet { runs: self.runs }
     }
 }
 
-impl Run {
-    fn write(dir: &Path, entries: &[Entry]) -> io::Result<Self> {
+impl SortedRun {
+    fn write(dir: &Path, entries: &[PageEntry]) -> io::Result<Self> {
         let mut file = tempfile::tempfile_in(dir)?;
-        for part in entries.chunks(READ) {
-            let mut bytes = Vec::with_capacity(part.len() * ENTRY);
+        for part in entries.chunks(READ_BATCH) {
+            let mut bytes = Vec::with_capacity(part.len() * ENTRY_LEN);
             for entry in part {
                 bytes.extend_from_slice(&entry.id.0);
                 bytes.extend_from_slice(&entry.tree.to_le_bytes());
@@ -114,51 +114,51 @@ impl Run {
         Ok(Self::File { file, count: entries.len() as u64 })
     }
 
-    fn read(&self, from: u64) -> io::Result<Vec<Entry>> {
+    fn read(&self, from: u64) -> io::Result<Vec<PageEntry>> {
         match self {
             Self::Memory(entries) => {
                 let from = usize::try_from(from).unwrap_or(usize::MAX).min(entries.len());
-                Ok(entries[from..entries.len().min(from + READ)].to_vec())
+                Ok(entries[from..entries.len().min(from + READ_BATCH)].to_vec())
             }
             Self::File { file, count } => {
                 let left = usize::try_from(count.saturating_sub(from)).unwrap_or(usize::MAX);
-                let mut bytes = vec![0; left.min(READ) * ENTRY];
-                file.read_exact_at(&mut bytes, from * ENTRY as u64)?;
+                let mut bytes = vec![0; left.min(READ_BATCH) * ENTRY_LEN];
+                file.read_exact_at(&mut bytes, from * ENTRY_LEN as u64)?;
                 let entry = |bytes: &[u8]| {
                     let (mut id, mut tree, mut owner) = ([0; 32], [0; 4], [0; 2]);
                     id.copy_from_slice(&bytes[..32]);
                     tree.copy_from_slice(&bytes[32..36]);
                     owner.copy_from_slice(&bytes[36..38]);
                     let claim = Claim::try_from(i32::from(bytes[38])).unwrap_or_default();
-                    let owner = Owner(u16::from_le_bytes(owner), claim);
-                    Entry { id: ChunkId(id), tree: u32::from_le_bytes(tree), owner }
+                    let owner = RecordOwner(u16::from_le_bytes(owner), claim);
+                    PageEntry { id: ChunkId(id), tree: u32::from_le_bytes(tree), owner }
                 };
-                Ok(bytes.chunks_exact(ENTRY).map(entry).collect())
+                Ok(bytes.chunks_exact(ENTRY_LEN).map(entry).collect())
             }
         }
     }
 }
 
-impl Pages {
+impl PageSet {
     /// Reads the set from the start.
-    pub(super) fn reader(&self) -> Reader {
-        let sources = self.runs.iter().map(|run| Source {
+    pub(super) fn reader(&self) -> PageSetReader {
+        let sources = self.runs.iter().map(|run| RunCursor {
             run: Arc::clone(run),
             read: 0,
             buffer: Vec::new().into_iter(),
         });
-        Reader { sources: sources.collect(), next: BinaryHeap::new(), begun: false }
+        PageSetReader { sources: sources.collect(), next: BinaryHeap::new(), begun: false }
     }
 }
 
-struct Source {
-    run: Arc<Run>,
+struct RunCursor {
+    run: Arc<SortedRun>,
     read: u64,
-    buffer: std::vec::IntoIter<Entry>,
+    buffer: std::vec::IntoIter<PageEntry>,
 }
 
-impl Source {
-    fn next(&mut self) -> io::Result<Option<Entry>> {
+impl RunCursor {
+    fn next(&mut self) -> io::Result<Option<PageEntry>> {
         if let Some(entry) = self.buffer.next() {
             return Ok(Some(entry));
         }
@@ -171,18 +171,18 @@ impl Source {
 
 /// Merges the sorted sequences of a set. It reads from files as needed, some hundred kilobytes at a
 /// time.
-pub(super) struct Reader {
-    sources: Vec<Source>,
-    next: BinaryHeap<Reverse<(Entry, usize)>>,
+pub(super) struct PageSetReader {
+    sources: Vec<RunCursor>,
+    next: BinaryHeap<Reverse<(PageEntry, usize)>>,
     begun: bool,
 }
 
-impl Reader {
+impl PageSetReader {
     /// The next page; `None` at the end.
     ///
     /// # Errors
     /// The operating system's error.
-    pub(super) fn next(&mut self) -> io::Result<Option<Entry>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<PageEntry>> {
         if !self.begun {
             self.begun = true;
             for number in 0..self.sources.len() {
@@ -210,16 +210,16 @@ impl Reader {
 }
 
 /// The pages of one set that are not in another one.
-pub(super) struct Difference {
-    of: Reader,
-    without: Reader,
-    at: Option<Entry>,
+pub(super) struct PageSetDifference {
+    of: PageSetReader,
+    without: PageSetReader,
+    at: Option<PageEntry>,
     begun: bool,
 }
 
-impl Difference {
+impl PageSetDifference {
     /// Creates the difference: `of` without the pages in `without`.
-    pub(super) fn new(of: &Pages, without: &Pages) -> Self {
+    pub(super) fn new(of: &PageSet, without: &PageSet) -> Self {
         Self { of: of.reader(), without: without.reader(), at: None, begun: false }
     }
 
@@ -227,7 +227,7 @@ impl Difference {
     ///
     /// # Errors
     /// The operating system's error.
-    pub(super) fn next(&mut self) -> io::Result<Option<Entry>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<PageEntry>> {
         if !self.begun {
             self.begun = true;
             self.at = self.without.next()?;
@@ -251,14 +251,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::gc::census::SEVERAL;
+    use crate::gc::census::SEVERAL_GROUPS;
 
-    fn gathered(dir: &Path, limit: usize, entries: &[(u8, u32)]) -> Pages {
-        let mut set = Gathering { limit, ..Gathering::new(dir) };
+    fn gathered(dir: &Path, limit: usize, entries: &[(u8, u32)]) -> PageSet {
+        let mut set = PageSetBuilder { limit, ..PageSetBuilder::new(dir) };
         for (id, tree) in entries {
             // Two trees belong to each group.
-            let owner = Owner(u16::try_from(*tree / 2).expect("few trees"), Claim::Locked);
-            set.add(Entry { id: ChunkId([*id; 32]), tree: *tree, owner }).expect("written");
+            let owner = RecordOwner(u16::try_from(*tree / 2).expect("few trees"), Claim::Locked);
+            set.add(PageEntry { id: ChunkId([*id; 32]), tree: *tree, owner }).expect("written");
         }
         set.finish()
     }
@@ -286,11 +286,11 @@ mod tests {
             let (mut reader, mut read) = (first.reader(), Vec::new());
             while let Some(entry) = reader.next().expect("read") {
                 prop_assert_eq!(entry.owner.1, Claim::Locked);
-                read.push((entry.id.0[0], (entry.tree, entry.owner.0 != SEVERAL)));
+                read.push((entry.id.0[0], (entry.tree, entry.owner.0 != SEVERAL_GROUPS)));
             }
             let expected: Vec<_> = model(&one).into_iter().collect();
             prop_assert_eq!(read, expected);
-            let (mut difference, mut left) = (Difference::new(&first, &second), Vec::new());
+            let (mut difference, mut left) = (PageSetDifference::new(&first, &second), Vec::new());
             while let Some(entry) = difference.next().expect("read") {
                 left.push(entry.id.0[0]);
             }

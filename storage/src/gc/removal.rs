@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use crate::error::StoreError;
 use crate::store::Store;
 
-use super::{Order, Progress, Step};
-use crate::locks::Locks;
+use super::{GcOrder, GcProgress, GcStep};
+use crate::locks::PointLocks;
 
 /// Why a root record was not removed.
 #[derive(Debug, thiserror::Error)]
@@ -32,8 +32,8 @@ pub enum RootStays {
         /// Remaining time of the lock, as running time of this node.
         left: Duration,
     },
-    /// A collection is running, and the set of references must not change meanwhile.
-    #[error("space is being collected; it is tried again afterwards")]
+    /// A GC run is running, and the set of references must not change meanwhile.
+    #[error("garbage collection is running; the removal is retried afterwards")]
     Collecting,
     /// The removal record is malformed.
     #[error("the removal record is malformed")]
@@ -49,18 +49,18 @@ fn humantime(left: &Duration) -> String {
 }
 
 /// Replaces root records with removal records.
-pub struct Remover {
+pub struct RootRemover {
     /// The node's segments and tables.
     pub store: Arc<Store>,
     /// Locks of recovery points.
-    pub locks: Arc<Locks>,
+    pub locks: Arc<PointLocks>,
     /// The leader's instructions for garbage collection.
-    pub orders: watch::Receiver<Order>,
+    pub orders: watch::Receiver<GcOrder>,
     /// Progress of garbage collection.
-    pub progress: watch::Receiver<Progress>,
+    pub progress: watch::Receiver<GcProgress>,
 }
 
-impl Remover {
+impl RootRemover {
     /// Removes the points of these removal records. Returns which points were removed, and why
     /// others were not.
     pub async fn remove(&self, records: Vec<Bytes>) -> rpc::RemovedRoots {
@@ -87,7 +87,7 @@ impl Remover {
     async fn replace(&self, point: PointId, record: Record) -> Result<(), RootStays> {
         let at_work = {
             let (order, progress) = (self.orders.borrow(), self.progress.borrow());
-            order.step != Step::None && progress.reached != Step::Sweep
+            order.step != GcStep::None && progress.reached != GcStep::Sweep
         };
         if at_work {
             return Err(RootStays::Collecting);
@@ -116,7 +116,7 @@ impl Remover {
 /// [`RootStays::Locked`].
 pub(crate) fn permit(
     store: &Store,
-    locks: &Locks,
+    locks: &PointLocks,
     space: Space,
     key: &[u8],
     record: &Record,

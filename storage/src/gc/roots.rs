@@ -20,7 +20,7 @@ use crate::peers::Peers;
 use crate::store::Store;
 
 /// Number of names read at once.
-const NAMES: usize = 1024;
+const NAME_BATCH: usize = 1024;
 
 /// Why the set of root records is incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub(super) async fn all(
     let mut found = BTreeMap::new();
     let mut after = Vec::new();
     loop {
-        let names = store.list_names(Space::Root, &after, NAMES)?;
+        let names = store.list_names(Space::Root, &after, NAME_BATCH)?;
         let Some(last) = names.last() else { break };
         after.clone_from(&last.key);
         for entry in names {

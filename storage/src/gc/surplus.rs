@@ -3,7 +3,7 @@
 //!
 //! The layout says where such a record should be, not where it is. A replica may have lost its disk
 //! since the move, and the layout may come from an outdated coordinator. So a record is removed only
-//! after each replica has read and verified its own copy. Otherwise it stays for the next collection,
+//! after each replica has read and verified its own copy. Otherwise it stays for the next GC run,
 //! and the replicas fetch it from here when they miss it.
 
 use std::collections::{BTreeMap, HashSet};
@@ -15,19 +15,19 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::{Layout, StorageNode};
 
 use crate::index::Location;
-use crate::store::gc::Condemned;
+use crate::store::gc::CondemnedSet;
 
-use super::Collector;
+use super::GarbageCollector;
 
 /// Number of records that a replica reads for one request.
 const RECORDS_PER_REQUEST: usize = 64;
 
-impl Collector {
+impl GarbageCollector {
     /// Condemns the surplus records among these entries whose replicas confirm their copies.
     pub(super) async fn release_surplus(
         &self,
         layout: &Layout,
-        condemned: &Condemned,
+        condemned: &CondemnedSet,
         entries: &[(ChunkId, Location)],
     ) {
         let mut surplus: BTreeMap<PgId, Vec<(ChunkId, u32)>> = BTreeMap::new();

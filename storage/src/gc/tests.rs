@@ -1,4 +1,4 @@
-//! Tests collections on a real store with random jobs, deletions, restarts and a full disk.
+//! Tests garbage collection on a real store with random jobs, deletions, restarts and a full disk.
 
 mod lost_pages;
 
@@ -20,7 +20,7 @@ use outrider_proto::removal::{REMOVAL_FENCE, Removal};
 use outrider_proto::root::Root;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_storage_client::TransportError;
-use outrider_storage_client::transport::{ChunkSession, ChunkTransport, Opening};
+use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 use proptest::prelude::*;
 
 use super::*;
@@ -33,11 +33,11 @@ struct SmallDisk {
     size: AtomicU64,
 }
 
-struct Quick(Box<dyn DiskFile>);
+struct UnsyncedFile(Box<dyn DiskFile>);
 
 impl Disk for SmallDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(Quick(SystemDisk.open(path)?)))
+        Ok(Box::new(UnsyncedFile(SystemDisk.open(path)?)))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::rename(from, to)
@@ -50,7 +50,7 @@ impl Disk for SmallDisk {
     }
 }
 
-impl DiskFile for Quick {
+impl DiskFile for UnsyncedFile {
     fn write_at(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         self.0.write_at(offset, parts)
     }
@@ -68,14 +68,14 @@ fn used(dir: &Path) -> u64 {
 }
 
 /// A transport without any other nodes.
-struct Nobody;
+struct NoPeers;
 
 #[async_trait]
-impl ChunkTransport for Nobody {
+impl ChunkTransport for NoPeers {
     async fn open(
         &self,
         node: &StorageNode,
-        _opening: Opening,
+        _opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
         unreachable!("{} is not in the layout", node.name)
     }
@@ -102,9 +102,9 @@ struct World {
     disk: Arc<SmallDisk>,
     index: IndexKind,
     chunk: usize,
-    node: Option<(Collector, TaskGroup)>,
-    work: Work,
-    stage: Step,
+    node: Option<(GarbageCollector, TaskGroup)>,
+    work: GcRun,
+    stage: GcStep,
     collections: u64,
     waits_for: Vec<u32>,
     jobs: Vec<Job>,
@@ -140,8 +140,8 @@ impl World {
             index,
             chunk,
             node: None,
-            work: Work::default(),
-            stage: Step::None,
+            work: GcRun::default(),
+            stage: GcStep::None,
             collections: 0,
             waits_for: Vec::new(),
             jobs: Vec::new(),
@@ -183,15 +183,15 @@ impl World {
         let (_, layout) = watch::channel(layout);
         let tasks = TaskGroup::new("test");
         let pauses = (Duration::from_millis(1), Duration::from_millis(1));
-        let limits = PeerLimits { queue_bytes: 1, patience: Duration::ZERO, pauses };
-        let peers = Peers::new(Arc::new(Nobody), layout.clone(), limits, tasks.child("peers"));
-        let collector = Collector {
+        let limits = PeerLimits { queue_bytes: 1, queue_timeout: Duration::ZERO, pauses };
+        let peers = Peers::new(Arc::new(NoPeers), layout.clone(), limits, tasks.child("peers"));
+        let collector = GarbageCollector {
             name: "s1".to_owned(),
             store,
             peers: Arc::new(peers),
             layout,
-            orders: watch::channel(Order::default()).1,
-            progress: watch::channel(Progress::default()).0,
+            orders: watch::channel(GcOrder::default()).1,
+            progress: watch::channel(GcProgress::default()).0,
             dir: self.dir.path().to_owned(),
             memory: 1 << 20,
             rate: u64::MAX,
@@ -199,7 +199,7 @@ impl World {
         self.node = Some((collector, tasks));
     }
 
-    fn collector(&self) -> &Collector {
+    fn collector(&self) -> &GarbageCollector {
         &self.node.as_ref().expect("it runs").0
     }
 
@@ -207,12 +207,12 @@ impl World {
         &self.collector().store
     }
 
-    /// Restarts the process, which loses the state of a collection.
+    /// Restarts the process, which loses the state of a GC run.
     async fn restart(&mut self) {
         let (collector, tasks) = self.node.take().expect("it runs");
         tasks.shutdown(Duration::from_secs(5)).await;
         drop(collector);
-        (self.work, self.stage) = (Work::default(), Step::None);
+        (self.work, self.stage) = (GcRun::default(), GcStep::None);
         self.start();
         // Receipts are void after a restart, so jobs ask for all chunks again.
         for mut job in std::mem::take(&mut self.jobs) {
@@ -306,9 +306,9 @@ impl World {
         Ok(())
     }
 
-    /// Removes a point. This works only while no collection is running.
+    /// Removes a point. This works only while no GC run is running.
     async fn remove(&mut self, point: usize) -> Result<(), StoreError> {
-        if self.stage != Step::None || point >= self.points.len() {
+        if self.stage != GcStep::None || point >= self.points.len() {
             return Ok(());
         }
         let point = self.points.swap_remove(point).id;
@@ -318,28 +318,28 @@ impl World {
         self.store().put_named(name, self.provenance(), removal).await
     }
 
-    /// Performs one step of a collection, if the leader would allow it.
+    /// Performs one step of a GC run, if the leader would allow it.
     async fn collect(&mut self) {
         let mut work = std::mem::take(&mut self.work);
         let manifests = self.points.iter().map(|point| point.manifest).collect();
-        let order = Order { collection: self.collections, manifests, ..Order::default() };
+        let order = GcOrder { collection: self.collections, manifests, ..GcOrder::default() };
         match self.stage {
-            Step::None => {
+            GcStep::None => {
                 self.collections += 1;
-                let order = Order { collection: self.collections, ..order };
+                let order = GcOrder { collection: self.collections, ..order };
                 self.collector().mark(&order, &mut work).await.expect("marked");
-                self.stage = Step::Mark;
+                self.stage = GcStep::Mark;
             }
-            Step::Mark => {
+            GcStep::Mark => {
                 let condemned = work.condemned.clone().expect("marked");
                 self.store().condemn(condemned);
                 self.waits_for = self.jobs.iter().map(|job| job.number).collect();
-                self.stage = Step::Condemn;
+                self.stage = GcStep::Condemn;
             }
-            Step::Condemn | Step::Sweep => {
+            GcStep::Condemn | GcStep::Sweep => {
                 if !self.jobs.iter().any(|job| self.waits_for.contains(&job.number)) {
                     self.collector().sweep(&order, &mut work).await.expect("swept");
-                    self.stage = Step::None;
+                    self.stage = GcStep::None;
                 }
             }
         }
@@ -377,9 +377,9 @@ async fn placement_groups_that_the_node_does_not_keep_are_left_alone() {
     let foreign: BTreeSet<ChunkId> = foreign.collect();
     assert!(!foreign.is_empty() && foreign.len() < CHUNKS as usize);
     let boundary = world.store().boundary().await.expect("synced");
-    let marks = Arc::new(Marks::new(0, 0, 1));
-    let groups = vec![Share::Kept, Share::Elsewhere, Share::Unsure, Share::Unsure];
-    let condemned = Condemned::new(boundary, marks, groups);
+    let marks = Arc::new(MarkSet::new(0, 0, 1));
+    let groups = vec![PgRole::Kept, PgRole::Elsewhere, PgRole::Unsure, PgRole::Unsure];
+    let condemned = CondemnedSet::new(boundary, marks, groups);
     for (id, at) in world.store().entries(ChunkId::HOLE, 100).expect("listed") {
         assert_eq!(condemned.holds(&id, &at), !foreign.contains(&id));
     }
@@ -397,8 +397,8 @@ async fn what_an_unfinished_backup_has_stored_is_kept_until_it_ends() {
     for (collection, open_jobs, expected) in
         [(1, BTreeSet::from([job]), CHUNKS), (2, BTreeSet::from([JobId::random()]), 0)]
     {
-        let order = Order { collection, open_jobs: Arc::new(open_jobs), ..Order::default() };
-        let mut work = Work::default();
+        let order = GcOrder { collection, open_jobs: Arc::new(open_jobs), ..GcOrder::default() };
+        let mut work = GcRun::default();
         world.collector().mark(&order, &mut work).await.expect("marked");
         world.store().condemn(work.condemned.expect("marked"));
         let kept = stored.iter().filter(|id| world.store().contains(id).expect("asked"));
@@ -411,7 +411,7 @@ async fn what_an_unfinished_backup_has_stored_is_kept_until_it_ends() {
 const CHUNKS: u32 = 24;
 
 #[derive(Debug, Clone)]
-enum Act {
+enum Action {
     Begin(Option<usize>),
     BackUp(usize, u32),
     Commit(usize),
@@ -421,43 +421,43 @@ enum Act {
     Restart,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = Action> {
     prop_oneof![
-        3 => prop::option::of(0usize..4).prop_map(Act::Begin),
-        12 => (0usize..3, 0..CHUNKS).prop_map(|(job, chunk)| Act::BackUp(job, chunk)),
-        4 => (0usize..3).prop_map(Act::Commit),
-        1 => (0usize..3).prop_map(Act::Fail),
-        3 => (0usize..4).prop_map(Act::Remove),
-        8 => Just(Act::Collect),
-        1 => Just(Act::Restart),
+        3 => prop::option::of(0usize..4).prop_map(Action::Begin),
+        12 => (0usize..3, 0..CHUNKS).prop_map(|(job, chunk)| Action::BackUp(job, chunk)),
+        4 => (0usize..3).prop_map(Action::Commit),
+        1 => (0usize..3).prop_map(Action::Fail),
+        3 => (0usize..4).prop_map(Action::Remove),
+        8 => Just(Action::Collect),
+        1 => Just(Action::Restart),
     ]
 }
 
-async fn play(index: IndexKind, acts: Vec<Act>) {
+async fn play(index: IndexKind, acts: Vec<Action>) {
     let mut world = World::new(index, u64::MAX / 2, 3000);
     for act in acts {
         match act {
-            Act::Begin(base) => world.begin(base),
-            Act::BackUp(job, chunk) => world.back_up(job, chunk).await.expect("room"),
-            Act::Commit(job) => world.commit(job).await.expect("room"),
-            Act::Fail(job) => {
+            Action::Begin(base) => world.begin(base),
+            Action::BackUp(job, chunk) => world.back_up(job, chunk).await.expect("room"),
+            Action::Commit(job) => world.commit(job).await.expect("room"),
+            Action::Fail(job) => {
                 if job < world.jobs.len() {
                     world.jobs.swap_remove(job);
                 }
             }
-            Act::Remove(point) => world.remove(point).await.expect("room"),
-            Act::Collect => {
+            Action::Remove(point) => world.remove(point).await.expect("room"),
+            Action::Collect => {
                 world.collect().await;
                 world.check().await;
             }
-            Act::Restart => world.restart().await,
+            Action::Restart => world.restart().await,
         }
     }
     world.check().await;
     // Without running jobs, a complete collection leaves little more than the data that points
     // refer to.
     world.jobs.clear();
-    while world.stage != Step::None {
+    while world.stage != GcStep::None {
         world.collect().await;
     }
     for _ in 0..3 {

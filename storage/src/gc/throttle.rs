@@ -1,4 +1,4 @@
-//! Pauses a collection while backups keep the node busy.
+//! Pauses a GC run while backups keep the node busy.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,24 +10,24 @@ use crate::store::{Store, StoreStatus};
 /// Time that a step works at full speed. A small store needs no more.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Least work between two pauses.
-const STINT: Duration = Duration::from_millis(10);
+const MIN_WORK_TIME: Duration = Duration::from_millis(10);
 /// A pause lasts this many times as long as the work before it.
-const PAUSE: u32 = 24;
+const PAUSE_FACTOR: u32 = 24;
 /// The node counts as busy for [`BUSY_FOR`] each time that it has received this many bytes.
 const BUSY_BYTES: u64 = 4 << 20;
 const BUSY_FOR: Duration = Duration::from_millis(250);
 /// A store whose free space is less than this part of its data does not pause, as a divisor.
-const SHORT: u64 = 8;
+const LOW_SPACE_DIVISOR: u64 = 8;
 
-/// The pauses of one step of a collection.
-pub(super) struct GiveWay<'a> {
+/// The pauses of one step of a GC run.
+pub(super) struct GcThrottle<'a> {
     store: &'a Store,
-    turns: Mutex<Turns>,
+    turns: Mutex<DutyCycle>,
 }
 
-impl<'a> GiveWay<'a> {
+impl<'a> GcThrottle<'a> {
     pub(super) fn new(store: &'a Store) -> Self {
-        Self { store, turns: Mutex::new(Turns::new(Instant::now(), &store.status())) }
+        Self { store, turns: Mutex::new(DutyCycle::new(Instant::now(), &store.status())) }
     }
 
     /// Call this between two pieces of work.
@@ -49,20 +49,20 @@ impl<'a> GiveWay<'a> {
         }
     }
 
-    fn turns(&self) -> MutexGuard<'_, Turns> {
+    fn turns(&self) -> MutexGuard<'_, DutyCycle> {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// When to work and when to pause. Pure.
-struct Turns {
+struct DutyCycle {
     works_since: Instant,
     pause_ends: Option<Instant>,
     busy_until: Instant,
     received_bytes: u64,
 }
 
-impl Turns {
+impl DutyCycle {
     fn new(now: Instant, status: &StoreStatus) -> Self {
         let received_bytes = status.received_bytes;
         Self { works_since: now + HEAD_START, pause_ends: None, busy_until: now, received_bytes }
@@ -71,14 +71,15 @@ impl Turns {
     /// When to ask again. `None`: work now.
     fn wait(&mut self, now: Instant, status: &StoreStatus) -> Option<Instant> {
         let worked = now.saturating_duration_since(self.works_since);
-        if worked < STINT {
+        if worked < MIN_WORK_TIME {
             return None;
         }
         if status.received_bytes - self.received_bytes >= BUSY_BYTES {
             (self.received_bytes, self.busy_until) = (status.received_bytes, now + BUSY_FOR);
         }
-        let until = self.busy_until.min(*self.pause_ends.get_or_insert(now + worked * PAUSE));
-        let short = status.full || status.free_bytes < status.stored_bytes / SHORT;
+        let until =
+            self.busy_until.min(*self.pause_ends.get_or_insert(now + worked * PAUSE_FACTOR));
+        let short = status.full || status.free_bytes < status.stored_bytes / LOW_SPACE_DIVISOR;
         if until > now && !short {
             return Some(until);
         }
@@ -99,7 +100,7 @@ mod tests {
             let received_bytes = (rate << 20) * ms.min(for_seconds * 1000) / 1000;
             StoreStatus { received_bytes, stored_bytes: 100, free_bytes, ..StoreStatus::default() }
         };
-        let (mut turns, mut now) = (Turns::new(began, &status(began)), began);
+        let (mut turns, mut now) = (DutyCycle::new(began, &status(began)), began);
         for _ in 0..2200 {
             now += Duration::from_millis(5);
             while let Some(until) = turns.wait(now, &status(now)) {

@@ -15,29 +15,29 @@ use outrider_proto::ids::{ChunkId, JobId};
 use crate::index::Location;
 use crate::store::Store;
 
-use super::Order;
+use super::GcOrder;
 
 /// How much the clocks of this node and of the leader may differ.
-const CLOCKS: Duration = Duration::from_secs(24 * 3600);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
 /// Jobs that have not ended.
-pub(super) struct Unfinished {
+pub(super) struct UnfinishedJobs {
     jobs: Arc<BTreeSet<JobId>>,
     /// The segments that can hold their records.
     segments: BTreeSet<SegmentNumber>,
 }
 
-impl Unfinished {
+impl UnfinishedJobs {
     /// The jobs in the leader's order.
     ///
     /// # Errors
     /// The segments cannot be listed.
-    pub(super) fn new(store: &Store, order: &Order) -> io::Result<Self> {
+    pub(super) fn new(store: &Store, order: &GcOrder) -> io::Result<Self> {
         let jobs = Arc::clone(&order.open_jobs);
         let since = SystemTime::UNIX_EPOCH + Duration::from_millis(order.open_since_ms);
         let segments = match jobs.is_empty() {
             true => BTreeSet::new(),
-            false => store.written_since(since.checked_sub(CLOCKS).unwrap_or(since))?,
+            false => store.written_since(since.checked_sub(MAX_CLOCK_SKEW).unwrap_or(since))?,
         };
         Ok(Self { jobs, segments })
     }

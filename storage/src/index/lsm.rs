@@ -17,13 +17,13 @@ use super::table::{Batch, Row, Table};
 /// little free space.
 const FILE_SIZE: u64 = 16 << 20;
 /// The lowest limit for the journal that fjall accepts, bytes.
-const JOURNAL: u64 = 64 << 20;
+const MIN_JOURNAL_BYTES: u64 = 64 << 20;
 /// Bytes that one lookup reads.
-const BLOCK: u32 = 2 << 10;
+const BLOCK_BYTES: u32 = 2 << 10;
 /// Leaves room for segments and sockets within the usual limit of 1024 open files.
 const OPEN_FILES: usize = 512;
 /// A file of this name in the folder says that the table has failed.
-const DAMAGED: &str = "damaged";
+const DAMAGE_MARKER: &str = "damaged";
 
 /// A table in a folder.
 pub struct LsmTable {
@@ -36,13 +36,13 @@ impl LsmTable {
     /// Opens or creates the table, with a cache of this many bytes. Fails if the last process found
     /// it damaged.
     pub fn open(dir: &Path, cache: u64) -> Result<Self, IndexError> {
-        if let Ok(why) = std::fs::read_to_string(dir.join(DAMAGED)) {
+        if let Ok(why) = std::fs::read_to_string(dir.join(DAMAGE_MARKER)) {
             return Err(IndexError(why));
         }
         let failed = |error: fjall::Error| IndexError(error.to_string());
         let db = Database::builder(dir)
             .cache_size(cache)
-            .max_journaling_size(JOURNAL)
+            .max_journaling_size(MIN_JOURNAL_BYTES)
             .max_cached_files(Some(OPEN_FILES))
             .worker_threads(1)
             .open()
@@ -58,7 +58,7 @@ impl LsmTable {
         if !crate::store::reserve::has_room(&self.dir) {
             return IndexError(why);
         }
-        if let Err(error) = std::fs::write(self.dir.join(DAMAGED), &why) {
+        if let Err(error) = std::fs::write(self.dir.join(DAMAGE_MARKER), &why) {
             tracing::warn!(%error, path = %self.dir.display(), "the index cannot be marked as damaged; if it fails again, stop the node and remove this folder");
         }
         IndexError(why)
@@ -69,7 +69,7 @@ fn options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .max_memtable_size(FILE_SIZE)
         .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(FILE_SIZE)))
-        .data_block_size_policy(BlockSizePolicy::all(BLOCK))
+        .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
         .data_block_restart_interval_policy(RestartIntervalPolicy::all(4))
         .filter_block_partitioning_policy(PartitioningPolicy::all(false))
         .index_block_partitioning_policy(PartitioningPolicy::all(false))

@@ -8,13 +8,13 @@ pub(super) const BYTES_PER_ID: u64 = 14;
 
 /// Bytes 2 to 13 of an id; its list stands for the first two. Ids are keyed hashes, so the chance that
 /// a new one shares 112 bits with any of a billion others is 2^-82.
-type Short = [u32; 3];
+type ShortId = [u32; 3];
 
 /// Digests and ids, both by the second byte.
 pub(super) struct Summary {
     pub(super) digests: Vec<Digest>,
     /// Sorted lists. `None` if there is no memory for them.
-    ids: Option<Vec<Vec<Short>>>,
+    ids: Option<Vec<Vec<ShortId>>>,
 }
 
 impl Summary {
@@ -52,12 +52,12 @@ impl Summary {
         self.ids = None;
     }
 
-    fn list(&mut self, id: &ChunkId) -> Option<&mut Vec<Short>> {
+    fn list(&mut self, id: &ChunkId) -> Option<&mut Vec<ShortId>> {
         Some(&mut self.ids.as_mut()?[usize::from(id.0[1])])
     }
 }
 
-fn short(id: &ChunkId) -> Short {
+fn short(id: &ChunkId) -> ShortId {
     let (words, _) = id.0[2..].as_chunks();
     std::array::from_fn(|n| u32::from_be_bytes(words[n]))
 }

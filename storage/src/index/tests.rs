@@ -34,7 +34,7 @@ fn suite(index: &ChunkIndex) {
     assert_eq!(list(index, id(9), id(3), 1), []);
 
     // The second copy replaces the first one, and cutting the first position does not remove it.
-    index.insert(&[(id(1), at(2, 300))], &[(SegmentNumber(2), WHOLE)]).expect("inserted");
+    index.insert(&[(id(1), at(2, 300))], &[(SegmentNumber(2), FULLY_INDEXED)]).expect("inserted");
     assert_eq!(index.count(), 3);
     let within = |segment, from, to| index.within(SegmentNumber(segment), from, to).expect("read");
     assert_eq!(within(1, 0, u64::MAX), [id(3)], "the other copy counts");

@@ -7,20 +7,20 @@ use outrider_proto::rpc;
 use tonic::Status;
 
 use crate::scrub::early::Catalogue;
-use crate::scrub::repair::Harm;
-use crate::scrub::verify::{Asked, Progress, Scope};
+use crate::scrub::repair::DamageReport;
+use crate::scrub::verify::{ScrubProgress, VerifyRequest, VerifyScope};
 
 /// Maximum number of ids reported: half a mebibyte. Once these have been sent again, others are
 /// reported.
-const DOUBTED: usize = 16_384;
+const MAX_DOUBTED_IDS: usize = 16_384;
 
-pub(super) fn orders(orders: rpc::VerifyOrders) -> Result<Vec<Asked>, Status> {
+pub(super) fn orders(orders: rpc::VerifyOrders) -> Result<Vec<VerifyRequest>, Status> {
     let order = |order: rpc::VerifyOrder| {
         let scope = match order.manifest.as_slice() {
-            [] => Scope::Everything,
-            manifest => Scope::Tree(ChunkId(manifest.try_into().map_err(|_| cut())?)),
+            [] => VerifyScope::Everything,
+            manifest => VerifyScope::Tree(ChunkId(manifest.try_into().map_err(|_| cut())?)),
         };
-        Ok(Asked { id: order.id, scope })
+        Ok(VerifyRequest { id: order.id, scope })
     };
     orders.orders.into_iter().map(order).collect()
 }
@@ -42,7 +42,7 @@ fn cut() -> Status {
     Status::invalid_argument("an id is cut short")
 }
 
-pub(super) fn progress(progress: &Progress) -> rpc::ScrubProgress {
+pub(super) fn progress(progress: &ScrubProgress) -> rpc::ScrubProgress {
     let asked = progress.answers.iter().map(|(id, answer)| rpc::VerifyProgress {
         id: id.clone(),
         records: answer.records,
@@ -60,18 +60,18 @@ pub(super) fn progress(progress: &Progress) -> rpc::ScrubProgress {
     }
 }
 
-/// Converts damage to a message. `revision` is the current revision of the losses: until the mender
+/// Converts damage to a message. `revision` is the current revision of the losses: until the repairer
 /// has processed it, there may be more records to repair.
-pub(super) fn harm(harm: &Harm, revision: u64) -> Option<rpc::Harm> {
-    let points = harm.points.iter().map(|(point, missing)| rpc::DamagedPoint {
+pub(super) fn damage(damage: &DamageReport, revision: u64) -> Option<rpc::Harm> {
+    let points = damage.points.iter().map(|(point, missing)| rpc::DamagedPoint {
         point_id: point.to_string(),
         missing: *missing,
     });
-    harm.known.then(|| rpc::Harm {
+    damage.known.then(|| rpc::Harm {
         points: points.collect(),
-        lost: harm.lost,
-        awaits_catalogue: !harm.catalogued,
-        mending: harm.mending.max(u64::from(harm.revision != revision)),
-        doubted: harm.doubted.iter().take(DOUBTED).flat_map(|id| id.0).collect(),
+        lost: damage.lost,
+        awaits_catalogue: !damage.catalogued,
+        mending: damage.repairing.max(u64::from(damage.revision != revision)),
+        doubted: damage.doubted.iter().take(MAX_DOUBTED_IDS).flat_map(|id| id.0).collect(),
     })
 }

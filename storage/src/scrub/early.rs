@@ -19,16 +19,16 @@ use outrider_proto::layout::Layout;
 use tokio::sync::{mpsc, watch};
 
 use crate::error::StoreError;
-use crate::losses::Fate;
+use crate::losses::LossState;
 use crate::peers::Peers;
 use crate::store::Store;
 
-use super::trace::Trace;
+use super::trace::LossTrace;
 
 /// Number of chunks in a sample.
-const PROBES: usize = 8;
+const SAMPLE_CHUNKS: usize = 8;
 /// Number of points that may wait for their sample. Further ones are left to the scrub.
-const WAITING: usize = 1024;
+const MAX_QUEUED_SAMPLES: usize = 1024;
 /// How long missing root records may take to arrive from other nodes.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
@@ -37,12 +37,12 @@ pub(crate) type Catalogue = BTreeMap<PointId, ChunkId>;
 
 /// Passes the leader's messages to the checks.
 #[derive(Debug, Clone)]
-pub struct Requests {
+pub struct CheckRequests {
     catalogue: mpsc::Sender<Catalogue>,
     samples: mpsc::Sender<ChunkId>,
 }
 
-impl Requests {
+impl CheckRequests {
     /// One catalogue is enough for each start, so later ones are ignored.
     pub(crate) fn take_stock(&self, catalogue: Catalogue) {
         self.catalogue.try_send(catalogue).ok();
@@ -66,9 +66,9 @@ pub(crate) struct EarlyChecks {
 }
 
 impl EarlyChecks {
-    pub(crate) fn spawn(self, tasks: &TaskGroup) -> Requests {
+    pub(crate) fn spawn(self, tasks: &TaskGroup) -> CheckRequests {
         let (catalogue, mut catalogues) = mpsc::channel(1);
-        let (samples, mut manifests) = mpsc::channel(WAITING);
+        let (samples, mut manifests) = mpsc::channel(MAX_QUEUED_SAMPLES);
         let token = tasks.token();
         tasks.spawn("early checks", async move {
             let stock = async {
@@ -87,7 +87,7 @@ impl EarlyChecks {
             };
             token.run_until_cancelled(futures::future::join(stock, samples)).await;
         });
-        Requests { catalogue, samples }
+        CheckRequests { catalogue, samples }
     }
 
     async fn take_stock(&self, catalogue: Catalogue) -> Result<(), StoreError> {
@@ -127,7 +127,7 @@ impl EarlyChecks {
         // Records that are merely missing do not count: this node may lag behind the commit.
         let damaged = self.store.status().damaged;
         let mut trace = self.trace(&layout);
-        for _ in 0..PROBES {
+        for _ in 0..SAMPLE_CHUNKS {
             trace.probe(manifest).await?;
         }
         if self.store.status().damaged > damaged {
@@ -137,8 +137,8 @@ impl EarlyChecks {
         Ok(())
     }
 
-    fn trace<'a>(&'a self, layout: &'a Layout) -> Trace<'a> {
-        let lost = self.store.losses().of(Fate::Lost);
-        Trace::new(&self.store, &self.peers, layout, &self.name, lost)
+    fn trace<'a>(&'a self, layout: &'a Layout) -> LossTrace<'a> {
+        let lost = self.store.losses().of(LossState::Lost);
+        LossTrace::new(&self.store, &self.peers, layout, &self.name, lost)
     }
 }

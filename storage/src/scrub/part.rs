@@ -18,11 +18,11 @@ use crate::store::gc::SegmentFile;
 use super::ScrubError;
 
 /// Length of a part, bytes. This limits the memory that a scrub uses.
-const PART: u64 = 4 << 20;
+const PART_BYTES: u64 = 4 << 20;
 
 /// The result of reading a part.
 #[derive(Debug, Default)]
-pub(super) struct Read {
+pub(super) struct PartResult {
     /// Number of valid records.
     pub(super) records: u64,
     pub(super) bytes: u64,
@@ -32,23 +32,23 @@ pub(super) struct Read {
     pub(super) next: Option<u64>,
 }
 
-/// Reads the records that start within [`PART`] bytes after `from`.
+/// Reads the records that start within [`PART_BYTES`] bytes after `from`.
 pub(super) async fn read(
     store: &Arc<Store>,
     file: SegmentFile,
     from: u64,
-) -> Result<Read, ScrubError> {
+) -> Result<PartResult, ScrubError> {
     let dir = store.segments_dir();
     let scanned = tokio::task::spawn_blocking(move || scan_from(&dir, file.number, from)).await;
     let (report, len) = match scanned.map_err(io::Error::other)? {
         Ok(Some(scanned)) => scanned,
-        // A collection has removed the segment.
-        Ok(None) => return Ok(Read::default()),
+        // A GC run has removed the segment.
+        Ok(None) => return Ok(PartResult::default()),
         Err(error) => {
-            let bad = store.examine(file.number, from..from + PART).await?;
-            tracing::error!(segment = %file.number, offset = from, %error, records = bad, "the disk does not give a part of a segment; replace the disk if this continues");
-            let next = store.first_after(file.number, from + PART)?;
-            return Ok(Read { bytes: PART, bad, next, ..Read::default() });
+            let bad = store.examine(file.number, from..from + PART_BYTES).await?;
+            tracing::error!(segment = %file.number, offset = from, %error, records = bad, "a part of a segment cannot be read; replace the disk if this continues");
+            let next = store.first_after(file.number, from + PART_BYTES)?;
+            return Ok(PartResult { bytes: PART_BYTES, bad, next, ..PartResult::default() });
         }
     };
     let mut bad = 0;
@@ -62,7 +62,12 @@ pub(super) async fn read(
         // The tables may refer to records beyond the last one in the file.
         bad += store.examine(file.number, report.verified_len..u64::MAX).await?;
     }
-    Ok(Read { records: report.records, bytes: report.verified_len.saturating_sub(from), bad, next })
+    Ok(PartResult {
+        records: report.records,
+        bytes: report.verified_len.saturating_sub(from),
+        bad,
+        next,
+    })
 }
 
 /// Checks records whose segment files no longer exist. Returns their number.
@@ -120,9 +125,9 @@ fn scan_from(
     }
     // Reads from the disk instead of the page cache, and does not displace other data from the
     // cache.
-    let part: Range<u64> = from..from + PART;
-    forget_cached(&file, from, PART);
+    let part: Range<u64> = from..from + PART_BYTES;
+    forget_cached(&file, from, PART_BYTES);
     let report = scan_part(&file, Extent { len, watermark: len }, part, drop);
-    forget_cached(&file, from, PART);
+    forget_cached(&file, from, PART_BYTES);
     Ok(Some((report?, len)))
 }

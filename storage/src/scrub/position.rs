@@ -15,7 +15,7 @@ const FILE: &str = "scrub";
 /// The position and times of a pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Place {
+pub(crate) struct ScrubPosition {
     /// When this pass started, milliseconds since the Unix epoch.
     pub(crate) began_ms: u64,
     /// Everything before this position has been read.
@@ -27,7 +27,7 @@ pub(crate) struct Place {
     pub(crate) ended_ms: u64,
 }
 
-impl Place {
+impl ScrubPosition {
     /// Loads the position from a data folder. If that fails, the pass starts from the beginning.
     pub(crate) fn load(dir: &Path) -> Self {
         let text = std::fs::read_to_string(dir.join(FILE)).ok();
@@ -76,13 +76,13 @@ mod tests {
     #[test]
     fn a_pass_continues_after_a_restart_and_over_segments_that_are_gone() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut place = Place::load(dir.path());
+        let mut place = ScrubPosition::load(dir.path());
         place.begin(7);
         assert_eq!(place.next(&[file(2), file(5)]), Some((file(2), HEADER_LEN)));
         place.read(file(2), Some(600), 536);
         place.save(dir.path()).expect("kept");
 
-        let mut place = Place::load(dir.path());
+        let mut place = ScrubPosition::load(dir.path());
         assert_eq!((place.began_ms, place.done), (7, 536));
         assert_eq!(place.next(&[file(2), file(5)]), Some((file(2), 600)));
         assert_eq!(place.next(&[file(5)]), Some((file(5), HEADER_LEN)), "it was compacted");
@@ -91,6 +91,6 @@ mod tests {
         assert_eq!(place.next(&[file(5), file(6)]), Some((file(6), HEADER_LEN)));
 
         std::fs::write(dir.path().join(FILE), "rubbish").expect("written");
-        assert_eq!(Place::load(dir.path()), Place::default());
+        assert_eq!(ScrubPosition::load(dir.path()), ScrubPosition::default());
     }
 }

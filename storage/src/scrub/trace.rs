@@ -21,20 +21,20 @@ use outrider_proto::root::Root;
 use crate::error::StoreError;
 use crate::losses::Losses;
 use crate::peers::Peers;
-use crate::replicas::{self, Copy};
+use crate::replicas::{self, ReplicaRead};
 use crate::store::Store;
 
 /// Number of names read at once.
-const NAMES: usize = 1024;
+const NAME_BATCH: usize = 1024;
 /// Number of data records read at the same time to compare contents.
-const READS: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 
 /// Receives the progress of a trace as (records, bytes).
-pub(crate) type Heard<'a> = &'a (dyn Fn(u64, u64) + Sync);
+pub(crate) type ProgressCallback<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
 /// The result of a trace.
 #[derive(Debug, Default)]
-pub(crate) struct Needs {
+pub(crate) struct TraceResult {
     /// Points that cannot be fully restored, with the number of positions at which a record is
     /// missing.
     pub(crate) points: BTreeMap<PointId, u64>,
@@ -47,33 +47,33 @@ pub(crate) struct Needs {
 }
 
 /// What to look for in addition to lost records.
-enum Look<'a> {
+enum TraceMode<'a> {
     /// Nothing else.
     Lost,
     /// Data that this node should have but lacks.
     Absent,
     /// The same, and each record is read and verified. Contains the maximum rate in bytes per
     /// second.
-    Contents(Heard<'a>, u64),
+    Contents(ProgressCallback<'a>, u64),
 }
 
 /// A walk over trees of recovery points.
-pub(crate) struct Trace<'a> {
+pub(crate) struct LossTrace<'a> {
     store: &'a Arc<Store>,
     peers: &'a Peers,
     layout: &'a Layout,
     name: &'a str,
     losses: &'a Losses,
     lost: BTreeSet<ChunkId>,
-    look: Look<'a>,
+    mode: TraceMode<'a>,
     /// Pages below which nothing is missing. Half of each id is enough to distinguish them.
-    whole: HashSet<[u8; 16]>,
+    intact: HashSet<[u8; 16]>,
     broken: HashMap<ChunkId, u64>,
     met: BTreeSet<ChunkId>,
     read: (u64, u64),
 }
 
-impl<'a> Trace<'a> {
+impl<'a> LossTrace<'a> {
     /// Creates a trace that looks for these ids.
     pub(crate) fn new(
         store: &'a Arc<Store>,
@@ -89,8 +89,8 @@ impl<'a> Trace<'a> {
             name,
             losses: store.losses(),
             lost,
-            look: Look::Lost,
-            whole: HashSet::new(),
+            mode: TraceMode::Lost,
+            intact: HashSet::new(),
             broken: HashMap::new(),
             met: BTreeSet::new(),
             read: (0, 0),
@@ -98,15 +98,15 @@ impl<'a> Trace<'a> {
     }
 
     /// Also reads and verifies each record that this node should have, at a maximum rate in bytes
-    /// per second. `heard` receives the number of records and bytes so far.
-    pub(crate) fn with_contents(mut self, heard: Heard<'a>, rate: u64) -> Self {
-        self.look = Look::Contents(heard, rate);
+    /// per second. `on_progress` receives the number of records and bytes so far.
+    pub(crate) fn with_contents(mut self, on_progress: ProgressCallback<'a>, rate: u64) -> Self {
+        self.mode = TraceMode::Contents(on_progress, rate);
         self
     }
 
     /// Also looks for data that this node should have but lacks.
     pub(crate) fn with_absent(mut self) -> Self {
-        self.look = Look::Absent;
+        self.mode = TraceMode::Absent;
         self
     }
 
@@ -114,11 +114,11 @@ impl<'a> Trace<'a> {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub(crate) async fn all(mut self) -> Result<Needs, StoreError> {
+    pub(crate) async fn all(mut self) -> Result<TraceResult, StoreError> {
         let (mut points, mut complete) = (BTreeMap::new(), true);
         let mut after = Vec::new();
         loop {
-            let names = self.store.list_names(Space::Root, &after, NAMES)?;
+            let names = self.store.list_names(Space::Root, &after, NAME_BATCH)?;
             let Some(last) = names.last() else { break };
             after.clone_from(&last.key);
             for entry in names.iter().filter(|entry| entry.fence != REMOVAL_FENCE) {
@@ -144,7 +144,12 @@ impl<'a> Trace<'a> {
                 points.extend((missing > 0).then_some((point, missing)));
             }
         }
-        Ok(Needs { points, above: self.broken.into_keys().collect(), met: self.met, complete })
+        Ok(TraceResult {
+            points,
+            above: self.broken.into_keys().collect(),
+            met: self.met,
+            complete,
+        })
     }
 
     /// Counts the missing records below a manifest, including the manifest itself.
@@ -188,7 +193,7 @@ impl<'a> Trace<'a> {
             for part in links.chunks(FANOUT) {
                 let unknown = |link: &&Link| {
                     link.level > 0
-                        && !self.whole.contains(half(&link.id))
+                        && !self.intact.contains(half(&link.id))
                         && !self.broken.contains_key(&link.id)
                 };
                 let pages: BTreeSet<ChunkId> =
@@ -204,7 +209,7 @@ impl<'a> Trace<'a> {
                         }
                     };
                     if count == 0 {
-                        self.whole.insert(*half(id));
+                        self.intact.insert(*half(id));
                     } else {
                         self.broken.insert(*id, count);
                     }
@@ -221,16 +226,16 @@ impl<'a> Trace<'a> {
 
     /// Counts how many of these data records are lost.
     async fn data(&mut self, ids: Vec<ChunkId>) -> Result<u64, StoreError> {
-        if matches!(self.look, Look::Absent) {
+        if matches!(self.mode, TraceMode::Absent) {
             for id in ids.iter().filter(|id| self.keeps(id)) {
                 if self.store.place(id)?.is_none() {
                     self.losses.note(*id);
                 }
             }
         }
-        if let Look::Contents(heard, rate) = self.look {
+        if let TraceMode::Contents(on_progress, rate) = self.mode {
             let kept = ids.iter().filter(|id| self.keeps(id)).copied().collect::<BTreeSet<_>>();
-            for part in kept.into_iter().collect::<Vec<_>>().chunks(READS) {
+            for part in kept.into_iter().collect::<Vec<_>>().chunks(MAX_CONCURRENT_READS) {
                 let read = join_all(part.iter().map(|id| self.store.get(*id))).await;
                 let mut bytes = 0;
                 for (id, record) in part.iter().zip(read) {
@@ -244,7 +249,7 @@ impl<'a> Trace<'a> {
                     .await;
                 self.read.1 += bytes;
                 self.read.0 += part.len() as u64;
-                heard(self.read.0, self.read.1);
+                on_progress(self.read.0, self.read.1);
             }
         }
         let lost: Vec<ChunkId> = ids.into_iter().filter(|id| self.lost.contains(id)).collect();
@@ -267,9 +272,9 @@ impl<'a> Trace<'a> {
         let copies = replicas::fetch(self.peers, self.layout, self.name, &wanted).await;
         for (at, copy) in missing.into_iter().zip(copies) {
             match copy {
-                Copy::Found(record) => records[at] = Some(record),
-                Copy::Nowhere => {}
-                Copy::Unknown { node, source } => {
+                ReplicaRead::Found(record) => records[at] = Some(record),
+                ReplicaRead::Nowhere => {}
+                ReplicaRead::Unknown { node, source } => {
                     tracing::debug!(node, error = %source, page = %ids[at].short(), "a page cannot be read now");
                 }
             }

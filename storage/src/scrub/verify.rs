@@ -6,7 +6,7 @@ use outrider_proto::ids::ChunkId;
 
 /// The data to verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum VerifyScope {
     /// All data on this node.
     Everything,
     /// The data on this node that belongs to the tree below a manifest.
@@ -15,16 +15,16 @@ pub enum Scope {
 
 /// A verification request. Requests with the same id count as one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
+pub struct VerifyRequest {
     /// Id chosen by the requester.
     pub id: String,
     /// The data to verify.
-    pub scope: Scope,
+    pub scope: VerifyScope,
 }
 
 /// Progress of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct VerifyProgress {
     /// Number of records read.
     pub records: u64,
     /// Size of those records, bytes.
@@ -39,7 +39,7 @@ pub struct Answer {
 
 /// Progress of the scrub.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct ScrubProgress {
     /// When the current pass started, milliseconds since the Unix epoch.
     pub began_ms: u64,
     /// When the last complete pass ended, milliseconds since the Unix epoch; 0: never.
@@ -49,23 +49,23 @@ pub struct Progress {
     /// Size of all segments, bytes.
     pub total: u64,
     /// Progress of the operators' requests, by id.
-    pub answers: BTreeMap<String, Answer>,
+    pub answers: BTreeMap<String, VerifyProgress>,
 }
 
-impl Progress {
-    pub(super) fn has_done(&self, asked: &Asked) -> bool {
+impl ScrubProgress {
+    pub(super) fn has_done(&self, asked: &VerifyRequest) -> bool {
         self.answers.get(&asked.id).is_some_and(|answer| answer.ended)
     }
 
     /// Removes the progress of all other requests. Returns whether there was any.
-    pub(super) fn forget_all_but(&mut self, asked: &[Asked]) -> bool {
+    pub(super) fn forget_all_but(&mut self, asked: &[VerifyRequest]) -> bool {
         let before = self.answers.len();
         self.answers.retain(|id, _| asked.iter().any(|asked| asked.id == *id));
         self.answers.len() < before
     }
 
     pub(super) fn begin(&mut self, id: &str) {
-        self.answers.insert(id.to_owned(), Answer::default());
+        self.answers.insert(id.to_owned(), VerifyProgress::default());
     }
 
     pub(super) fn end(&mut self, id: &str) {
@@ -88,7 +88,7 @@ impl Progress {
         self.with(id, |answer| answer.total = total);
     }
 
-    fn with(&mut self, id: &str, change: impl FnOnce(&mut Answer)) {
+    fn with(&mut self, id: &str, change: impl FnOnce(&mut VerifyProgress)) {
         if let Some(answer) = self.answers.get_mut(id) {
             change(answer);
         }

@@ -17,14 +17,14 @@ use crate::index::Location;
 /// Maximum number of open files.
 const OPEN_FILES: usize = 128;
 /// Reading this much between two entries costs no more than a second request to the disk, bytes.
-const GAP: u64 = 128 << 10;
+const MAX_GAP: u64 = 128 << 10;
 /// Shorter reads, such as those of pages, go through the system's cache, bytes.
-const BULK: u64 = 32 << 10;
+const MIN_UNCACHED_READ: u64 = 32 << 10;
 
 /// Whether one read should get both entries. `next` must not lie before `at`.
 #[must_use]
 pub fn are_close(at: &Location, next: &Location) -> bool {
-    at.segment == next.segment && (at.offset..=end(at) + GAP).contains(&next.offset)
+    at.segment == next.segment && (at.offset..=end(at) + MAX_GAP).contains(&next.offset)
 }
 
 fn end(at: &Location) -> u64 {
@@ -61,7 +61,7 @@ impl SegmentReader {
     pub fn read_run(&self, run: &[Location]) -> io::Result<Vec<(EntryHead, Record)>> {
         let Some(first) = run.first() else { return Ok(Vec::new()) };
         let len = run.iter().map(end).fold(first.offset, u64::max) - first.offset;
-        if len >= BULK
+        if len >= MIN_UNCACHED_READ
             && run.iter().all(|at| at.len as usize <= MAX_ENTRY)
             && let Some(bytes) =
                 uncached::read(&*self.file(first.segment)?, first.offset, len as usize)

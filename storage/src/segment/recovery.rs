@@ -12,14 +12,14 @@ use std::path::Path;
 
 use outrider_format::ReadAt;
 use outrider_format::footer::{Footer, FooterLine};
-use outrider_format::scan::{Damage, Extent, Found, scan};
+use outrider_format::scan::{Damage, Extent, ScannedEntry, scan};
 use outrider_format::segment::{
     self, ALIGNMENT, HEADER_LEN, SegmentHeader, SegmentKind, SegmentNumber, node_hash,
 };
 use outrider_format::watermark::{self, Watermarks};
 
 use crate::error::OpenError;
-use crate::index::{ChunkIndex, IndexError, Location, NAMES, WHOLE};
+use crate::index::{ChunkIndex, FULLY_INDEXED, IndexError, Location, NAMES_ONLY};
 use crate::named::NamedTable;
 
 use super::writer::{OpenSegment, SegmentPlace, holds_chunks, seal};
@@ -27,7 +27,7 @@ use outrider_process::io::disk::DiskFile;
 
 /// The result of a recovery.
 #[derive(Debug, Default)]
-pub struct Recovery {
+pub struct RecoveryReport {
     /// Damaged ranges, by segment.
     pub damage: Vec<(SegmentNumber, Damage)>,
     /// Bytes cut off above watermarks.
@@ -41,7 +41,7 @@ pub struct Recovery {
 }
 
 /// The state from which the store continues.
-pub struct Recovered {
+pub struct RecoveredSegments {
     /// Unsealed segments.
     pub open: BTreeMap<SegmentKind, OpenSegment>,
     /// Generation of the last watermarks.
@@ -49,7 +49,7 @@ pub struct Recovered {
     /// The next free segment number.
     pub next: SegmentNumber,
     /// Report of the recovery.
-    pub report: Recovery,
+    pub report: RecoveryReport,
 }
 
 /// Makes segments and tables consistent.
@@ -60,7 +60,7 @@ pub fn recover(
     place: &SegmentPlace,
     index: &ChunkIndex,
     named: &NamedTable,
-) -> Result<Recovered, OpenError> {
+) -> Result<RecoveredSegments, OpenError> {
     let read_error = |path: &Path| {
         let path = path.to_owned();
         move |source| OpenError::Segment { path, source }
@@ -77,17 +77,23 @@ pub fn recover(
     };
     let mut through: BTreeMap<SegmentNumber, u64> =
         index.through().map_err(tables)?.into_iter().collect();
-    let mut recovered = Recovered {
+    let mut recovered = RecoveredSegments {
         open: BTreeMap::new(),
         generation: marks.as_ref().map_or(0, |m| m.generation),
         next: SegmentNumber(1),
-        report: Recovery::default(),
+        report: RecoveryReport::default(),
     };
     for (number, sealed) in segments_in(&place.dir).map_err(read_error(&place.dir))? {
         let path = segment::path(&place.dir, number, sealed);
         recovered.next = SegmentNumber(number.0 + 1);
-        let mut one =
-            One { place, index, named, number, path: &path, report: &mut recovered.report };
+        let mut one = SegmentRecovery {
+            place,
+            index,
+            named,
+            number,
+            path: &path,
+            report: &mut recovered.report,
+        };
         let indexed = through.remove(&number).unwrap_or(0);
         if sealed {
             one.sealed(indexed)?;
@@ -103,7 +109,7 @@ pub fn recover(
                 let number = older.number;
                 seal(place, &mut older).map_err(|e| read_error(&path)(e.into()))?;
                 if holds_chunks(kind) {
-                    index.insert(&[], &[(number, WHOLE)]).map_err(tables)?;
+                    index.insert(&[], &[(number, FULLY_INDEXED)]).map_err(tables)?;
                 }
                 recovered.report.sealed += 1;
             }
@@ -127,7 +133,7 @@ fn segments_in(dir: &Path) -> io::Result<BTreeSet<(SegmentNumber, bool)>> {
 }
 
 /// Number of bytes rewritten at once.
-const AGAIN: u64 = 1 << 20;
+const REWRITE_BYTES: u64 = 1 << 20;
 
 /// Writes the range `from..to` of a file again in place. Data that the last process wrote but did
 /// not sync, or failed to sync, is read from the page cache, whether or not it is on the disk.
@@ -138,7 +144,7 @@ fn write_again(file: &File, writable: &mut dyn DiskFile, from: u64, to: u64) -> 
     let mut buffer = Vec::new();
     let mut at = from;
     while at < to {
-        let len = AGAIN.min(to - at);
+        let len = REWRITE_BYTES.min(to - at);
         buffer.resize(usize::try_from(len).unwrap_or(usize::MAX), 0);
         file.read_exact_at(&mut buffer, at)?;
         writable.write_at(at, &[&buffer])?;
@@ -148,23 +154,23 @@ fn write_again(file: &File, writable: &mut dyn DiskFile, from: u64, to: u64) -> 
 }
 
 /// The recovery of one segment.
-struct One<'a> {
+struct SegmentRecovery<'a> {
     place: &'a SegmentPlace,
     index: &'a ChunkIndex,
     named: &'a NamedTable,
     number: SegmentNumber,
     path: &'a Path,
-    report: &'a mut Recovery,
+    report: &'a mut RecoveryReport,
 }
 
-impl One<'_> {
+impl SegmentRecovery<'_> {
     fn sealed(&mut self, indexed: u64) -> Result<(), OpenError> {
         let file = File::open(self.path).map_err(|e| self.failed(e))?;
         let len = file.metadata().map_err(|e| self.failed(e))?.len();
         self.report.stored_bytes += len;
         self.report.sealed += 1;
         let scanned = || self.named.is_scanned(self.number).map_err(|e| self.tables(&e));
-        if indexed == WHOLE || (indexed == NAMES && scanned()?) {
+        if indexed == FULLY_INDEXED || (indexed == NAMES_ONLY && scanned()?) {
             return Ok(());
         }
         self.report.indexed += 1;
@@ -176,18 +182,18 @@ impl One<'_> {
             Ok(footer) if chunks => {
                 let entries: Vec<_> =
                     footer.lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
-                self.insert(&entries, WHOLE)
+                self.insert(&entries, FULLY_INDEXED)
             }
             // The footer does not contain names.
             Ok(footer) => {
                 let extent = Extent { len: footer.records_end, watermark: footer.records_end };
-                self.scan(&file, extent, WHOLE).map(drop)
+                self.scan(&file, extent, FULLY_INDEXED).map(drop)
             }
             Err(error) => {
                 let why = error.to_string();
                 self.damaged(vec![Damage { offset: 0, len, why }]);
                 // The damaged footer appears as an additional damaged range at the end.
-                self.scan(&file, Extent { len, watermark: len }, WHOLE).map(drop)
+                self.scan(&file, Extent { len, watermark: len }, FULLY_INDEXED).map(drop)
             }
         }
     }
@@ -226,7 +232,7 @@ impl One<'_> {
             write_again(&file, &mut *writable, synced, len).map_err(|e| self.failed(e))?;
             writable.sync().map_err(|e| self.failed(e))?;
             disk.rename(self.path, &name).map_err(|e| self.failed(e))?;
-            let mut one = One {
+            let mut one = SegmentRecovery {
                 place: self.place,
                 index: self.index,
                 named: self.named,
@@ -287,7 +293,7 @@ impl One<'_> {
     ) -> Result<(Vec<FooterLine>, u64), OpenError> {
         let mut lines = Vec::new();
         let mut names = Vec::new();
-        let report = scan(file, extent, |Found { offset, head, record }| {
+        let report = scan(file, extent, |ScannedEntry { offset, head, record }| {
             let len = u32::try_from(head.len()).unwrap_or(u32::MAX);
             let pg = head.provenance.pg;
             lines.push(FooterLine { id: record.id(), offset, len, pg });
@@ -311,13 +317,13 @@ impl One<'_> {
             let at = self.location(*offset, *len);
             self.named.insert(name, *id, at).map_err(|e| self.tables(&e))?;
         }
-        if through == WHOLE && names.is_empty() {
+        if through == FULLY_INDEXED && names.is_empty() {
             let entries: Vec<_> =
                 lines.iter().map(|l| (l.id, self.location(l.offset, l.len))).collect();
-            self.insert(&entries, WHOLE)?;
-        } else if through == WHOLE {
+            self.insert(&entries, FULLY_INDEXED)?;
+        } else if through == FULLY_INDEXED {
             self.named.set_scanned(self.number).map_err(|e| self.tables(&e))?;
-            self.insert(&[], NAMES)?;
+            self.insert(&[], NAMES_ONLY)?;
         }
         Ok((lines, report.verified_len))
     }

@@ -12,11 +12,11 @@ use outrider_proto::root::Root;
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_storage_client::transport::WindowHead;
 
-use super::{Ending, RequestContext, refuse};
+use super::{RequestContext, RequestError, refuse};
 
 /// The permissions of a session.
 #[derive(Debug)]
-pub(crate) struct Access {
+pub(crate) struct SessionAccess {
     peer: PeerName,
     /// SHA-256 of the public key in the certificate.
     key: [u8; 32],
@@ -24,13 +24,13 @@ pub(crate) struct Access {
     ticket: Option<Ticket>,
 }
 
-impl fmt::Display for Access {
+impl fmt::Display for SessionAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.peer)
     }
 }
 
-impl Access {
+impl SessionAccess {
     /// Checks the certificate and the ticket.
     pub(super) fn check(
         context: &RequestContext,
@@ -38,7 +38,7 @@ impl Access {
         key: [u8; 32],
         session: SessionId,
         ticket: &[u8],
-    ) -> Result<Self, Ending> {
+    ) -> Result<Self, RequestError> {
         let access = Self { peer, key, session, ticket: None };
         access.is_accepted(context)?;
         // A coordinator reads data only with a ticket, which takes the fabric's keys and not just
@@ -54,7 +54,7 @@ impl Access {
         let Some(ticket_key) = *context.ticket_key.borrow() else {
             return refuse(
                 Refusal::Unavailable,
-                "this node has not heard from a coordinator yet and cannot check tickets",
+                "this node has not reached a coordinator yet and cannot check tickets",
             );
         };
         let ticket = Ticket::verify(ticket, &ticket_key)
@@ -67,7 +67,7 @@ impl Access {
     }
 
     /// Refuses a certificate that was revoked, also during a session.
-    pub(super) fn is_accepted(&self, context: &RequestContext) -> Result<(), Ending> {
+    pub(super) fn is_accepted(&self, context: &RequestContext) -> Result<(), RequestError> {
         if context.refused.borrow().includes(&self.peer, &self.key) {
             return refuse(
                 Refusal::Denied,
@@ -99,11 +99,12 @@ impl Access {
         &self,
         context: &RequestContext,
         operation: Operations,
-    ) -> Result<(), Ending> {
-        const LOOK: Operations = Operations(Operations::HAVE.0 | Operations::GET_PAGES.0);
+    ) -> Result<(), RequestError> {
+        const LOOKUP_OPERATIONS: Operations =
+            Operations(Operations::HAVE.0 | Operations::GET_PAGES.0);
         match &self.ticket {
             None if self.is_storage() => Ok(()),
-            None if self.is_coordinator() && LOOK.allows(operation) => Ok(()),
+            None if self.is_coordinator() && LOOKUP_OPERATIONS.allows(operation) => Ok(()),
             None => refuse(Refusal::Denied, format!("{} may not do this", self.peer)),
             Some(ticket) => ticket
                 .permit(operation)
@@ -113,7 +114,7 @@ impl Access {
     }
 
     /// Refuses all clients except other storage nodes.
-    pub(super) fn storage_only(&self) -> Result<(), Ending> {
+    pub(super) fn storage_only(&self) -> Result<(), RequestError> {
         if self.is_storage() {
             Ok(())
         } else {
@@ -129,7 +130,7 @@ impl Access {
         session: SessionId,
         window: Window,
         layout_epoch: LayoutEpoch,
-    ) -> Result<WindowHead, Ending> {
+    ) -> Result<WindowHead, RequestError> {
         if let Some(ticket) = &self.ticket
             && (ticket.job != job || session != self.session)
         {
@@ -154,7 +155,7 @@ impl Access {
     }
 
     /// Refuses records from another dedup domain than the ticket's.
-    pub(super) fn same_domain(&self, header: &Header) -> Result<(), Ending> {
+    pub(super) fn same_domain(&self, header: &Header) -> Result<(), RequestError> {
         match &self.ticket {
             Some(t) if t.domain != header.domain => refuse(
                 Refusal::Denied,
@@ -169,12 +170,15 @@ impl Access {
 }
 
 /// The current layout, if the request uses the same epoch.
-pub(super) fn layout_of(context: &RequestContext, epoch: LayoutEpoch) -> Result<Layout, Ending> {
+pub(super) fn layout_of(
+    context: &RequestContext,
+    epoch: LayoutEpoch,
+) -> Result<Layout, RequestError> {
     let layout = context.layout.borrow().clone();
     if layout.epoch == LayoutEpoch(0) {
         return refuse(
             Refusal::Unavailable,
-            "this node has no layout yet: it has not heard from a coordinator",
+            "this node has no layout yet: it has not reached a coordinator",
         );
     }
     if layout.epoch != epoch {
@@ -190,7 +194,11 @@ pub(super) fn layout_of(context: &RequestContext, epoch: LayoutEpoch) -> Result<
 }
 
 /// Refuses PGs of which this node has no replica.
-pub(super) fn keeps(context: &RequestContext, layout: &Layout, pg: PgId) -> Result<(), Ending> {
+pub(super) fn keeps(
+    context: &RequestContext,
+    layout: &Layout,
+    pg: PgId,
+) -> Result<(), RequestError> {
     if layout.keeps(&context.name, pg) {
         Ok(())
     } else {

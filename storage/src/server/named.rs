@@ -1,4 +1,4 @@
-//! Requests for named records: roots, journal entries and copies of the coordinators' state.
+//! Requests for named records: roots, journal entries and backups of the coordinators' state.
 
 use bytes::Bytes;
 use outrider_format::entry::{Name, Provenance};
@@ -13,19 +13,19 @@ use quinn::SendStream;
 
 use crate::gc::removal::permit;
 
-use super::access::Access;
-use super::{Ending, RequestContext, refuse};
+use super::access::SessionAccess;
+use super::{RequestContext, RequestError, refuse};
 
 /// Stores a record under a name.
 pub(super) async fn put(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     space: Space,
     key: Vec<u8>,
     fence: u64,
     record: Bytes,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     let record = match Record::decode(record) {
         Ok(record) => record,
         Err(error) => return refuse(Refusal::Protocol, error.to_string()),
@@ -33,7 +33,7 @@ pub(super) async fn put(
     may_put(context, access, space, &key, fence, &record)?;
     let id = record.id();
     if space == Space::State {
-        context.copies.put(key.clone(), record.bytes().clone()).await?;
+        context.state_backups.put(key.clone(), record.bytes().clone()).await?;
         return acknowledge(context, space, key, id, send).await;
     }
     let provenance = Provenance {
@@ -57,7 +57,7 @@ async fn acknowledge(
     key: Vec<u8>,
     id: ChunkId,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     let receipt = NamedReceipt {
         fabric: context.fabric,
         node: context.name.clone(),
@@ -72,12 +72,12 @@ async fn acknowledge(
 
 fn may_put(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     space: Space,
     key: &[u8],
     fence: u64,
     record: &Record,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     let expected = match space {
         Space::Root => Kind::Root,
         Space::Journal => Kind::Journal,
@@ -124,11 +124,11 @@ fn may_put(
 /// Sends the named records whose keys start with a prefix.
 pub(super) async fn list(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     space: Space,
     prefix: &[u8],
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     if space == Space::State || access.is_coordinator() {
         if !access.is_coordinator() && !access.is_storage() {
             return refuse(Refusal::Denied, "only coordinators read copies of their state");
@@ -146,9 +146,9 @@ pub(super) async fn list(
         );
     }
     if space == Space::State {
-        for key in context.copies.keys(prefix) {
+        for key in context.state_backups.keys(prefix) {
             // Damaged or replaced records are skipped, because another node has a copy.
-            let Some(record) = context.copies.get(key.clone()).await else { continue };
+            let Some(record) = context.state_backups.get(key.clone()).await else { continue };
             write_frame(send, &Frame::NamedRecord { key, fence: 0, record }).await?;
         }
         return Ok(finish_with(send, &Frame::End).await?);
@@ -169,11 +169,11 @@ pub(super) async fn list(
 /// Sends the next names of a space, without their records.
 pub(super) async fn list_names(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     space: Space,
     after: &[u8],
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     if !access.is_coordinator() {
         access.storage_only()?;
     }

@@ -15,24 +15,24 @@ use quinn::SendStream;
 
 use crate::error::StoreError;
 
-use super::access::{Access, keeps, layout_of};
+use super::access::{SessionAccess, keeps, layout_of};
 use super::write::others;
-use super::{Ending, RequestContext, refuse};
+use super::{RequestContext, RequestError, refuse};
 
 /// Maximum number of records that one request reads at the same time.
-const READS: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 /// Number of such groups that a request for records reads while it sends.
-const AHEAD: usize = 2;
+const READ_AHEAD_GROUPS: usize = 2;
 
 /// Answers whether ids are durable on `min_durable` replicas, using this node's index and the
 /// answers of other replicas.
 pub(super) async fn have(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     head: WindowHead,
     ids: Vec<ChunkId>,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.permit(context, Operations::HAVE)?;
     let layout = layout_of(context, head.layout_epoch)?;
     let needed = usize::from(layout.min_durable.max(1));
@@ -72,13 +72,13 @@ pub(super) async fn have(
             (indexes, answer)
         })
     });
-    let mut silent = vec![false; ids.len()];
+    let mut unreachable = vec![false; ids.len()];
     for (indexes, answer) in join_all(asked).await {
         for (position, &index) in indexes.iter().enumerate() {
             match answer.as_ref().and_then(|a| a.get(position)) {
                 Some(Presence::Yes) => copies[index] += 1,
                 Some(_) => {}
-                None => silent[index] = true,
+                None => unreachable[index] = true,
             }
         }
     }
@@ -87,7 +87,7 @@ pub(super) async fn have(
             if copies[i] >= needed {
                 context.windows.note_have(head, pgs[i]);
                 Presence::Yes
-            } else if silent[i] {
+            } else if unreachable[i] {
                 Presence::Unknown
             } else {
                 Presence::No
@@ -102,7 +102,7 @@ pub(super) async fn have(
 /// ones count as missing.
 async fn here(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     ids: &[ChunkId],
 ) -> Result<Vec<bool>, StoreError> {
     if !access.ticket().is_some_and(|t| t.operations.allows(Operations::COMPARE)) {
@@ -117,16 +117,16 @@ async fn intact(context: &RequestContext, ids: &[ChunkId]) -> Result<Vec<bool>, 
         let id = *id;
         async move { Ok(context.store.contains(&id)? && context.store.get(id).await?.is_some()) }
     };
-    futures::stream::iter(ids.iter().map(read)).buffered(READS).try_collect().await
+    futures::stream::iter(ids.iter().map(read)).buffered(MAX_CONCURRENT_READS).try_collect().await
 }
 
 /// Answers whether ids are durable on this node.
 pub(super) async fn have_local(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     ids: &[ChunkId],
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     if access.is_coordinator() {
         require_disk(context)?;
     } else {
@@ -144,11 +144,11 @@ pub(super) async fn have_local(
 /// with different layouts cannot each rely on the other.
 pub(super) async fn verify_local(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     layout_epoch: LayoutEpoch,
     ids: &[ChunkId],
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.storage_only()?;
     require_disk(context)?;
     let layout = layout_of(context, layout_epoch)?;
@@ -160,7 +160,7 @@ pub(super) async fn verify_local(
 }
 
 /// Deleted segments can still be read while their files are open, but they are not copies.
-fn require_disk(context: &RequestContext) -> Result<(), Ending> {
+fn require_disk(context: &RequestContext) -> Result<(), RequestError> {
     if context.store.has_lost_its_disk() {
         return refuse(Refusal::Io, format!("the segment files of {} are gone", context.name));
     }
@@ -174,16 +174,16 @@ fn presence(here: bool) -> Presence {
 /// Sends records in the order of the request.
 pub(super) async fn get(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     ids: Vec<ChunkId>,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.permit(context, Operations::GET_PAGES)?;
     let read = |ids: Vec<ChunkId>| async move {
         context.store.get_all(&ids).await.map(|found| ids.into_iter().zip(found))
     };
-    let groups: Vec<_> = ids.chunks(READS).map(<[ChunkId]>::to_vec).collect();
-    let mut groups = futures::stream::iter(groups).map(read).buffered(AHEAD);
+    let groups: Vec<_> = ids.chunks(MAX_CONCURRENT_READS).map(<[ChunkId]>::to_vec).collect();
+    let mut groups = futures::stream::iter(groups).map(read).buffered(READ_AHEAD_GROUPS);
     while let Some(group) = groups.try_next().await? {
         for (id, found) in group {
             write_frame(send, &answer(context, access, id, found).await?).await?;
@@ -196,10 +196,10 @@ pub(super) async fn get(
 /// The answer for one record, given what the store has found.
 async fn answer(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     id: ChunkId,
     mut found: Option<Record>,
-) -> Result<Frame, Ending> {
+) -> Result<Frame, RequestError> {
     if found.is_none() && !access.is_storage() {
         found = from_others(context, id).await;
     }
@@ -246,11 +246,11 @@ async fn from_others(context: &RequestContext, id: ChunkId) -> Option<Record> {
 /// Sends the next ids of a PG.
 pub(super) async fn list_pg(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     pg: PgId,
     after: ChunkId,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.storage_only()?;
     let count = context.layout.borrow().pgs.len();
     let Some((first, last)) = IdRange::of_pg(pg, count).map(IdRange::bounds) else {
@@ -262,11 +262,11 @@ pub(super) async fn list_pg(
 /// Sends the next ids of a range.
 pub(super) async fn list_ids(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     after: ChunkId,
     last: ChunkId,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.storage_only()?;
     let ids = context.store.list(after, last, MAX_IDS)?;
     if !ids.is_empty() {
@@ -278,10 +278,10 @@ pub(super) async fn list_ids(
 /// Sends the digests of ranges of ids.
 pub(super) async fn digests(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     ranges: Vec<IdRange>,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.storage_only()?;
     let digests = context.store.digests(ranges).await?;
     Ok(finish_with(send, &Frame::Digests { digests }).await?)

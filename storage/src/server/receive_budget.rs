@@ -11,70 +11,70 @@ use quinn::Connection;
 
 /// Minimum share of a connection, bytes. With very many connections, the sum of these minimums can
 /// exceed the budget.
-pub(super) const LEAST: u32 = 256 << 10;
+pub(super) const MIN_SHARE: u32 = 256 << 10;
 
 /// An object with a receive window.
-pub(super) trait Windowed {
+pub(super) trait ReceiveWindow {
     /// Sets the maximum size of data that is in flight or unread, bytes.
     fn set_window(&self, bytes: u32);
 }
 
-impl Windowed for Connection {
+impl ReceiveWindow for Connection {
     fn set_window(&self, bytes: u32) {
         self.set_receive_window(bytes.into());
     }
 }
 
 /// The receive budget of a node.
-pub(super) struct ReceiveBudget<C: Windowed> {
+pub(super) struct ReceiveBudget<C: ReceiveWindow> {
     bytes: u64,
     largest: u32,
-    open: Mutex<Open<C>>,
+    open: Mutex<OpenConnections<C>>,
 }
 
-struct Open<C> {
+struct OpenConnections<C> {
     next: u64,
     connections: HashMap<u64, C>,
 }
 
-impl<C: Windowed> ReceiveBudget<C> {
+impl<C: ReceiveWindow> ReceiveBudget<C> {
     /// Creates a budget of `bytes` for all connections together, and at most `largest` for each
     /// one.
     pub(super) fn new(bytes: u64, largest: u32) -> Arc<Self> {
-        let open = Open { next: 0, connections: HashMap::new() };
-        Arc::new(Self { bytes, largest: largest.max(LEAST), open: Mutex::new(open) })
+        let open = OpenConnections { next: 0, connections: HashMap::new() };
+        Arc::new(Self { bytes, largest: largest.max(MIN_SHARE), open: Mutex::new(open) })
     }
 
     /// Adds a connection. It keeps its share until the returned value is dropped.
-    pub(super) fn join(self: &Arc<Self>, connection: C) -> Share<C> {
+    pub(super) fn join(self: &Arc<Self>, connection: C) -> BudgetShare<C> {
         let mut open = self.lock();
         let key = open.next;
         open.next += 1;
         open.connections.insert(key, connection);
         self.share_out(&open);
-        Share { budget: Arc::clone(self), key }
+        BudgetShare { budget: Arc::clone(self), key }
     }
 
-    fn share_out(&self, open: &Open<C>) {
+    fn share_out(&self, open: &OpenConnections<C>) {
         let each = self.bytes / (open.connections.len() as u64).max(1);
-        let each = u32::try_from(each).unwrap_or(u32::MAX).clamp(LEAST, self.largest);
+        let each = u32::try_from(each).unwrap_or(u32::MAX).clamp(MIN_SHARE, self.largest);
         for connection in open.connections.values() {
             connection.set_window(each);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open<C>> {
+    fn lock(&self) -> MutexGuard<'_, OpenConnections<C>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The share of one connection.
-pub(super) struct Share<C: Windowed> {
+pub(super) struct BudgetShare<C: ReceiveWindow> {
     budget: Arc<ReceiveBudget<C>>,
     key: u64,
 }
 
-impl<C: Windowed> Drop for Share<C> {
+impl<C: ReceiveWindow> Drop for BudgetShare<C> {
     fn drop(&mut self) {
         let mut open = self.budget.lock();
         open.connections.remove(&self.key);
@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    impl Windowed for Arc<AtomicU32> {
+    impl ReceiveWindow for Arc<AtomicU32> {
         fn set_window(&self, bytes: u32) {
             self.store(bytes, Ordering::SeqCst);
         }
@@ -104,7 +104,7 @@ mod tests {
             open.push((Arc::clone(&one), budget.join(one)));
             let sum: u64 = open.iter().map(window).sum();
             assert!(sum <= 128 << 20, "{} connections may fill {sum} bytes", open.len());
-            assert!(open.iter().all(|one| window(one) >= u64::from(LEAST)));
+            assert!(open.iter().all(|one| window(one) >= u64::from(MIN_SHARE)));
         }
         open.truncate(8);
         assert!(open.iter().all(|one| window(one) == 16 << 20), "what others left is shared out");

@@ -20,21 +20,21 @@ use tracing::Instrument as _;
 
 use crate::store::Append;
 
-use super::access::{Access, keeps, layout_of};
-use super::{Ending, RequestContext, refuse};
+use super::access::{SessionAccess, keeps, layout_of};
+use super::{RequestContext, RequestError, refuse};
 
 /// Size of the batches that are passed to the store, bytes.
-const BATCH: usize = 2 << 20;
+const BATCH_BYTES: usize = 2 << 20;
 
 /// Stores the records of a put. Forwards them to the other replicas, unless they come from a
 /// replica.
 pub(super) async fn put(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     head: WindowHead,
     recv: &mut FrameReader,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.permit(context, Operations::PUT)?;
     let layout = layout_of(context, head.layout_epoch)?;
     let forwards = !access.is_storage();
@@ -72,7 +72,7 @@ pub(super) async fn put(
         }
         bytes += numbered.record.bytes().len();
         batch.push(numbered);
-        if bytes >= BATCH {
+        if bytes >= BATCH_BYTES {
             taken += append(context, head, std::mem::take(&mut batch)).await?;
             bytes = 0;
         }
@@ -92,7 +92,7 @@ async fn append(
     context: &RequestContext,
     head: WindowHead,
     batch: Vec<NumberedRecord>,
-) -> Result<u32, Ending> {
+) -> Result<u32, RequestError> {
     if batch.is_empty() {
         return Ok(0);
     }
@@ -145,11 +145,11 @@ pub(super) fn others<'a>(
 /// Closes a window: syncs it, and collects receipts until each PG has `min_durable` of them.
 pub(super) async fn barrier(
     context: &RequestContext,
-    access: &Access,
+    access: &SessionAccess,
     head: WindowHead,
     pgs: Vec<(PgId, u32)>,
     send: &mut SendStream,
-) -> Result<(), Ending> {
+) -> Result<(), RequestError> {
     access.permit(context, Operations::HAVE)?;
     let layout = layout_of(context, head.layout_epoch)?;
     for &(pg, _) in &pgs {
@@ -182,8 +182,8 @@ pub(super) async fn barrier(
         tokio::select! {
             receipt = &mut own, if !own_done => {
                 own_done = true;
-                cover(&mut lacking, &receipt.as_ref().map_err(|(r, m)| Ending::Refused(*r, m.clone()))?.1);
-                receipts.insert(0, receipt.map_err(|(r, m)| Ending::Refused(r, m))?.0);
+                cover(&mut lacking, &receipt.as_ref().map_err(|(r, m)| RequestError::Refused(*r, m.clone()))?.1);
+                receipts.insert(0, receipt.map_err(|(r, m)| RequestError::Refused(r, m))?.0);
                 if access.is_storage() {
                     break;
                 }
@@ -208,9 +208,9 @@ pub(super) async fn barrier(
 }
 
 fn cover(lacking: &mut BTreeMap<PgId, (u32, usize)>, receipt: &Receipt) {
-    for said in &receipt.pgs {
-        if let Some((puts, missing)) = lacking.get_mut(&said.pg)
-            && said.puts_through >= *puts
+    for reported in &receipt.pgs {
+        if let Some((puts, missing)) = lacking.get_mut(&reported.pg)
+            && reported.puts_through >= *puts
         {
             *missing = missing.saturating_sub(1);
         }
@@ -226,13 +226,13 @@ async fn own_receipt(
     let pgs: Vec<PgId> = pgs.iter().map(|&(pg, _)| pg).collect();
     // The numbers are read before the sync, so that the receipt does not cover records that arrive
     // during it.
-    let said = context.windows.receipt(head, &pgs);
+    let reported = context.windows.receipt(head, &pgs);
     let synced =
         context.store.sync().instrument(tracing::info_span!("fsync", job_id = %head.job)).await;
     if let Err(error) = synced {
-        return Err(match Ending::from(error) {
-            Ending::Refused(refusal, message) => (refusal, message),
-            Ending::Broken(error) => (Refusal::Unavailable, error.to_string()),
+        return Err(match RequestError::from(error) {
+            RequestError::Refused(refusal, message) => (refusal, message),
+            RequestError::Broken(error) => (Refusal::Unavailable, error.to_string()),
         });
     }
     let receipt = Receipt {
@@ -243,7 +243,7 @@ async fn own_receipt(
         node: context.name.clone(),
         incarnation: context.store.incarnation(),
         layout_epoch: head.layout_epoch,
-        pgs: said,
+        pgs: reported,
     };
     Ok((receipt.sign(context.identity.signing_key().pair()).into(), receipt))
 }

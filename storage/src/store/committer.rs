@@ -17,17 +17,17 @@ use outrider_proto::removal::REMOVAL_FENCE;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::error::StoreError;
-use crate::index::{IndexError, Location, WHOLE};
+use crate::index::{FULLY_INDEXED, IndexError, Location};
 use crate::named::{NamedEntry, fence_key};
 use crate::segment::writer::{AppendError, SegmentSet};
 
-use self::admission::{DiskSpace, Room};
-use super::gc::{Boundary, Contents, Move};
+use self::admission::{DiskSpace, SpaceAllowance};
+use super::gc::{Boundary, RecordMove, SegmentContents};
 use super::reserve::{Reserve, has_room};
-use super::{Append, Failure, Shared};
+use super::{Append, StoreState, WriteFailure};
 
-type Answer<T> = oneshot::Sender<Result<T, StoreError>>;
-type Done = Answer<()>;
+type Reply<T> = oneshot::Sender<Result<T, StoreError>>;
+type Completion = Reply<()>;
 
 /// Identifies a record in the tables.
 #[derive(Debug, Clone)]
@@ -38,26 +38,26 @@ pub(super) enum FoundBy {
 
 /// A command for the writing thread.
 pub(super) enum Command {
-    Append { records: Vec<Append>, _permit: OwnedSemaphorePermit, done: Done },
-    Named { name: Name, append: Append, done: Done },
-    Sync { done: Done },
-    CheckSpace { done: Done },
-    Damaged { found_by: FoundBy, at: Location, why: String, done: Done },
+    Append { records: Vec<Append>, _permit: OwnedSemaphorePermit, done: Completion },
+    Named { name: Name, append: Append, done: Completion },
+    Sync { done: Completion },
+    CheckSpace { done: Completion },
+    Damaged { found_by: FoundBy, at: Location, why: String, done: Completion },
     // The following commands belong to garbage collection.
-    Boundary { done: Answer<Boundary> },
-    Sweep { entries: Vec<(ChunkId, Location)>, done: Answer<u64> },
-    ForgetNames { space: u8, names: Vec<NamedEntry>, done: Done },
-    Relocate { moves: Vec<Move>, done: Done },
-    Seal { segment: SegmentNumber, done: Done },
-    RemoveSegment { segment: SegmentNumber, contents: Contents, done: Answer<bool> },
+    Boundary { done: Reply<Boundary> },
+    Sweep { entries: Vec<(ChunkId, Location)>, done: Reply<u64> },
+    ForgetNames { space: u8, names: Vec<NamedEntry>, done: Completion },
+    Relocate { moves: Vec<RecordMove>, done: Completion },
+    Seal { segment: SegmentNumber, done: Completion },
+    RemoveSegment { segment: SegmentNumber, contents: SegmentContents, done: Reply<bool> },
 }
 
 /// State of the writing thread.
 pub(super) struct Committer {
     set: SegmentSet,
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     commands: mpsc::Receiver<Command>,
-    waiters: Vec<Done>,
+    waiters: Vec<Completion>,
     /// Records that are written, but not synced yet.
     pending: Vec<(ChunkId, Location)>,
     pending_ids: HashSet<ChunkId>,
@@ -71,7 +71,7 @@ impl Committer {
     pub(super) fn new(
         set: SegmentSet,
         reserve: Reserve,
-        shared: Arc<Shared>,
+        shared: Arc<StoreState>,
         commands: mpsc::Receiver<Command>,
     ) -> Self {
         let mut committer = Self {
@@ -157,7 +157,7 @@ impl Committer {
             if known.is_some_and(|at| !self.shared.is_condemned(&id, &at)) {
                 continue;
             }
-            let at = self.write(append, None, Room::Usual)?;
+            let at = self.write(append, None, SpaceAllowance::Usual)?;
             self.pending.push((id, at));
             self.pending_ids.insert(id);
         }
@@ -177,7 +177,11 @@ impl Committer {
         if known.is_some_and(|k| k.id == append.record.id() && k.fence == name.fence) {
             return Ok(());
         }
-        let room = if name.fence == REMOVAL_FENCE { Room::Removal } else { Room::Usual };
+        let room = if name.fence == REMOVAL_FENCE {
+            SpaceAllowance::Removal
+        } else {
+            SpaceAllowance::Usual
+        };
         self.measure();
         let at = self.write(append, Some(name), room)?;
         self.pending_names.push((name.clone(), append.record.id(), at));
@@ -204,7 +208,7 @@ impl Committer {
             if let FoundBy::Id(id) = found_by {
                 shared.losses.note(*id);
             }
-            tracing::error!(segment = %at.segment, offset = at.offset, why, ?found_by, "a durable record is damaged: this node no longer answers for it; another replica has to give its copy");
+            tracing::error!(segment = %at.segment, offset = at.offset, why, ?found_by, "a durable record is damaged: this node no longer answers for it; it is repaired from another replica");
         }
         Ok(())
     }
@@ -213,7 +217,7 @@ impl Committer {
         &mut self,
         append: &Append,
         name: Option<&Name>,
-        room: Room,
+        room: SpaceAllowance,
     ) -> Result<Location, StoreError> {
         self.shared.check_failed()?;
         let bytes = record_bytes(&append.record);
@@ -245,7 +249,7 @@ impl Committer {
         if let Err(error) = self.set.sync() {
             return Err(self.fail_io("sync", &error));
         }
-        let sealed = self.set.take_sealed().into_iter().map(|number| (number, WHOLE));
+        let sealed = self.set.take_sealed().into_iter().map(|number| (number, FULLY_INDEXED));
         let through: Vec<_> = self.set.lengths().chain(sealed).collect();
         let indexed = self.shared.index.insert(&self.pending, &through);
         let named = self
@@ -295,7 +299,7 @@ impl Committer {
                     "the store stops taking writes; restart the node after its disk was checked"
                 );
             }
-            Failure { why, out_of_space }
+            WriteFailure { why, out_of_space }
         }))
     }
 }

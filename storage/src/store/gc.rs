@@ -18,12 +18,12 @@ use outrider_proto::layout::pg_of;
 use outrider_proto::record::Record;
 
 use crate::error::StoreError;
-use crate::gc::marks::Marks;
+use crate::gc::marks::MarkSet;
 use crate::index::Location;
 use crate::named::NamedEntry;
 
 use super::committer::Command;
-use super::{Append, Shared, Store};
+use super::{Append, Store, StoreState};
 
 /// The end of the store at a given moment. Everything before it is durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Boundary {
 
 /// The relation of a node to a placement group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Share {
+pub(crate) enum PgRole {
     /// The node holds a replica, so marked records are kept.
     Kept,
     /// Other nodes are the replicas. Marked records are kept until all of them confirm their copies.
@@ -62,23 +62,23 @@ pub(crate) enum Share {
 
 /// The records that are condemned: those without a reference, according to the marks.
 #[derive(Debug)]
-pub(crate) struct Condemned {
+pub(crate) struct CondemnedSet {
     pub(crate) boundary: Boundary,
-    pub(crate) marks: Arc<Marks>,
+    pub(crate) marks: Arc<MarkSet>,
     /// Indexed by placement group.
-    pub(crate) groups: Vec<Share>,
+    pub(crate) groups: Vec<PgRole>,
     /// Surplus records whose replicas have confirmed their copies: the batch that is being removed.
     released: RwLock<HashSet<ChunkId>>,
 }
 
-impl Condemned {
-    pub(crate) fn new(boundary: Boundary, marks: Arc<Marks>, groups: Vec<Share>) -> Self {
+impl CondemnedSet {
+    pub(crate) fn new(boundary: Boundary, marks: Arc<MarkSet>, groups: Vec<PgRole>) -> Self {
         Self { boundary, marks, groups, released: RwLock::default() }
     }
 
     /// Whether a record is needed, but belongs on other nodes.
     pub(crate) fn is_surplus(&self, id: &ChunkId, at: &Location) -> bool {
-        self.share(id) == Some(Share::Elsewhere)
+        self.share(id) == Some(PgRole::Elsewhere)
             && self.marks.contains(id)
             && self.boundary.covers(at)
     }
@@ -95,29 +95,29 @@ impl Condemned {
     /// Whether a record is condemned if it lies before the boundary.
     pub(super) fn is_unwanted(&self, id: &ChunkId) -> bool {
         match self.share(id) {
-            Some(Share::Kept) => !self.marks.contains(id),
-            Some(Share::Elsewhere) => {
+            Some(PgRole::Kept) => !self.marks.contains(id),
+            Some(PgRole::Elsewhere) => {
                 !self.marks.contains(id)
                     || self.released.read().unwrap_or_else(PoisonError::into_inner).contains(id)
             }
-            Some(Share::Unsure) | None => false,
+            Some(PgRole::Unsure) | None => false,
         }
     }
 
-    fn share(&self, id: &ChunkId) -> Option<Share> {
+    fn share(&self, id: &ChunkId) -> Option<PgRole> {
         pg_of(id, self.groups.len()).map(|pg| self.groups[usize::from(pg.0)])
     }
 }
 
 /// A record that is moved to another segment.
 #[derive(Debug)]
-pub(crate) struct Move {
+pub(crate) struct RecordMove {
     pub(crate) from: Location,
     pub(crate) name: Option<Name>,
     pub(crate) append: Append,
 }
 
-impl Move {
+impl RecordMove {
     pub(crate) fn new(from: Location, head: EntryHead, record: Record) -> Self {
         Self { from, name: head.name, append: Append { provenance: head.provenance, record } }
     }
@@ -133,12 +133,12 @@ pub(crate) struct SegmentFile {
 
 /// The content of a segment, as far as the tables record it.
 #[derive(Debug, Default)]
-pub(crate) struct Contents {
+pub(crate) struct SegmentContents {
     pub(crate) ids: Vec<ChunkId>,
     pub(crate) names: Vec<Name>,
 }
 
-impl Shared {
+impl StoreState {
     /// Whether a record at this position is condemned.
     pub(super) fn is_condemned(&self, id: &ChunkId, at: &Location) -> bool {
         let condemned = self.condemned.read().unwrap_or_else(PoisonError::into_inner);
@@ -153,7 +153,7 @@ impl Store {
     }
 
     /// From now on, the store answers as if it did not have the condemned records.
-    pub(crate) fn condemn(&self, condemned: Arc<Condemned>) {
+    pub(crate) fn condemn(&self, condemned: Arc<CondemnedSet>) {
         *self.shared.condemned.write().unwrap_or_else(PoisonError::into_inner) = Some(condemned);
     }
 
@@ -199,7 +199,7 @@ impl Store {
 
     /// Writes records again if they are still at their old positions. They are durable after
     /// [`Store::sync`]. This may use the space that is reserved from backups.
-    pub(crate) async fn relocate(&self, moves: Vec<Move>) -> Result<(), StoreError> {
+    pub(crate) async fn relocate(&self, moves: Vec<RecordMove>) -> Result<(), StoreError> {
         self.ask(|done| Command::Relocate { moves, done }).await
     }
 
@@ -213,7 +213,7 @@ impl Store {
     pub(crate) async fn remove_segment(
         &self,
         segment: SegmentNumber,
-        contents: Contents,
+        contents: SegmentContents,
     ) -> Result<bool, StoreError> {
         let removed = self.ask(|done| Command::RemoveSegment { segment, contents, done }).await?;
         if removed {
@@ -228,7 +228,7 @@ impl Store {
         for entry in std::fs::read_dir(self.segments_dir())? {
             let entry = entry?;
             if let Some((number, sealed)) = segment::parse_name(&entry.path()) {
-                // A segment that is being sealed right now is included in the next collection.
+                // A segment that is being sealed right now is included in the next GC run.
                 let Ok(metadata) = entry.metadata() else { continue };
                 files.push(SegmentFile { number, sealed, len: metadata.len() });
             }

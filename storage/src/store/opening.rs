@@ -11,20 +11,20 @@ use super::{StoreConfig, incarnation, tables};
 use crate::error::OpenError;
 use crate::index::ChunkIndex;
 use crate::named::NamedTable;
-use crate::segment::recovery::{Recovered, Recovery, recover};
+use crate::segment::recovery::{RecoveredSegments, RecoveryReport, recover};
 use crate::segment::writer::{SegmentPlace, SegmentSet};
 
 /// The parts of a store.
-pub(super) struct Opened {
+pub(super) struct StoreParts {
     pub(super) index: ChunkIndex,
     pub(super) named: NamedTable,
     /// The database of `named`, unless that is in memory.
     pub(super) db: Option<sled::Db>,
     pub(super) set: SegmentSet,
-    pub(super) report: Recovery,
+    pub(super) report: RecoveryReport,
 }
 
-impl Opened {
+impl StoreParts {
     /// With `frozen`, this needs no space on the disk, and the result is good for reading only.
     pub(super) fn new(
         dir: &Path,
@@ -49,7 +49,7 @@ impl Opened {
             disk: if frozen { Arc::new(FrozenDisk(disk)) } else { disk },
             frozen,
         };
-        let Recovered { open, generation, next, report } = recover(&place, &index, &named)?;
+        let RecoveredSegments { open, generation, next, report } = recover(&place, &index, &named)?;
         let set = SegmentSet::new(place, open, generation, next, report.sealed)
             .map_err(|source| OpenError::Segment { path: segments, source })?;
         Ok(Self { index, named, db, set, report })

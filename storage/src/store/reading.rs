@@ -113,12 +113,12 @@ impl Store {
     fn note_lost_segment(&self, unread: bool, at: Location) {
         let path = |sealed| segment::path(&self.segments_dir(), at.segment, sealed);
         if unread && !path(true).exists() && !path(false).exists() {
-            tracing::error!(segment = %at.segment, "a segment file is missing; restart this storage node, and the other replicas give it their copies");
+            tracing::error!(segment = %at.segment, "a segment file is missing; restart this storage node, which then fetches the records from the other replicas");
         }
     }
 
     fn unreadable(&self, at: Location, error: &dyn std::fmt::Display) -> Option<Record> {
-        tracing::error!(segment = %at.segment, offset = at.offset, %error, "a durable record cannot be read; a replica has to give its copy");
+        tracing::error!(segment = %at.segment, offset = at.offset, %error, "a durable record cannot be read; it has to be repaired from another replica");
         None
     }
 }

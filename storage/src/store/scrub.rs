@@ -69,7 +69,7 @@ impl Store {
                 continue;
             }
             if matches!(found_by, FoundBy::Id(_)) && self.place(&id)?.is_some_and(|now| now != at) {
-                // A collection has moved the record.
+                // A GC run has moved the record.
                 continue;
             }
             bad += 1;

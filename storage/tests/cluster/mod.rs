@@ -238,7 +238,7 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Damages the first byte of a record's payload in a store's folder.
-pub fn rot(dir: &Path, record: &Record) {
+pub fn corrupt(dir: &Path, record: &Record) {
     use std::io::{Seek, SeekFrom, Write};
     let find = |bytes: &[u8]| bytes.windows(32).position(|w| w == record.id().0);
     let payload = outrider_proto::record::HEADER_LEN - find(record.bytes()).expect("in the header");
@@ -249,7 +249,7 @@ pub fn rot(dir: &Path, record: &Record) {
         if let Some(at) = find(&bytes).map(|at| at + payload) {
             let mut file = std::fs::File::options().write(true).open(&path).expect("opened");
             file.seek(SeekFrom::Start(at as u64)).expect("sought");
-            file.write_all(&[!bytes[at]]).expect("rotten");
+            file.write_all(&[!bytes[at]]).expect("corrupted");
             return;
         }
     }

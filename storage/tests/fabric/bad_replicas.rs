@@ -77,10 +77,10 @@ async fn a_stalled_disk_does_not_hold_the_barriers_of_the_other_nodes() {
     let disk = Arc::new(Stalling(Mutex::default()));
     cluster.start_node_on(disk.clone(), cluster.config("slow")).await;
     // No timeout is to end a wait of this node for the slow one.
-    let mut patient = cluster.config("s1");
-    patient.limits.barrier = DEADLINE * 10;
+    let mut may_wait = cluster.config("s1");
+    may_wait.limits.barrier = DEADLINE * 10;
     cluster.stop_node("s1").await;
-    cluster.start_node_on(Arc::new(SystemDisk), patient).await;
+    cluster.start_node_on(Arc::new(SystemDisk), may_wait).await;
     cluster.replicas = 3;
     cluster.publish(2);
     let stalled = disk.0.lock().await;

@@ -20,7 +20,7 @@ async fn a_backup_stops_with_its_hours_and_continues_in_the_next_ones() {
     world.lab.release_gate(gate).await.expect("released");
     assert!(!attempt.end().await, "it makes no recovery point");
     let stopped = world.coordinator.with(|d| d.finished.last().cloned()).expect("it reports");
-    assert_eq!(stopped.error_code, error_code::HOURS_OVER.code, "{stopped:?}");
+    assert_eq!(stopped.error_code, error_code::BACKUP_WINDOW_CLOSED.code, "{stopped:?}");
     assert!(stopped.host_clean && !stopped.data_safe, "{stopped:?}");
     let vm = world.lab.vm(&world.name()).await.expect("there");
     assert!(vm.checkpoints.is_empty(), "{:?}", vm.checkpoints);

@@ -114,7 +114,7 @@ async fn certificates_of_coordinators_and_operators_are_renewed_before_they_end(
     let kek = load_kek(&fabric.dir().join("kek")).expect("a key");
     let place = fabric.identity(Role::Coordinator, "c1");
     let end = |place: &std::path::Path| {
-        Identity::load(place).map(|identity| identity.life().end()).map_err(|e| e.to_string())
+        Identity::load(place).map(|identity| identity.validity().end()).map_err(|e| e.to_string())
     };
 
     fabric.coordinators[0].stop().await;

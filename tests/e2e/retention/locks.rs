@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use outrider_process::runtime::clock::{Clock, ManualClock, SystemClock};
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_storage::locks::Locks;
+use outrider_storage::locks::PointLocks;
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -67,7 +67,7 @@ async fn are_listed(fabric: &Fabric, expected: usize) {
 /// The remaining time of a lock when a storage node last saved it.
 async fn saved_lock(fabric: &Fabric, place: usize, point: &rpc::Point) -> Duration {
     eventually("the storage node has the lock", async || {
-        let locks = Locks::open(&fabric.storage_dir(place), Arc::new(ManualClock::at(0)));
+        let locks = PointLocks::open(&fabric.storage_dir(place), Arc::new(ManualClock::at(0)));
         let left = locks.expect("readable").left(&point.point_id.parse().expect("an id"));
         left.ok_or_else(|| "not yet".to_owned())
     })

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use outrider_process::identity::Identity;
 use outrider_process::identity::token::JoinToken;
-use outrider_proto::error_code::{NAME_HELD, NO_ENROLMENT, TOKEN_REFUSED};
+use outrider_proto::error_code::{NAME_IN_USE, NO_ENROLMENT, TOKEN_REFUSED};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
@@ -105,7 +105,7 @@ async fn a_token_that_is_not_good_lets_nobody_in_and_says_why() {
     let other = outrider_process::identity::ca::FabricCa::create("other").expect("a fabric");
     let forged = |fabric_id: &str, identity: &Identity| {
         let addresses = fabric.addresses.clone();
-        JoinToken::new(fabric_id.into(), Role::Node, None, identity.authority(), 0, addresses)
+        JoinToken::new(fabric_id.into(), Role::Node, None, identity.ca_cert(), 0, addresses)
             .to_text()
     };
     let stranger = fabric.dir().join("stranger");
@@ -142,7 +142,7 @@ async fn a_token_that_is_not_good_lets_nobody_in_and_says_why() {
     let aside = fabric.dir().join("aside");
     std::fs::rename(&mine, &aside).expect("renamed");
     let outcome = join(&fabric, &any, Role::Node, "alpha");
-    refused(&outcome, Some(NAME_HELD.code), &["alpha", "--replace"]);
+    refused(&outcome, Some(NAME_IN_USE.code), &["alpha", "--replace"]);
     // A token never creates an operator, whatever the request says.
     let outcome = fabric.operator.cli(&["fabric", "token", "create", "--role", "operator"]);
     assert_eq!(outcome.code, Some(2), "{outcome:?}");

@@ -13,7 +13,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::role::Role;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::{Operations, Ticket};
-use outrider_storage::registry::Facts;
+use outrider_storage::registry::FabricFacts;
 use outrider_storage_client::{BarrierError, ClientRole, JobAccess, JobStore, Limits, StoreClient};
 use tokio::sync::watch;
 
@@ -163,7 +163,11 @@ impl Subject for StorageNodes {
 
     fn seed(&self, site: &Site) -> Vec<(&'static str, Vec<u8>)> {
         let key = site.identity(Role::Coordinator, "c1").signing_key().public_key();
-        let facts = Facts { layout: self.layout(site), ticket_key: Some(key), ..Facts::default() };
+        let facts = FabricFacts {
+            layout: self.layout(site),
+            ticket_key: Some(key),
+            ..FabricFacts::default()
+        };
         let kept = tempfile::tempdir().expect("a folder");
         facts.save(kept.path()).expect("saved");
         let file = std::fs::read_dir(kept.path()).expect("a folder").flatten().next();

@@ -5,7 +5,7 @@ use std::fmt;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use outrider_proto::error_code::{self, Class, ErrorCode};
+use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::status::detail;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
@@ -107,7 +107,7 @@ fn http_status(code: &ErrorCode) -> StatusCode {
         StatusCode::UNAUTHORIZED
     } else if is(&[&c::ROLE_TOO_LOW, &c::DENIED]) {
         StatusCode::FORBIDDEN
-    } else if is(&[&c::TOO_MANY_TRIES]) {
+    } else if is(&[&c::LOGIN_RATE_LIMITED]) {
         StatusCode::TOO_MANY_REQUESTS
     } else if is(&[&c::BAD_REQUEST, &c::BAD_NAME]) {
         StatusCode::BAD_REQUEST
@@ -123,9 +123,9 @@ fn http_status(code: &ErrorCode) -> StatusCode {
         StatusCode::CONFLICT
     } else {
         match code.class {
-            Class::Retry => StatusCode::SERVICE_UNAVAILABLE,
-            Class::Superseded | Class::Refused => StatusCode::CONFLICT,
-            Class::Broken | Class::Bug => StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorClass::Retry => StatusCode::SERVICE_UNAVAILABLE,
+            ErrorClass::Superseded | ErrorClass::Refused => StatusCode::CONFLICT,
+            ErrorClass::Broken | ErrorClass::Bug => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 
-use outrider_proto::error_code::VM_NOT_THERE;
+use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
 use outrider_state::groups::roster::Roster;
@@ -25,7 +25,7 @@ impl<'s> Futile<'s> {
 
     /// Why an unfinished job is to be cancelled, with the error code if the reason has one.
     pub(super) fn why(&self, job: &Job) -> Option<(String, Option<&'static str>)> {
-        let without_vm = self.without_vm(job).map(|why| (why, Some(VM_NOT_THERE.code)));
+        let without_vm = self.without_vm(job).map(|why| (why, Some(VM_UNAVAILABLE.code)));
         without_vm.or_else(|| Some((self.unwanted(job)?.to_owned(), None)))
     }
 

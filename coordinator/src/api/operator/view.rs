@@ -314,7 +314,7 @@ pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         backup_kind: backup_kind.into(),
         warnings: job.warnings.clone(),
         error_code: if job.message.starts_with(legacy::VM_NOT_THERE_PREFIX) {
-            error_code::VM_NOT_THERE.code.to_owned()
+            error_code::VM_UNAVAILABLE.code.to_owned()
         } else {
             job.error_code.clone()
         },

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use outrider_proto::state_backup::CopyName;
+use outrider_proto::state_backup::StateBackupName;
 use serde::{Deserialize, Serialize};
 
 use crate::Outcome;
@@ -33,7 +33,7 @@ pub struct Position {
 }
 
 impl Position {
-    pub fn of(name: &CopyName) -> Self {
+    pub fn of(name: &StateBackupName) -> Self {
         Self { generation: name.generation, term: name.term, index: name.index }
     }
 }

@@ -20,7 +20,7 @@ use blackout::Blackout;
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
-use outrider_proto::time_window::{Hours, HoursError};
+use outrider_proto::time_window::{TimeWindow, TimeWindowError};
 use rules::{Days, Rule, When};
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +71,7 @@ pub enum ScheduleError {
     #[error("{text:?} is not a schedule: {why}")]
     Rule { text: String, why: String },
     #[error("{text:?} are not hours in which runs may start: {why}")]
-    Hours { text: String, why: HoursError },
+    Hours { text: String, why: TimeWindowError },
     #[error("{text:?} is not a day without runs: {why}")]
     Blackout { text: String, why: String },
     #[error("a schedule has at most {MOST} {0}, each of at most {LONGEST} characters")]
@@ -101,9 +101,9 @@ pub struct Run {
 pub struct Calendar {
     zone: TimeZone,
     rules: Vec<(String, Rule)>,
-    hours: Vec<Hours>,
+    hours: Vec<TimeWindow>,
     /// Hours of first full backups, if they have their own.
-    first: Vec<Hours>,
+    first: Vec<TimeWindow>,
     blackouts: Vec<Blackout>,
     from_ms: u64,
 }
@@ -141,7 +141,7 @@ impl Calendar {
             Err(why) => Err(ScheduleError::Rule { text: text.clone(), why }),
         });
         let parse = |text: &String| {
-            Hours::parse(text).map_err(|why| ScheduleError::Hours { text: text.clone(), why })
+            TimeWindow::parse(text).map_err(|why| ScheduleError::Hours { text: text.clone(), why })
         };
         let blackouts = blackouts.iter().map(|text| {
             Blackout::parse(text).map_err(|why| ScheduleError::Blackout { text: text.clone(), why })
@@ -216,7 +216,7 @@ impl Calendar {
             && (hours.is_empty() || hours.iter().any(|hours| hours.contain(local)))
     }
 
-    fn hours_for(&self, first: bool) -> &[Hours] {
+    fn hours_for(&self, first: bool) -> &[TimeWindow] {
         if first && !self.first.is_empty() { &self.first } else { &self.hours }
     }
 

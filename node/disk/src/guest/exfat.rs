@@ -11,7 +11,7 @@ use entry::EntrySet;
 
 use super::bytes::{u8_at, u16_at, u32_at, u64_at};
 use super::fat::table::Table;
-use super::file_cache::Recent;
+use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill};
 use super::window::Window;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
@@ -37,7 +37,7 @@ pub struct ExFat {
     root: u32,
     flags: u16,
     facts: FileSystemFacts,
-    recent: Recent<Pieces>,
+    recent: FileCache<Pieces>,
 }
 
 /// Runs of a file's content: (offset in the content, length, offset on the volume).
@@ -74,7 +74,7 @@ impl ExFat {
             cluster: cluster as u32,
             id: format!("{:04X}-{:04X}", serial >> 16, serial & 0xffff),
         };
-        let (root, recent) = (u32_at(&boot, 96), Recent::default());
+        let (root, recent) = (u32_at(&boot, 96), FileCache::default());
         let mut exfat = Self { window, table, heap, cluster, clusters, root, flags, facts, recent };
         exfat.facts.label = exfat.label()?;
         Ok(exfat)

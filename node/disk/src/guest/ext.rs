@@ -25,7 +25,7 @@ use inode::Inode;
 use superblock::Superblock;
 pub(super) use superblock::checksum;
 
-use super::file_cache::Recent;
+use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::patched::PatchedDisk;
 use super::window::Window;
@@ -40,7 +40,7 @@ pub struct Ext {
     window: Window,
     superblock: Superblock,
     facts: FileSystemFacts,
-    recent: Recent<Vec<Run>>,
+    recent: FileCache<Vec<Run>>,
     /// Set after a replay. Its value is then the doubt to report instead of the superblock's.
     replayed: Option<Option<String>>,
 }
@@ -67,7 +67,7 @@ impl Ext {
             cluster: superblock.block as u32,
             id: superblock.id.to_string(),
         };
-        Ok(Self { window, superblock, facts, recent: Recent::default(), replayed: None })
+        Ok(Self { window, superblock, facts, recent: FileCache::default(), replayed: None })
     }
 
     /// Opens the file system as the guest would see it after its next start, with the journal

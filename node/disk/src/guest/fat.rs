@@ -11,7 +11,7 @@ use std::sync::Arc;
 use table::Table;
 
 use super::bytes::{array, slice, u8_at, u16_at, u32_at};
-use super::file_cache::Recent;
+use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill};
 use super::window::Window;
 use super::{
@@ -33,7 +33,7 @@ pub struct Fat {
     cluster: u64,
     root: Root,
     facts: FileSystemFacts,
-    recent: Recent<Pieces>,
+    recent: FileCache<Pieces>,
 }
 
 /// Runs of a chain: (offset in the file, length, offset on the volume).
@@ -105,7 +105,7 @@ impl Fat {
             cluster: cluster as u32,
             id,
         };
-        let recent = Recent::default();
+        let recent = FileCache::default();
         let mut fat = Self { window, table, data, cluster, root, facts, recent };
         // The label entry in the root directory is more current than the one in the boot sector.
         if let Some(label) = fat.label()? {

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::{FileId, GuestError};
 
 /// Cached data of one file, shared by all threads that read it.
-pub(crate) struct Recent<T>(Mutex<Option<(FileId, Arc<T>)>>);
+pub(crate) struct FileCache<T>(Mutex<Option<(FileId, Arc<T>)>>);
 
-impl<T> Default for Recent<T> {
+impl<T> Default for FileCache<T> {
     fn default() -> Self {
         Self(Mutex::new(None))
     }
 }
 
-impl<T> Recent<T> {
+impl<T> FileCache<T> {
     /// Returns the cached data of `file`, or computes it with `find`.
     pub(crate) fn get(
         &self,

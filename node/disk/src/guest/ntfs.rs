@@ -42,7 +42,7 @@ use reparse::Reparse;
 use replay::Replay;
 use runs::Run;
 
-use super::file_cache::Recent;
+use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, Stream, not_replayed};
 use super::window::Window;
 use super::{
@@ -67,7 +67,7 @@ pub struct Ntfs {
     /// Clusters of the MFT.
     mft: Vec<Run>,
     facts: FileSystemFacts,
-    recent: Recent<File>,
+    recent: FileCache<File>,
     /// Set after a replay. Its value is then the doubt to report about the log.
     replayed: Option<Option<String>>,
 }

@@ -1,5 +1,5 @@
 //! Finds page and swap files: memory that the guest wrote to disk and that is worthless after the
-//! guest restarts (requirement P8).
+//! guest restarts.
 //!
 //! | found | what makes it certain |
 //! | --- | --- |
@@ -223,12 +223,12 @@ fn linux(disk: &GuestDisk, volume: &Volume, search: &mut Search) -> Result<(), G
             continue;
         }
         match swap_file(&*fs, &swap_path) {
-            Ok(Found::Area(ranges)) => search.found.push(PageFile {
+            Ok(PageFileCandidates::Area(ranges)) => search.found.push(PageFile {
                 volume: volume.number,
                 what: format!("swap file {shown} on volume {}", volume.number),
                 ranges,
             }),
-            Ok(Found::Hibernated(what)) => {
+            Ok(PageFileCandidates::Hibernated(what)) => {
                 keep(&format!("it is {what}"));
                 search.hibernated = true;
             }
@@ -240,12 +240,12 @@ fn linux(disk: &GuestDisk, volume: &Volume, search: &mut Search) -> Result<(), G
     Ok(())
 }
 
-enum Found {
+enum PageFileCandidates {
     Area(RangeSet),
     Hibernated(&'static str),
 }
 
-fn swap_file(fs: &dyn FileSystem, at: &[u8]) -> Result<Found, GuestError> {
+fn swap_file(fs: &dyn FileSystem, at: &[u8]) -> Result<PageFileCandidates, GuestError> {
     let file = path::find(fs, at)?;
     let stat = fs.stat(file)?;
     if stat.kind != FileKind::File {
@@ -256,7 +256,7 @@ fn swap_file(fs: &dyn FileSystem, at: &[u8]) -> Result<Found, GuestError> {
     fs.read(file, 0, &mut head)?;
     let area = match swap::recognise(&head, stat.size) {
         Some(SwapContent::Pages(area)) => area,
-        Some(SwapContent::Other(what)) => return Ok(Found::Hibernated(what)),
+        Some(SwapContent::Other(what)) => return Ok(PageFileCandidates::Hibernated(what)),
         None => {
             return Err(GuestError::damaged("a swap file", "it does not begin with a swap header"));
         }
@@ -275,7 +275,7 @@ fn swap_file(fs: &dyn FileSystem, at: &[u8]) -> Result<Found, GuestError> {
     if ranges.total_len() != end - first {
         return Err(GuestError::damaged("a swap file", "its blocks are claimed twice"));
     }
-    Ok(Found::Area(ranges))
+    Ok(PageFileCandidates::Area(ranges))
 }
 
 /// Reads a file of at most [`MAX_FSTAB`] bytes. `None` if it does not exist.

@@ -66,9 +66,9 @@ pub(crate) fn read(disk: &Window) -> Result<Table, GuestError> {
     }
     let sector = disk.bytes(0, 512)?;
     match mbr::entries(&sector, disk) {
-        mbr::Found::Protective => gpt::read(disk),
-        mbr::Found::Entries(primary) => mbr::read(disk, primary),
-        mbr::Found::Nothing => Ok(none),
+        mbr::FirstSector::Protective => gpt::read(disk),
+        mbr::FirstSector::Entries(primary) => mbr::read(disk, primary),
+        mbr::FirstSector::Nothing => Ok(none),
     }
 }
 

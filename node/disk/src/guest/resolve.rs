@@ -12,7 +12,7 @@ pub const MAX_LINKS: u32 = 40;
 
 /// The result of resolving a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ResolvedPath {
     /// The names from the root to the file, with links resolved. Empty for the root itself.
     pub names: Vec<Name>,
     /// The file.
@@ -27,7 +27,7 @@ pub struct Found {
 /// # Errors
 /// [`GuestError::NotFound`], which lists names that exist, [`GuestError::NotADirectory`], or errors
 /// from reading.
-pub fn resolve(fs: &dyn FileSystem, path: &[u8], follow: bool) -> Result<Found, GuestError> {
+pub fn resolve(fs: &dyn FileSystem, path: &[u8], follow: bool) -> Result<ResolvedPath, GuestError> {
     let windows = !fs.case_sensitive();
     // The parts are in reverse order, so the next part is the last element.
     let mut parts = split(path, windows);
@@ -70,7 +70,7 @@ pub fn resolve(fs: &dyn FileSystem, path: &[u8], follow: bool) -> Result<Found, 
     }
     let (id, kind) =
         at.last().map_or((fs.root(), FileKind::Directory), |(_, id, kind)| (*id, *kind));
-    Ok(Found { names: at.into_iter().map(|(name, ..)| name).collect(), id, kind })
+    Ok(ResolvedPath { names: at.into_iter().map(|(name, ..)| name).collect(), id, kind })
 }
 
 /// The parts of a path in reverse order, without empty ones, `.` and a drive letter.

@@ -15,7 +15,7 @@ const BLOCK: u64 = 64 << 10;
 const KEPT: usize = 32;
 /// Minimum charge for reading a structure, in bytes, so that loops over tiny reads also reach the
 /// limit.
-const LEAST: u64 = 64;
+const MIN_CHARGE_BYTES: u64 = 64;
 
 /// Limits the work of reading a guest's file system structures. File content does not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,7 +148,7 @@ impl Window {
     /// Charges work to the budget, also for work without a disk read.
     pub(crate) fn charge(&self, bytes: u64) -> Result<(), GuestError> {
         self.in_time()?;
-        let cost = bytes.max(LEAST);
+        let cost = bytes.max(MIN_CHARGE_BYTES);
         let taken = self
             .meter
             .left

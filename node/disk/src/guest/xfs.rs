@@ -31,7 +31,7 @@ use replay::Replay;
 use superblock::Superblock;
 
 use super::bytes::{array, slice};
-use super::file_cache::Recent;
+use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill, not_replayed};
 use super::window::Window;
 use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
@@ -68,7 +68,7 @@ pub struct Xfs {
     window: Window,
     superblock: Superblock,
     facts: FileSystemFacts,
-    recent: Recent<Vec<Run>>,
+    recent: FileCache<Vec<Run>>,
     replay: Replay,
     /// Set after a replay. Its value is then the doubt to report about the log.
     replayed: Option<Option<String>>,

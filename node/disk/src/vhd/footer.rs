@@ -130,7 +130,7 @@ impl Footer {
 
 /// A footer and its location.
 #[derive(Debug, Clone)]
-pub(crate) struct Placed {
+pub(crate) struct LocatedFooter {
     pub(crate) footer: Footer,
     /// File offset of the footer at the end; `None` if only the copy at the start is valid.
     pub(crate) at_end: Option<u64>,
@@ -138,7 +138,7 @@ pub(crate) struct Placed {
     pub(crate) note: Option<String>,
 }
 
-impl Placed {
+impl LocatedFooter {
     pub(crate) fn is_fixed(&self) -> bool {
         self.footer.kind == DiskKind::Fixed
     }
@@ -151,7 +151,7 @@ pub(crate) fn find(
     path: &Path,
     source: &dyn ByteSource,
     len: u64,
-) -> Result<Option<Placed>, DiskError> {
+) -> Result<Option<LocatedFooter>, DiskError> {
     let read = |offset: u64, size: usize| -> Result<Vec<u8>, DiskError> {
         let mut bytes = vec![0; size];
         source.read_exact_at(offset, &mut bytes).map_err(DiskError::io(path, "read"))?;
@@ -179,27 +179,27 @@ pub(crate) fn find(
             // the footer of a fixed disk. In that case the start of the file is a real copy, not
             // guest data.
             let both = start.is_some_and(|s| s.id == footer.id);
-            (!both).then_some(Placed { footer, at_end: Some(at), note: None })
+            (!both).then_some(LocatedFooter { footer, at_end: Some(at), note: None })
         }
         (Some((footer, at)), Some(copy)) if footer.id == copy.id => {
-            Some(Placed { footer, at_end: Some(at), note: None })
+            Some(LocatedFooter { footer, at_end: Some(at), note: None })
         }
         (_, Some(footer)) => {
             let note = "the footer at the end is missing or damaged, as after a crash while the disk grew; its copy \
                         at the start was used"
                 .to_owned();
-            Some(Placed { footer, at_end: None, note: Some(note) })
+            Some(LocatedFooter { footer, at_end: None, note: Some(note) })
         }
         (Some((footer, at)), None) if footer.kind != DiskKind::Fixed => {
             let note =
                 "the copy of the footer at the start is damaged; the one at the end was used"
                     .to_owned();
-            Some(Placed { footer, at_end: Some(at), note: Some(note) })
+            Some(LocatedFooter { footer, at_end: Some(at), note: Some(note) })
         }
         (Some((footer, at)), None) => {
             // The file is too short for its disk. Return the footer anyway, so that the reader can
             // report this.
-            Some(Placed { footer, at_end: Some(at), note: None })
+            Some(LocatedFooter { footer, at_end: Some(at), note: None })
         }
         (None, None) => None,
     })

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use uuid::Uuid;
 
-use super::footer::{self, Placed};
+use super::footer::{self, LocatedFooter};
 use super::header;
 use super::image::Image;
 use super::table::{self, ABSENT, Table};
@@ -15,7 +15,7 @@ use crate::block_file::{BlockFile, ByteSource};
 use crate::disk::check_bounds;
 use crate::error::FormatError;
 use crate::layer::{LayerMap, MapBuilder, Presence, ReadLayer, Run, RunSink, joined};
-use crate::occupied::Places;
+use crate::occupied::OccupiedRanges;
 use crate::{DiskError, DiskFormat, DiskInfo, DiskKind, RangeSet, bits, detect};
 
 const HEADER: &str = "dynamic header";
@@ -81,7 +81,7 @@ impl VhdLayer {
             let found = detect::describe(&*image.source, image.len);
             return Err(DiskError::NotAVirtualDisk { path: image.path, found });
         };
-        let Placed { footer, at_end, note } = placed;
+        let LocatedFooter { footer, at_end, note } = placed;
         let blocks = match footer.header_offset {
             Some(at) => Some(Blocks::read(&image, at, &footer)?),
             None if footer.size > at_end.unwrap_or(image.len) => {
@@ -334,7 +334,7 @@ impl ReadLayer for VhdLayer {
 
     fn check(&self) -> Result<(), DiskError> {
         let Some(blocks) = &self.blocks else { return Ok(()) };
-        let mut places = Places::new(SECTOR);
+        let mut places = OccupiedRanges::new(SECTOR);
         self.for_blocks(blocks, |block, at| {
             if places.take(at, blocks.bitmap_len + blocks.visible(self.footer.size, block)) {
                 return Ok(());

@@ -13,7 +13,7 @@ use crate::block_file::{BlockFile, ByteSource};
 use crate::disk::check_bounds;
 use crate::error::FormatError;
 use crate::layer::{LayerMap, MapBuilder, Presence, ReadLayer, Run, RunSink, joined};
-use crate::occupied::Places;
+use crate::occupied::OccupiedRanges;
 use crate::{DiskError, DiskFormat, DiskInfo, bits, detect};
 
 /// One file of a chain, opened read-only. Log updates that are not yet written in place are
@@ -295,7 +295,7 @@ impl ReadLayer for VhdxLayer {
     }
 
     fn check(&self) -> Result<(), DiskError> {
-        let mut places = Places::new(MIB);
+        let mut places = OccupiedRanges::new(MIB);
         let mut take = |at, len| match places.take(at, len) {
             true => Ok(()),
             false => Err(self.corrupt(&format!("puts two blocks into one place, at {at}"))),

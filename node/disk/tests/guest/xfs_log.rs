@@ -1,4 +1,4 @@
-//! XFS that Linux had in use when its disk stopped (R6).
+//! XFS that Linux had in use when its disk stopped.
 //!
 //! `xfs_log/in-use.img.gz` is such an image; `the_stored_image_is_made_again` writes it.
 

@@ -7,10 +7,10 @@ use tar::{Builder, EntryType, Header};
 
 use super::{Gate, Guard, ended, write};
 use crate::content::{Content, write_part};
-use crate::names::Rules;
+use crate::names::NameRules;
 use crate::system;
 use crate::times::moment;
-use crate::transfer::{Made, Target, TargetError};
+use crate::transfer::{FileOutcome, Target, TargetError};
 
 /// File content is padded to a multiple of this, in bytes.
 const BLOCK: u64 = 512;
@@ -48,8 +48,8 @@ fn header(kind: EntryType, stat: &Stat, usual_mode: u32) -> Header {
 }
 
 impl<W: Write> Target for Tar<W> {
-    fn rules(&self) -> Rules {
-        Rules::here()
+    fn rules(&self) -> NameRules {
+        NameRules::here()
     }
 
     fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError> {
@@ -62,7 +62,7 @@ impl<W: Write> Target for Tar<W> {
         path: &[u8],
         stat: &Stat,
         content: &Content<'_>,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let mut header = header(EntryType::Regular, stat, 0o644);
         header.set_size(content.size);
         let path = system::path(path);
@@ -75,7 +75,7 @@ impl<W: Write> Target for Tar<W> {
         let missing = content.size.next_multiple_of(BLOCK) - content.size;
         let fill = [0; BLOCK as usize];
         self.builder.get_mut().write_all(&fill[..missing as usize]).map_err(ended)?;
-        Ok(Made::New)
+        Ok(FileOutcome::New)
     }
 
     fn hard_link(&mut self, path: &[u8], first: &[u8]) -> Result<bool, TargetError> {
@@ -95,11 +95,11 @@ impl<W: Write> Target for Tar<W> {
         stat: &Stat,
         to: &Name,
         _directory: bool,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let mut header = header(EntryType::Symlink, stat, 0o777);
         let (path, to) = (system::path(path), system::path(to.as_bytes()));
         self.builder.append_link(&mut header, path, to).map_err(ended)?;
-        Ok(Made::New)
+        Ok(FileOutcome::New)
     }
 
     fn finish(&mut self) -> Result<Vec<(Vec<u8>, String)>, TargetError> {

@@ -10,13 +10,13 @@ use zip::{DateTime, ZipWriter};
 
 use super::{Gate, Guard, ended, write};
 use crate::content::{Content, write_part};
-use crate::names::Rules;
+use crate::names::NameRules;
 use crate::times::moment;
-use crate::transfer::{Made, Report, Target, TargetError};
+use crate::transfer::{FileOutcome, Target, TargetError, TransferReport};
 
 /// Files from this length use 64-bit lengths. It is a little below 4 GiB, because deflating can
 /// increase the size.
-const LARGE: u64 = 0xffff_0000 - (64 << 20);
+const MIN_ZIP64_LEN: u64 = 0xffff_0000 - (64 << 20);
 
 /// A zip stream. A file with several hard links is stored once for each.
 pub struct Zip<W: Write> {
@@ -49,12 +49,12 @@ impl<W: Write> Zip<W> {
 fn options(stat: &Stat, usual_mode: u32) -> FullFileOptions<'static, 'static> {
     let mut options = SimpleFileOptions::DEFAULT
         .unix_permissions(stat.mode.map_or(usual_mode, u32::from))
-        .large_file(stat.size >= LARGE);
+        .large_file(stat.size >= MIN_ZIP64_LEN);
     let Some(modified) = stat.modified.and_then(moment) else { return options.into_full_options() };
     // Old programs read a local time without a zone, newer ones the exact time.
     let local = modified.to_zoned(TimeZone::system()).datetime();
     let small = |n: i8| u8::try_from(n).unwrap_or(0);
-    let said = DateTime::from_date_and_time(
+    let modified_at = DateTime::from_date_and_time(
         u16::try_from(local.year()).unwrap_or(0),
         small(local.month()),
         small(local.day()),
@@ -62,8 +62,8 @@ fn options(stat: &Stat, usual_mode: u32) -> FullFileOptions<'static, 'static> {
         small(local.minute()),
         small(local.second()),
     );
-    if let Ok(said) = said {
-        options = options.last_modified_time(said);
+    if let Ok(modified_at) = modified_at {
+        options = options.last_modified_time(modified_at);
     }
     let options = options.into_full_options();
     match u32::try_from(modified.as_second()) {
@@ -79,8 +79,8 @@ fn text(path: &[u8]) -> String {
 }
 
 impl<W: Write> Target for Zip<W> {
-    fn rules(&self) -> Rules {
-        Rules::Zip
+    fn rules(&self) -> NameRules {
+        NameRules::Zip
     }
 
     fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError> {
@@ -92,7 +92,7 @@ impl<W: Write> Target for Zip<W> {
         path: &[u8],
         stat: &Stat,
         content: &Content<'_>,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let writer = std::cell::RefCell::new(self.writer()?);
         write(
             content,
@@ -102,7 +102,7 @@ impl<W: Write> Target for Zip<W> {
             },
             &mut |part| write_part(*writer.borrow_mut(), part),
         )?;
-        Ok(Made::New)
+        Ok(FileOutcome::New)
     }
 
     fn hard_link(&mut self, _path: &[u8], _first: &[u8]) -> Result<bool, TargetError> {
@@ -115,13 +115,13 @@ impl<W: Write> Target for Zip<W> {
         stat: &Stat,
         to: &Name,
         _directory: bool,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let to = text(to.as_bytes());
         self.writer()?.add_symlink(text(path), to, options(stat, 0o777)).map_err(ended)?;
-        Ok(Made::New)
+        Ok(FileOutcome::New)
     }
 
-    fn conclude(&mut self, report: &Report) -> Result<(), TargetError> {
+    fn conclude(&mut self, report: &TransferReport) -> Result<(), TargetError> {
         let Some(name) = self.problems.take().filter(|_| report.problem_count > 0) else {
             return Ok(());
         };

@@ -8,7 +8,7 @@ use crate::volumes::Volume;
 const MAX_FILE: u64 = 256 << 10;
 /// Maximum number of mounts of a guest.
 const MAX_MOUNTS: usize = 1000;
-const UNITS: &str = "/etc/systemd/system";
+const UNIT_FOLDER: &str = "/etc/systemd/system";
 
 /// One line of `fstab`, or one unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,19 +88,20 @@ fn units(volume: &Volume) -> Vec<Result<MountEntry, String>> {
             .map(|entry| String::from_utf8_lossy(entry.name.as_bytes()).into_owned())
             .collect()
     };
-    let all = names(UNITS);
+    let all = names(UNIT_FOLDER);
     let mounts: Vec<&str> = all.iter().filter_map(|name| name.strip_suffix(".mount")).collect();
     if mounts.is_empty() {
         return Vec::new();
     }
     let links =
         all.iter().filter(|name| matches!(name.rsplit_once('.'), Some((_, "wants" | "requires"))));
-    let enabled: Vec<String> = links.flat_map(|name| names(&format!("{UNITS}/{name}"))).collect();
+    let enabled: Vec<String> =
+        links.flat_map(|name| names(&format!("{UNIT_FOLDER}/{name}"))).collect();
     let unit = |stem: &str| {
         let is_enabled = enabled
             .iter()
             .any(|name| matches!(name.strip_prefix(stem), Some(".mount" | ".automount")));
-        file(volume, &format!("{UNITS}/{stem}.mount"))?
+        file(volume, &format!("{UNIT_FOLDER}/{stem}.mount"))?
             .map(|text| parse_unit(&text, is_enabled))
             .transpose()
     };

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use outrider_disk::{RangeSet, RawDisk};
-use outrider_files::{Choice, GuestSource, Place, Volumes};
+use outrider_files::{GuestFile, GuestSource, VolumeSelector, Volumes};
 pub(crate) use outrider_prerequisites::have;
 
 /// Runs a tool that must succeed.
@@ -21,10 +21,10 @@ pub(crate) fn run(tool: &str, args: &[&str]) {
         .env("LC_ALL", "C.UTF-8")
         .output()
         .expect("a program");
-    let said = String::from_utf8_lossy(&out.stderr);
+    let stderr = String::from_utf8_lossy(&out.stderr);
     assert!(
         out.status.success(),
-        "{tool} {args:?}: {}{said}",
+        "{tool} {args:?}: {}{stderr}",
         String::from_utf8_lossy(&out.stdout)
     );
 }
@@ -61,8 +61,8 @@ pub(crate) fn open(image: &Path) -> Volumes {
     Volumes::open(vec![source])
 }
 
-pub(crate) fn place<'a>(volumes: &'a Volumes, path: &str) -> Place<'a> {
-    volumes.locate(&Choice::default(), path.as_bytes(), false).expect("it is there")
+pub(crate) fn place<'a>(volumes: &'a Volumes, path: &str) -> GuestFile<'a> {
+    volumes.locate(&VolumeSelector::default(), path.as_bytes(), false).expect("it is there")
 }
 
 /// The compared properties of a file.

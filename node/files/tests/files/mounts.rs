@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use outrider_disk::{RangeSet, RawDisk};
 use outrider_files::folder::{Folder, Options};
-use outrider_files::{Choice, GuestSource, Report, Volumes, transfer};
+use outrider_files::{GuestSource, TransferReport, VolumeSelector, Volumes, transfer};
 use tempfile::TempDir;
 
 use super::made::{have, place, run, text, tree};
@@ -70,14 +70,15 @@ fn open(images: &[&Path]) -> Volumes {
 }
 
 fn get(volumes: &Volumes, path: &str) -> Result<String, String> {
-    let place =
-        volumes.locate(&Choice::default(), path.as_bytes(), true).map_err(|e| e.to_string())?;
+    let place = volumes
+        .locate(&VolumeSelector::default(), path.as_bytes(), true)
+        .map_err(|e| e.to_string())?;
     let content = place.content(&place.stat().expect("readable")).expect("a file");
     Ok(String::from_utf8(content.head().expect("readable")).expect("text"))
 }
 
 /// The report, and the restored files as `PATH=CONTENT`.
-fn restore(volumes: &Volumes, path: &str) -> (Report, Vec<String>) {
+fn restore(volumes: &Volumes, path: &str) -> (TransferReport, Vec<String>) {
     let to = tempfile::tempdir().expect("a folder");
     let mut folder = Folder::open(to.path(), Options::default()).expect("opens");
     let report = transfer(&[place(volumes, path)], &mut folder, &mut |_| {}).expect("it ends");
@@ -186,7 +187,7 @@ fn nothing_is_read_from_beneath_a_mount_whose_device_is_unknown() {
         assert_eq!((report.problem_count, &*report.problems[0].0), (1, "/var/db"), "{device}");
         assert_eq!(files, ["var/log=log"], "{device}");
         // On request, the volume's own files are there, with a note.
-        let choice = Choice { disk: Some(1), volume: None };
+        let choice = VolumeSelector { disk: Some(1), volume: None };
         let hidden = volumes.locate(&choice, b"/var/db/table", true).expect("there");
         assert!(hidden.doubts().iter().any(|doubt| doubt.contains(device)), "{device}");
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use outrider_files::folder::{Folder, Options};
-use outrider_files::{Report, Volumes, transfer};
+use outrider_files::{TransferReport, Volumes, transfer};
 
 use super::made::{assert_same, ext4, have, noise, open, place, tree};
 
@@ -32,7 +32,7 @@ pub(crate) fn source(root: &Path) {
     File::open(home.join("deep")).and_then(|f| f.set_modified(old)).expect("set");
 }
 
-fn restore(volumes: &Volumes, path: &str, to: &Path, overwrite: bool) -> Report {
+fn restore(volumes: &Volumes, path: &str, to: &Path, overwrite: bool) -> TransferReport {
     let mut folder = Folder::open(to, Options { overwrite, owners: false }).expect("opens");
     let places = [place(volumes, path)];
     transfer(&places, &mut folder, &mut |_| {}).expect("goes to its end")
@@ -98,7 +98,7 @@ fn paths_go_through_links_and_mount_points_as_the_guest_has_them() {
     ext4(&root, &image, 64);
     let volumes = open(&image);
     assert_eq!(place(&volumes, "/shortcut/deep/../small").path(), "/home/anna/small");
-    let choice = outrider_files::Choice::default();
+    let choice = outrider_files::VolumeSelector::default();
     let endless = volumes.locate(&choice, b"/loop/x", true).err().expect("no end").to_string();
     assert!(endless.contains("symbolic links"), "{endless}");
     let missing = volumes.locate(&choice, b"/home/ann", true).err().expect("missing").to_string();

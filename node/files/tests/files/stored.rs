@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use outrider_disk::{RawDisk, ReadDisk};
-use outrider_files::{Choice, Volumes};
+use outrider_files::{VolumeSelector, Volumes};
 use outrider_proto::ids::{
     CheckpointId, ChunkId, DiskId, DomainId, JobId, KeyEpoch, LeaseEpoch, PointId, VmGuid,
     VmIncarnation, VmKey, VmRole, WriterId,
 };
-use outrider_proto::manifest::{DiskManifest, ImageFormat, Layer, Machine, Manifest, Tree};
+use outrider_proto::manifest::{
+    CheckpointTree, DiskManifest, ImageFormat, Layer, Machine, Manifest,
+};
 use outrider_proto::page::{FANOUT, Links};
 use outrider_proto::record::Kind;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
@@ -101,7 +103,7 @@ fn manifest(layer: Layer) -> Manifest {
             format: ImageFormat::Vhdx,
         }],
         machine: Machine::default(),
-        tree: Tree::default(),
+        tree: CheckpointTree::default(),
         tracking: Vec::new(),
     }
 }
@@ -157,12 +159,13 @@ async fn listing_a_terabyte_moves_kilobytes() {
         let worked = tokio::task::spawn_blocking(move || {
             let volumes = Volumes::open(disks);
             let fetched = || reader.stats().got_bytes;
-            let root = volumes.locate(&Choice::default(), b"/", true).expect("there");
+            let root = volumes.locate(&VolumeSelector::default(), b"/", true).expect("there");
             assert!(
                 outrider_files::list(&root).items.iter().any(|(e, _)| e.name == "big.bin".into())
             );
             let (listing, listed) = (fetched(), begun.elapsed());
-            let file = volumes.locate(&Choice::default(), b"/big.bin", true).expect("there");
+            let file =
+                volumes.locate(&VolumeSelector::default(), b"/big.bin", true).expect("there");
             let mut first = [0; 1];
             file.fs.read(file.found.id, 0, &mut first).expect("reads");
             let (byte, read) = (fetched(), begun.elapsed());
@@ -174,7 +177,8 @@ async fn listing_a_terabyte_moves_kilobytes() {
             file.content(&stat).expect("readable").write_to(&mut whole).expect("whole");
             assert!(whole == noise(1, 8 << 20));
             if kind == "ext4" {
-                let docs = volumes.locate(&Choice::default(), b"/docs", true).expect("there");
+                let docs =
+                    volumes.locate(&VolumeSelector::default(), b"/docs", true).expect("there");
                 let before = fetched();
                 assert_eq!(outrider_files::list(&docs).items.len(), 2000);
                 eprintln!("{kind}: 2,000 files listed for {} more bytes", fetched() - before);

@@ -1,14 +1,18 @@
 //! Describes the tree of checkpoints for the manifest and the point's report.
 
-use outrider_proto::manifest::{DiskManifest, FormerDisk, FrozenLayer, Layer, Tree};
+use outrider_proto::manifest::{CheckpointTree, DiskManifest, FormerDisk, FrozenLayer, Layer};
 
 use super::order::From;
 use super::{Layers, Roots, Steps, find};
 
 impl Layers {
     /// Inserts the layers before those of the point, and returns the tree.
-    pub(in crate::backup) fn describe(&self, roots: &Roots, disks: &mut [DiskManifest]) -> Tree {
-        let mut tree = Tree {
+    pub(in crate::backup) fn describe(
+        &self,
+        roots: &Roots,
+        disks: &mut [DiskManifest],
+    ) -> CheckpointTree {
+        let mut tree = CheckpointTree {
             checkpoints: self.checkpoints.clone(),
             current: self.current,
             layers: vec![Vec::new(); disks.len()],

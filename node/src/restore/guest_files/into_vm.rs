@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use outrider_disk::guest::{Name, Stat};
 use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
-use outrider_files::names::Rules;
-use outrider_files::transfer::{Made, Target, TargetError};
+use outrider_files::names::NameRules;
+use outrider_files::transfer::{FileOutcome, Target, TargetError};
 use outrider_hypervisor::{GuestFileCopy, HypervisorError};
 
 use super::{Attempt, staging};
@@ -56,8 +56,8 @@ impl<'a> IntoVm<'a> {
 }
 
 impl Target for IntoVm<'_> {
-    fn rules(&self) -> Rules {
-        Rules::Windows
+    fn rules(&self) -> NameRules {
+        NameRules::Windows
     }
 
     /// The guest creates folders together with their files.
@@ -70,7 +70,7 @@ impl Target for IntoVm<'_> {
         path: &[u8],
         stat: &Stat,
         content: &Content<'_>,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         let Attempt { context, vm, work, runtime, .. } = self.attempt;
         if path.contains(&b'%') && !self.escaped.insert(path.to_vec()) {
             return Err(TargetError::This(
@@ -98,7 +98,7 @@ impl Target for IntoVm<'_> {
             Err(_) => self.failures + 1,
         };
         match copied {
-            Ok(()) => Ok(Made::New),
+            Ok(()) => Ok(FileOutcome::New),
             Err(error) if self.failures < FAILURES => Err(TargetError::This(error.to_string())),
             Err(error) => Err(TargetError::Ended(error.to_string())),
         }
@@ -114,7 +114,7 @@ impl Target for IntoVm<'_> {
         _: &Stat,
         _: &Name,
         _: bool,
-    ) -> Result<Made, TargetError> {
+    ) -> Result<FileOutcome, TargetError> {
         Err(TargetError::This(
             "links cannot be copied into a VM; create it there, or use --tar".into(),
         ))

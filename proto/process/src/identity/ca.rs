@@ -20,17 +20,17 @@ use crate::secret::kek::KeyEncryptionKey;
 use crate::secret::{Secret, SecretBytes};
 use outrider_proto::role::Role;
 
-/// File name of the authority's key.
+/// File name of the CA's key.
 const CA_KEY: &str = "ca.key";
 
-/// The authority has to outlive every disk that it protects, because replacing it requires a new
+/// The CA has to outlive every disk that it protects, because replacing it requires a new
 /// fabric.
 const CA_VALIDITY: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 
 /// Certificates are backdated slightly for machines whose clocks are behind.
 pub(crate) const BACKDATED: Duration = Duration::from_secs(3600);
 
-/// The authority of one fabric.
+/// The CA of one fabric.
 pub struct FabricCa {
     fabric: String,
     cert_pem: String,
@@ -48,7 +48,7 @@ impl std::fmt::Debug for FabricCa {
 pub struct IssuedIdentity {
     /// The member.
     pub peer: PeerName,
-    /// The authority's certificate.
+    /// The CA's certificate.
     pub ca_pem: String,
     /// The member's certificate.
     pub cert_pem: String,
@@ -59,7 +59,7 @@ pub struct IssuedIdentity {
 }
 
 impl FabricCa {
-    /// Creates the authority of a new fabric.
+    /// Creates the CA of a new fabric.
     ///
     /// # Errors
     /// [`IdentityError::Name`] for an unusable fabric id, [`IdentityError::Issue`].
@@ -69,8 +69,8 @@ impl FabricCa {
         Self::certify(fabric, key, now - BACKDATED, now + CA_VALIDITY)
     }
 
-    /// Recreates an authority's certificate from its key (PKCS #8). Existing members stay valid,
-    /// since they are verified by the authority's name and key. Only the serial number and the
+    /// Recreates a CA's certificate from its key (PKCS #8). Existing members stay valid,
+    /// since they are verified by the CA's name and key. Only the serial number and the
     /// signature differ.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl FabricCa {
         let peer = checked(fabric, Role::Coordinator, "ca")?;
         let mut params = params(&peer, not_before, not_after)?;
         params.distinguished_name = common_name(&format!("outrider fabric {fabric}"));
-        // Allows one intermediate level: the enrolment and renewal authorities.
+        // Allows one intermediate level: the enrolment and renewal CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let cert_pem = params.self_signed(&key).map_err(IdentityError::Issue)?.pem();
@@ -139,17 +139,17 @@ impl FabricCa {
         &self.fabric
     }
 
-    /// The authority's certificate.
+    /// The CA's certificate.
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
     }
 
-    /// The authority's private key, PKCS #8.
+    /// The CA's private key, PKCS #8.
     pub fn key_pkcs8(&self) -> SecretBytes {
         SecretBytes::new(self.key.serialized_der().to_vec())
     }
 
-    /// Start and end of the authority's validity.
+    /// Start and end of the CA's validity.
     ///
     /// # Errors
     /// [`IdentityError::Issue`] if the certificate cannot be read.
@@ -238,7 +238,7 @@ impl FabricCa {
         Ok((peer, cert.pem()))
     }
 
-    /// Creates the intermediate authority with which coordinators enrol hosts and storage nodes:
+    /// Creates the intermediate CA with which coordinators enrol hosts and storage nodes:
     /// see [`super::enrolment`].
     ///
     /// # Errors
@@ -247,7 +247,7 @@ impl FabricCa {
         self.intermediate("enrolment", &ENROLLED, kek)
     }
 
-    /// Creates the intermediate authority with which coordinators renew their own certificates and
+    /// Creates the intermediate CA with which coordinators renew their own certificates and
     /// those of operators. It stays in the coordinators' identity directories; machines that join
     /// do not receive any part of it.
     ///
@@ -257,7 +257,7 @@ impl FabricCa {
         self.intermediate("renewal", &RENEWED, kek)
     }
 
-    /// Creates an authority that can issue certificates for these roles only.
+    /// Creates a CA that can issue certificates for these roles only.
     fn intermediate(
         &self,
         name: &str,

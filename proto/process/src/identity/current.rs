@@ -9,61 +9,61 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 /// The certificate as PEM, the only form that tonic accepts.
-pub(super) struct Pem {
+pub(super) struct PemPair {
     pub(super) cert: Vec<u8>,
     pub(super) key: zeroize::Zeroizing<Vec<u8>>,
 }
 
 /// One certificate in all forms that the TLS libraries need.
-pub(super) struct Shown {
+pub(super) struct LoadedCertificate {
     pub(super) certified: Arc<CertifiedKey>,
-    pub(super) pem: Arc<Pem>,
+    pub(super) pem: Arc<PemPair>,
     pub(super) not_before: i64,
     pub(super) not_after: i64,
 }
 
 /// The certificate in use. The lock is held only to clone or replace it.
-pub(super) struct Current(RwLock<Shown>);
+pub(super) struct CurrentCertificate(RwLock<LoadedCertificate>);
 
-impl Current {
-    pub(super) fn new(shown: Shown) -> Self {
-        Self(RwLock::new(shown))
+impl CurrentCertificate {
+    pub(super) fn new(loaded: LoadedCertificate) -> Self {
+        Self(RwLock::new(loaded))
     }
 
-    pub(super) fn replace(&self, shown: Shown) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = shown;
+    pub(super) fn replace(&self, loaded: LoadedCertificate) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = loaded;
     }
 
-    fn read<T>(&self, look: impl FnOnce(&Shown) -> T) -> T {
-        look(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    fn read<T>(&self, access: impl FnOnce(&LoadedCertificate) -> T) -> T {
+        access(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn pem(&self) -> Arc<Pem> {
-        self.read(|shown| shown.pem.clone())
+    pub(super) fn pem(&self) -> Arc<PemPair> {
+        self.read(|loaded| loaded.pem.clone())
     }
 
-    pub(super) fn validity(&self) -> (i64, i64) {
-        self.read(|shown| (shown.not_before, shown.not_after))
+    pub(super) fn validity_unix(&self) -> (i64, i64) {
+        self.read(|loaded| (loaded.not_before, loaded.not_after))
     }
 
     pub(super) fn certified(&self) -> Arc<CertifiedKey> {
-        self.read(|shown| shown.certified.clone())
+        self.read(|loaded| loaded.certified.clone())
     }
 }
 
-impl std::fmt::Debug for Current {
+impl std::fmt::Debug for CurrentCertificate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Current(..)")
     }
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.certified())
     }
 }
 
-impl ResolvesClientCert for Current {
+impl ResolvesClientCert for CurrentCertificate {
     fn resolve(&self, _: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let certified = self.certified();
         certified.key.choose_scheme(schemes).map(|_| certified)

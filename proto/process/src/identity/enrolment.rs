@@ -1,11 +1,11 @@
-//! The enrolment authority: an intermediate of the fabric's authority. Coordinators hold it so that
+//! The enrolment CA: an intermediate of the fabric's CA. Coordinators hold it so that
 //! hosts and storage nodes can join and renew while the fabric's own key stays offline.
 //!
 //! It can issue certificates for hosts and storage nodes only. Its certificate permits only the DNS
 //! names of those roles (RFC 5280, 4.2.1.10), and every TLS handshake checks this.
 //! [`super::peer_of`] also requires that a certificate's role and DNS name agree.
 //!
-//! The renewal authority is its counterpart: it renews coordinators and operators, and cannot issue
+//! The renewal CA is its counterpart: it renews coordinators and operators, and cannot issue
 //! certificates for hosts or storage nodes. Both keys are sealed with the key-encryption key, which
 //! only coordinators have.
 
@@ -18,7 +18,7 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 
 use super::ca::{BACKDATED, checked, member_params};
 use super::peer::name_of;
-use super::{IdentityError, Life, PeerName, file, read};
+use super::{IdentityError, PeerName, Validity, file, read};
 use crate::io::fs;
 use crate::secret::SecretBytes;
 use crate::secret::kek::{KekError, KeyEncryptionKey};
@@ -27,10 +27,10 @@ use outrider_proto::role::Role;
 /// Roles that can join a fabric with a token.
 pub const ENROLLED: [Role; 2] = [Role::Node, Role::Storage];
 
-/// Roles that only the fabric's authority issues. The renewal authority renews them.
+/// Roles that only the fabric's CA issues. The renewal CA renews them.
 pub const RENEWED: [Role; 2] = [Role::Coordinator, Role::Operator];
 
-/// The enrolment authority as stored on disk and in the replicated state, with a wrapped key.
+/// The enrolment CA as stored on disk and in the replicated state, with a wrapped key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SealedEnrolment {
     /// Its certificate, PEM.
@@ -39,15 +39,15 @@ pub struct SealedEnrolment {
     pub key: Vec<u8>,
 }
 
-/// An enrolment authority that cannot be used.
+/// An enrolment CA that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolmentError {
     /// Its key cannot be unwrapped.
-    #[error("the key of the enrolment authority does not open")]
+    #[error("the key of the enrolment CA does not open")]
     Kek(#[from] KekError),
     /// Its certificate is invalid or belongs to another fabric.
     #[error(
-        "the enrolment authority is not one of fabric {fabric}; copy enrol.pem and enrol.key from the folder that \
+        "the enrolment CA is not one of fabric {fabric}; copy enrol.pem and enrol.key from the folder that \
          `outrider fabric init` made"
     )]
     NotOurs {
@@ -66,14 +66,14 @@ pub enum EnrolmentError {
 }
 
 impl SealedEnrolment {
-    /// Seals a new authority.
+    /// Seals a new CA.
     pub(super) fn seal(
-        authority: &PeerName,
+        ca_name: &PeerName,
         cert_pem: String,
         key: &KeyPair,
         kek: &KeyEncryptionKey,
     ) -> Self {
-        Self { cert_pem, key: kek.wrap(&aad(authority), key.serialized_der()) }
+        Self { cert_pem, key: kek.wrap(&aad(ca_name), key.serialized_der()) }
     }
 
     /// Reads `enrol.pem` and `enrol.key` from a directory; `None` if it has neither file.
@@ -84,7 +84,7 @@ impl SealedEnrolment {
         Self::load_pair(&dir.join(file::ENROL_CERT), &dir.join(file::ENROL_KEY))
     }
 
-    /// Reads `renew.pem` and `renew.key`, the renewal authority; `None` if the directory has
+    /// Reads `renew.pem` and `renew.key`, the renewal CA; `None` if the directory has
     /// neither file.
     ///
     /// # Errors
@@ -129,10 +129,10 @@ impl SealedEnrolment {
         Ok(fs::write_atomic(&dir.join(cert), self.cert_pem.as_bytes())?)
     }
 
-    /// Validity period of the authority's own certificate.
+    /// Validity period of the CA's own certificate.
     #[must_use]
-    pub fn life(&self) -> Option<Life> {
-        Life::of(&CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).ok()?)
+    pub fn validity(&self) -> Option<Validity> {
+        Validity::of(&CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).ok()?)
     }
 
     /// Unwraps the key.
@@ -147,22 +147,21 @@ impl SealedEnrolment {
         let not_ours = || EnrolmentError::NotOurs { fabric: fabric.to_owned() };
         let der =
             CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).map_err(|_| not_ours())?;
-        let authority = name_of(&der).map_err(|_| not_ours())?;
-        if authority.fabric != fabric {
+        let ca_name = name_of(&der).map_err(|_| not_ours())?;
+        if ca_name.fabric != fabric {
             return Err(not_ours());
         }
-        let plain =
-            kek.unwrap("the key of the enrolment authority", &aad(&authority), &self.key)?;
+        let plain = kek.unwrap("the key of the enrolment CA", &aad(&ca_name), &self.key)?;
         let key = KeyPair::try_from(plain.expose()).map_err(|_| not_ours())?;
         Ok(EnrolmentCa { fabric: fabric.to_owned(), cert_pem: self.cert_pem.clone(), key })
     }
 }
 
-fn aad(authority: &PeerName) -> Vec<u8> {
-    format!("{} key of fabric {}", authority.name, authority.fabric).into_bytes()
+fn aad(ca_name: &PeerName) -> Vec<u8> {
+    format!("{} key of fabric {}", ca_name.name, ca_name.fabric).into_bytes()
 }
 
-/// The enrolment authority with its unwrapped key. The key is not wiped from memory, so keep this
+/// The enrolment CA with its unwrapped key. The key is not wiped from memory, so keep this
 /// value only for a single signature.
 pub struct EnrolmentCa {
     fabric: String,
@@ -178,7 +177,7 @@ impl std::fmt::Debug for EnrolmentCa {
 
 impl EnrolmentCa {
     /// Signs the public key of a request and ignores the request's other fields. Returns the chain
-    /// as PEM: the new certificate, then this authority's.
+    /// as PEM: the new certificate, then this CA's.
     ///
     /// # Errors
     /// [`EnrolmentError`].

@@ -90,9 +90,9 @@ pub enum IdentityError {
         /// Day on which it becomes valid (UTC).
         date: String,
     },
-    /// The authority belongs to another fabric.
+    /// The CA belongs to another fabric.
     #[error(
-        "{dir}: the certificate of {peer} (fabric {}) was not signed by the authority in ca.pem \
+        "{dir}: the certificate of {peer} (fabric {}) was not signed by the CA in ca.pem \
          (fabric {ca_fabric}); copy ca.pem of its own fabric, or issue an identity in fabric {ca_fabric}",
         .peer.fabric
     )]
@@ -127,7 +127,7 @@ pub enum IdentityError {
         dir: PathBuf,
         /// Identity of this process.
         expected: PeerName,
-        /// Owner of the new certificate, or a description of another authority.
+        /// Owner of the new certificate, or a description of another CA.
         found: String,
     },
     /// The TLS library rejects the identity.

@@ -40,7 +40,7 @@ pub enum GenerationError {
         path: PathBuf,
     },
     /// The generation cannot be stored, so the coordinator must not be obeyed.
-    #[error("the fabric's generation cannot be kept")]
+    #[error("cannot save the fabric's generation")]
     Fs(#[from] FsError),
 }
 

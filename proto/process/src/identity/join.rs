@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use outrider_proto::error_code::{self, Class};
+use outrider_proto::error_code::{self, ErrorClass};
 use outrider_proto::rpc::enrolment_client::EnrolmentClient;
 use outrider_proto::rpc::{EnrolRequest, IssuedCertificate};
 use outrider_proto::status;
@@ -27,13 +27,13 @@ use crate::runtime::backoff::Backoff;
 use outrider_proto::shell::quote;
 
 /// Time limit for one coordinator; after that, the next one is tried.
-const ATTEMPT: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// The result of joining.
 #[derive(Debug)]
-pub struct Joined {
+pub struct JoinOutcome {
     /// The machine's identity.
     pub identity: Identity,
     /// Addresses that the coordinators advertise; those of the token if they advertise none.
@@ -89,7 +89,7 @@ pub enum JoinError {
     },
     /// No coordinator answered.
     #[error(
-        "no coordinator let this machine in (asked: {asked}); the last one: {last}; check that a majority of the \
+        "no coordinator let this machine in (asked: {asked}); the last one: {last}; check that a quorum of the \
          coordinators runs, that this machine reaches them (TCP), and its clock"
     )]
     Unreachable {
@@ -99,10 +99,8 @@ pub enum JoinError {
         last: String,
     },
     /// The answer does not match the token.
-    #[error(
-        "the coordinator sent the certificate of another authority than its own; nothing was kept"
-    )]
-    OtherAuthority,
+    #[error("the coordinator sent the certificate of another CA than its own; nothing was kept")]
+    OtherCa,
 }
 
 /// Joins as `name` and creates an identity directory that [`Identity::load`] can read. A directory
@@ -115,8 +113,8 @@ pub async fn join(
     token: &JoinToken,
     name: &str,
     dir: &Path,
-    patience: Duration,
-) -> Result<Joined, JoinError> {
+    timeout: Duration,
+) -> Result<JoinOutcome, JoinError> {
     if let Some(wanted) = token.name.as_ref().filter(|wanted| *wanted != name) {
         return Err(JoinError::OtherName { wanted: wanted.clone(), found: name.to_owned() });
     }
@@ -124,7 +122,7 @@ pub async fn join(
     match Identity::load(dir) {
         Ok(identity) if *identity.peer() == me => {
             let coordinators = token.coordinators.clone();
-            return Ok(Joined { identity, coordinators, before: true });
+            return Ok(JoinOutcome { identity, coordinators, before: true });
         }
         Ok(identity) => return Err(occupied(dir, identity.peer())),
         // An expired certificate of the same member is replaced, and its keys are kept.
@@ -137,7 +135,7 @@ pub async fn join(
         signing_request: keys.request()?,
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let issued = ask_all(token, &request, patience).await?;
+    let issued = ask_all(token, &request, timeout).await?;
     save_certificate(dir, &issued.ca_pem, &issued.chain_pem)?;
     let identity = Identity::load(dir)?;
     if *identity.peer() != me {
@@ -151,7 +149,7 @@ pub async fn join(
         all.extend(issued.coordinators.into_iter().filter(|a| !token.coordinators.contains(a)));
         all
     };
-    Ok(Joined { identity, coordinators, before: false })
+    Ok(JoinOutcome { identity, coordinators, before: false })
 }
 
 fn occupied(dir: &Path, found: &PeerName) -> JoinError {
@@ -159,7 +157,7 @@ fn occupied(dir: &Path, found: &PeerName) -> JoinError {
 }
 
 /// Why one attempt failed.
-enum Attempt {
+enum AttemptError {
     /// Another coordinator would give the same answer.
     Final(JoinError),
     /// Another coordinator may succeed. Contains the leader's address, if it is known.
@@ -169,10 +167,10 @@ enum Attempt {
 async fn ask_all(
     token: &JoinToken,
     request: &EnrolRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<IssuedCertificate, JoinError> {
-    let until = Instant::now() + patience;
-    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE, Backoff::any_seed());
+    let until = Instant::now() + timeout;
+    let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE, Backoff::any_seed());
     let mut leader = None;
     let mut turn = 0;
     loop {
@@ -182,15 +180,15 @@ async fn ask_all(
             turn += 1;
             address
         });
-        let attempt = tokio::time::timeout(ATTEMPT, ask(token, &address, request)).await;
+        let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, ask(token, &address, request)).await;
         let last = match attempt {
             Ok(Ok(issued)) => return Ok(issued),
-            Ok(Err(Attempt::Final(error))) => return Err(error),
-            Ok(Err(Attempt::Next { why, leader: named })) => {
+            Ok(Err(AttemptError::Final(error))) => return Err(error),
+            Ok(Err(AttemptError::Next { why, leader: named })) => {
                 leader = named.filter(|named| !redirected && *named != address);
                 why
             }
-            Err(_) => format!("no answer within {ATTEMPT:?}"),
+            Err(_) => format!("no answer within {ATTEMPT_TIMEOUT:?}"),
         };
         tracing::debug!(address, last, "this coordinator did not let us in");
         if leader.is_none() && turn % token.coordinators.len() == 0 {
@@ -208,9 +206,10 @@ async fn ask(
     token: &JoinToken,
     address: &str,
     request: &EnrolRequest,
-) -> Result<IssuedCertificate, Attempt> {
-    let next = |why: String| Attempt::Next { why, leader: None };
-    let (config, pinned) = joining_client(token, &[b"h2"]).map_err(|e| Attempt::Final(e.into()))?;
+) -> Result<IssuedCertificate, AttemptError> {
+    let next = |why: String| AttemptError::Next { why, leader: None };
+    let (config, pinned) =
+        joining_client(token, &[b"h2"]).map_err(|e| AttemptError::Final(e.into()))?;
     let stream = TcpStream::connect(address).await.map_err(|e| next(e.to_string()))?;
     let name = ServerName::try_from(JOIN_SERVER_NAME).expect("a DNS name");
     let stream = match TlsConnector::from(config).connect(name, stream).await {
@@ -218,7 +217,7 @@ async fn ask(
         Err(error) => {
             return Err(match pin_error(&error) {
                 Some(source) => {
-                    Attempt::Final(JoinError::Impostor { address: address.to_owned(), source })
+                    AttemptError::Final(JoinError::Impostor { address: address.to_owned(), source })
                 }
                 None => next(error.to_string()),
             });
@@ -236,8 +235,8 @@ async fn ask(
     let answer = EnrolmentClient::new(channel).enrol(request.clone()).await;
     let issued = answer.map_err(|failure| judge(&failure))?.into_inner();
     let sent = CertificateDer::from_pem_slice(issued.ca_pem.as_bytes()).ok();
-    if sent.as_ref() != pinned.authority() {
-        return Err(Attempt::Final(JoinError::OtherAuthority));
+    if sent.as_ref() != pinned.ca_cert() {
+        return Err(AttemptError::Final(JoinError::OtherCa));
     }
     Ok(issued)
 }
@@ -250,11 +249,11 @@ fn pin_error(error: &std::io::Error) -> Option<PinError> {
     }
 }
 
-fn judge(failure: &Status) -> Attempt {
+fn judge(failure: &Status) -> AttemptError {
     let detail = status::detail(failure);
     let class = detail.as_ref().and_then(|d| error_code::find(&d.code)).map(|c| c.class);
     let passing = match class {
-        Some(class) => class == Class::Retry,
+        Some(class) => class == ErrorClass::Retry,
         None => matches!(
             failure.code(),
             Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
@@ -266,8 +265,8 @@ fn judge(failure: &Status) -> Attempt {
         message => message.to_owned(),
     };
     if passing {
-        Attempt::Next { why: message, leader }
+        AttemptError::Next { why: message, leader }
     } else {
-        Attempt::Final(JoinError::Refused { message, code: detail.map(|d| d.code) })
+        AttemptError::Final(JoinError::Refused { message, code: detail.map(|d| d.code) })
     }
 }

@@ -1,7 +1,7 @@
 //! TLS between a joining machine and a coordinator, before the machine has an identity.
 //!
 //! Both sides are still authenticated: the machine by the key of its token, and the coordinator by
-//! a certificate of the authority whose fingerprint is in the token. These connections request a
+//! a certificate of the CA whose fingerprint is in the token. These connections request a
 //! separate server name, so that a coordinator serves only enrolment on them.
 
 use std::sync::{Arc, OnceLock};
@@ -19,7 +19,7 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-use super::current::Current;
+use super::current::CurrentCertificate;
 use super::tls::{provider, roots};
 use super::token::{JoinToken, token_key_of};
 use super::{Identity, IdentityError, peer_of, sha256};
@@ -31,18 +31,19 @@ pub const JOIN_SERVER_NAME: &str = "join.outrider.internal";
 impl Identity {
     /// Server configuration of a coordinator. It accepts any client that proves the key of *some*
     /// token. The enrolment service then checks whether the token is valid, so that it can return a
-    /// readable error. The chain includes the authority's certificate, because joining machines
+    /// readable error. The chain includes the CA's certificate, because joining machines
     /// know only its fingerprint.
     ///
     /// # Errors
     /// [`IdentityError::Tls`].
     pub fn joining_server(&self, alpn: &[&[u8]]) -> Result<Arc<ServerConfig>, IdentityError> {
-        let shown = WithAuthority { current: self.current.clone(), authority: self.ca.clone() };
+        let chain_resolver =
+            ChainWithCa { current: self.current.clone(), ca_cert: self.ca.clone() };
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(IdentityError::Tls)?
-            .with_client_cert_verifier(Arc::new(TokenHolders { provider: provider() }))
-            .with_cert_resolver(Arc::new(shown));
+            .with_client_cert_verifier(Arc::new(TokenHolderVerifier { provider: provider() }))
+            .with_cert_resolver(Arc::new(chain_resolver));
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
         // Session resumption would have to carry the client's certificate along, and gains nothing
         // for a single call.
@@ -52,36 +53,36 @@ impl Identity {
     }
 }
 
-/// Presents the current certificate, followed by the authority's.
+/// Presents the current certificate, followed by the CA's.
 #[derive(Debug)]
-struct WithAuthority {
-    current: Arc<Current>,
-    authority: CertificateDer<'static>,
+struct ChainWithCa {
+    current: Arc<CurrentCertificate>,
+    ca_cert: CertificateDer<'static>,
 }
 
-impl ResolvesServerCert for WithAuthority {
+impl ResolvesServerCert for ChainWithCa {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certified = self.current.certified();
         let mut chain = certified.cert.clone();
-        chain.push(self.authority.clone());
+        chain.push(self.ca_cert.clone());
         Some(Arc::new(CertifiedKey::new(chain, certified.key.clone())))
     }
 }
 
 /// Client configuration of the joining machine. It proves the token and accepts only a coordinator
-/// of the token's fabric. After a handshake, the second value holds the authority's certificate.
+/// of the token's fabric. After a handshake, the second value holds the CA's certificate.
 ///
 /// # Errors
 /// [`IdentityError`].
 pub fn joining_client(
     token: &JoinToken,
     alpn: &[&[u8]],
-) -> Result<(Arc<ClientConfig>, Arc<Pinned>), IdentityError> {
+) -> Result<(Arc<ClientConfig>, Arc<PinnedCaVerifier>), IdentityError> {
     let (cert, key) = token.proof().map_err(IdentityError::Issue)?;
-    let pinned = Arc::new(Pinned {
+    let pinned = Arc::new(PinnedCaVerifier {
         fabric: token.fabric.clone(),
-        fingerprint: token.authority,
-        authority: OnceLock::new(),
+        fingerprint: token.ca_fingerprint,
+        ca_cert: OnceLock::new(),
         provider: provider(),
     });
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -96,24 +97,24 @@ pub fn joining_client(
     Ok((Arc::new(config), pinned))
 }
 
-/// Accepts only a coordinator whose chain ends at the authority with the token's fingerprint.
+/// Accepts only a coordinator whose chain ends at the CA with the token's fingerprint.
 #[derive(Debug)]
-pub struct Pinned {
+pub struct PinnedCaVerifier {
     fabric: String,
     fingerprint: [u8; 32],
-    authority: OnceLock<CertificateDer<'static>>,
+    ca_cert: OnceLock<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
 }
 
 /// Why a coordinator was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PinError {
-    /// The chain ends at another authority.
+    /// The chain ends at another CA.
     #[error(
         "the machine that answered is not a coordinator of the token's fabric; make a new token, and check the addresses in it"
     )]
-    OtherAuthority,
-    /// The authority is correct, but not the role or the fabric.
+    OtherCa,
+    /// The CA is correct, but not the role or the fabric.
     #[error("the machine that answered is {found}, not a coordinator of fabric {fabric}")]
     OtherRole {
         /// The peer's name, as in its certificate.
@@ -123,11 +124,11 @@ pub enum PinError {
     },
 }
 
-impl Pinned {
-    /// The authority's certificate, once a coordinator has been accepted.
+impl PinnedCaVerifier {
+    /// The CA's certificate, once a coordinator has been accepted.
     #[must_use]
-    pub fn authority(&self) -> Option<&CertificateDer<'static>> {
-        self.authority.get()
+    pub fn ca_cert(&self) -> Option<&CertificateDer<'static>> {
+        self.ca_cert.get()
     }
 }
 
@@ -135,7 +136,7 @@ fn other(error: PinError) -> Error {
     Error::Other(OtherError(Arc::new(error)))
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -144,10 +145,9 @@ impl ServerCertVerifier for Pinned {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let authority = intermediates.iter().find(|cert| sha256(cert) == self.fingerprint);
-        let authority =
-            authority.ok_or_else(|| other(PinError::OtherAuthority))?.clone().into_owned();
-        let roots = Arc::new(roots(&authority)?);
+        let ca_cert = intermediates.iter().find(|cert| sha256(cert) == self.fingerprint);
+        let ca_cert = ca_cert.ok_or_else(|| other(PinError::OtherCa))?.clone().into_owned();
+        let roots = Arc::new(roots(&ca_cert)?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, self.provider.clone())
             .build()
             .map_err(|error| Error::General(error.to_string()))?;
@@ -160,7 +160,7 @@ impl ServerCertVerifier for Pinned {
             let found = format!("{found} of fabric {}", found.fabric);
             return Err(other(PinError::OtherRole { found, fabric: self.fabric.clone() }));
         }
-        let _ = self.authority.set(authority);
+        let _ = self.ca_cert.set(ca_cert);
         Ok(verified)
     }
 
@@ -191,11 +191,11 @@ impl ServerCertVerifier for Pinned {
 /// Accepts a certificate with the type of key that tokens use. The handshake proves that the client
 /// has the private key.
 #[derive(Debug)]
-struct TokenHolders {
+struct TokenHolderVerifier {
     provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for TokenHolders {
+impl ClientCertVerifier for TokenHolderVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -14,7 +14,7 @@ const SCHEME: &str = "outrider://";
 
 /// The name of a fabric member, as in its certificate.
 ///
-/// `Display` shows `role/name` for people; [`Self::to_uri`] returns the full name.
+/// `Display` shows `role/name` for users; [`Self::to_uri`] returns the full name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PeerName {
     /// The fabric's id.
@@ -63,8 +63,8 @@ impl fmt::Display for PeerName {
 /// Reads the member's name from a verified certificate chain.
 ///
 /// This function does not verify the chain: pass only certificates that a TLS handshake has
-/// accepted. The DNS name must match the role. The enrolment authority is restricted by DNS names
-/// only, so a certificate with another role would grant permissions that the authority cannot give.
+/// accepted. The DNS name must match the role. The enrolment CA is restricted by DNS names
+/// only, so a certificate with another role would grant permissions that the CA cannot give.
 ///
 /// # Errors
 /// [`PeerError`].
@@ -78,7 +78,7 @@ pub fn peer_of(certs: &[CertificateDer<'_>]) -> Result<PeerName, PeerError> {
     }
 }
 
-/// Reads the member's name from any certificate of a fabric, including an authority's, which has no
+/// Reads the member's name from any certificate of a fabric, including a CA's, which has no
 /// DNS name.
 pub(super) fn name_of(cert: &CertificateDer<'_>) -> Result<PeerName, PeerError> {
     names(cert).map(|(peer, _)| peer)
@@ -88,17 +88,17 @@ pub(super) fn name_of(cert: &CertificateDer<'_>) -> Result<PeerName, PeerError> 
 fn names(cert: &CertificateDer<'_>) -> Result<(PeerName, Vec<String>), PeerError> {
     let (_, cert) = x509_parser::parse_x509_certificate(cert).map_err(|_| PeerError::Unreadable)?;
     let names = cert.subject_alternative_name().map_err(|_| PeerError::Unreadable)?;
-    let (mut ours, mut dns) = (Vec::new(), Vec::new());
+    let (mut uris, mut dns) = (Vec::new(), Vec::new());
     for name in names.iter().flat_map(|extension| &extension.value.general_names) {
         match name {
-            GeneralName::URI(uri) if uri.starts_with(SCHEME) => ours.push(*uri),
+            GeneralName::URI(uri) if uri.starts_with(SCHEME) => uris.push(*uri),
             GeneralName::DNSName(name) => dns.push((*name).to_owned()),
             _ => {}
         }
     }
-    match ours[..] {
+    match uris[..] {
         [uri] => Ok((PeerName::from_uri(uri)?, dns)),
-        _ => Err(PeerError::Names { count: ours.len() }),
+        _ => Err(PeerError::Names { count: uris.len() }),
     }
 }
 

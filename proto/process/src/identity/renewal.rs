@@ -18,11 +18,11 @@ use crate::net::leader::LeaderClient;
 use crate::telemetry::host_events;
 
 /// Time limit for finding a leader. After that, the renewal is retried later.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum sleep, because clocks can be changed and machines can be suspended.
-const LOOK: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 /// Maximum pause after a failed renewal.
-const RETRY: Duration = Duration::from_secs(1800);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1800);
 
 /// Why a certificate was not renewed.
 #[derive(Debug, thiserror::Error)]
@@ -30,18 +30,18 @@ pub enum RenewalError {
     /// The coordinators refused the request, or there is no leader.
     #[error("{}", .0.message())]
     Coordinator(Status),
-    /// The new certificate belongs to another authority.
-    #[error("the coordinators answered with another authority's certificate")]
-    OtherAuthority,
+    /// The new certificate belongs to another CA.
+    #[error("the coordinators answered with another CA's certificate")]
+    OtherCa,
     /// The new certificate cannot be stored or used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The renewal authority in this coordinator's identity directory cannot sign.
+    /// The renewal CA in this coordinator's identity directory cannot sign.
     #[error(transparent)]
-    Authority(#[from] EnrolmentError),
-    /// This coordinator has no renewal authority.
+    Ca(#[from] EnrolmentError),
+    /// This coordinator has no renewal CA.
     #[error(
-        "this coordinator has no renewal authority; run `outrider fabric renew --dir DIR` once: see \
+        "this coordinator has no renewal CA; run `outrider fabric renew --dir DIR` once: see \
          docs/operations/certificates.md"
     )]
     NoAuthority,
@@ -79,9 +79,9 @@ pub async fn keep_fresh_by<F>(
         // An operator may have put a new certificate into the folder. If it cannot be used, the
         // current one stays in use.
         let _ = identity.reload();
-        let life = identity.life();
+        let validity = identity.validity();
         let now = unix_now();
-        let wait = life.due().saturating_sub(now);
+        let wait = validity.due().saturating_sub(now);
         let pause = if wait.is_zero() {
             let renewed = tokio::select! {
                 renewed = renew() => renewed,
@@ -98,18 +98,18 @@ pub async fn keep_fresh_by<F>(
                     Duration::from_millis(200)
                 }
                 Err(error) => {
-                    let left = life.left(now);
+                    let left = validity.left(now);
                     tracing::warn!(
                         event_id = host_events::NOT_RENEWED,
                         %error,
                         left = humantime(left),
-                        "the certificate was not renewed; when it ends, this process is shut out until it is renewed: see docs/operations/certificates.md"
+                        "the certificate was not renewed; when it expires, this process is refused until it is renewed: see docs/operations/certificates.md"
                     );
-                    RETRY.min(left / 10).max(Duration::from_secs(1))
+                    MAX_RETRY_PAUSE.min(left / 10).max(Duration::from_secs(1))
                 }
             }
         } else {
-            wait.min(LOOK)
+            wait.min(MAX_SLEEP)
         };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
@@ -130,7 +130,7 @@ pub async fn renew(identity: &Identity, leader: &LeaderClient) -> Result<(), Ren
     let signing_request = OwnKeys::load(identity.dir())?.request()?;
     let request = RenewRequest { signing_request };
     let issued: IssuedCertificate = leader
-        .call(PATIENCE, |channel| {
+        .call(LEADER_TIMEOUT, |channel| {
             let request = request.clone();
             async move {
                 CertificatesClient::new(channel)
@@ -141,9 +141,9 @@ pub async fn renew(identity: &Identity, leader: &LeaderClient) -> Result<(), Ren
         })
         .await
         .map_err(RenewalError::Coordinator)?;
-    let authority = CertificateDer::from_pem_slice(issued.ca_pem.as_bytes()).ok();
-    if authority.as_ref() != Some(identity.authority()) {
-        return Err(RenewalError::OtherAuthority);
+    let ca = CertificateDer::from_pem_slice(issued.ca_pem.as_bytes()).ok();
+    if ca.as_ref() != Some(identity.ca_cert()) {
+        return Err(RenewalError::OtherCa);
     }
     identity.renewed(&issued.chain_pem)?;
     leader.renewed();

@@ -1,5 +1,5 @@
 //! TLS configurations for an identity: version 1.3 only, mutual authentication, and trust only in
-//! the fabric's authority.
+//! the fabric's CA.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -204,7 +204,7 @@ pub(super) fn certified(
     )
 }
 
-/// Checks that the given authority signed the certificate and belongs to the fabric that the
+/// Checks that the given CA signed the certificate and belongs to the fabric that the
 /// certificate names.
 pub(super) fn check_issuer(
     dir: &Path,

@@ -4,7 +4,7 @@
 //! outrider1_<base64url of body and checksum, without padding>
 //! ```
 //!
-//! The body contains the fabric, the fingerprint of its authority (so that the machine can verify
+//! The body contains the fabric, the fingerprint of its CA (so that the machine can verify
 //! the coordinators), the coordinators' addresses, and a secret. The secret is the seed of an
 //! Ed25519 key. Coordinators have only the public key, and the machine proves the private key in
 //! the TLS handshake, so the secret itself is never sent.
@@ -27,9 +27,9 @@ use outrider_proto::role::Role;
 /// Prefix of every token; the digit is the version.
 const PREFIX: &str = "outrider1_";
 /// Maximum length of a token.
-const MAX: usize = 4096;
+const MAX_TOKEN_LEN: usize = 4096;
 /// Length of the checksum, bytes.
-const CHECK: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 /// The DER bytes of a PKCS #8 (RFC 8410) Ed25519 key that precede its 32 bytes.
 const PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
@@ -42,8 +42,8 @@ pub struct JoinToken {
     pub role: Role,
     /// The only name that the machine may use; none: the machine chooses its name.
     pub name: Option<String>,
-    /// SHA-256 of the authority's certificate (DER).
-    pub authority: [u8; 32],
+    /// SHA-256 of the CA's certificate (DER).
+    pub ca_fingerprint: [u8; 32],
     /// Expiry time, seconds since 1970. This is a hint: the coordinators' clock decides.
     pub expires_unix: u64,
     /// "host:port" addresses of the coordinators.
@@ -69,12 +69,12 @@ pub enum TokenError {
 
 /// The fields, in the order of the encoding.
 #[derive(Serialize, Deserialize)]
-struct Body {
+struct TokenBody {
     fabric: String,
     /// 1 agent, 2 storage node.
     role: u8,
     name: String,
-    authority: [u8; 32],
+    ca_fingerprint: [u8; 32],
     secret: [u8; 32],
     expires_unix: u64,
     coordinators: Vec<String>,
@@ -88,13 +88,13 @@ impl JoinToken {
         fabric: String,
         role: Role,
         name: Option<String>,
-        authority: &CertificateDer<'_>,
+        ca_cert: &CertificateDer<'_>,
         expires_unix: u64,
         coordinators: Vec<String>,
     ) -> Self {
-        let authority = sha256(authority);
+        let ca_fingerprint = sha256(ca_cert);
         let secret = Secret::random();
-        Self { fabric, role, name, authority, expires_unix, coordinators, secret }
+        Self { fabric, role, name, ca_fingerprint, expires_unix, coordinators, secret }
     }
 
     /// The public key of the secret, which the coordinators store.
@@ -114,18 +114,18 @@ impl JoinToken {
     /// The text to give to the machine. It is secret: anyone who has it can join.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let body = Body {
+        let body = TokenBody {
             fabric: self.fabric.clone(),
             role: if self.role == Role::Storage { 2 } else { 1 },
             name: self.name.clone().unwrap_or_default(),
-            authority: self.authority,
+            ca_fingerprint: self.ca_fingerprint,
             secret: *self.secret.expose(),
             expires_unix: self.expires_unix,
             coordinators: self.coordinators.clone(),
         };
         let mut bytes = postcard::to_stdvec(&body).expect("texts and numbers always encode");
         let check = sha256(&bytes);
-        bytes.extend_from_slice(&check[..CHECK]);
+        bytes.extend_from_slice(&check[..CHECKSUM_LEN]);
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
@@ -158,19 +158,20 @@ impl FromStr for JoinToken {
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
-        let Some(encoded) = text.strip_prefix(PREFIX).filter(|_| text.len() <= MAX) else {
-            let ours = text.strip_prefix("outrider").is_some_and(|rest| {
+        let Some(encoded) = text.strip_prefix(PREFIX).filter(|_| text.len() <= MAX_TOKEN_LEN)
+        else {
+            let has_prefix = text.strip_prefix("outrider").is_some_and(|rest| {
                 rest.find('_')
                     .is_some_and(|end| end > 0 && rest[..end].bytes().all(|b| b.is_ascii_digit()))
             });
-            return Err(if ours { TokenError::Newer } else { TokenError::NoToken });
+            return Err(if has_prefix { TokenError::Newer } else { TokenError::NoToken });
         };
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| TokenError::Damaged)?;
-        let (body, check) = bytes.split_last_chunk::<CHECK>().ok_or(TokenError::Damaged)?;
-        if sha256(body)[..CHECK] != check[..] {
+        let (body, check) = bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or(TokenError::Damaged)?;
+        if sha256(body)[..CHECKSUM_LEN] != check[..] {
             return Err(TokenError::Damaged);
         }
-        let (body, rest): (Body, _) =
+        let (body, rest): (TokenBody, _) =
             postcard::take_from_bytes(body).map_err(|_| TokenError::Damaged)?;
         let role = match body.role {
             1 => Role::Node,
@@ -184,7 +185,7 @@ impl FromStr for JoinToken {
             fabric: body.fabric,
             role,
             name: (!body.name.is_empty()).then_some(body.name),
-            authority: body.authority,
+            ca_fingerprint: body.ca_fingerprint,
             expires_unix: body.expires_unix,
             coordinators: body.coordinators,
             secret: Secret::new(body.secret),

@@ -7,16 +7,16 @@ use rustls::pki_types::CertificateDer;
 use super::ca::BACKDATED;
 
 /// A certificate that expires sooner than this raises an alarm.
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Life {
+pub struct Validity {
     begin: Duration,
     end: Duration,
 }
 
-impl Life {
+impl Validity {
     /// Creates a period from the two times in a certificate, in seconds since 1970.
     #[must_use]
     pub fn new(not_before: i64, not_after: i64) -> Self {
@@ -60,8 +60,8 @@ impl Life {
     /// Whether the certificate should have been renewed and expires soon: in less than 30 days, or
     /// with less than three tenths of a short period left.
     #[must_use]
-    pub fn ends_soon(self, now: Duration) -> bool {
-        self.left(now) < SOON.min(self.length() * 3 / 10)
+    pub fn expires_soon(self, now: Duration) -> bool {
+        self.left(now) < EXPIRY_WARNING.min(self.length() * 3 / 10)
     }
 }
 
@@ -77,28 +77,37 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn life(days: u64) -> Life {
+    fn validity(days: u64) -> Validity {
         let (begin, end) =
             (DAY * 10 - BACKDATED, DAY * 10 + DAY * u32::try_from(days).expect("few"));
         let seconds = |at: Duration| i64::try_from(at.as_secs()).expect("small");
-        Life::new(seconds(begin), seconds(end))
+        Validity::new(seconds(begin), seconds(end))
     }
 
     #[test]
-    fn a_certificate_is_due_at_two_thirds_of_its_life() {
-        assert_eq!(life(90).due(), DAY * 70);
-        assert_eq!(Life::new(2_000_000, 1_000).length(), Duration::ZERO, "ended before it began");
+    fn a_certificate_is_due_at_two_thirds_of_its_validity() {
+        assert_eq!(validity(90).due(), DAY * 70);
+        assert_eq!(
+            Validity::new(2_000_000, 1_000).length(),
+            Duration::ZERO,
+            "ended before it began"
+        );
     }
 
     #[test]
-    fn one_that_renews_in_time_never_ends_soon() {
+    fn one_that_renews_in_time_never_expires_soon() {
         for days in [1, 30, 90, 365] {
-            let life = life(days);
-            assert!(!life.ends_soon(life.due()), "{days} days");
-            assert!(life.ends_soon(life.end() - DAY * u32::try_from(days).expect("few") / 20));
-            assert!(life.ends_soon(life.end() + DAY), "{days} days: it has ended");
+            let validity = validity(days);
+            assert!(!validity.expires_soon(validity.due()), "{days} days");
+            assert!(
+                validity
+                    .expires_soon(validity.end() - DAY * u32::try_from(days).expect("few") / 20)
+            );
+            assert!(validity.expires_soon(validity.end() + DAY), "{days} days: it has ended");
         }
-        let year = life(365);
-        assert!(year.ends_soon(year.end() - DAY * 29) && !year.ends_soon(year.end() - DAY * 31));
+        let year = validity(365);
+        assert!(
+            year.expires_soon(year.end() - DAY * 29) && !year.expires_soon(year.end() - DAY * 31)
+        );
     }
 }

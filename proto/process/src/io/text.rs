@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Maximum size in bytes of a file that a person names: a configuration, a map, a kit, a key or
+/// Maximum size in bytes of a file that a user names: a configuration, a map, a kit, a key or
 /// certificates. Parsing TOML takes about 16 times its size in memory.
 pub const MAX_FILE_SIZE: u64 = 4 << 20;
 

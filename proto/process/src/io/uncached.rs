@@ -8,15 +8,15 @@ use std::fs::File;
 use bytes::Bytes;
 
 /// Addresses, offsets and lengths of such transfers are multiples of this, bytes.
-const BLOCK: usize = 4096;
+const ALIGNMENT: usize = 4096;
 
 /// Reads `len` bytes at `offset`. `None` after any failure: the file system may not support this, so
 /// the caller reads in the usual way, which also gives the error.
 #[must_use]
 pub fn read(file: &File, offset: u64, len: usize) -> Option<Bytes> {
-    let skipped = (offset % BLOCK as u64) as usize;
-    let blocks = (skipped + len).next_multiple_of(BLOCK);
-    let mut buffer = vec![0; blocks + BLOCK];
+    let skipped = (offset % ALIGNMENT as u64) as usize;
+    let blocks = (skipped + len).next_multiple_of(ALIGNMENT);
+    let mut buffer = vec![0; blocks + ALIGNMENT];
     let start = padding(&buffer);
     // The last block of a file is short.
     let read = read_blocks(file, offset - skipped as u64, &mut buffer[start..][..blocks])?;
@@ -29,7 +29,7 @@ pub fn join<'a, 'b>(
     parts: impl Iterator<Item = &'b [u8]> + Clone,
 ) -> &'a [u8] {
     buffer.clear();
-    buffer.reserve_exact(parts.clone().map(<[u8]>::len).sum::<usize>() + BLOCK);
+    buffer.reserve_exact(parts.clone().map(<[u8]>::len).sum::<usize>() + ALIGNMENT);
     let start = padding(buffer);
     buffer.resize(start, 0);
     parts.for_each(|part| buffer.extend_from_slice(part));
@@ -38,7 +38,7 @@ pub fn join<'a, 'b>(
 
 /// Bytes before the first block boundary in this memory.
 fn padding(memory: &[u8]) -> usize {
-    memory.as_ptr().addr().wrapping_neg() % BLOCK
+    memory.as_ptr().addr().wrapping_neg() % ALIGNMENT
 }
 
 #[cfg(target_os = "linux")]
@@ -66,13 +66,15 @@ mod tests {
 
     #[test]
     fn a_read_gives_exactly_the_range_or_nothing() {
-        let content: Vec<u8> = (0..3 * BLOCK + 100).map(|n| (n % 251) as u8).collect();
+        let content: Vec<u8> = (0..3 * ALIGNMENT + 100).map(|n| (n % 251) as u8).collect();
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(&content).expect("written");
-        if read(&file, 0, BLOCK).is_none() {
+        if read(&file, 0, ALIGNMENT).is_none() {
             return outrider_prerequisites::unsupported("a file system with direct I/O");
         }
-        for range in [1..2, BLOCK - 1..BLOCK + 1, 7..content.len(), 3 * BLOCK..content.len()] {
+        for range in
+            [1..2, ALIGNMENT - 1..ALIGNMENT + 1, 7..content.len(), 3 * ALIGNMENT..content.len()]
+        {
             let found = read(&file, range.start as u64, range.len());
             assert_eq!(found.as_deref(), Some(&content[range]));
         }
@@ -82,7 +84,7 @@ mod tests {
     #[test]
     fn joined_parts_begin_at_a_block_whatever_the_buffer_held() {
         let mut buffer = Vec::new();
-        for len in [1, 5 * BLOCK, 3] {
+        for len in [1, 5 * ALIGNMENT, 3] {
             let long = vec![7; len];
             let joined = join(&mut buffer, [&b"ab"[..], &long].into_iter());
             assert_eq!((padding(joined), joined), (0, &[&b"ab"[..], &long].concat()[..]));

@@ -25,7 +25,7 @@ use outrider_proto::role::Role;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after all coordinators have been tried without success. It doubles up to the ceiling.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Interval of HTTP/2 pings, which detect a coordinator that disappeared without closing its
 /// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -37,11 +37,11 @@ pub struct LeaderClient {
     members: Vec<String>,
     identity: Arc<Identity>,
     network: Network,
-    state: Mutex<State>,
+    state: Mutex<LeaderState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LeaderState {
     believed: Option<String>,
     next: usize,
     channels: HashMap<String, Channel>,
@@ -162,13 +162,13 @@ impl LeaderClient {
     /// coordinator may be refusing, such as one from before a recovery of the fabric, so the next
     /// attempt uses another one. Returns the same value as [`LeaderClient::learn`].
     pub fn learn_from_stream(&self, failure: &Status) -> bool {
-        let mended = self.learn(failure);
-        if !mended {
+        let is_redirected = self.learn(failure);
+        if !is_redirected {
             let mut state = self.lock();
             state.believed = None;
             state.next += 1;
         }
-        mended
+        is_redirected
     }
 
     /// Calls the leader. It follows redirections and tries other coordinators until `deadline` has
@@ -188,7 +188,7 @@ impl LeaderClient {
         Fut: Future<Output = Result<T, Status>>,
     {
         let until = Instant::now() + deadline;
-        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE, Backoff::any_seed());
+        let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE, Backoff::any_seed());
         let mut failures = 0usize;
         loop {
             let channel = self.channel().await?;
@@ -198,7 +198,7 @@ impl LeaderClient {
                 Err(_) => {
                     self.lock().believed = None;
                     return Err(Status::deadline_exceeded(format!(
-                        "no coordinator answered within {deadline:?} (asked: {}); check that a majority of them is \
+                        "no coordinator answered within {deadline:?} (asked: {}); check that a quorum of them is \
                          running and reachable",
                         self.members.join(", ")
                     )));
@@ -225,7 +225,7 @@ impl LeaderClient {
         self.lock().channels.clear();
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, LeaderState> {
         // The state is only a hint, so a panic while the lock was held cannot have left it in a
         // harmful state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,4 +1,4 @@
-//! Selects the networks that a machine's connections use (O8).
+//! Selects the networks that a machine's connections use.
 //!
 //! A hypervisor host has networks that backups must not use, such as those for cluster traffic,
 //! live migration or storage. `source` lists the subnets (or addresses) from which connections may
@@ -90,7 +90,7 @@ pub enum NetworkError {
         /// The forbidden subnet.
         subnet: String,
         /// Origin of the rule.
-        by: Forbidden,
+        by: ForbiddenBy,
     },
     /// No local address is in a preferred subnet.
     #[error(
@@ -114,20 +114,20 @@ pub enum NetworkError {
         /// The local address that the system would use.
         local: IpAddr,
         /// Origin of the rule.
-        by: Forbidden,
+        by: ForbiddenBy,
     },
 }
 
 /// Origin of a rule that forbids a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Forbidden {
+pub enum ForbiddenBy {
     /// The operator's configuration.
     Configured,
     /// The failover cluster.
     Cluster,
 }
 
-impl fmt::Display for Forbidden {
+impl fmt::Display for ForbiddenBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Configured => "`[network] avoid` forbids",
@@ -164,9 +164,9 @@ impl Network {
         }
     }
 
-    fn rules(&self) -> Rules<'_> {
+    fn rules(&self) -> NetworkRules<'_> {
         let cluster = self.cluster.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Rules { config: &self.config, cluster }
+        NetworkRules { config: &self.config, cluster }
     }
 
     /// Whether there are no rules, so that the system chooses the networks.
@@ -212,23 +212,23 @@ fn plain(address: IpAddr) -> IpAddr {
 }
 
 /// The rules in force.
-struct Rules<'a> {
+struct NetworkRules<'a> {
     config: &'a NetworkConfig,
     cluster: Vec<Subnet>,
 }
 
-impl Rules<'_> {
-    fn forbids(&self, address: IpAddr) -> Option<(Subnet, Forbidden)> {
+impl NetworkRules<'_> {
+    fn forbids(&self, address: IpAddr) -> Option<(Subnet, ForbiddenBy)> {
         let of = |nets: &[Subnet], by| {
             nets.iter().find(|net| net.contains(address)).map(|net| (*net, by))
         };
-        of(&self.config.avoid, Forbidden::Configured)
-            .or_else(|| of(&self.cluster, Forbidden::Cluster))
+        of(&self.config.avoid, ForbiddenBy::Configured)
+            .or_else(|| of(&self.cluster, ForbiddenBy::Cluster))
     }
 }
 
 fn choose(
-    rules: &Rules<'_>,
+    rules: &NetworkRules<'_>,
     locals: &[IpAddr],
     remote: IpAddr,
     way: impl Fn(IpAddr) -> Option<IpAddr>,
@@ -334,7 +334,7 @@ mod tests {
         chosen(&["10.0.0.0/8"], &[], "2001:db8::1").expect_err("no IPv6 source");
     }
 
-    /// O8: the cluster's own network is never used by default.
+    /// The cluster's own network is never used by default.
     #[test]
     fn a_network_of_the_cluster_is_used_only_when_it_is_named() {
         let only = |text: &str| text.parse::<Subnet>().expect("a subnet");

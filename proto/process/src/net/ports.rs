@@ -100,14 +100,14 @@ pub fn bind_udp(address: SocketAddr, setting: &str) -> Result<UdpSocket, BindErr
 /// # Errors
 /// No port is free.
 pub fn unused(ip: IpAddr) -> io::Result<SocketAddr> {
-    const BLOCK: u16 = 20;
+    const PORTS_PER_BLOCK: u16 = 20;
     static RESERVED: Mutex<(Vec<UdpSocket>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     let (held, ports) = &mut *reserved;
     let is_free =
         |at: &SocketAddr| std::net::TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
     // A start that differs between programs avoids the ports that have just been in use.
-    let blocks = (20_000..30_000).step_by(BLOCK.into());
+    let blocks = (20_000..30_000).step_by(PORTS_PER_BLOCK.into());
     let start = std::process::id() as usize % blocks.len();
     let mut blocks = blocks.clone().skip(start).chain(blocks.take(start));
     let hold = |first: u16| Some((UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?, first));
@@ -119,7 +119,7 @@ pub fn unused(ip: IpAddr) -> io::Result<SocketAddr> {
             io::Error::other(format!("no port between 20000 and 29999 of {ip} is free"))
         })?;
         held.push(socket);
-        *ports = first + 1..first + BLOCK;
+        *ports = first + 1..first + PORTS_PER_BLOCK;
     }
 }
 

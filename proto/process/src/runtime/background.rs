@@ -1,4 +1,4 @@
-//! Threads of low priority, for computing that should give way to the other work of a machine.
+//! Threads of low priority, for computing that should yield to the other work of a machine.
 
 use std::sync::OnceLock;
 

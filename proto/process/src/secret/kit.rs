@@ -3,7 +3,7 @@
 //!
 //! The sheet can be typed by hand. Numbered lines contain the data, and each ends with a checksum
 //! of four characters. The reader skips all other text. Keys use Crockford's base 32, which has no
-//! letters that look like digits. The authority is stored as its key, name and dates, from which
+//! letters that look like digits. The CA is stored as its key, name and dates, from which
 //! its certificate is recreated.
 
 mod line;
@@ -44,8 +44,8 @@ pub struct RecoveryKit {
     pub fabric: FabricId,
     /// The key that wraps all others.
     pub kek: KeyEncryptionKey,
-    /// The authority that issues identities.
-    pub authority: FabricCa,
+    /// The CA that issues identities.
+    pub ca: FabricCa,
     /// "host:port" addresses of the storage nodes when the kit was created.
     pub storage: Vec<String>,
     /// Day on which the kit was created.
@@ -103,23 +103,21 @@ pub enum KitError {
         /// Number of the line.
         line: u32,
     },
-    /// The authority has expired.
+    /// The CA has expired.
     #[error(
-        "the authority in this recovery kit (made {made}) ended on {ended}: no identity can be issued by it; use a newer kit of this fabric"
+        "the CA in this recovery kit (made {made}) expired on {ended}: no identity can be issued by it; use a newer kit of this fabric"
     )]
     Ended {
         /// Day on which the kit was created.
         made: Date,
-        /// Day on which the authority expired.
+        /// Day on which the CA expired.
         ended: Date,
     },
-    /// The authority's key does not have the type that Outrider creates.
-    #[error(
-        "the authority's key is not on the curve P-256, the only one that a recovery kit can hold"
-    )]
+    /// The CA's key does not have the type that Outrider creates.
+    #[error("the CA's key is not on the curve P-256, the only one that a recovery kit can hold")]
     OtherKey,
-    /// The authority cannot be recreated.
-    #[error("the authority in the recovery kit cannot be used")]
+    /// The CA cannot be recreated.
+    #[error("the CA in the recovery kit cannot be used")]
     Authority(#[from] IdentityError),
 }
 
@@ -147,7 +145,7 @@ impl RecoveryKit {
     /// # Errors
     /// [`KitError::OtherKey`], [`KitError::Authority`].
     pub fn to_text(&self) -> Result<SecretBytes, KitError> {
-        let (from, until) = self.authority.validity()?;
+        let (from, until) = self.ca.validity()?;
         let mut fields = vec![
             Field::Fabric(self.fabric.to_string()),
             Field::Made(self.made.to_string()),
@@ -155,7 +153,7 @@ impl RecoveryKit {
         ];
         let kek = key_of(&self.kek);
         fields.extend(kek.expose().chunks(BYTES_A_LINE).map(|part| Field::Kek(part.to_vec())));
-        let signer = numbers_of(&self.authority.key_pkcs8())?;
+        let signer = numbers_of(&self.ca.key_pkcs8())?;
         let parts = signer.expose().chunks(BYTES_A_LINE);
         fields.extend(parts.map(|part| Field::Signer(part.to_vec())));
         fields.extend(self.storage.iter().cloned().map(Field::Storage));
@@ -233,8 +231,8 @@ impl RecoveryKit {
         }
         let kek = Secret::<32>::try_from(&kek).map_err(|_| newer())?;
         let key = pkcs8_of(&signer).ok_or_else(newer)?;
-        let authority = FabricCa::from_key(&fabric.to_string(), &key, start(from), start(until))?;
-        Ok(Self { fabric, kek: KeyEncryptionKey::new(kek), authority, storage, made })
+        let ca = FabricCa::from_key(&fabric.to_string(), &key, start(from), start(until))?;
+        Ok(Self { fabric, kek: KeyEncryptionKey::new(kek), ca, storage, made })
     }
 }
 

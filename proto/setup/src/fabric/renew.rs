@@ -44,7 +44,7 @@ pub fn renew(
     let (ca, kek, dir) = match source {
         CaSource::RecoveryKit(kit) => {
             let kit = RecoveryKit::load(kit)?;
-            (kit.authority, kit.kek, None)
+            (kit.ca, kit.kek, None)
         }
         CaSource::FabricDir(dir) => {
             let fabric = FabricDir::open(dir)?;
@@ -86,7 +86,7 @@ impl IntermediateCas {
         folder: Option<&Path>,
     ) -> Result<Self, SetupError> {
         let lasting = |sealed: &SealedEnrolment| {
-            sealed.life().is_some_and(|life| life.left(unix_now()) > MIN_CA_LIFETIME)
+            sealed.validity().is_some_and(|life| life.left(unix_now()) > MIN_CA_LIFETIME)
         };
         let kept = match folder {
             Some(dir) => (SealedEnrolment::load(dir)?, SealedEnrolment::load_renewal(dir)?),
@@ -161,7 +161,7 @@ mod tests {
             renew(source, more, valid).expect("renewed");
             let identity = Identity::load(place).expect("it works again");
             assert_eq!(identity.peer().name, "one");
-            assert_eq!(identity.life().length().as_secs() / 60, valid.as_secs() / 60);
+            assert_eq!(identity.validity().length().as_secs() / 60, valid.as_secs() / 60);
             assert_eq!(&std::fs::read(place.join("key.pem")).expect("a key"), key);
         }
         assert!(SealedEnrolment::load_renewal(&places[0].1).expect("readable").is_some());

@@ -8,11 +8,11 @@ use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::layout::Layout;
 
-use crate::error::{BarrierError, StoreError, TransportError};
+use crate::error::{BarrierError, ClientError, TransportError};
 
 use super::sessions::NodeSession;
-use super::window::{Claim, OpenWindow, PgClaim, judge};
-use super::{Inner, JobStore};
+use super::window::{ClosedWindow, OpenWindow, PgClaim, judge};
+use super::{JobStore, JobStoreInner};
 
 impl JobStore {
     /// Closes the open windows. When this returns, all records that were put or found before are
@@ -25,7 +25,7 @@ impl JobStore {
     pub async fn barrier(&self) -> Result<(), BarrierError> {
         // Only one barrier runs at a time. Two would share windows, and each would see only some of
         // the receipts.
-        let _turn = self.inner.barrier.acquire().await.map_err(|_| StoreError::Closed)?;
+        let _turn = self.inner.barrier.acquire().await.map_err(|_| ClientError::Closed)?;
         let limits = &self.inner.limits;
         let mut pauses =
             Backoff::new(limits.first_pause, limits.longest_pause, Backoff::any_seed());
@@ -56,8 +56,8 @@ impl JobStore {
             // handles the rest.
             self.inner.lock().suspects.clear();
             let why = || {
-                let said = reason.as_ref().map(ToString::to_string);
-                said.unwrap_or_else(|| "a replica did not confirm them".to_owned())
+                let reported = reason.as_ref().map(ToString::to_string);
+                reported.unwrap_or_else(|| "a replica did not confirm them".to_owned())
             };
             if !ids.is_empty() {
                 self.inner.lock().stats.lost += ids.len() as u64;
@@ -66,7 +66,7 @@ impl JobStore {
             if attempt + 1 >= limits.barrier_attempts {
                 // The nodes report that all records exist, but no receipt confirms them. They are
                 // in an open window and do not form a claim yet.
-                return Err(StoreError::Unconfirmed { reason: why() }.into());
+                return Err(ClientError::Unconfirmed { reason: why() }.into());
             }
         }
         Ok(())
@@ -75,7 +75,7 @@ impl JobStore {
     /// Lookups also fill windows, for example when the receipts of a large VM became void and all
     /// of its ids are looked up again. This closes windows before they become too large. Ids
     /// without a receipt are left to the next barrier.
-    pub(super) async fn close_large_windows(&self) -> Result<(), StoreError> {
+    pub(super) async fn close_large_windows(&self) -> Result<(), ClientError> {
         if self.inner.sessions.open_ids() >= self.inner.limits.window_ids
             && let Ok(_turn) = self.inner.barrier.try_acquire()
         {
@@ -89,7 +89,7 @@ impl JobStore {
     async fn close_windows(
         &self,
         reason: &mut Option<TransportError>,
-    ) -> Result<Vec<ChunkId>, StoreError> {
+    ) -> Result<Vec<ChunkId>, ClientError> {
         let layout = self.inner.layout()?;
         let work = self.inner.sessions.take_work();
         let errors = join_all(work.into_iter().map(|s| self.close_one(s, &layout))).await;
@@ -108,7 +108,7 @@ impl JobStore {
         layout: &Layout,
     ) -> Option<TransportError> {
         let mut closing =
-            Closing { inner: &self.inner, window: session.close_window(), done: None };
+            ClosingWindow { inner: &self.inner, window: session.close_window(), done: None };
         let window = Arc::clone(&closing.window);
         window.requests.close();
         window.requests.wait().await;
@@ -135,13 +135,13 @@ impl JobStore {
 
 /// A window that is being turned into a claim. The coordinators check only the claims of a commit,
 /// so a window must never be lost: ids without a receipt are marked as suspect.
-struct Closing<'a> {
-    inner: &'a Inner,
+struct ClosingWindow<'a> {
+    inner: &'a JobStoreInner,
     window: Arc<OpenWindow>,
-    done: Option<(Option<Claim>, Vec<PgId>)>,
+    done: Option<(Option<ClosedWindow>, Vec<PgId>)>,
 }
 
-impl Drop for Closing<'_> {
+impl Drop for ClosingWindow<'_> {
     fn drop(&mut self) {
         let mut state = self.inner.lock();
         match self.done.take() {

@@ -11,7 +11,7 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{StoreError, TransportError};
+use crate::error::{ClientError, TransportError};
 use crate::transport::NamedRecord;
 
 use super::JobStore;
@@ -22,14 +22,14 @@ impl JobStore {
     /// nodes, which can copy the record from the others.
     ///
     /// # Errors
-    /// [`StoreError::Fenced`] as soon as one node has seen a newer fence; [`StoreError::TooFewNodes`].
+    /// [`ClientError::Fenced`] as soon as one node has seen a newer fence; [`ClientError::TooFewNodes`].
     pub async fn put_named(
         &self,
         space: Space,
         key: Vec<u8>,
         fence: u64,
         record: Record,
-    ) -> Result<Vec<Bytes>, StoreError> {
+    ) -> Result<Vec<Bytes>, ClientError> {
         let layout = self.inner.layout()?;
         let needed = usize::from(layout.min_durable.max(1));
         let mut writes: FuturesUnordered<_> = layout
@@ -60,8 +60,8 @@ impl JobStore {
                 None => break,
                 Some(Ok(receipt)) => receipts.push(receipt),
                 Some(Err(error)) => {
-                    if let Some(refused @ StoreError::Fenced { .. }) =
-                        StoreError::final_refusal(&error)
+                    if let Some(refused @ ClientError::Fenced { .. }) =
+                        ClientError::final_refusal(&error)
                     {
                         return Err(refused);
                     }
@@ -75,10 +75,10 @@ impl JobStore {
         if receipts.len() >= needed {
             return Ok(receipts);
         }
-        if let Some(refused) = last.as_ref().and_then(StoreError::final_refusal) {
+        if let Some(refused) = last.as_ref().and_then(ClientError::final_refusal) {
             return Err(refused);
         }
-        Err(StoreError::TooFewNodes { space, got: receipts.len(), needed, last })
+        Err(ClientError::TooFewNodes { space, got: receipts.len(), needed, last })
     }
 
     /// The named records whose key starts with `prefix`, in key order. Combines the records of all
@@ -86,12 +86,12 @@ impl JobStore {
     /// them took part in every write.
     ///
     /// # Errors
-    /// [`StoreError::TooFewNodes`].
+    /// [`ClientError::TooFewNodes`].
     pub async fn list_named(
         &self,
         space: Space,
         prefix: &[u8],
-    ) -> Result<Vec<NamedRecord>, StoreError> {
+    ) -> Result<Vec<NamedRecord>, ClientError> {
         let layout = self.inner.layout()?;
         let writers = usize::from(layout.min_durable.max(1)).min(layout.nodes.len());
         let needed = layout.nodes.len() + 1 - writers;
@@ -132,10 +132,10 @@ impl JobStore {
                 Err(error) => last = Some(error),
             }
         }
-        if let Some(refused) = last.as_ref().and_then(StoreError::final_refusal) {
+        if let Some(refused) = last.as_ref().and_then(ClientError::final_refusal) {
             return Err(refused);
         }
-        Err(StoreError::TooFewNodes { space, got, needed, last })
+        Err(ClientError::TooFewNodes { space, got, needed, last })
     }
 
     async fn named_session(

@@ -12,7 +12,7 @@ use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 
-use crate::error::StoreError;
+use crate::error::ClientError;
 
 use super::JobStore;
 use super::sessions::NodeSession;
@@ -29,8 +29,8 @@ impl JobStore {
     /// header, lengths, payload hash, id.
     ///
     /// # Errors
-    /// [`StoreError::Missing`] if no replica has a readable copy.
-    pub async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
+    /// [`ClientError::Missing`] if no replica has a readable copy.
+    pub async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ClientError> {
         let layout = self.inner.layout()?;
         // With one copy, there is no other one to ask for.
         let keys = self.keys.as_deref().filter(|_| layout.replicas > 1);
@@ -41,13 +41,13 @@ impl JobStore {
         while !open.is_empty() {
             let mut by_node: HashMap<String, (Arc<NodeSession>, Vec<usize>)> = HashMap::new();
             for &index in &open {
-                let pg = layout.pg_of(&ids[index]).ok_or(StoreError::NoLayout)?;
+                let pg = layout.pg_of(&ids[index]).ok_or(ClientError::NoLayout)?;
                 let tried = tried.entry(pg).or_default();
                 let session = match self.inner.any_session(&layout, pg, tried, &mut last).await {
                     Ok(session) => session,
-                    Err(StoreError::NoReplica { last: failure, .. }) => {
+                    Err(ClientError::NoReplica { last: failure, .. }) => {
                         let Some(other) = self.any_other(&layout, tried).await else {
-                            return Err(StoreError::Missing { id: ids[index], pg, last: failure });
+                            return Err(ClientError::Missing { id: ids[index], pg, last: failure });
                         };
                         last = failure;
                         other
@@ -84,7 +84,7 @@ impl JobStore {
                             records[index] = Some(record);
                         }
                         _ => {
-                            let pg = layout.pg_of(&ids[index]).ok_or(StoreError::NoLayout)?;
+                            let pg = layout.pg_of(&ids[index]).ok_or(ClientError::NoLayout)?;
                             let tried = tried.entry(pg).or_default();
                             if !tried.iter().any(|n| n == session.node()) {
                                 tried.push(session.node().to_owned());
@@ -127,7 +127,7 @@ fn is_good(record: &Record, asked: ChunkId, keys: Option<&Sealer>, node: &str) -
         && record.verify().is_ok()
         && keys.is_none_or(|keys| keys.is_authentic(record));
     if !good {
-        tracing::warn!(node, id = ?asked, "a storage node gave wrong bytes for this record; another replica is asked");
+        tracing::warn!(node, id = ?asked, "a storage node returned corrupt data for this record; another replica is asked");
     }
     good
 }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 
-use crate::error::StoreError;
+use crate::error::ClientError;
 
 use super::JobStore;
 
@@ -22,13 +22,13 @@ impl JobStore {
     /// With nodes of older releases, the numbers may be too low.
     ///
     /// # Errors
-    /// [`StoreError::NoLayout`].
+    /// [`ClientError::NoLayout`].
     pub async fn count_copies(
         &self,
         ids: &[ChunkId],
         unreachable: &mut BTreeSet<String>,
         timeout: Duration,
-    ) -> Result<Vec<u8>, StoreError> {
+    ) -> Result<Vec<u8>, ClientError> {
         let layout = self.inner.layout()?;
         let epoch = layout.epoch;
         let mut questions = Vec::new();

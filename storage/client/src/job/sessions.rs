@@ -18,9 +18,9 @@ use crate::client::JobAccess;
 use crate::error::TransportError;
 use crate::limits::Limits;
 use crate::put_queue::{PutQueue, QueueLimits};
-use crate::transport::{ChunkSession, ChunkTransport, Opening, WindowHead};
+use crate::transport::{ChunkSession, ChunkTransport, SessionRequest, WindowHead};
 
-use super::window::{Number, OpenWindow};
+use super::window::{OpenWindow, PutPosition};
 
 /// An active session with one node, and its open window.
 pub(super) struct NodeSession {
@@ -37,12 +37,12 @@ impl NodeSession {
     fn new(
         link: Arc<dyn ChunkSession>,
         job: JobId,
-        opening: Opening,
+        opening: SessionRequest,
         limits: &Limits,
         tasks: &TaskSpawner,
     ) -> Self {
         let queue_limits = QueueLimits { records: 1024, batch: limits.batch, lanes: limits.lanes };
-        let Opening { session, layout_epoch, ticket } = opening;
+        let SessionRequest { session, layout_epoch, ticket } = opening;
         let head = WindowHead { job, session, window: Window(1), layout_epoch };
         Self {
             queue: PutQueue::start(Arc::clone(&link), queue_limits, tasks),
@@ -68,7 +68,7 @@ impl NodeSession {
 
     /// Assigns a put its number in the open window. Returns `None` if the session has been
     /// abandoned, because its window will not be checked again.
-    pub(super) fn number(&self, pg: PgId, id: ChunkId, sealed_bytes: u64) -> Option<Number> {
+    pub(super) fn number(&self, pg: PgId, id: ChunkId, sealed_bytes: u64) -> Option<PutPosition> {
         let window = self.lock();
         self.given_up.get().is_none().then(|| window.number(pg, id, sealed_bytes))
     }
@@ -151,12 +151,12 @@ impl NodeSession {
     }
 }
 
-type Connecting = Shared<BoxFuture<'static, Result<Arc<NodeSession>, TransportError>>>;
+type ConnectFuture = Shared<BoxFuture<'static, Result<Arc<NodeSession>, TransportError>>>;
 
-enum Slot {
+enum SessionState {
     /// Contains the error of the last attempt. Callers do not wait for a node that did not answer
     /// before.
-    Connecting(Connecting, Option<TransportError>),
+    Connecting(ConnectFuture, Option<TransportError>),
     Up(Arc<NodeSession>),
     Down {
         until: Instant,
@@ -164,36 +164,38 @@ enum Slot {
     },
 }
 
-struct Place {
-    slot: Slot,
+struct SessionSlot {
+    slot: SessionState,
     backoff: Backoff,
 }
 
-impl Place {
+impl SessionSlot {
     /// Updates the state after an attempt to connect.
     fn settle(&mut self, connected: Result<Arc<NodeSession>, TransportError>) {
         self.slot = match connected {
             Ok(session) => {
                 self.backoff.reset();
-                Slot::Up(session)
+                SessionState::Up(session)
             }
-            Err(error) => Slot::Down { until: Instant::now() + self.backoff.next_wait(), error },
+            Err(error) => {
+                SessionState::Down { until: Instant::now() + self.backoff.next_wait(), error }
+            }
         };
     }
 }
 
 /// The sessions of a job.
-pub(super) struct Sessions {
+pub(super) struct JobSessions {
     transport: Arc<dyn ChunkTransport>,
     access: JobAccess,
     limits: Limits,
     tasks: TaskGroup,
-    places: Mutex<HashMap<String, Place>>,
+    places: Mutex<HashMap<String, SessionSlot>>,
     /// Failed sessions whose windows are still open.
     retired: Mutex<Vec<Arc<NodeSession>>>,
 }
 
-impl Sessions {
+impl JobSessions {
     pub(super) fn new(
         transport: Arc<dyn ChunkTransport>,
         access: JobAccess,
@@ -219,28 +221,28 @@ impl Sessions {
     ) -> Result<Arc<NodeSession>, TransportError> {
         let connecting = {
             let mut places = self.lock();
-            let place = places.entry(node.name.clone()).or_insert_with(|| Place {
-                slot: Slot::Connecting(self.connect(node, epoch), None),
+            let place = places.entry(node.name.clone()).or_insert_with(|| SessionSlot {
+                slot: SessionState::Connecting(self.connect(node, epoch), None),
                 backoff: Backoff::new(
                     self.limits.first_pause,
                     self.limits.longest_pause,
                     Backoff::any_seed(),
                 ),
             });
-            if let Slot::Connecting(connecting, _) = &place.slot
+            if let SessionState::Connecting(connecting, _) = &place.slot
                 && let Some(connected) = connecting.peek().cloned()
             {
                 place.settle(connected);
             }
             match &place.slot {
-                Slot::Up(session)
+                SessionState::Up(session)
                     if session.is_usable()
                         && session.epoch == epoch
                         && session.ticket == self.access.ticket.current() =>
                 {
                     return Ok(Arc::clone(session));
                 }
-                Slot::Up(session) => {
+                SessionState::Up(session) => {
                     let error = session.failure();
                     session.give_up(&error);
                     self.retire(session);
@@ -248,32 +250,33 @@ impl Sessions {
                         // The node is full, read-only or behind, so it would refuse again
                         // immediately.
                         let until = Instant::now() + self.limits.longest_pause;
-                        place.slot = Slot::Down { until, error: error.clone() };
+                        place.slot = SessionState::Down { until, error: error.clone() };
                         return Err(error);
                     }
                     // Otherwise, reconnect immediately: pauses are only for nodes that do not
                     // answer.
                     let connecting = self.connect(node, epoch);
-                    place.slot = Slot::Connecting(connecting.clone(), None);
+                    place.slot = SessionState::Connecting(connecting.clone(), None);
                     connecting
                 }
-                Slot::Down { until, error } => {
+                SessionState::Down { until, error } => {
                     let error = error.clone();
                     if Instant::now() >= *until {
                         let connecting = self.connect(node, epoch);
-                        place.slot = Slot::Connecting(connecting.clone(), Some(error.clone()));
+                        place.slot =
+                            SessionState::Connecting(connecting.clone(), Some(error.clone()));
                         self.tasks.spawn("reconnect", connecting.map(drop));
                     }
                     return Err(error);
                 }
-                Slot::Connecting(_, Some(error)) => return Err(error.clone()),
-                Slot::Connecting(connecting, None) => connecting.clone(),
+                SessionState::Connecting(_, Some(error)) => return Err(error.clone()),
+                SessionState::Connecting(connecting, None) => connecting.clone(),
             }
         };
         let connected = connecting.clone().await;
         let mut places = self.lock();
         if let Some(place) = places.get_mut(&node.name)
-            && matches!(&place.slot, Slot::Connecting(now, _) if now.ptr_eq(&connecting))
+            && matches!(&place.slot, SessionState::Connecting(now, _) if now.ptr_eq(&connecting))
         {
             place.settle(connected.clone());
         }
@@ -286,7 +289,7 @@ impl Sessions {
         let places = self.lock();
         let ticket = self.access.ticket.current();
         for place in places.values() {
-            if let Slot::Up(session) = &place.slot
+            if let SessionState::Up(session) = &place.slot
                 && session.ticket != ticket
             {
                 // Its ticket may have ended. A new session will look up the ids of the window.
@@ -294,7 +297,7 @@ impl Sessions {
             }
         }
         work.extend(places.values().filter_map(|place| match &place.slot {
-            Slot::Up(session) if session.has_work() => Some(Arc::clone(session)),
+            SessionState::Up(session) if session.has_work() => Some(Arc::clone(session)),
             _ => None,
         }));
         work
@@ -302,8 +305,8 @@ impl Sessions {
 
     /// Number of ids in open windows.
     pub(super) fn open_ids(&self) -> usize {
-        let up = |place: &Place| match &place.slot {
-            Slot::Up(session) => session.open_ids(),
+        let up = |place: &SessionSlot| match &place.slot {
+            SessionState::Up(session) => session.open_ids(),
             _ => 0,
         };
         self.lock().values().map(up).sum()
@@ -312,7 +315,7 @@ impl Sessions {
     pub(super) fn close(&self) {
         self.tasks.token().cancel();
         for place in self.lock().values() {
-            if let Slot::Up(session) = &place.slot {
+            if let SessionState::Up(session) = &place.slot {
                 session.link.close();
             }
         }
@@ -324,13 +327,13 @@ impl Sessions {
         }
     }
 
-    fn connect(&self, node: &StorageNode, epoch: LayoutEpoch) -> Connecting {
+    fn connect(&self, node: &StorageNode, epoch: LayoutEpoch) -> ConnectFuture {
         let (transport, access) = (Arc::clone(&self.transport), self.access.clone());
         let (limits, spawner, node) = (self.limits.clone(), self.tasks.spawner(), node.clone());
         async move {
             let session = SessionId::random();
             let ticket = access.ticket.current();
-            let opening = Opening { session, layout_epoch: epoch, ticket };
+            let opening = SessionRequest { session, layout_epoch: epoch, ticket };
             let link = transport.open(&node, opening.clone()).await?;
             Ok(Arc::new(NodeSession::new(link, access.job, opening, &limits, &spawner)))
         }
@@ -338,7 +341,7 @@ impl Sessions {
         .shared()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Place>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, SessionSlot>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -347,7 +350,7 @@ impl Sessions {
     }
 }
 
-impl Drop for Sessions {
+impl Drop for JobSessions {
     fn drop(&mut self) {
         self.close();
     }

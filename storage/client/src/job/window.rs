@@ -19,11 +19,11 @@ pub(super) struct OpenWindow {
     pub(super) head: WindowHead,
     /// Requests of this window that are still running.
     pub(super) requests: TaskTracker,
-    contents: Mutex<Contents>,
+    contents: Mutex<WindowContents>,
 }
 
 #[derive(Debug, Default)]
-struct Contents {
+struct WindowContents {
     puts: BTreeMap<PgId, Vec<ChunkId>>,
     put_bytes: BTreeMap<PgId, u64>,
     haves: BTreeMap<PgId, Vec<ChunkId>>,
@@ -31,7 +31,7 @@ struct Contents {
 
 /// The position of a put in its window.
 #[derive(Debug)]
-pub(super) struct Number {
+pub(super) struct PutPosition {
     pub(super) head: WindowHead,
     pub(super) sequence: u32,
     pub(super) token: TaskTrackerToken,
@@ -42,13 +42,13 @@ impl OpenWindow {
         Self { head, requests: TaskTracker::new(), contents: Mutex::default() }
     }
 
-    pub(super) fn number(&self, pg: PgId, id: ChunkId, sealed_bytes: u64) -> Number {
+    pub(super) fn number(&self, pg: PgId, id: ChunkId, sealed_bytes: u64) -> PutPosition {
         let mut contents = self.lock();
         *contents.put_bytes.entry(pg).or_default() += sealed_bytes;
         let puts = contents.puts.entry(pg).or_default();
         puts.push(id);
         let sequence = u32::try_from(puts.len()).unwrap_or(u32::MAX);
-        Number { head: self.head, sequence, token: self.requests.token() }
+        PutPosition { head: self.head, sequence, token: self.requests.token() }
     }
 
     pub(super) fn add_have(&self, pg: PgId, id: ChunkId) {
@@ -96,7 +96,7 @@ impl OpenWindow {
             .collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Contents> {
+    fn lock(&self) -> MutexGuard<'_, WindowContents> {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -113,7 +113,7 @@ pub(super) struct PgClaim {
 
 /// A closed window with its receipts.
 #[derive(Debug, Clone)]
-pub(super) struct Claim {
+pub(super) struct ClosedWindow {
     /// Increases with each claim of the job.
     pub(super) number: u64,
     pub(super) session: SessionId,
@@ -122,7 +122,7 @@ pub(super) struct Claim {
     pub(super) receipts: Vec<Bytes>,
 }
 
-impl Claim {
+impl ClosedWindow {
     pub(super) fn to_rpc(&self) -> rpc::WindowClaim {
         rpc::WindowClaim {
             session: self.session.to_string(),
@@ -167,7 +167,7 @@ pub(super) fn judge(
     counts: &BTreeMap<PgId, (u32, u32)>,
     receipts: Vec<Bytes>,
     layout: &Layout,
-) -> (Option<Claim>, Vec<PgId>) {
+) -> (Option<ClosedWindow>, Vec<PgId>) {
     let read: Vec<Receipt> = receipts
         .iter()
         .filter_map(|bytes| Receipt::decode(bytes).ok())
@@ -181,18 +181,18 @@ pub(super) fn judge(
     let mut covered = Vec::new();
     let mut lacking = Vec::new();
     for (&pg, &(puts, haves)) in counts {
-        let said = |r: &Receipt| r.pgs.iter().find(|p| p.pg == pg).copied();
+        let reported = |r: &Receipt| r.pgs.iter().find(|p| p.pg == pg).copied();
         let mut nodes: Vec<&str> = read
             .iter()
             .filter(|r| layout.keeps(&r.node, pg))
-            .filter(|r| said(r).is_some_and(|p| p.puts_through >= puts))
+            .filter(|r| reported(r).is_some_and(|p| p.puts_through >= puts))
             .map(|r| r.node.as_str())
             .collect();
         nodes.sort_unstable();
         nodes.dedup();
         let puts_covered = puts == 0 || nodes.len() >= usize::from(layout.min_durable.max(1));
         let haves_covered =
-            haves == 0 || read.iter().any(|r| said(r).is_some_and(|p| p.haves >= haves));
+            haves == 0 || read.iter().any(|r| reported(r).is_some_and(|p| p.haves >= haves));
         if puts_covered && haves_covered {
             let copies = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
             covered.push(PgClaim { pg, puts, haves, copies });
@@ -200,7 +200,7 @@ pub(super) fn judge(
             lacking.push(pg);
         }
     }
-    let claim = (!covered.is_empty()).then(|| Claim {
+    let claim = (!covered.is_empty()).then(|| ClosedWindow {
         number: 0,
         session: head.session,
         window: head.window,

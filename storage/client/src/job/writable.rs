@@ -10,12 +10,12 @@ use futures::future::join_all;
 use outrider_proto::frame::Refusal;
 use outrider_proto::ids::PgId;
 
-use super::Inner;
-use crate::error::{StoreError, TransportError};
+use super::JobStoreInner;
+use crate::error::{ClientError, TransportError};
 
-impl Inner {
+impl JobStoreInner {
     /// Checks the PG again that had too few writable replicas, if there is one.
-    pub(super) async fn check_unblocked(&self) -> Result<(), StoreError> {
+    pub(super) async fn check_unblocked(&self) -> Result<(), ClientError> {
         let blocked = self.lock().blocked;
         match blocked {
             Some(pg) => self.check_writable([pg].into()).await,
@@ -24,7 +24,7 @@ impl Inner {
     }
 
     /// Fails if one of the PGs cannot make records durable because a replica is full or read-only.
-    pub(super) async fn check_writable(&self, pgs: BTreeSet<PgId>) -> Result<(), StoreError> {
+    pub(super) async fn check_writable(&self, pgs: BTreeSet<PgId>) -> Result<(), ClientError> {
         let layout = self.layout()?;
         let nodes = pgs.iter().flat_map(|pg| layout.replicas_of(*pg));
         let nodes: BTreeMap<_, _> = nodes.map(|node| (node.name.as_str(), node)).collect();
@@ -48,7 +48,7 @@ impl Inner {
                 && let Some(last) = refused(Refusal::Full).or(refused(Refusal::Io))
             {
                 self.lock().blocked = Some(pg);
-                return Err(StoreError::TooFewWritable { pg, got, needed, last: last.clone() });
+                return Err(ClientError::TooFewWritable { pg, got, needed, last: last.clone() });
             }
         }
         self.lock().blocked = None;

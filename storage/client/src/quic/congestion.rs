@@ -12,30 +12,35 @@ use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 
 /// On shorter paths, CUBIC recovers quickly, and delays say more about the machines than the link.
-const LONG: Duration = Duration::from_millis(5);
+const MIN_LONG_PATH_RTT: Duration = Duration::from_millis(5);
 /// Bytes that may be lost in one round trip: this part of the window, but at least two packets.
-const TOLERATED: u64 = 100;
+const TOLERATED_LOSS: u64 = 100;
 const TWO_PACKETS: u64 = 3_000;
 
-pub(super) struct Factory;
+pub(super) struct LossTolerantFactory;
 
-impl ControllerFactory for Factory {
+impl ControllerFactory for LossTolerantFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let cubic = Arc::new(CubicConfig::default()).build(now, mtu);
-        Box::new(Tolerant {
+        Box::new(LossTolerantCubic {
             cubic,
-            path: Path { shortest: Duration::ZERO, rtt: Duration::ZERO, round: now, lost: 0 },
+            path: PathSignals {
+                shortest: Duration::ZERO,
+                rtt: Duration::ZERO,
+                round: now,
+                lost: 0,
+            },
         })
     }
 }
 
-struct Tolerant {
+struct LossTolerantCubic {
     cubic: Box<dyn Controller>,
-    path: Path,
+    path: PathSignals,
 }
 
 #[derive(Clone, Copy)]
-struct Path {
+struct PathSignals {
     shortest: Duration,
     rtt: Duration,
     /// The start of the current round trip, and the bytes that were lost since.
@@ -43,7 +48,7 @@ struct Path {
     lost: u64,
 }
 
-impl Path {
+impl PathSignals {
     /// Counts a loss, and returns whether the link seems full.
     fn is_full(&mut self, now: Instant, lost: u64, window: u64) -> bool {
         if now >= self.round + self.rtt {
@@ -51,11 +56,13 @@ impl Path {
         }
         self.lost += lost;
         let queues = self.rtt > self.shortest * 5 / 4;
-        self.shortest < LONG || queues || self.lost > TWO_PACKETS.max(window / TOLERATED)
+        self.shortest < MIN_LONG_PATH_RTT
+            || queues
+            || self.lost > TWO_PACKETS.max(window / TOLERATED_LOSS)
     }
 }
 
-impl Controller for Tolerant {
+impl Controller for LossTolerantCubic {
     fn on_ack(
         &mut self,
         now: Instant,
@@ -104,8 +111,12 @@ mod tests {
     fn only_rare_losses_on_a_long_path_without_a_queue_are_tolerated() {
         const WINDOW: u64 = 1_500_000;
         let (now, ms) = (Instant::now(), Duration::from_millis);
-        let path =
-            |shortest, rtt| Path { shortest: ms(shortest), rtt: ms(rtt), round: now, lost: 0 };
+        let path = |shortest, rtt| PathSignals {
+            shortest: ms(shortest),
+            rtt: ms(rtt),
+            round: now,
+            lost: 0,
+        };
         assert!(path(1, 1).is_full(now, 1_500, WINDOW), "a short path");
         assert!(path(150, 200).is_full(now, 1_500, WINDOW), "packets wait in a queue");
         let mut long = path(150, 155);

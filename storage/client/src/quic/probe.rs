@@ -1,4 +1,4 @@
-//! Checks whether a storage node can be reached, and the maximum packet size on the path (O8). No
+//! Checks whether a storage node can be reached, and the maximum packet size on the path. No
 //! request is sent to the node.
 
 use std::time::Duration;
@@ -19,20 +19,20 @@ use crate::transport::ClientRole;
 
 /// Interval between packets. It is short because a lost probe is detected by the packets that
 /// follow it.
-const BEAT: Duration = Duration::from_millis(50);
+const PACKET_INTERVAL: Duration = Duration::from_millis(50);
 /// The packet size counts as final if it has not grown for this long.
-const SETTLED: Duration = Duration::from_millis(1500);
+const MTU_SETTLE_TIME: Duration = Duration::from_millis(1500);
 /// Time limit for a probe.
-const LONGEST: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum UDP payload on an Ethernet without jumbo frames, given the headers of IPv6 and UDP.
-const ETHERNET: u16 = 1452;
+const ETHERNET_PAYLOAD: u16 = 1452;
 /// A probe tries larger packets than transfers use, so that it shows whether jumbo frames pass.
-const LARGEST: u16 = 16_336;
+const MAX_PROBE_PAYLOAD: u16 = 16_336;
 
 /// The properties of a working path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Path {
+pub struct PathProperties {
     /// Round-trip time.
     pub rtt: Duration,
     /// Largest UDP payload that was transmitted, bytes.
@@ -41,11 +41,11 @@ pub struct Path {
     pub at_least: bool,
 }
 
-impl Path {
+impl PathProperties {
     /// Whether the packet size is smaller than on an ordinary network.
     #[must_use]
     pub fn is_narrow(&self) -> bool {
-        self.packet < ETHERNET && !self.at_least
+        self.packet < ETHERNET_PAYLOAD && !self.at_least
     }
 }
 
@@ -67,8 +67,8 @@ impl Prober {
         let limits = Limits::default();
         let mut config = tuning::client(&limits);
         let mut search = MtuDiscoveryConfig::default();
-        search.upper_bound(LARGEST);
-        config.keep_alive_interval(Some(BEAT)).mtu_discovery_config(Some(search));
+        search.upper_bound(MAX_PROBE_PAYLOAD);
+        config.keep_alive_interval(Some(PACKET_INTERVAL)).mtu_discovery_config(Some(search));
         Ok(Self(QuicTransport::with(identity, fabric, role, &limits, config)?.over(network)))
     }
 
@@ -81,7 +81,7 @@ impl Prober {
         &self,
         node: &StorageNode,
         address: &str,
-    ) -> Result<Path, TransportError> {
+    ) -> Result<PathProperties, TransportError> {
         let connection = self.0.connect(node, address).await?;
         let peer = peer_of_connection(&connection);
         let named = peer.as_ref().is_ok_and(|p| {
@@ -102,7 +102,7 @@ impl Prober {
 }
 
 /// Waits until the connection has determined the maximum packet size.
-async fn measured(connection: &Connection) -> Path {
+async fn measured(connection: &Connection) -> PathProperties {
     let begun = Instant::now();
     let mut best = (connection.stats().path.current_mtu, begun);
     loop {
@@ -110,17 +110,17 @@ async fn measured(connection: &Connection) -> Path {
         if now > best.0 {
             best = (now, Instant::now());
         }
-        let settled = best.1.elapsed() >= SETTLED.max(connection.rtt() * 8);
-        if settled || begun.elapsed() >= LONGEST {
-            return Path { rtt: connection.rtt(), packet: best.0, at_least: !settled };
+        let settled = best.1.elapsed() >= MTU_SETTLE_TIME.max(connection.rtt() * 8);
+        if settled || begun.elapsed() >= PROBE_TIMEOUT {
+            return PathProperties { rtt: connection.rtt(), packet: best.0, at_least: !settled };
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Describes a path in a sentence, with a remedy if there is a problem.
 #[must_use]
-pub fn describe(tried: &Result<Path, TransportError>) -> String {
+pub fn describe(tried: &Result<PathProperties, TransportError>) -> String {
     match tried {
         Ok(path) if path.is_narrow() => format!(
             "answers over UDP in {:.1} ms, and packets of more than {} bytes do not pass: look for a tunnel or a wrong MTU on the \

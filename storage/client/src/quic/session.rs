@@ -17,19 +17,19 @@ use crate::error::TransportError;
 use crate::frame_io::{FrameIoError, FrameReader, finish, finish_with, write_frame};
 use crate::limits::Limits;
 use crate::transport::{
-    ChunkSession, NamedRecord, NamedStream, NumberedRecord, Opened, WindowHead,
+    ChunkSession, NamedRecord, NamedStream, NumberedRecord, SessionInfo, WindowHead,
 };
 
 /// A session over one connection.
 #[derive(Debug)]
 pub(super) struct QuicSession {
     connection: Connection,
-    opened: Opened,
+    opened: SessionInfo,
     limits: Limits,
 }
 
 impl QuicSession {
-    pub(super) fn new(connection: Connection, opened: Opened, limits: Limits) -> Self {
+    pub(super) fn new(connection: Connection, opened: SessionInfo, limits: Limits) -> Self {
         Self { connection, opened, limits }
     }
 
@@ -140,7 +140,7 @@ pub(super) fn unexpected(node: &str, expected: &'static str, found: Frame) -> Tr
 
 #[async_trait]
 impl ChunkSession for QuicSession {
-    fn opened(&self) -> &Opened {
+    fn opened(&self) -> &SessionInfo {
         &self.opened
     }
 

@@ -66,7 +66,7 @@ struct PlainSocket {
 
 impl AsyncUdpSocket for PlainSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable(self))
+        Box::pin(WritableFuture(self))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -94,15 +94,15 @@ impl AsyncUdpSocket for PlainSocket {
     }
 }
 
-struct Writable(Arc<PlainSocket>);
+struct WritableFuture(Arc<PlainSocket>);
 
-impl fmt::Debug for Writable {
+impl fmt::Debug for WritableFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Writable")
     }
 }
 
-impl UdpPoller for Writable {
+impl UdpPoller for WritableFuture {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.io.poll_send_ready(cx)
     }

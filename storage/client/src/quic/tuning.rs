@@ -8,7 +8,7 @@ use quinn::{EndpointConfig, MtuDiscoveryConfig, TransportConfig, VarInt};
 use crate::limits::Limits;
 
 /// A connection counts as lost after this time without packets.
-pub const IDLE: Duration = Duration::from_secs(10);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of keep-alive packets on idle connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Upper limit for the search for the maximum packet size. Loopback and jumbo frames support it; on
@@ -20,7 +20,7 @@ const _: () = assert!(10 * LARGEST_PACKET as usize <= 65_507);
 /// a processor.
 pub(super) const SOCKET_BUFFER: usize = 8 << 20;
 /// Maximum number of concurrent requests on one connection.
-pub const REQUESTS: u32 = 256;
+pub const MAX_CONCURRENT_REQUESTS: u32 = 256;
 
 /// Transport settings of a client.
 #[must_use]
@@ -35,7 +35,7 @@ pub fn client(limits: &Limits) -> TransportConfig {
 #[must_use]
 pub fn server(window: u32) -> TransportConfig {
     let mut config = base(window);
-    config.max_concurrent_bidi_streams(REQUESTS.into());
+    config.max_concurrent_bidi_streams(MAX_CONCURRENT_REQUESTS.into());
     config
 }
 
@@ -45,7 +45,7 @@ fn base(window: u32) -> TransportConfig {
         .receive_window(window.into())
         .stream_receive_window((window / 2).max(1 << 20).into())
         .send_window(u64::from(window))
-        .max_idle_timeout(Some(VarInt::from_u32(IDLE.as_millis() as u32).into()))
+        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT.as_millis() as u32).into()))
         .keep_alive_interval(Some(KEEP_ALIVE))
         .max_concurrent_uni_streams(0u32.into())
         .datagram_receive_buffer_size(None)
@@ -54,7 +54,7 @@ fn base(window: u32) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(LARGEST_PACKET);
     config.mtu_discovery_config(Some(mtu));
-    config.congestion_controller_factory(Arc::new(super::congestion::Factory));
+    config.congestion_controller_factory(Arc::new(super::congestion::LossTolerantFactory));
     config
 }
 

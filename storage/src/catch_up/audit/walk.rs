@@ -14,19 +14,19 @@ use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
 
 use crate::error::StoreError;
-use crate::replicas::{self, Copy};
+use crate::replicas::{self, ReplicaRead};
 use crate::store::Append;
 
 use super::Auditor;
 
 /// Number of names read at once.
-const NAMES: usize = 1024;
+const NAME_BATCH: usize = 1024;
 /// Number of records read or fetched at once.
-const RECORDS: usize = 32;
+const RECORD_BATCH: usize = 32;
 
 /// The result of one audit.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct AuditFindings {
     /// PGs of this node that still lack a record.
     pub(super) lacking: BTreeSet<PgId>,
     /// Those among them that lack a record which no node has.
@@ -35,20 +35,20 @@ pub(super) struct Findings {
     pub(super) partial: bool,
 }
 
-struct Walk<'a> {
+struct AuditWalk<'a> {
     auditor: &'a Auditor,
     layout: &'a Layout,
     kept: &'a BTreeSet<PgId>,
-    findings: Findings,
+    findings: AuditFindings,
     /// PGs for which no more data is fetched, because a node that may have it is unreachable, or
     /// because it cannot be stored.
     stalled: BTreeSet<PgId>,
 }
 
 impl Auditor {
-    pub(super) async fn walk(&self, layout: &Layout, kept: &BTreeSet<PgId>) -> Findings {
-        let (findings, stalled) = (Findings::default(), BTreeSet::new());
-        let mut walk = Walk { auditor: self, layout, kept, findings, stalled };
+    pub(super) async fn walk(&self, layout: &Layout, kept: &BTreeSet<PgId>) -> AuditFindings {
+        let (findings, stalled) = (AuditFindings::default(), BTreeSet::new());
+        let mut walk = AuditWalk { auditor: self, layout, kept, findings, stalled };
         if let Err(error) = walk.all().await {
             tracing::warn!(%error, "the audit failed; will retry");
             walk.findings.partial = true;
@@ -57,7 +57,7 @@ impl Auditor {
     }
 }
 
-impl Walk<'_> {
+impl AuditWalk<'_> {
     async fn all(&mut self) -> Result<(), StoreError> {
         let store = &self.auditor.store;
         let mut pages = self.manifests().await?;
@@ -65,7 +65,7 @@ impl Walk<'_> {
         let mut seen: HashSet<[u8; 16]> = HashSet::new();
         while !pages.is_empty() {
             // The last pages first, so that the list stays short.
-            let ids = pages.split_off(pages.len().saturating_sub(RECORDS));
+            let ids = pages.split_off(pages.len().saturating_sub(RECORD_BATCH));
             let mut absent = BTreeSet::new();
             for record in self.pages(&ids).await? {
                 let Ok(links) = Links::decode(record.clear()) else { continue };
@@ -79,7 +79,7 @@ impl Walk<'_> {
                     }
                 }
             }
-            for part in Vec::from_iter(absent).chunks(RECORDS) {
+            for part in Vec::from_iter(absent).chunks(RECORD_BATCH) {
                 let goes_on =
                     |id: &ChunkId| self.pg_here(id).is_some_and(|pg| !self.stalled.contains(&pg));
                 let wanted: Vec<ChunkId> = part.iter().copied().filter(goes_on).collect();
@@ -105,7 +105,7 @@ impl Walk<'_> {
             }
         }
         loop {
-            let names = store.list_names(Space::Root, &after, NAMES)?;
+            let names = store.list_names(Space::Root, &after, NAME_BATCH)?;
             let Some(last) = names.last() else { return Ok(manifests) };
             after.clone_from(&last.key);
             for entry in names.iter().filter(|entry| entry.fence != REMOVAL_FENCE) {
@@ -129,10 +129,10 @@ impl Walk<'_> {
         let mut pages: Vec<Record> = own.into_iter().flatten().collect();
         for copy in self.fetch(&absent).await {
             match copy {
-                Copy::Found(record) => pages.push(record),
-                Copy::Unknown { .. } => self.findings.partial = true,
+                ReplicaRead::Found(record) => pages.push(record),
+                ReplicaRead::Unknown { .. } => self.findings.partial = true,
                 // Its own replicas report it.
-                Copy::Nowhere => {}
+                ReplicaRead::Nowhere => {}
             }
         }
         Ok(pages)
@@ -140,14 +140,14 @@ impl Walk<'_> {
 
     /// Asks the other nodes for records. Stores those that belong on this node, or records that they
     /// are missing.
-    async fn fetch(&mut self, ids: &[ChunkId]) -> Vec<Copy> {
+    async fn fetch(&mut self, ids: &[ChunkId]) -> Vec<ReplicaRead> {
         let Auditor { name, store, peers, rate, .. } = self.auditor;
         let copies = replicas::fetch(peers, self.layout, name, ids).await;
         let mut appends = Vec::new();
         for (id, copy) in ids.iter().zip(&copies) {
             let Some(pg) = self.pg_here(id) else { continue };
             match copy {
-                Copy::Found(record) => {
+                ReplicaRead::Found(record) => {
                     let provenance = Provenance {
                         layout_epoch: self.layout.epoch,
                         incarnation: store.incarnation(),
@@ -156,9 +156,9 @@ impl Walk<'_> {
                     };
                     appends.push(Append { provenance, record: record.clone() });
                 }
-                Copy::Unknown { .. } => self.stall(pg),
-                Copy::Nowhere => {
-                    // The mender reports the recovery points that need it.
+                ReplicaRead::Unknown { .. } => self.stall(pg),
+                ReplicaRead::Nowhere => {
+                    // The repairer reports the recovery points that need it.
                     store.losses().note(*id);
                     self.findings.lacking.insert(pg);
                     self.findings.lost.insert(pg);

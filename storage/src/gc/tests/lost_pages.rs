@@ -1,4 +1,4 @@
-//! Collections while a recovery point has lost a page.
+//! Garbage collection while a recovery point has lost a page.
 
 use std::io::{Seek, SeekFrom, Write};
 use std::ops::Range;
@@ -44,10 +44,10 @@ impl World {
         self.store().sync().await.expect("synced");
     }
 
-    /// Runs a collection to its end.
+    /// Runs a GC run to its end.
     async fn collect_all(&mut self) {
         self.collect().await;
-        while self.stage != Step::None {
+        while self.stage != GcStep::None {
             self.collect().await;
         }
     }
@@ -109,8 +109,8 @@ async fn nothing_goes_while_the_vm_of_a_damaged_point_is_unknown() {
     let of_vm = |vm| vec![DamagedTree { manifest, vm_hash: [vm; 32], taken_ms: 2 }];
     for (damaged, left) in [(vec![], 10), (of_vm(1), 10), (of_vm(2), 0)] {
         let (manifests, damaged) = ([manifest].into(), damaged.into());
-        let order = Order { collection: 1, manifests, damaged, ..Order::default() };
-        let mut work = Work::default();
+        let order = GcOrder { collection: 1, manifests, damaged, ..GcOrder::default() };
+        let mut work = GcRun::default();
         world.collector().mark(&order, &mut work).await.expect("marked");
         world.store().condemn(work.condemned.clone().expect("marked"));
         world.collector().sweep(&order, &mut work).await.expect("swept");

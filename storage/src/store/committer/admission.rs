@@ -8,7 +8,7 @@ use crate::store::reserve::{Reserve, WORKING_SPACE, has_room};
 
 /// The part of the disk space that a write may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum SpaceAllowance {
     /// All space except for `min_free`.
     Usual,
     /// Also most of `min_free`, and beyond the quota: compaction frees more than it writes.
@@ -18,7 +18,7 @@ pub(super) enum Room {
 }
 
 /// The part of `min_free` that compaction leaves, as a divisor.
-const UNTOUCHED: u64 = 8;
+const COMPACTION_RESERVE_DIVISOR: u64 = 8;
 
 /// What the writing thread knows of its disk, besides the shared figures.
 pub(super) struct DiskSpace {
@@ -39,9 +39,9 @@ impl DiskSpace {
 
 impl Committer {
     /// Checks that a record fits, and releases the reserve if it needs that space.
-    pub(super) fn admit(&mut self, bytes: u64, room: Room) -> Result<(), StoreError> {
+    pub(super) fn admit(&mut self, bytes: u64, room: SpaceAllowance) -> Result<(), StoreError> {
         if !self.fits(bytes, room) {
-            if room == Room::Usual {
+            if room == SpaceAllowance::Usual {
                 self.space.refused = self.space.refused.max(bytes);
             }
             return Err(self.full());
@@ -52,7 +52,7 @@ impl Committer {
 
     /// Releases the reserve if a write of this size would leave less than `min_free` without it.
     pub(super) fn make_room(&mut self, bytes: u64) {
-        let needed = self.untouched(Room::Usual).saturating_add(bytes);
+        let needed = self.untouched(SpaceAllowance::Usual).saturating_add(bytes);
         if self.space.reserve.held() > 0 && self.free() < needed {
             self.space.reserve.release();
             self.measure();
@@ -84,31 +84,34 @@ impl Committer {
     pub(super) fn check_space(&mut self) {
         self.measure();
         self.space.denied = self.space.denied && !has_room(&self.set.place().dir);
-        let full = self.space.denied || !self.fits(self.space.refused.max(1), Room::Usual);
+        let full =
+            self.space.denied || !self.fits(self.space.refused.max(1), SpaceAllowance::Usual);
         self.shared.full.store(full, Ordering::Relaxed);
         if !full {
             self.space.refused = 0;
         }
         if !self.space.denied && self.shared.failed.get().is_none() {
-            let spare = self.free().saturating_sub(self.untouched(Room::Usual));
+            let spare = self.free().saturating_sub(self.untouched(SpaceAllowance::Usual));
             self.space.reserve.replenish(spare);
         }
     }
 
-    fn fits(&self, bytes: u64, room: Room) -> bool {
+    fn fits(&self, bytes: u64, room: SpaceAllowance) -> bool {
         let stored = self.shared.stored_bytes.load(Ordering::Relaxed).saturating_add(bytes);
         let available = self.free().saturating_add(self.space.reserve.held());
-        (room != Room::Usual || stored <= self.shared.config.quota)
+        (room != SpaceAllowance::Usual || stored <= self.shared.config.quota)
             && available >= self.untouched(room).saturating_add(bytes)
     }
 
     /// The space that a write has to leave free, bytes.
-    fn untouched(&self, room: Room) -> u64 {
+    fn untouched(&self, room: SpaceAllowance) -> u64 {
         let (min_free, index) = (self.shared.config.min_free, self.shared.index.working_space());
         match room {
-            Room::Usual => min_free.saturating_add(index),
-            Room::Compaction => min_free / UNTOUCHED + index,
-            Room::Removal => (min_free / UNTOUCHED).min(WORKING_SPACE / 2),
+            SpaceAllowance::Usual => min_free.saturating_add(index),
+            SpaceAllowance::Compaction => min_free / COMPACTION_RESERVE_DIVISOR + index,
+            SpaceAllowance::Removal => {
+                (min_free / COMPACTION_RESERVE_DIVISOR).min(WORKING_SPACE / 2)
+            }
         }
     }
 

@@ -10,9 +10,9 @@ use crate::error::StoreError;
 use crate::index::Location;
 use crate::named::NamedEntry;
 use crate::segment::writer::AppendError;
-use crate::store::gc::{Boundary, Contents, Move};
+use crate::store::gc::{Boundary, RecordMove, SegmentContents};
 
-use super::{Committer, Room};
+use super::{Committer, SpaceAllowance};
 
 impl Committer {
     /// Syncs all pending records, even if no caller waits for them.
@@ -55,7 +55,7 @@ impl Committer {
         Ok(())
     }
 
-    pub(super) fn relocate(&mut self, moves: &[Move]) -> Result<(), StoreError> {
+    pub(super) fn relocate(&mut self, moves: &[RecordMove]) -> Result<(), StoreError> {
         if moves.iter().any(|one| one.name.is_some()) {
             // A newer record of the same name must be in the table first, because the last one
             // written takes precedence.
@@ -76,7 +76,7 @@ impl Committer {
             if known.map_err(|e| self.shared.tables(&e))? != Some(one.from) {
                 continue;
             }
-            let at = self.write(&one.append, one.name.as_ref(), Room::Compaction)?;
+            let at = self.write(&one.append, one.name.as_ref(), SpaceAllowance::Compaction)?;
             let id = one.append.record.id();
             match &one.name {
                 None => {
@@ -105,7 +105,7 @@ impl Committer {
     pub(super) fn remove_segment(
         &mut self,
         number: SegmentNumber,
-        contents: &Contents,
+        contents: &SegmentContents,
     ) -> Result<bool, StoreError> {
         self.settle()?;
         let tables = |e| self.shared.tables(&e);
@@ -126,7 +126,7 @@ impl Committer {
         // The file is removed first: if the process stops before the tables are updated, the next
         // start removes the segment from them.
         if let Err(error) = std::fs::remove_file(&path) {
-            tracing::warn!(%error, path = %path.display(), "an empty segment was not removed; it is tried again");
+            tracing::warn!(%error, path = %path.display(), "an empty segment was not removed; will retry");
             return Ok(false);
         }
         self.shared.index.forget(number).map_err(|e| self.fail_tables(&e))?;

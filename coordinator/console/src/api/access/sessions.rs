@@ -8,7 +8,7 @@ use outrider_coordinator::api::operator::access::users;
 use outrider_coordinator::passwords;
 use outrider_coordinator::scope::Scope;
 use outrider_process::secret::Secret;
-use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, NOT_LOGGED_IN, TOO_MANY_TRIES};
+use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, LOGIN_RATE_LIMITED, NOT_LOGGED_IN};
 use outrider_proto::{json, rpc};
 use outrider_state::State;
 use outrider_state::access::users::PeopleChange;
@@ -61,7 +61,7 @@ fn slow_down(call: &Call, name: &str) -> Result<(), Failure> {
     }
     let seconds = wait_ms.div_ceil(1000);
     let text = format!("too many logins failed; try again in {seconds} s");
-    Err(Failure::new(&TOO_MANY_TRIES, text).retry_after(seconds))
+    Err(Failure::new(&LOGIN_RATE_LIMITED, text).retry_after(seconds))
 }
 
 fn wrong(call: &Call, name: &str, text: &str) -> Failure {

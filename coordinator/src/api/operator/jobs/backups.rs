@@ -100,7 +100,7 @@ fn hindrance(state: &State, key: &VmKey, now_ms: u64) -> Option<Status> {
     } else {
         format!("VM {name:?} has been on no host for {passed}: start it or restore it first")
     };
-    Some(status(&error_code::VM_NOT_THERE, sentence))
+    Some(status(&error_code::VM_UNAVAILABLE, sentence))
 }
 
 /// Whether the VM's last run failed.

@@ -11,14 +11,14 @@ const LONG_NAME: u8 = 0x0f;
 const MAX_BYTES: u64 = 2 << 20;
 
 /// A directory entry.
-pub(super) struct Found {
+pub(super) struct FatEntry {
     pub(super) short: [u8; 32],
     long: Vec<u16>,
     /// Volume offset of the short entry.
     pub(super) place: u64,
 }
 
-impl Found {
+impl FatEntry {
     pub(super) fn is_directory(&self) -> bool {
         u8_at(&self.short, 11) & DIRECTORY != 0
     }
@@ -62,7 +62,7 @@ impl Fat {
     pub(super) fn entries(
         &self,
         directory: FileId,
-        each: &mut dyn FnMut(Found) -> Result<(), GuestError>,
+        each: &mut dyn FnMut(FatEntry) -> Result<(), GuestError>,
     ) -> Result<(), GuestError> {
         let pieces = if directory == ROOT {
             match self.root {
@@ -92,7 +92,7 @@ impl Fat {
                     (_, LONG_NAME) => long.push(&entry),
                     _ => {
                         let long = std::mem::take(&mut long).of(&entry);
-                        each(Found { short: entry, long, place: at })?;
+                        each(FatEntry { short: entry, long, place: at })?;
                     }
                 }
                 if seen > MAX_BYTES {

@@ -17,7 +17,7 @@ const LOG_FILE: u64 = 2;
 /// Size of a record's header, in bytes.
 const HEADER: usize = 48;
 /// Largest record that is read, in bytes.
-const LARGEST: usize = 16 << 20;
+const MAX_RECORD_BYTES: usize = 16 << 20;
 /// Number of pages after the last record that are checked for newer ones: the most that Windows
 /// writes at once.
 const LOOK_AHEAD: usize = 64;
@@ -195,7 +195,7 @@ impl<'a> Log<'a> {
             return Ok(None);
         };
         let len = u32_at(header, 24) as usize;
-        if len > LARGEST {
+        if len > MAX_RECORD_BYTES {
             return Err(damaged(format!("record {lsn:#x} has {len} bytes")));
         }
         let mut record = LogRecord {

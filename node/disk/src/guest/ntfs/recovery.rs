@@ -13,7 +13,7 @@ use super::log::{Log, LogRecord, damaged};
 use super::operations::{Action, op};
 
 /// Most bytes of records that are replayed.
-const MOST: usize = 128 << 20;
+const MAX_REPLAY_BYTES: usize = 128 << 20;
 /// Marks an entry of a checkpoint's table that is in use.
 const IN_USE: u32 = 0xffff_ffff;
 
@@ -97,8 +97,10 @@ impl History {
         let (mut end, mut bytes, mut changes) = (oldest.fold(start, u64::min), 0, Vec::new());
         while let Some(record) = log.record(end)? {
             bytes += record.data.len() + size_of::<Change>();
-            if bytes > MOST {
-                return Err(GuestError::Limit { what: format!("{MOST} bytes of its log") });
+            if bytes > MAX_REPLAY_BYTES {
+                return Err(GuestError::Limit {
+                    what: format!("{MAX_REPLAY_BYTES} bytes of its log"),
+                });
             }
             if !record.is_checkpoint {
                 changes.push(Change::parse(&record)?);

@@ -17,7 +17,7 @@ use crate::{DiskError, DiskInfo, RangeSet, ReadDisk};
 mod tests;
 
 /// Most sectors that a replay changes.
-const MOST: usize = (256 << 20) / SECTOR;
+const MAX_CHANGED_SECTORS: usize = (256 << 20) / SECTOR;
 /// Offset of the LSN of the last change in a file record or an index block.
 const LSN: usize = 8;
 
@@ -135,8 +135,10 @@ impl<'a> Replay<'a> {
         for (place, sector) in places.into_iter().zip(bytes.as_chunks().0) {
             self.sectors.insert(self.ntfs.window.on_disk(place), *sector);
         }
-        match self.sectors.len() > MOST {
-            true => Err(GuestError::Limit { what: format!("{MOST} sectors that its log changes") }),
+        match self.sectors.len() > MAX_CHANGED_SECTORS {
+            true => Err(GuestError::Limit {
+                what: format!("{MAX_CHANGED_SECTORS} sectors that its log changes"),
+            }),
             false => Ok(()),
         }
     }

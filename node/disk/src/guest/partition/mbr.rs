@@ -19,7 +19,7 @@ pub(super) struct Entry {
 }
 
 /// The content of a disk's first sector.
-pub(super) enum Found {
+pub(super) enum FirstSector {
     /// The MBR that protects a GPT.
     Protective,
     /// A regular partition table.
@@ -31,9 +31,9 @@ pub(super) enum Found {
 /// Reads the table. Boot sectors of file systems have the same signature as an MBR. A table is
 /// therefore accepted only if every entry is well-formed, at least one is used, and the used ones
 /// begin within the disk and do not overlap.
-pub(super) fn entries(sector: &[u8], disk: &Window) -> Found {
+pub(super) fn entries(sector: &[u8], disk: &Window) -> FirstSector {
     if u16_at(sector, 510) != 0xaa55 {
-        return Found::Nothing;
+        return FirstSector::Nothing;
     }
     let raw: Vec<(u32, u8, Entry)> = (0..4)
         .map(|i| {
@@ -50,25 +50,25 @@ pub(super) fn entries(sector: &[u8], disk: &Window) -> Found {
     let mut used: Vec<(u32, Entry)> = Vec::new();
     for (number, flag, entry) in raw {
         if flag & 0x7f != 0 {
-            return Found::Nothing;
+            return FirstSector::Nothing;
         }
         if entry.id == 0 {
             continue;
         }
         if entry.start == 0 || entry.count == 0 || entry.start >= sectors {
-            return Found::Nothing;
+            return FirstSector::Nothing;
         }
         used.push((number, entry));
     }
     if used.iter().any(|(_, e)| e.id == 0xee) {
-        return Found::Protective;
+        return FirstSector::Protective;
     }
     let mut sorted: Vec<Entry> = used.iter().map(|(_, e)| *e).collect();
     sorted.sort_by_key(|e| e.start);
     if used.is_empty() || sorted.windows(2).any(|w| w[0].start + w[0].count > w[1].start) {
-        return Found::Nothing;
+        return FirstSector::Nothing;
     }
-    Found::Entries(used)
+    FirstSector::Entries(used)
 }
 
 pub(super) fn read(disk: &Window, primary: Vec<(u32, Entry)>) -> Result<Table, GuestError> {

@@ -15,10 +15,10 @@ fn bad(detail: &str) -> GuestError {
     GuestError::damaged("a directory", detail)
 }
 
-type Each<'a> = &'a mut dyn FnMut(Entry) -> Result<(), GuestError>;
+type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<(), GuestError>;
 
 impl Xfs {
-    pub(super) fn entries(&self, inode: &Inode, each: Each<'_>) -> Result<(), GuestError> {
+    pub(super) fn entries(&self, inode: &Inode, each: EntryVisitor<'_>) -> Result<(), GuestError> {
         if inode.kind() != FileKind::Directory {
             return Err(bad(&format!("inode {} is not one of a directory", inode.number)));
         }
@@ -52,7 +52,7 @@ impl Xfs {
 
     /// Reads entries stored in the inode: the parent's number, then length, offset, name, type and
     /// inode of each entry.
-    fn short(&self, fork: &[u8], each: Each<'_>) -> Result<(), GuestError> {
+    fn short(&self, fork: &[u8], each: EntryVisitor<'_>) -> Result<(), GuestError> {
         let (count, wide) = (usize::from(u8_at(fork, 0)), u8_at(fork, 1) > 0);
         let width = if wide { 8 } else { 4 };
         let kind_len = usize::from(self.superblock.file_types);
@@ -70,7 +70,12 @@ impl Xfs {
         Ok(())
     }
 
-    fn block(&self, inode: &Inode, whole: &Block, each: Each<'_>) -> Result<(), GuestError> {
+    fn block(
+        &self,
+        inode: &Inode,
+        whole: &Block,
+        each: EntryVisitor<'_>,
+    ) -> Result<(), GuestError> {
         let block = &whole.bytes[..];
         let (header, alone) = match &block[..4] {
             b"XD2B" => (16, true),
@@ -110,7 +115,13 @@ impl Xfs {
         Ok(())
     }
 
-    fn give(&self, name: &[u8], number: u64, kind: u8, each: Each<'_>) -> Result<(), GuestError> {
+    fn give(
+        &self,
+        name: &[u8],
+        number: u64,
+        kind: u8,
+        each: EntryVisitor<'_>,
+    ) -> Result<(), GuestError> {
         if name == b"." || name == b".." {
             return Ok(());
         }

@@ -13,12 +13,12 @@ use super::be32;
 const BLOCK: usize = 512;
 const MAGIC: u32 = 0xfeed_babe;
 /// Maximum length of a record without its headers, in bytes.
-const LONGEST: usize = 256 << 10;
+const MAX_RECORD_BYTES: usize = 256 << 10;
 /// Number of blocks that may be on their way to the disk at once, and arrive in any order: eight
 /// records.
-const IN_FLIGHT: u64 = 8 * (LONGEST / BLOCK + 8) as u64;
+const IN_FLIGHT: u64 = 8 * (MAX_RECORD_BYTES / BLOCK + 8) as u64;
 /// Maximum number of blocks that are replayed. Their changes are kept in memory.
-const MOST: u64 = (128 << 20) / BLOCK as u64;
+const MAX_REPLAY_BLOCKS: u64 = (128 << 20) / BLOCK as u64;
 /// Number of blocks whose first bytes one header block keeps.
 const PER_HEADER: usize = 64;
 /// Operation flag: the file system was unmounted.
@@ -46,7 +46,7 @@ pub(super) struct Record {
 }
 
 /// The newest header in the log.
-struct Newest {
+struct NewestHeader {
     position: u64,
     header: Vec<u8>,
     /// Position after the last block that was written.
@@ -60,7 +60,7 @@ impl Log {
 
     /// Whether the last record says that the file system was unmounted.
     pub(super) fn is_empty(&self) -> Result<bool, GuestError> {
-        let Some(Newest { position, end, .. }) = self.newest()? else { return Ok(false) };
+        let Some(NewestHeader { position, end, .. }) = self.newest()? else { return Ok(false) };
         Ok(self.record(position)?.is_some_and(|last| {
             last.operations == 1 && u8_at(&last.body, 9) & UNMOUNT != 0 && last.next == end
         }))
@@ -79,7 +79,7 @@ impl Log {
         }
         let first = position;
         while let Some(record) = self.record(position)? {
-            if record.next - first > MOST {
+            if record.next - first > MAX_REPLAY_BLOCKS {
                 return Err(GuestError::unsupported("the log", "it has over 128 MiB of changes"));
             }
             visit(&record)?;
@@ -91,7 +91,7 @@ impl Log {
         }
     }
 
-    fn newest(&self) -> Result<Option<Newest>, GuestError> {
+    fn newest(&self) -> Result<Option<NewestHeader>, GuestError> {
         if self.blocks < 2 {
             return Ok(None);
         }
@@ -109,7 +109,7 @@ impl Log {
         let end = u64::from(first).saturating_mul(self.blocks).min(1 << 62) + high;
         for position in (end.saturating_sub(IN_FLIGHT)..end).rev() {
             if let Some(header) = self.header(position)? {
-                return Ok(Some(Newest { position, header, end }));
+                return Ok(Some(NewestHeader { position, header, end }));
             }
         }
         Ok(None)
@@ -130,7 +130,7 @@ impl Log {
     fn record(&self, position: u64) -> Result<Option<Record>, GuestError> {
         let Some(header) = self.header(position)? else { return Ok(None) };
         let (len, size) = (be32(&header, 12) as usize, be32(&header, 320) as usize);
-        if len == 0 || len > LONGEST || size > LONGEST {
+        if len == 0 || len > MAX_RECORD_BYTES || size > MAX_RECORD_BYTES {
             return Ok(None);
         }
         let (headers, blocks) = (size.div_ceil(PER_HEADER * BLOCK).max(1), len.div_ceil(BLOCK));

@@ -10,7 +10,7 @@ fn kit() -> RecoveryKit {
     RecoveryKit {
         fabric,
         kek: KeyEncryptionKey::generate(),
-        authority: FabricCa::create(&fabric.to_string()).expect("an authority"),
+        ca: FabricCa::create(&fabric.to_string()).expect("a CA"),
         storage: vec!["10.0.0.1:9801".to_owned(), "store-2.example.org:9801".to_owned()],
         made: today(),
     }
@@ -45,7 +45,7 @@ fn a_kit_comes_back_from_what_a_tired_person_types() {
     let back = parse(&typed.join("\n")).expect("the same kit");
     assert_eq!((back.fabric, back.kek.id()), (kit.fabric, kit.kek.id()));
     assert_eq!((&back.storage, back.made), (&kit.storage, kit.made));
-    assert_eq!(back.authority.key_pkcs8(), kit.authority.key_pkcs8());
+    assert_eq!(back.ca.key_pkcs8(), kit.ca.key_pkcs8());
 }
 
 #[test]
@@ -63,16 +63,12 @@ fn a_kit_is_read_from_a_file_that_powershell_or_an_editor_saved() {
 }
 
 #[test]
-fn identities_of_the_rebuilt_authority_are_those_of_the_lost_one() {
+fn identities_of_the_rebuilt_ca_are_those_of_the_lost_one() {
     let kit = kit();
     let back = parse(&text(&kit)).expect("the same kit");
     let (old, new) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("one"));
-    kit.authority.issue(Role::Storage, "s1", DAY).expect("issued").save(old.path()).expect("saved");
-    back.authority
-        .issue(Role::Coordinator, "c1", DAY)
-        .expect("issued")
-        .save(new.path())
-        .expect("saved");
+    kit.ca.issue(Role::Storage, "s1", DAY).expect("issued").save(old.path()).expect("saved");
+    back.ca.issue(Role::Coordinator, "c1", DAY).expect("issued").save(new.path()).expect("saved");
     let identity =
         |dir: &tempfile::TempDir| crate::identity::Identity::load(dir.path()).expect("loads");
     let (old, new) = (identity(&old), identity(&new));
@@ -128,7 +124,7 @@ fn every_typing_error_is_found_and_its_line_named() {
 }
 
 #[test]
-fn lines_of_two_kits_and_an_authority_that_ended_are_refused() {
+fn lines_of_two_kits_and_a_ca_that_ended_are_refused() {
     let (one, two) = (kit(), kit());
     let (one, two) = (text(&one), text(&two));
     let mixed: Vec<&str> = one
