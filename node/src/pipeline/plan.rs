@@ -74,28 +74,12 @@ impl DiskPlan {
         Some(range.start.max(start) / per_leaf)
     }
 
-    /// Whether a subtree (level 1: a leaf) has ranges to read.
-    #[must_use]
-    pub fn subtree_changed(&self, level: u8, index: u64) -> bool {
-        let (start, len) = self.subtree_range(level, index);
-        self.to_read.overlaps(start, len)
-    }
-
     /// The leaves of a subtree.
     #[must_use]
     pub fn leaves_below(&self, level: u8, index: u64) -> std::ops::Range<u64> {
         let width = (FANOUT as u64).pow(u32::from(level.saturating_sub(1)));
         let start = index.saturating_mul(width);
         start..start.saturating_add(width).min(self.leaf_count())
-    }
-
-    fn subtree_range(&self, level: u8, index: u64) -> (u64, u64) {
-        let leaves = self.leaves_below(level, index);
-        let bytes = self.leaf_bytes();
-        (
-            leaves.start.saturating_mul(bytes),
-            (leaves.end.saturating_sub(leaves.start)).saturating_mul(bytes),
-        )
     }
 
     fn leaf_bytes(&self) -> u64 {

@@ -162,11 +162,6 @@ impl Identity {
         self.current.validity_unix().1
     }
 
-    /// Start of the certificate's validity, seconds since 1970.
-    pub fn not_before_unix(&self) -> i64 {
-        self.current.validity_unix().0
-    }
-
     /// The validity period of the certificate.
     pub fn validity(&self) -> Validity {
         let (not_before, not_after) = self.current.validity_unix();

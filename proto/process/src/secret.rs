@@ -74,21 +74,6 @@ impl SecretBytes {
             .map_err(|source| SecretError::Read { path: path.to_owned(), source })
     }
 
-    /// Reads the file in the variable `<NAME>_FILE` or, if that is not set, the value of `<NAME>`
-    /// itself.
-    ///
-    /// # Errors
-    /// [`SecretError::NotSet`] if neither is set, [`SecretError::Read`].
-    pub fn from_env(name: &str) -> Result<Self, SecretError> {
-        if let Some(path) = std::env::var_os(format!("{name}_FILE")) {
-            return Self::from_file(Path::new(&path));
-        }
-        match std::env::var(name) {
-            Ok(value) => Ok(Self(value.into_bytes())),
-            Err(_) => Err(SecretError::NotSet { variable: name.to_owned() }),
-        }
-    }
-
     /// The text, as editors and shells save it. `None` if it is in another encoding.
     pub(crate) fn text(&self) -> Option<Zeroizing<String>> {
         crate::io::text::decode(self.0.clone()).ok().map(Zeroizing::new)
@@ -118,14 +103,6 @@ pub enum SecretError {
         path: PathBuf,
         /// The operating system's error.
         source: std::io::Error,
-    },
-    /// Neither environment variable is set.
-    #[error(
-        "neither {variable}_FILE nor {variable} is set; set {variable}_FILE to a file that holds the secret"
-    )]
-    NotSet {
-        /// The variable.
-        variable: String,
     },
 }
 

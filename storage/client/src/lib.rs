@@ -7,7 +7,7 @@
 //! to the node since the last barrier, and the caller only has to send the missing records again.
 //!
 //! All requests go through [`transport::ChunkTransport`], which has one method per kind of request.
-//! [`quic`] implements it over QUIC, and [`memory`] simulates storage nodes in memory for tests.
+//! [`quic`] implements it over QUIC, and `memory` simulates storage nodes for tests (feature `fakes`).
 
 pub mod client;
 pub mod error;
@@ -15,6 +15,7 @@ pub mod frame_io;
 pub mod job;
 mod job_ticket;
 pub mod limits;
+#[cfg(feature = "fakes")]
 pub mod memory;
 pub mod put_queue;
 pub mod quic;

@@ -106,12 +106,6 @@ impl PartitionType {
         }
     }
 
-    /// Whether Windows reserves this partition for itself.
-    #[must_use]
-    pub fn is_reserved(self) -> bool {
-        self == Self::Gpt(gpt::MICROSOFT_RESERVED)
-    }
-
     /// Whether this belongs to Storage Spaces.
     #[must_use]
     pub fn is_storage_spaces(self) -> bool {

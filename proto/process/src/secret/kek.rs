@@ -193,18 +193,6 @@ pub fn load_kek(path: &Path) -> Result<KeyEncryptionKey, KekError> {
         .ok_or_else(|| KekError::NoKey { path: path.to_owned(), found: bytes.expose().len() })
 }
 
-/// Loads the key as [`SecretBytes::from_env`] does, by default from `OUTRIDER_KEK_FILE`.
-///
-/// # Errors
-/// As [`load_kek`].
-pub fn load_kek_from_env(variable: &str) -> Result<KeyEncryptionKey, KekError> {
-    let bytes = SecretBytes::from_env(variable)?;
-    parse(&bytes).ok_or_else(|| KekError::NoKey {
-        path: PathBuf::from(format!("${variable}")),
-        found: bytes.expose().len(),
-    })
-}
-
 fn parse(bytes: &SecretBytes) -> Option<KeyEncryptionKey> {
     if let Ok(key) = Secret::try_from(bytes) {
         return Some(KeyEncryptionKey::new(key));
