@@ -12,11 +12,11 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use outrider_format::segment::SegmentNumber;
 use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::ids::ChunkId;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use self::lsm::LsmTable;
 pub use self::overlay::OverlayTable;
@@ -232,7 +232,7 @@ impl ChunkIndex {
         added: &[ChunkId],
         removed: &[ChunkId],
     ) -> Result<(), IndexError> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let count = self.count() + added.len() as u64 - removed.len() as u64;
         batch.extend(removed.iter().map(|id| (chunk_key(id).into(), None)));
         batch.insert(COUNT_KEY.into(), Some(count.to_le_bytes().into()));
@@ -254,7 +254,7 @@ impl ChunkIndex {
     }
 
     fn summarise(&self, byte: u8) -> Result<(), IndexError> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         if self.summary(byte).is_some() {
             return Ok(());
         }
@@ -289,11 +289,11 @@ impl ChunkIndex {
     }
 
     fn summary(&self, byte: u8) -> RwLockReadGuard<'_, Option<Summary>> {
-        self.summaries[usize::from(byte)].read().unwrap_or_else(PoisonError::into_inner)
+        self.summaries[usize::from(byte)].read()
     }
 
     fn summary_mut(&self, byte: u8) -> RwLockWriteGuard<'_, Option<Summary>> {
-        self.summaries[usize::from(byte)].write().unwrap_or_else(PoisonError::into_inner)
+        self.summaries[usize::from(byte)].write()
     }
 }
 

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::io::fs::{self, FsError};
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -194,7 +195,7 @@ impl PointLocks {
     }
 
     fn lock(&self) -> MutexGuard<'_, LockFile> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

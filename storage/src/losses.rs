@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use outrider_process::io::fs::{self, FsError};
 use outrider_proto::ids::{ChunkId, PointId};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
 /// File in the data folder: CRC-32C of the rest, then 32 bytes per lost id.
@@ -131,30 +131,30 @@ impl Losses {
     /// Whether this node answers `no` for an id although it may have the record, because data below
     /// it is lost.
     pub(crate) fn doubts(&self, id: &ChunkId) -> bool {
-        let doubted = self.doubted.read().unwrap_or_else(PoisonError::into_inner);
+        let doubted = self.doubted.read();
         doubted.iter().any(|pages| pages.contains(id))
     }
 
     /// Replaces the pages above lost records that this node has found.
     pub(crate) fn doubt(&self, pages: HashSet<ChunkId>) {
-        self.doubted.write().unwrap_or_else(PoisonError::into_inner)[0] = pages;
+        self.doubted.write()[0] = pages;
     }
 
     /// Replaces the lost records of all storage nodes, with the pages above them, as reported by
     /// the leader.
     pub(crate) fn doubt_as_reported(&self, ids: HashSet<ChunkId>) {
-        self.doubted.write().unwrap_or_else(PoisonError::into_inner)[1] = ids;
+        self.doubted.write()[1] = ids;
     }
 
     /// Recovery points that the coordinators list and of which this node had no root record. `None`:
     /// not known yet.
     pub(crate) fn rootless(&self) -> Option<BTreeMap<PointId, ChunkId>> {
-        self.rootless.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.rootless.lock().clone()
     }
 
     /// Replaces these points.
     pub(crate) fn set_rootless(&self, points: BTreeMap<PointId, ChunkId>) {
-        *self.rootless.lock().unwrap_or_else(PoisonError::into_inner) = Some(points);
+        *self.rootless.lock() = Some(points);
         self.changed.notify_one();
     }
 
@@ -177,7 +177,7 @@ impl Losses {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ChunkId, LossState>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ids.lock()
     }
 }
 

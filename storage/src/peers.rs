@@ -5,7 +5,7 @@
 //! records, and it fetches them later (see [`crate::catch_up`]).
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -19,6 +19,7 @@ use outrider_storage_client::put_queue::{PutQueue, QueueLimits, QueuedPut};
 use outrider_storage_client::transport::{
     ChunkSession, ChunkTransport, NumberedRecord, SessionRequest, WindowHead,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -90,7 +91,7 @@ impl Peers {
     }
 
     fn link(&self, name: &str) -> Arc<PeerLink> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         if let Some(link) = links.get(name) {
             return Arc::clone(link);
         }
@@ -218,7 +219,7 @@ impl PeerLink {
 
     /// The state after an attempt to connect.
     fn settled(&self, connected: Result<PeerConnection, TransportError>) -> LinkState {
-        let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backoff = self.backoff.lock();
         match connected {
             Ok(up) => {
                 backoff.reset();
@@ -247,15 +248,14 @@ impl PeerLink {
     }
 
     fn is_slow(&self) -> bool {
-        *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) > Instant::now()
+        *self.slow_until.lock() > Instant::now()
     }
 
     fn call_slow(&self) {
-        *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) =
-            Instant::now() + SLOW_PEER_PENALTY;
+        *self.slow_until.lock() = Instant::now() + SLOW_PEER_PENALTY;
     }
 
     fn lock(&self) -> MutexGuard<'_, LinkState> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slot.lock()
     }
 }

@@ -5,11 +5,11 @@
 //! confirms fewer puts, and the client sends the others again.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use outrider_proto::ids::PgId;
 use outrider_proto::receipt::PgReceipt;
 use outrider_storage_client::transport::WindowHead;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::task::TaskTracker;
 
 /// Maximum number of puts remembered beyond a gap, per PG of a window.
@@ -125,7 +125,7 @@ impl PutWindows {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use outrider_process::identity::generation::{Generation, GenerationError};
@@ -17,6 +17,7 @@ use outrider_proto::record::Record;
 use outrider_proto::state_backup::{
     RETAINED_BACKUPS, StateBackupName, StateBackupPiece, is_key_record,
 };
+use parking_lot::Mutex;
 
 /// Subfolder of the data folder.
 const FOLDER: &str = "state-copies";
@@ -142,7 +143,7 @@ impl StateBackups {
     }
 
     fn write(&self, key: Vec<u8>, record: &[u8]) -> Result<(), StateBackupError> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         if is_key_record(&key) {
             return self.write_key_record(key, record);
         }
@@ -212,8 +213,8 @@ impl StateBackups {
         dir.join(name).with_extension(EXTENSION)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeSet<Vec<u8>>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeSet<Vec<u8>>> {
+        self.keys.lock()
     }
 }
 

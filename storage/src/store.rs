@@ -17,7 +17,7 @@ mod tables;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use outrider_format::entry::{Name, Provenance};
@@ -26,6 +26,7 @@ use outrider_proto::digest::{Digest, IdRange};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, FabricId, NodeIncarnation};
 use outrider_proto::record::Record;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -316,7 +317,7 @@ impl Store {
     /// [`StoreError::Tables`].
     pub fn contains(&self, id: &ChunkId) -> Result<bool, StoreError> {
         // Held across the lookup, so that no GC run removes the chunk and ends in between.
-        let condemned = self.shared.condemned.read().unwrap_or_else(PoisonError::into_inner);
+        let condemned = self.shared.condemned.read();
         let found = match condemned.as_ref().filter(|condemned| condemned.is_unwanted(id)) {
             Some(condemned) => {
                 self.shared.index.get(id).map(|at| at.is_some_and(|at| !condemned.holds(id, &at)))
@@ -444,7 +445,7 @@ impl Store {
 
     fn end(&mut self) {
         self.commands = None;
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
         {

@@ -1,9 +1,9 @@
 //! Remembers how much space was free on each of the last days, to tell when the disk will be full.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use outrider_process::io::fs;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// File in the data folder.
@@ -58,7 +58,7 @@ impl UsageHistory {
     /// judge by.
     pub(crate) fn note(&self, at_ms: u64, free_bytes: u64) -> Option<Trend> {
         let now = Sample { at_ms, free_bytes };
-        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.samples.lock();
         if add(&mut samples, now) {
             let bytes = postcard::to_stdvec(&*samples).expect("numbers always encode");
             if let Err(error) = fs::write_atomic(&self.path, &bytes) {

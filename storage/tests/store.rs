@@ -5,8 +5,8 @@ mod cluster;
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use outrider_format::entry::{Name, Provenance};
 use outrider_proto::frame::Space;
@@ -14,6 +14,7 @@ use outrider_proto::ids::{ChunkId, FabricId, JobId, LayoutEpoch, NodeIncarnation
 use outrider_proto::record::Record;
 use outrider_storage::segment::disk::{Disk, DiskFile, SystemDisk};
 use outrider_storage::{Append, IndexKind, OpenError, Store, StoreConfig, StoreError};
+use parking_lot::Mutex;
 
 use cluster::{corrupt, record};
 
@@ -47,7 +48,7 @@ struct CrashFile {
 impl CrashDisk {
     /// Simulates a power failure: every file has the content of its last sync.
     fn crash(&self, dir: &Path) {
-        let mut files = self.files.lock().expect("no panic");
+        let mut files = self.files.lock();
         for entry in std::fs::read_dir(dir).expect("a folder") {
             let path = entry.expect("an entry").path();
             let file = files.entry(path.clone()).or_default();
@@ -60,7 +61,7 @@ impl CrashDisk {
     }
 
     fn fail_syncs(&self, with: Option<io::ErrorKind>) {
-        *self.fail_sync.lock().expect("no panic") = with;
+        *self.fail_sync.lock() = with;
     }
 }
 
@@ -70,7 +71,7 @@ impl Disk for CrashDisk {
         Ok(Box::new(CrashFile { disk: self.clone(), path: path.to_owned(), inner }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut files = self.files.lock().expect("no panic");
+        let mut files = self.files.lock();
         if let Some(file) = files.remove(from) {
             files.insert(to.to_owned(), file);
         }
@@ -86,7 +87,7 @@ impl Disk for CrashDisk {
 
 impl DiskFile for CrashFile {
     fn write_at(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
-        let mut files = self.disk.files.lock().expect("no panic");
+        let mut files = self.disk.files.lock();
         let len = parts.iter().map(|p| p.len()).sum();
         files.entry(self.path.clone()).or_default().dirty.push((offset, len));
         if self.disk.full.load(Ordering::SeqCst) {
@@ -98,10 +99,10 @@ impl DiskFile for CrashFile {
         self.inner.write_at(offset, parts)
     }
     fn sync(&mut self) -> io::Result<()> {
-        let mut files = self.disk.files.lock().expect("no panic");
+        let mut files = self.disk.files.lock();
         let file = files.entry(self.path.clone()).or_default();
         let dirty = std::mem::take(&mut file.dirty);
-        if let Some(kind) = *self.disk.fail_sync.lock().expect("no panic") {
+        if let Some(kind) = *self.disk.fail_sync.lock() {
             return Err(io::Error::new(kind, "the medium did not take it"));
         }
         self.inner.sync()?;

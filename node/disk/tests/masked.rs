@@ -1,8 +1,9 @@
 //! A masked disk equals its disk with zeros in the masked ranges, and never reads these ranges.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_disk::{ByteRange, DiskError, DiskInfo, MaskedDisk, RangeSet, ReadDisk};
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 const SIZE: usize = 300;
@@ -25,7 +26,7 @@ impl ReadDisk for Counted {
     }
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         assert!(offset as usize + buf.len() <= SIZE, "within the disk");
-        self.read.lock().expect("no panic").insert(offset, buf.len() as u64);
+        self.read.lock().insert(offset, buf.len() as u64);
         for (i, byte) in buf.iter_mut().enumerate() {
             *byte = Self::byte(offset as usize + i);
         }
@@ -55,7 +56,7 @@ proptest! {
                 prop_assert_eq!(*byte, expected, "at {}", at);
             }
         }
-        prop_assert!(below.read.lock().expect("no panic").intersect(&masked).is_empty());
+        prop_assert!(below.read.lock().intersect(&masked).is_empty());
         let allocated = disk.allocated().expect("known");
         prop_assert!(allocated.intersect(&masked).is_empty());
         prop_assert_eq!(allocated.total_len() + disk.masked().total_len(), SIZE as u64);

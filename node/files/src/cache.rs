@@ -2,9 +2,10 @@
 //! only once, even if several threads request it at the same time.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use outrider_proto::ids::ChunkId;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Bytes shared by several readers.
 pub(crate) type SharedBytes = Arc<[u8]>;
@@ -63,7 +64,7 @@ impl ChunkCache {
                 }
                 self.changed.notify_all();
             } else if waits {
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut state);
             } else {
                 return Ok(found.into_iter().flatten().collect());
             }
@@ -71,8 +72,7 @@ impl ChunkCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
-        // The lock is held only for simple updates, so a poisoned lock still holds valid data.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
@@ -18,6 +18,7 @@ use outrider_process::identity::{
 };
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::role::Role;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tonic::transport::{Channel, Server};
@@ -100,7 +101,7 @@ impl TraceService for Seen {
         &self,
         request: tonic::Request<ExportTraceServiceRequest>,
     ) -> Result<tonic::Response<ExportTraceServiceResponse>, tonic::Status> {
-        self.0.lock().expect("no panic").push(peer_of_request(&request)?);
+        self.0.lock().push(peer_of_request(&request)?);
         Ok(tonic::Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -137,7 +138,7 @@ async fn grpc(server: &Identity, client: &Identity, wanted: Role) -> Result<Peer
     let called = tokio::time::timeout(DEADLINE, called).await.expect("a call ends");
     assert!(group.shutdown(DEADLINE).await.is_clean());
     called?;
-    let mut seen = seen.0.lock().expect("no panic");
+    let mut seen = seen.0.lock();
     Ok(seen.pop().expect("the server saw the call"))
 }
 

@@ -10,7 +10,7 @@ mod window;
 mod writable;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -21,6 +21,7 @@ use outrider_proto::layout::Layout;
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -345,6 +346,6 @@ impl JobStoreInner {
     }
 
     fn lock(&self) -> MutexGuard<'_, JobState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

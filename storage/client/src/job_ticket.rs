@@ -1,9 +1,10 @@
 //! The ticket of a job, which the coordinators renew while the job runs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use outrider_proto::ticket::replaces;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A job's current ticket. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -27,7 +28,7 @@ impl JobTicket {
     }
 
     fn lock(&self) -> MutexGuard<'_, Bytes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,7 +6,7 @@
 //! node unreachable.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use outrider_proto::ids::{ChunkId, FabricId, LayoutEpoch, NodeIncarnation, PgId}
 use outrider_proto::layout::{Layout, StorageNode, assign};
 use outrider_proto::receipt::{NamedReceipt, PgReceipt, Receipt};
 use outrider_proto::record::Record;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::TransportError;
 use crate::transport::{
@@ -162,7 +163,7 @@ impl MemoryTier {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Node>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 }
 

@@ -9,7 +9,7 @@ pub mod tuning;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_process::identity::{Identity, peer_of_connection};
@@ -18,6 +18,7 @@ use outrider_proto::frame::{ALPN, Frame, OLDEST_VERSION, PROTOCOL_VERSION, close
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::role::Role;
+use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
 
 use crate::error::TransportError;
@@ -100,7 +101,7 @@ impl QuicTransport {
         let Some(source) = self.network.source_for(remote)? else {
             return Ok(self.endpoint.clone());
         };
-        let mut bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bound = self.bound.lock();
         if let Some(endpoint) = bound.get(&source) {
             return Ok(endpoint.clone());
         }
@@ -290,7 +291,7 @@ impl ChunkTransport for QuicTransport {
 impl Drop for QuicTransport {
     fn drop(&mut self) {
         self.endpoint.close(close::DONE.into(), b"");
-        for endpoint in self.bound.get_mut().unwrap_or_else(PoisonError::into_inner).values() {
+        for endpoint in self.bound.get_mut().values() {
             endpoint.close(close::DONE.into(), b"");
         }
     }

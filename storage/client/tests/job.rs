@@ -1,7 +1,7 @@
 //! Tests a job's store with storage nodes in memory: receipts, losses, reads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,6 +17,7 @@ use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRe
 use outrider_storage_client::{
     BarrierError, ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient, TransportError,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 fn sealer() -> Sealer {
@@ -104,7 +105,7 @@ impl ChunkTransport for Doors {
         node: &StorageNode,
         opening: SessionRequest,
     ) -> Result<Arc<dyn ChunkSession>, TransportError> {
-        self.1.lock().expect("no panic").push(opening.ticket.clone());
+        self.1.lock().push(opening.ticket.clone());
         self.0.open(node, opening).await
     }
 }
@@ -143,7 +144,7 @@ async fn a_renewed_ticket_opens_a_new_session_and_only_what_is_not_durable_is_se
     put_all(&store, 20..30).await;
     store.barrier().await.expect("durable");
     assert_eq!(claimed(&store), (30, 0));
-    assert_eq!(*doors.1.lock().expect("no panic"), [first, next]);
+    assert_eq!(*doors.1.lock(), [first, next]);
     client.shutdown(Duration::from_secs(5)).await;
 }
 

@@ -1,4 +1,3 @@
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use async_trait::async_trait;
@@ -17,6 +16,7 @@ use outrider_storage_client::transport::{
     ChunkTransport, NamedRecord, NamedStream, NumberedRecord, SessionInfo, SessionRequest,
     WindowHead,
 };
+use parking_lot::Mutex;
 
 use super::name_comparison::FULL_COMPARISON_EVERY;
 use super::*;
@@ -61,7 +61,7 @@ impl ChunkTransport for Transport {
             version: self.other.version,
         };
         let closed = Arc::new(AtomicBool::new(false));
-        *self.last.lock().expect("no panic") = Arc::clone(&closed);
+        *self.last.lock() = Arc::clone(&closed);
         Ok(Arc::new(Link { other: Arc::clone(&self.other), opened, closed }))
     }
 }
@@ -112,7 +112,7 @@ impl ChunkSession for Link {
         if self.other.version < 2 {
             self.other.lists.fetch_add(1, Ordering::SeqCst);
         }
-        let mut names = self.other.names.lock().expect("no panic").clone();
+        let mut names = self.other.names.lock().clone();
         names.retain(|named| named.key.starts_with(&prefix));
         // The next record is requested only after the previous one has been stored.
         let keys: Vec<_> = names.iter().map(|named| named.key.clone()).collect();
@@ -140,7 +140,7 @@ impl ChunkSession for Link {
         if after.is_empty() {
             self.other.lists.fetch_add(1, Ordering::SeqCst);
         }
-        let names = self.other.names.lock().expect("no panic");
+        let names = self.other.names.lock();
         let later = names.iter().filter(|named| named.key > after);
         Ok(later.take(2).map(|named| (named.key.clone(), named.fence)).collect())
     }
@@ -261,8 +261,8 @@ async fn catch_up_with(version: u16) -> u32 {
     assert!(catch_up.look(&mut compared).await);
     assert_eq!(lists(), 2, "but rarely it is made sure");
 
-    other.names.lock().expect("no panic").push(named(6));
-    transport.last.lock().expect("no panic").store(true, Ordering::SeqCst);
+    other.names.lock().push(named(6));
+    transport.last.lock().store(true, Ordering::SeqCst);
     assert!(catch_up.look(&mut compared).await, "after a lost session");
     assert_eq!((lists(), here(6).is_some()), (3, true));
 

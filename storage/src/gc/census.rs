@@ -4,10 +4,10 @@
 //! It looks at a sample of the records, which takes little memory and is exact for small stores.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use outrider_proto::ids::ChunkId;
 use outrider_proto::rpc::Claim;
+use parking_lot::Mutex;
 
 /// Number of records in the sample, about.
 const SAMPLE_SIZE: u64 = 1 << 16;
@@ -58,7 +58,7 @@ impl Census {
     /// Notes that a point of this group refers to the record.
     pub(super) fn note(&self, id: &ChunkId, owner: RecordOwner) {
         if self.has(id) {
-            let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut owners = self.owners.lock();
             owners.entry(*id).and_modify(|known| *known = known.and(owner)).or_insert(owner);
         }
     }
@@ -68,7 +68,7 @@ impl Census {
         if !self.has(id) {
             return;
         }
-        let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let owners = self.owners.lock();
         let Some(&RecordOwner(group, claim)) = owners.get(id) else { return };
         match claim {
             Claim::Locked => counted.locked += bytes * self.one_in,

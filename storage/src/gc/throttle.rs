@@ -1,8 +1,8 @@
 //! Pauses a GC run while backups keep the node busy.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::store::{Store, StoreStatus};
@@ -50,7 +50,7 @@ impl<'a> GcThrottle<'a> {
     }
 
     fn turns(&self) -> MutexGuard<'_, DutyCycle> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+        self.turns.lock()
     }
 }
 

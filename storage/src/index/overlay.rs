@@ -1,6 +1,6 @@
 //! A table that reads from another one, and keeps its own changes in memory.
 
-use std::sync::{PoisonError, RwLock};
+use parking_lot::RwLock;
 
 use super::IndexError;
 use super::table::{Batch, Row, Table};
@@ -20,12 +20,12 @@ impl<T: Table> OverlayTable<T> {
 
 impl<T: Table> Table for OverlayTable<T> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
-        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.changes.read();
         changes.get(key).map_or_else(|| self.base.get(key), |value| Ok(value.clone()))
     }
 
     fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError> {
-        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.changes.read();
         let changed = changes.range(first.to_vec()..=last.to_vec());
         // The changes beyond the `limit`th new row cannot matter.
         let (mut rows, mut added) = (Batch::new(), 0);
@@ -44,7 +44,7 @@ impl<T: Table> Table for OverlayTable<T> {
     }
 
     fn apply(&self, batch: Batch) -> Result<(), IndexError> {
-        self.changes.write().unwrap_or_else(PoisonError::into_inner).extend(batch);
+        self.changes.write().extend(batch);
         Ok(())
     }
 

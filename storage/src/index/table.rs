@@ -1,7 +1,8 @@
 //! The ordered map that holds the chunk index, and its implementations in memory and in sled.
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 use super::IndexError;
 
@@ -32,17 +33,17 @@ pub struct MemoryTable(RwLock<BTreeMap<Vec<u8>, Vec<u8>>>);
 
 impl Table for MemoryTable {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
-        Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned())
+        Ok(self.0.read().get(key).cloned())
     }
 
     fn range(&self, first: &[u8], last: &[u8], limit: usize) -> Result<Vec<Row>, IndexError> {
-        let rows = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.0.read();
         let found = rows.range(first.to_vec()..=last.to_vec()).take(limit);
         Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 
     fn apply(&self, batch: Batch) -> Result<(), IndexError> {
-        let mut rows = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.0.write();
         for (key, value) in batch {
             match value {
                 Some(value) => rows.insert(key, value),

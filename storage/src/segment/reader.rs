@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use outrider_format::entry::{EntryHead, MAX_ENTRY};
 use outrider_format::scan::{decode_entry, read_entry, read_head};
 use outrider_format::segment::{self, SegmentNumber};
 use outrider_process::io::uncached;
 use outrider_proto::record::Record;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::index::Location;
 
@@ -105,6 +106,6 @@ impl SegmentReader {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<SegmentNumber, Arc<File>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 }

@@ -5,8 +5,9 @@
 //! until then. Therefore each connection starts with the minimum.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::Connection;
 
 /// Minimum share of a connection, bytes. With very many connections, the sum of these minimums can
@@ -64,7 +65,7 @@ impl<C: ReceiveWindow> ReceiveBudget<C> {
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenConnections<C>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

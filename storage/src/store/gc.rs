@@ -7,7 +7,7 @@
 //! list of condemned ids is needed that a crash could make outdated.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use outrider_format::entry::{EntryHead, Name};
@@ -16,6 +16,7 @@ use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId};
 use outrider_proto::layout::pg_of;
 use outrider_proto::record::Record;
+use parking_lot::RwLock;
 
 use crate::error::StoreError;
 use crate::gc::marks::MarkSet;
@@ -85,7 +86,7 @@ impl CondemnedSet {
 
     /// Condemns these surplus records in place of the previous batch.
     pub(crate) fn release(&self, ids: HashSet<ChunkId>) {
-        *self.released.write().unwrap_or_else(PoisonError::into_inner) = ids;
+        *self.released.write() = ids;
     }
 
     pub(crate) fn holds(&self, id: &ChunkId, at: &Location) -> bool {
@@ -97,8 +98,7 @@ impl CondemnedSet {
         match self.share(id) {
             Some(PgRole::Kept) => !self.marks.contains(id),
             Some(PgRole::Elsewhere) => {
-                !self.marks.contains(id)
-                    || self.released.read().unwrap_or_else(PoisonError::into_inner).contains(id)
+                !self.marks.contains(id) || self.released.read().contains(id)
             }
             Some(PgRole::Unsure) | None => false,
         }
@@ -141,7 +141,7 @@ pub(crate) struct SegmentContents {
 impl StoreState {
     /// Whether a record at this position is condemned.
     pub(super) fn is_condemned(&self, id: &ChunkId, at: &Location) -> bool {
-        let condemned = self.condemned.read().unwrap_or_else(PoisonError::into_inner);
+        let condemned = self.condemned.read();
         condemned.as_ref().is_some_and(|condemned| condemned.holds(id, at))
     }
 }
@@ -154,12 +154,12 @@ impl Store {
 
     /// From now on, the store answers as if it did not have the condemned records.
     pub(crate) fn condemn(&self, condemned: Arc<CondemnedSet>) {
-        *self.shared.condemned.write().unwrap_or_else(PoisonError::into_inner) = Some(condemned);
+        *self.shared.condemned.write() = Some(condemned);
     }
 
     /// Ends the effect of [`Store::condemn`] for records that have not been removed.
     pub(crate) fn pardon(&self) {
-        *self.shared.condemned.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.shared.condemned.write() = None;
     }
 
     /// Up to `limit` entries that follow `after`, including condemned ones.

@@ -1,7 +1,9 @@
 //! Caches the block locations of the last file read. Files are read piece by piece, and locating
 //! their blocks again for each piece would cost more than the read itself.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{FileId, GuestError};
 
@@ -21,9 +23,7 @@ impl<T> FileCache<T> {
         file: FileId,
         find: impl FnOnce() -> Result<T, GuestError>,
     ) -> Result<Arc<T>, GuestError> {
-        // The lock is held only for a lookup or a replacement, so a poisoned lock still holds valid
-        // data.
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock();
         if let Some((known, facts)) = &*lock()
             && *known == file
         {

@@ -2,9 +2,11 @@
 //! structures.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::GuestError;
 use crate::{ByteRange, ReadDisk};
@@ -171,8 +173,7 @@ impl Window {
     }
 
     fn block(&self, number: u64) -> Result<Arc<[u8]>, GuestError> {
-        // The lock is held only for simple updates, so a poisoned lock still holds valid data.
-        let lock = || self.meter.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.meter.cache.lock();
         if let Some((_, bytes)) = lock().iter().find(|(n, _)| *n == number) {
             return Ok(bytes.clone());
         }

@@ -1,8 +1,9 @@
 //! The certificate currently in use. After a renewal, new handshakes use the new certificate, and
 //! existing connections continue.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -31,11 +32,11 @@ impl CurrentCertificate {
     }
 
     pub(super) fn replace(&self, loaded: LoadedCertificate) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+        *self.0.write() = loaded;
     }
 
     fn read<T>(&self, access: impl FnOnce(&LoadedCertificate) -> T) -> T {
-        access(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        access(&self.0.read())
     }
 
     pub(super) fn pem(&self) -> Arc<PemPair> {

@@ -4,7 +4,8 @@
 //! have an older history, so a process that has seen the newer generation ignores them.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::io::fs::{self, FsError};
 
@@ -63,7 +64,7 @@ impl Generation {
 
     /// The highest generation seen.
     pub fn highest(&self) -> u64 {
-        *self.highest.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.highest.lock()
     }
 
     /// Checks a coordinator's generation. A newer one is stored durably before this returns.
@@ -71,7 +72,7 @@ impl Generation {
     /// # Errors
     /// [`GenerationError::Older`]: ignore this coordinator. [`GenerationError::Fs`].
     pub fn admit(&self, found: u64) -> Result<(), GenerationError> {
-        let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut highest = self.highest.lock();
         if found < *highest {
             return Err(GenerationError::Older { current: *highest, found });
         }

@@ -7,11 +7,12 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_proto::error_code::{NO_LEADER, NOT_LEADER};
 use outrider_proto::status;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -225,9 +226,9 @@ impl LeaderClient {
         self.lock().channels.clear();
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, LeaderState> {
+    fn lock(&self) -> parking_lot::MutexGuard<'_, LeaderState> {
         // The state is only a hint, so a panic while the lock was held cannot have left it in a
         // harmful state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

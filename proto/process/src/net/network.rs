@@ -14,10 +14,11 @@ mod own_address;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::str::FromStr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 pub use own_address::own_address;
+use parking_lot::RwLock;
 use serde::Deserialize;
 
 /// The `[network]` section of a configuration.
@@ -156,7 +157,7 @@ impl Network {
         let named =
             |only: &Subnet| self.config.source.iter().any(|source| only.0.contains(&source.0));
         let off: Vec<Subnet> = cluster_only.into_iter().filter(|only| !named(only)).collect();
-        let mut now = self.cluster.write().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.cluster.write();
         if *now != off {
             let networks: Vec<String> = off.iter().map(ToString::to_string).collect();
             tracing::info!(?networks, "the cluster's own networks are not used");
@@ -165,7 +166,7 @@ impl Network {
     }
 
     fn rules(&self) -> NetworkRules<'_> {
-        let cluster = self.cluster.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let cluster = self.cluster.read().clone();
         NetworkRules { config: &self.config, cluster }
     }
 

@@ -6,9 +6,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -102,7 +102,7 @@ pub fn bind_udp(address: SocketAddr, setting: &str) -> Result<UdpSocket, BindErr
 pub fn unused(ip: IpAddr) -> io::Result<SocketAddr> {
     const PORTS_PER_BLOCK: u16 = 20;
     static RESERVED: Mutex<(Vec<UdpSocket>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
-    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reserved = RESERVED.lock();
     let (held, ports) = &mut *reserved;
     let is_free =
         |at: &SocketAddr| std::net::TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();

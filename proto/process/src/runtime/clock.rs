@@ -4,8 +4,9 @@
 //! continues while the machine sleeps, so that a lease that expired during sleep does not seem
 //! valid afterwards. Wall time is only for display and for records.
 
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
@@ -85,8 +86,8 @@ impl ManualClock {
         self.lock().1 = unix_millis;
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, (Duration, u64)> {
-        self.now.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, (Duration, u64)> {
+        self.now.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 //! with increasing pauses.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -12,6 +12,7 @@ use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, SessionId, Window};
 use outrider_proto::layout::StorageNode;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::client::JobAccess;
@@ -147,7 +148,7 @@ impl NodeSession {
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<OpenWindow>> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.lock()
     }
 }
 
@@ -342,11 +343,11 @@ impl JobSessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, SessionSlot>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.places.lock()
     }
 
     fn lock_retired(&self) -> MutexGuard<'_, Vec<Arc<NodeSession>>> {
-        self.retired.lock().unwrap_or_else(PoisonError::into_inner)
+        self.retired.lock()
     }
 }
 

@@ -1,13 +1,13 @@
 //! The puts and lookups of a session between two barriers, and their conversion to claims.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use outrider_proto::ids::{ChunkId, PgId, SessionId, Window};
 use outrider_proto::layout::Layout;
 use outrider_proto::receipt::Receipt;
 use outrider_proto::rpc;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -97,7 +97,7 @@ impl OpenWindow {
     }
 
     fn lock(&self) -> MutexGuard<'_, WindowContents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock()
     }
 }
 
