@@ -5,6 +5,8 @@
 //! To create a new file, run the test once with `OUTRIDER_GOLDEN=new`, which refuses to overwrite
 //! an existing one.
 
+mod manifests;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -332,89 +334,6 @@ fn golden_manifests_with_checkpoint_trees_open_to_the_same_bytes_for_ever() {
         .to_vec();
     assert_eq!((samples[0].1[0], samples[1].1[0]), (2, 3), "older releases read what they can");
     compare("manifests-v3-trees.txt", &samples);
-}
-
-#[test]
-fn a_point_shows_itself_as_of_a_checkpoint() {
-    let manifest = manifest_with_tree();
-    let tree = &manifest.tree;
-    assert_eq!(tree.parent_of(&tree.layers[0], 1), Some(0), "the branch follows the first");
-    assert_eq!(tree.layer_at(&tree.former[0].layers, tree.current), None, "it has no such disk");
-    let first = manifest.at("before the upgrade").expect("it is held");
-    assert_eq!(first.disks.len(), 1);
-    assert_eq!(first.disks[0].layers, [Layer { root_level: 2, root: ChunkId([12; 32]) }]);
-    assert_eq!(first.config[0].name, "cp.vmcx");
-    assert!(first.machine.saved_state && first.machine.security.is_some());
-    let branch = manifest.at(&tree.checkpoints[1].id.to_string()).expect("by its GUID");
-    let names: Vec<_> = branch.disks.iter().map(|d| d.file_name.as_str()).collect();
-    assert_eq!(names, ["os.vhdx", "old.vhd"]);
-    assert!(!branch.machine.saved_state && branch.machine.security.is_none());
-    let unknown = manifest.at("nothing").expect_err("no such checkpoint").to_string();
-    assert!(unknown.contains("before the upgrade") && unknown.contains("branch"), "{unknown}");
-    let mut twins = manifest.clone();
-    twins.tree.checkpoints[1].name = "before the upgrade".into();
-    twins.at("before the upgrade").expect_err("which one?");
-}
-
-#[test]
-fn trees_that_do_not_fit_their_disks_are_refused() {
-    let sealer = sealer();
-    type Spoil = fn(&mut Manifest);
-    let odd: [(&str, Spoil); 5] = [
-        ("two layers of one checkpoint", |m| {
-            m.tree.layers[0][1].checkpoint = m.tree.layers[0][0].checkpoint;
-        }),
-        ("a former disk without its layer", |m| m.tree.former[0].layers.clear()),
-        ("a former disk of no checkpoint", |m| {
-            m.tree.former[0].layers[0].checkpoint = CheckpointId::from_bytes([99; 16]);
-        }),
-        ("a former disk's tree of another height", |m| {
-            m.tree.former[0].disk.layers[0].root_level = 1;
-        }),
-        ("a child before its parent", |m| m.tree.checkpoints.swap(0, 1)),
-    ];
-    for (what, spoil) in odd {
-        let mut manifest = manifest_with_tree();
-        spoil(&mut manifest);
-        let sealed = manifest.seal(&sealer).expect("seals");
-        assert!(Manifest::open(&sealer, &sealed).is_err(), "{what}");
-    }
-}
-
-#[test]
-fn formats_that_are_unknown_or_of_too_many_disks_are_refused() {
-    let sealer = sealer();
-    let manifest = manifest();
-    for formats in [vec![9_u8], vec![0, 0]] {
-        let clear = manifest.links().encode();
-        let mut body = 2u16.to_le_bytes().to_vec();
-        body.extend(postcard::to_stdvec(&manifest).expect("encodes"));
-        let section = postcard::to_stdvec(&formats).expect("encodes");
-        body.extend(postcard::to_stdvec(&[(3_u16, section)].as_slice()).expect("encodes"));
-        let id = sealer.id_of(Kind::Page, &clear, &body);
-        let sealed = sealer.seal(Kind::Page, id, &clear, &body).expect("seals");
-        Manifest::open(&sealer, &sealed).expect_err("formats that do not fit");
-    }
-}
-
-#[test]
-fn sections_of_a_later_release_are_skipped_and_a_tree_that_does_not_fit_is_refused() {
-    let sealer = sealer();
-    let seal = |manifest: &Manifest, sections: &[(u16, Vec<u8>)]| {
-        let clear = manifest.links().encode();
-        let mut body = 2u16.to_le_bytes().to_vec();
-        body.extend(postcard::to_stdvec(manifest).expect("encodes"));
-        body.extend(postcard::to_stdvec(sections).expect("encodes"));
-        let id = sealer.id_of(Kind::Page, &clear, &body);
-        sealer.seal(Kind::Page, id, &clear, &body).expect("seals")
-    };
-    let plain = manifest();
-    let later = seal(&plain, &[(999, vec![1, 2, 3])]);
-    assert_eq!(Manifest::open(&sealer, &later).expect("opens"), plain);
-    let mut odd = manifest_with_sections();
-    odd.tree.layers[0].clear();
-    let tree = postcard::to_stdvec(&odd.tree).expect("encodes");
-    Manifest::open(&sealer, &seal(&odd, &[(2, tree)])).expect_err("a layer too many");
 }
 
 #[test]

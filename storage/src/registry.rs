@@ -1,16 +1,14 @@
 //! The stream to the leading coordinator. The node reports its identity and state, and receives the
 //! layout and the ticket key.
-//!
-//! What it received last is stored in a file, so that a node can serve requests immediately even if
-//! it starts before any coordinator.
 
+mod facts;
 mod wire;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_process::io::fs::{self, FsError};
+use outrider_process::io::fs;
 use outrider_process::net::leader::LeaderClient;
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::runtime::clock::{Clock, SystemClock};
@@ -19,7 +17,6 @@ use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
 use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -37,50 +34,13 @@ use crate::state_backups::StateBackups;
 use crate::store::Store;
 use crate::usage::UsageHistory;
 
-/// File in the data folder for the last known facts.
-const FILE: &str = "fabric-facts";
+pub use self::facts::FabricFacts;
 
 /// Maximum size of a coordinator's message, bytes: enough for the manifests and groups of two
 /// million recovery points.
 const MAX_MESSAGE: usize = 72 << 20;
 /// Number of locks in one message, which keeps it far below gRPC's limit of 4 MiB.
 const LOCKS_PER_REPORT: usize = 10_000;
-
-/// The last data received from the coordinators.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct FabricFacts {
-    /// The current layout.
-    pub layout: Layout,
-    /// Public key that verifies tickets.
-    pub ticket_key: Option<[u8; 32]>,
-    /// Revoked certificates. They follow the other fields in the file, because older releases wrote
-    /// only those.
-    #[serde(skip)]
-    pub refused: RevokedCertificates,
-}
-
-impl FabricFacts {
-    /// Reads the facts from a data folder; empty if there are none or they cannot be read.
-    #[must_use]
-    pub fn load(dir: &Path) -> Self {
-        let read = || {
-            let bytes = std::fs::read(dir.join(FILE)).ok()?;
-            let (facts, rest) = postcard::take_from_bytes::<Self>(&bytes).ok()?;
-            Some(Self { refused: postcard::from_bytes(rest).unwrap_or_default(), ..facts })
-        };
-        read().unwrap_or_default()
-    }
-
-    /// Stores the facts in a data folder.
-    ///
-    /// # Errors
-    /// [`FsError`].
-    pub fn save(&self, dir: &Path) -> Result<(), FsError> {
-        let bytes =
-            postcard::to_stdvec(&(self, &self.refused)).expect("numbers and text always encode");
-        fs::write_atomic(&dir.join(FILE), &bytes)
-    }
-}
 
 /// The task that maintains the stream.
 pub struct Registry {
@@ -478,41 +438,5 @@ fn write_progress(progress: GcProgress) -> rpc::CollectionProgress {
         worst_permille: progress.worst_permille,
         problem: progress.problem,
         phase: progress.phase.to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// What the earlier release reads and writes.
-    type Earlier = (Layout, Option<[u8; 32]>);
-
-    #[test]
-    fn facts_of_this_and_the_earlier_release_open_in_both() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let message = rpc::RefusedCertificates {
-            members: vec!["operator/ann".into()],
-            keys: vec![vec![1; 32]],
-        };
-        let refused = RevokedCertificates::try_from(message).expect("well-formed");
-        let facts = FabricFacts {
-            ticket_key: Some([7; 32]),
-            refused: refused.clone(),
-            ..FabricFacts::default()
-        };
-        facts.save(dir.path()).expect("saved");
-        let loaded = FabricFacts::load(dir.path());
-        assert_eq!((loaded.ticket_key, loaded.refused), (Some([7; 32]), refused));
-        let bytes = std::fs::read(dir.path().join(FILE)).expect("read");
-        let earlier: Earlier = postcard::from_bytes(&bytes).expect("it ignores what follows");
-        assert_eq!(earlier.1, Some([7; 32]));
-        let bytes = postcard::to_stdvec(&earlier).expect("encoded");
-        std::fs::write(dir.path().join(FILE), bytes).expect("written");
-        let loaded = FabricFacts::load(dir.path());
-        assert_eq!(
-            (loaded.ticket_key, loaded.refused),
-            (Some([7; 32]), RevokedCertificates::default())
-        );
     }
 }

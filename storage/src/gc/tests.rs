@@ -1,7 +1,9 @@
 //! Tests garbage collection on a real store with random jobs, deletions, restarts and a full disk.
 
+mod interleavings;
 mod lost_pages;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +23,6 @@ use outrider_proto::root::Root;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
-use proptest::prelude::*;
 
 use super::*;
 use crate::peers::PeerLimits;
@@ -409,82 +410,6 @@ async fn what_an_unfinished_backup_has_stored_is_kept_until_it_ends() {
 
 /// Number of different chunks.
 const CHUNKS: u32 = 24;
-
-#[derive(Debug, Clone)]
-enum Action {
-    Begin(Option<usize>),
-    BackUp(usize, u32),
-    Commit(usize),
-    Fail(usize),
-    Remove(usize),
-    Collect,
-    Restart,
-}
-
-fn act() -> impl Strategy<Value = Action> {
-    prop_oneof![
-        3 => prop::option::of(0usize..4).prop_map(Action::Begin),
-        12 => (0usize..3, 0..CHUNKS).prop_map(|(job, chunk)| Action::BackUp(job, chunk)),
-        4 => (0usize..3).prop_map(Action::Commit),
-        1 => (0usize..3).prop_map(Action::Fail),
-        3 => (0usize..4).prop_map(Action::Remove),
-        8 => Just(Action::Collect),
-        1 => Just(Action::Restart),
-    ]
-}
-
-async fn play(index: IndexKind, acts: Vec<Action>) {
-    let mut world = World::new(index, u64::MAX / 2, 3000);
-    for act in acts {
-        match act {
-            Action::Begin(base) => world.begin(base),
-            Action::BackUp(job, chunk) => world.back_up(job, chunk).await.expect("room"),
-            Action::Commit(job) => world.commit(job).await.expect("room"),
-            Action::Fail(job) => {
-                if job < world.jobs.len() {
-                    world.jobs.swap_remove(job);
-                }
-            }
-            Action::Remove(point) => world.remove(point).await.expect("room"),
-            Action::Collect => {
-                world.collect().await;
-                world.check().await;
-            }
-            Action::Restart => world.restart().await,
-        }
-    }
-    world.check().await;
-    // Without running jobs, a complete collection leaves little more than the data that points
-    // refer to.
-    world.jobs.clear();
-    while world.stage != GcStep::None {
-        world.collect().await;
-    }
-    for _ in 0..3 {
-        world.collect().await;
-    }
-    world.check().await;
-    let live: BTreeSet<ChunkId> = world
-        .points
-        .iter()
-        .flat_map(|point| [&[point.manifest], point.pages.as_slice(), &point.chunks].concat())
-        .collect();
-    assert_eq!(world.store().status().chunks, live.len() as u64);
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
-
-    #[test]
-    fn no_interleaving_removes_what_a_point_refers_to(
-        acts in prop::collection::vec(act(), 1..120),
-        in_memory in any::<bool>(),
-    ) {
-        let index = if in_memory { IndexKind::Memory } else { IndexKind::Disk };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(play(index, acts));
-    }
-}
 
 #[tokio::test]
 async fn a_full_store_gets_back_to_work() {

@@ -1,0 +1,66 @@
+//! The settings of a store.
+
+use outrider_proto::ids::{FabricId, NodeIncarnation};
+
+/// Type of the chunk index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IndexKind {
+    /// On disk.
+    Disk,
+    /// In memory, rebuilt at every start.
+    Memory,
+}
+
+/// Settings of a store.
+#[derive(Debug, Clone)]
+pub struct StoreConfig {
+    /// Id of the fabric.
+    pub fabric: FabricId,
+    /// Name of the node.
+    pub node: String,
+    /// A segment is sealed before it would exceed this size, bytes.
+    pub segment_size: u64,
+    /// A group commit happens at the latest when this many bytes wait for it.
+    pub sync_bytes: u64,
+    /// Maximum size of the queue for the writing thread, bytes.
+    pub queue_bytes: usize,
+    /// The store accepts no new data with less free space than this, bytes.
+    pub min_free: u64,
+    /// The part of `min_free` that a file holds against other programs, bytes.
+    pub reserve: u64,
+    /// The store accepts no new data when it holds this much, bytes.
+    pub quota: u64,
+    /// Type of the chunk index.
+    pub index: IndexKind,
+    /// Cache size of the tables, bytes.
+    pub table_cache: u64,
+    /// Memory for the ids of the chunk index, bytes.
+    pub index_memory: u64,
+    /// The store neither adds nor removes records.
+    pub read_only: bool,
+    /// The incarnation that the coordinators have for this node, if known. The store takes a higher
+    /// one.
+    pub registered_incarnation: NodeIncarnation,
+}
+
+impl StoreConfig {
+    /// The default settings.
+    #[must_use]
+    pub fn new(fabric: FabricId, node: impl Into<String>) -> Self {
+        Self {
+            fabric,
+            node: node.into(),
+            segment_size: 256 << 20,
+            sync_bytes: 16 << 20,
+            queue_bytes: 32 << 20,
+            min_free: 256 << 20,
+            reserve: 0,
+            quota: u64::MAX,
+            index: IndexKind::Disk,
+            table_cache: 32 << 20,
+            index_memory: 256 << 20,
+            read_only: false,
+            registered_incarnation: NodeIncarnation(0),
+        }
+    }
+}
