@@ -1,14 +1,13 @@
 //! Counts the copies of a recovery point by asking the storage nodes for each record of its tree.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
-use outrider_proto::page::Links;
 use outrider_proto::status::status;
-use outrider_proto::wire::DecodeError;
+use outrider_proto::tree::{PageError, TreeWalk};
 use outrider_proto::{error_code, rpc};
 use outrider_storage_client::{ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
@@ -33,7 +32,7 @@ pub(crate) enum CountError {
     #[error(transparent)]
     Storage(#[from] ClientError),
     #[error("a page of the recovery point is malformed")]
-    Page(#[from] DecodeError),
+    Page(#[from] PageError),
 }
 
 /// The copies of a recovery point.
@@ -87,15 +86,15 @@ pub(crate) async fn count(
     time_limit: Option<Duration>,
 ) -> Result<Count, CountError> {
     let timeout = time_limit.unwrap_or(Limits::default().request);
-    let (mut count, mut pages, mut seen) = (Count::default(), vec![manifest], HashSet::new());
+    let (mut count, mut walk) = (Count::default(), TreeWalk::new([manifest]));
     let mut deadline = None;
-    while !pages.is_empty() && count.missing.is_none() {
+    while count.missing.is_none()
+        && let Some(ids) = walk.next_pages(PAGES)
+    {
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             count.sampled = true;
             break;
         }
-        // The last pages first, so that the list stays as short as the trees are high.
-        let ids = pages.split_off(pages.len().saturating_sub(PAGES));
         count.add(store, &ids, timeout).await?;
         if count.missing.is_some() {
             break;
@@ -111,13 +110,7 @@ pub(crate) async fn count(
         };
         let mut chunks = Vec::new();
         for record in records {
-            for link in Links::decode(record.clear())?.children() {
-                if link.level == 0 {
-                    chunks.push(link.id);
-                } else if seen.insert(link.id) {
-                    pages.push(link.id);
-                }
-            }
+            chunks.extend(walk.visit(&record)?);
         }
         for part in chunks.chunks(IDS) {
             count.add(store, part, timeout).await?;

@@ -48,7 +48,7 @@ use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
-use outrider_proto::wire::DecodeError;
+use outrider_proto::tree::PageError;
 
 pub(crate) use downloads::Downloads;
 pub use plan::DiskPlan;
@@ -75,22 +75,9 @@ pub enum PipelineError {
     /// Encrypting or decrypting a record failed.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// A page of the parent is malformed.
-    #[error("page {id:?} of the parent recovery point is malformed: {source}")]
-    Page {
-        /// Id of the page.
-        id: ChunkId,
-        /// The underlying error.
-        source: DecodeError,
-    },
-    /// A page has another level than the tree requires.
-    #[error("page {id:?} is not a page of level {level}")]
-    WrongPage {
-        /// Id of the page.
-        id: ChunkId,
-        /// The expected level.
-        level: u8,
-    },
+    /// A page in storage is invalid.
+    #[error(transparent)]
+    Page(#[from] PageError),
     /// The journal cannot be written.
     #[error(transparent)]
     Journal(#[from] JournalError),

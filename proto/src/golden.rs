@@ -53,7 +53,7 @@ pub(crate) fn compare(file: &str, samples: &[(String, Vec<u8>)]) {
     );
 }
 
-fn sealer() -> Sealer {
+pub(crate) fn sealer() -> Sealer {
     let keys = DomainKeys {
         domain: DomainId::from_bytes([9; 16]),
         id_key: Key32([1; 32]),

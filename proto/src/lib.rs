@@ -28,6 +28,7 @@ pub mod state_backup;
 pub mod status;
 pub mod ticket;
 pub mod time_window;
+pub mod tree;
 pub mod wire;
 
 #[cfg(test)]

@@ -75,11 +75,9 @@ impl Links {
         out
     }
 
-    /// Decodes the clear bytes of a record of kind page.
-    ///
-    /// # Errors
-    /// [`DecodeError`] naming the field.
-    pub fn decode(clear: &[u8]) -> Result<Self, DecodeError> {
+    /// Decodes the clear bytes of a record of kind page. Other crates read pages through
+    /// [`crate::tree`].
+    pub(crate) fn decode(clear: &[u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new("links", clear);
         let version = r.u8()?;
         if version != LINKS_VERSION {
@@ -121,7 +119,7 @@ impl Links {
     }
 
     /// All children that are not holes.
-    pub fn children(&self) -> impl Iterator<Item = Link> + '_ {
+    pub(crate) fn children(&self) -> impl Iterator<Item = Link> + '_ {
         let (page, manifest): (&[ChunkId], &[Link]) = match self {
             Self::Page { children, .. } => (children, &[]),
             Self::Manifest(links) => (&[], links),

@@ -1,7 +1,6 @@
 //! Copies a recovery point into a folder. What the folder has is not fetched again, so an interrupted
 //! copy continues, and the next recovery point of a VM adds only what has changed.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use base64::Engine;
@@ -10,10 +9,10 @@ use outrider_format::entry::Provenance;
 use outrider_node::store::{ChunkStore, StoreError};
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId};
 use outrider_proto::model;
-use outrider_proto::page::{Link, Links};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
+use outrider_proto::tree::TreeWalk;
 use outrider_storage::Append;
 
 use super::Portable;
@@ -54,25 +53,10 @@ impl Portable {
         }
         let manifest: ChunkId = model::parse("Point", "manifest_id", &point.manifest_id)?;
         let work = Work { to: self, from: store, sealer, check, done };
-        let record = work.records(&[manifest]).await?.remove(0);
-        let mut pages: Vec<Link> = Links::decode(record.clear())?.children().collect();
-        let mut seen = HashSet::new();
-        while !pages.is_empty() {
-            // The last pages first, so that the list stays as short as the trees are high.
-            let now = pages.split_off(pages.len().saturating_sub(PAGES));
-            let (data, inner): (Vec<Link>, Vec<Link>) =
-                now.into_iter().partition(|link| link.level == 0);
-            let data: Vec<ChunkId> = data.into_iter().map(|link| link.id).collect();
-            work.copy(&data).await?;
-            let ids: Vec<ChunkId> =
-                inner.into_iter().map(|link| link.id).filter(|id| seen.insert(*id)).collect();
-            for record in work.records(&ids).await? {
-                let links = Links::decode(record.clear())?;
-                let (data, inner): (Vec<Link>, Vec<Link>) =
-                    links.children().partition(|link| link.level == 0);
-                pages.extend(inner);
-                let data: Vec<ChunkId> = data.into_iter().map(|link| link.id).collect();
-                work.copy(&data).await?;
+        let mut walk = TreeWalk::new([manifest]);
+        while let Some(pages) = walk.next_pages(PAGES) {
+            for record in work.records(&pages).await? {
+                work.copy(&walk.visit(&record)?).await?;
             }
         }
         self.store.sync().await?;

@@ -13,6 +13,7 @@ use outrider_proto::manifest::Manifest;
 use outrider_proto::page::{FANOUT, Links};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
+use outrider_proto::tree;
 use outrider_storage_client::JobStore;
 
 use super::Portable;
@@ -53,7 +54,7 @@ impl Sender<'_> {
         for (level, id) in links.into_iter().filter(|(_, id)| !id.is_hole()) {
             match level {
                 0 => chunks.push(id),
-                _ => *id = Box::pin(self.page(*id, batch)).await?,
+                _ => *id = Box::pin(self.page(*id, level, batch)).await?,
             }
         }
         for part in chunks.chunks_mut(batch) {
@@ -67,13 +68,13 @@ impl Sender<'_> {
         Ok(())
     }
 
-    async fn page(&mut self, id: ChunkId, batch: usize) -> Result<ChunkId, Setback> {
+    async fn page(&mut self, id: ChunkId, level: u8, batch: usize) -> Result<ChunkId, Setback> {
         if let Some(sent) = self.pages.get(&(self.to.domain(), id)) {
             return Ok(*sent);
         }
         let record = self.folder.record(id).await?;
         let plain = self.from.open(&record)?;
-        let Links::Page { level, mut children } = Links::decode(record.clear())? else {
+        let Ok(mut children) = tree::page_slots(&record, level) else {
             return Err(self.folder.damaged(id).into());
         };
         self.links(children.iter_mut().map(|id| (level - 1, id)).collect(), batch).await?;

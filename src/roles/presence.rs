@@ -1,11 +1,9 @@
 //! Asks the storage nodes for every page and chunk of a recovery point. Reads pages only.
 
-use std::collections::HashSet;
-
 use outrider_node::store::ChunkStore;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::page::Links;
+use outrider_proto::tree::TreeWalk;
 
 use crate::report::Failure;
 
@@ -15,20 +13,12 @@ const PAGES: usize = 64;
 /// The number of records that are not durable on enough storage nodes. Nothing below a missing page
 /// is counted. Fails if storage nodes that could have a record do not answer.
 pub(crate) async fn missing(store: &dyn ChunkStore, manifest: ChunkId) -> Result<usize, Failure> {
-    let (mut pages, mut seen, mut missing) = (vec![manifest], HashSet::new(), 0);
-    while !pages.is_empty() {
-        // The last pages first, so that the list stays short.
-        let now = pages.split_off(pages.len().saturating_sub(PAGES));
+    let (mut walk, mut missing) = (TreeWalk::new([manifest]), 0);
+    while let Some(now) = walk.next_pages(PAGES) {
         let there = present(store, &now).await?;
         let mut chunks = Vec::new();
         for record in store.get(&there).await? {
-            for link in Links::decode(record.clear())?.children() {
-                if link.level == 0 {
-                    chunks.push(link.id);
-                } else if seen.insert(link.id) {
-                    pages.push(link.id);
-                }
-            }
+            chunks.extend(walk.visit(&record)?);
         }
         missing += now.len() - there.len() + chunks.len() - present(store, &chunks).await?.len();
     }

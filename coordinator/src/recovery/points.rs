@@ -10,6 +10,7 @@ use outrider_proto::manifest::{Manifest, ManifestError};
 use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::seal::{SealError, Sealer};
+use outrider_proto::tree::PageError;
 use outrider_proto::wire::DecodeError;
 use outrider_state::access::keys::Keys;
 use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
@@ -28,6 +29,8 @@ pub(crate) enum NotAPoint {
     /// The bytes of the root record cannot be parsed.
     #[error("its root record is malformed")]
     Root(#[from] DecodeError),
+    #[error(transparent)]
+    Page(#[from] PageError),
     #[error("its root record does not open with this fabric's keys")]
     Seal(#[from] SealError),
     #[error("the keys that encrypt it are missing")]

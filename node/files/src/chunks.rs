@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use outrider_proto::ids::ChunkId;
-use outrider_proto::page::Links;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
+use outrider_proto::tree;
 
 use crate::cache::{ChunkCache, SharedBytes};
 use crate::error::{Cause, ReadError};
@@ -48,26 +48,15 @@ impl ChunkReader {
     ) -> Result<ChunkId, ReadError> {
         let children = self.cache.get(&[page], |missing| {
             let records = self.records(missing)?;
-            records.iter().map(|record| self.children(record, level)).collect()
+            let pages = records.iter().zip(missing);
+            let slots = pages.map(|(record, id)| tree::open_page(&self.sealer, record, *id, level));
+            slots
+                .map(|slots| Ok::<_, ReadError>(slots?.iter().flat_map(|id| id.0).collect()))
+                .collect()
         })?;
         let ids = children.first().map(|c| &**c).unwrap_or_default();
         let id = ids.chunks_exact(ChunkId::LEN).nth(child).and_then(|id| id.try_into().ok());
         Ok(id.map_or(ChunkId::HOLE, ChunkId))
-    }
-
-    /// The ids of a page's children, concatenated.
-    fn children(&self, record: &Record, level: u8) -> Result<SharedBytes, ReadError> {
-        let id = record.id();
-        // Opening the record authenticates its links.
-        self.sealer.open(record)?;
-        let links =
-            Links::decode(record.clear()).map_err(|source| ReadError::Page { id, source })?;
-        match links {
-            Links::Page { level: found, children } if found == level => {
-                Ok(children.iter().flat_map(|id| id.0).collect())
-            }
-            _ => Err(ReadError::WrongPage { id, level }),
-        }
     }
 
     fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ReadError> {

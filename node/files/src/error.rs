@@ -6,7 +6,7 @@ use outrider_disk::guest::GuestError;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::ManifestError;
 use outrider_proto::seal::SealError;
-use outrider_proto::wire::DecodeError;
+use outrider_proto::tree::PageError;
 
 /// The error of a storage client.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -23,22 +23,9 @@ pub enum ReadError {
     /// The manifest is invalid.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// A page could not be decoded.
-    #[error("page {id:?} of the recovery point is malformed: {source}")]
-    Page {
-        /// Id of the page.
-        id: ChunkId,
-        /// The underlying error.
-        source: DecodeError,
-    },
-    /// The record is not the page that the tree refers to.
-    #[error("record {id:?} of the recovery point is not a page of level {level}")]
-    WrongPage {
-        /// Id of the record.
-        id: ChunkId,
-        /// Expected level.
-        level: u8,
-    },
+    /// A page is invalid.
+    #[error(transparent)]
+    Page(#[from] PageError),
     /// A chunk's length does not match its place on the disk.
     #[error("chunk {id:?} has {found} bytes, its place on the disk has {expected}")]
     Length {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::{DiskManifest, Layer};
-use outrider_proto::page::FANOUT;
+use outrider_proto::tree;
 
 use crate::chunks::ChunkReader;
 use crate::error::ReadError;
@@ -50,8 +50,7 @@ impl PointDisk {
             if id.is_hole() {
                 break;
             }
-            let width = (FANOUT as u64).pow(u32::from(level - 1));
-            id = self.chunks.child(id, level, (chunk / width % FANOUT as u64) as usize)?;
+            id = self.chunks.child(id, level, tree::ancestor(0, chunk, level).slot)?;
         }
         Ok(id)
     }

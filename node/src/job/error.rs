@@ -233,9 +233,9 @@ impl JobError {
             Self::Pipeline(PipelineError::Source(e)) | Self::Disk(e) => of_disk(e),
             Self::Pipeline(PipelineError::Lease(_)) => error_code::SUPERSEDED,
             Self::Pipeline(PipelineError::KeepsLosing { .. }) => error_code::STORAGE_UNREACHABLE,
-            Self::Pipeline(PipelineError::Page { .. } | PipelineError::WrongPage { .. })
-            | Self::Manifest(_)
-            | Self::Unrestorable(_) => error_code::CHUNK_LOST,
+            Self::Pipeline(PipelineError::Page(_)) | Self::Manifest(_) | Self::Unrestorable(_) => {
+                error_code::CHUNK_LOST
+            }
             Self::Coordinator(CoordinatorError::Superseded { .. }) => error_code::SUPERSEDED,
             Self::Coordinator(_) => error_code::NO_LEADER,
             Self::Precheck(obstacle) => obstacle.code,

@@ -5,9 +5,10 @@ use std::collections::{HashMap, HashSet};
 
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
+use outrider_proto::tree::open_page;
 
 use super::stats::Stats;
-use super::tree_reader::{fetch_page, page_children};
+use super::tree_reader::fetch_page;
 use super::{LeafKey, Pipeline, PipelineError};
 use crate::store::StoreError;
 
@@ -56,7 +57,7 @@ impl Pipeline {
         };
         let mut children: HashMap<ChunkId, Vec<ChunkId>> = HashMap::new();
         for (id, record) in ids.iter().zip(&records) {
-            let mut below = page_children(&self.sealer, record, *id, 1)?;
+            let mut below = open_page(&self.sealer, record, *id, 1)?;
             below.retain(|id| !id.is_hole());
             children.insert(*id, below);
         }

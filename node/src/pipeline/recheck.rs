@@ -5,8 +5,8 @@ use std::collections::HashSet;
 
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, PgId};
+use outrider_proto::tree::open_page;
 
-use super::tree_reader::page_children;
 use super::{LeafKey, Pipeline, PipelineError};
 use crate::store::StoreError;
 
@@ -79,7 +79,7 @@ impl Pipeline {
                 again.push(*key);
                 continue;
             };
-            let children = page_children(&self.sealer, &record, *page, 1)?;
+            let children = open_page(&self.sealer, &record, *page, 1)?;
             let ids =
                 std::iter::once(*page).chain(children).filter(|id| !id.is_hole() && concerned(id));
             of_leaf.push((*key, ids.collect()));

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use outrider_proto::ids::ChunkId;
-use outrider_proto::page::{FANOUT, Links};
 use outrider_proto::seal::Sealer;
+use outrider_proto::tree;
 
 use super::PipelineError;
 use crate::store::ChunkStore;
@@ -38,10 +38,8 @@ impl TreeReader {
             if id.is_hole() {
                 return Ok(id);
             }
-            let width = (FANOUT as u64).pow(u32::from(above - level));
-            let at = index / width;
-            let child = (index / (width / FANOUT as u64) % FANOUT as u64) as usize;
-            id = self.child(id, above, at, child).await?;
+            let page = tree::ancestor(level, index, above);
+            id = self.child(id, above, page.index, page.slot).await?;
         }
         Ok(id)
     }
@@ -85,23 +83,5 @@ pub(crate) async fn fetch_page(
     level: u8,
 ) -> Result<Vec<ChunkId>, PipelineError> {
     let record = store.get(&[id]).await?.pop().ok_or(crate::store::StoreError::Missing { id })?;
-    page_children(sealer, &record, id, level)
-}
-
-/// The children of a fetched page.
-pub(crate) fn page_children(
-    sealer: &Sealer,
-    record: &outrider_proto::record::Record,
-    id: ChunkId,
-    level: u8,
-) -> Result<Vec<ChunkId>, PipelineError> {
-    // Decrypting also checks that the content matches the id.
-    sealer.open(record)?;
-    if record.id() != id {
-        return Err(PipelineError::WrongPage { id, level });
-    }
-    match Links::decode(record.clear()).map_err(|source| PipelineError::Page { id, source })? {
-        Links::Page { level: found, children } if found == level => Ok(children),
-        _ => Err(PipelineError::WrongPage { id, level }),
-    }
+    Ok(tree::open_page(sealer, &record, id, level)?)
 }

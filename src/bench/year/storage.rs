@@ -18,6 +18,7 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::removal::Removal;
 use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
+use outrider_proto::tree;
 use outrider_storage::gc::GcStep;
 use outrider_storage::gc::removal::RootRemover;
 use outrider_storage::{Append, Store};
@@ -290,15 +291,15 @@ impl Storage {
     pub(super) async fn compare(&mut self, point: &Point) -> Result<Option<String>, Failure> {
         let differs = |what: String| Ok(Some(format!("recovery point {}: {what}", point.id)));
         let mut ids = vec![point.manifest];
-        for level in ["manifest", "root page", "leaf page"] {
+        for (level, name) in [(None, "manifest"), (Some(2), "root page"), (Some(1), "leaf page")] {
             let mut below = Vec::new();
             for id in ids {
                 let Some(record) = self.store().get(id).await? else {
-                    return differs(format!("its {level} {} is gone", id.short()));
+                    return differs(format!("its {name} {} is gone", id.short()));
                 };
-                match Links::decode(record.clear())? {
-                    Links::Page { children, .. } => below.extend(children),
-                    Links::Manifest(links) => below.extend(links.iter().map(|link| link.id)),
+                match level {
+                    Some(level) => below.extend(tree::page_slots(&record, level)?),
+                    None => below.extend(tree::children(&record)?.iter().map(|link| link.id)),
                 }
             }
             ids = below;

@@ -24,9 +24,9 @@ use outrider_format::scan::{Extent, scan};
 use outrider_format::segment::{self, HEADER_LEN, SegmentHeader, SegmentKind};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId};
-use outrider_proto::page::Links;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
+use outrider_proto::tree::TreeWalk;
 
 use super::mark::Marker;
 use super::{ENTRY_BATCH, GcError};
@@ -107,7 +107,7 @@ impl RootHistory {
 /// The unmarked records on this node that may be removed although the trees in `damaged` have lost
 /// pages. `reported` are the damaged points that the leader knows of.
 pub(super) async fn removable(
-    walk: &Marker<'_>,
+    marker: &Marker<'_>,
     history: &RootHistory,
     damaged: &BTreeSet<ChunkId>,
     reported: &[DamagedTree],
@@ -131,17 +131,17 @@ pub(super) async fn removable(
     }
     let (mut of_damaged, mut of_others) = (Vec::new(), Vec::new());
     for root in &history.roots {
-        let entry = walk.store.find_named(Space::Root, &root.point.to_bytes())?;
+        let entry = marker.store.find_named(Space::Root, &root.point.to_bytes())?;
         if entry.is_some_and(|entry| entry.fence == REMOVAL_FENCE) {
             let is_damaged = last_damaged.contains_key(&root.vm_hash);
             if is_damaged { &mut of_damaged } else { &mut of_others }.push(root.manifest);
         }
     }
-    let (suspects, complete) = unmarked_below(walk, of_damaged).await?;
+    let (suspects, complete) = unmarked_below(marker, of_damaged).await?;
     if !complete {
         return Ok(HashSet::new());
     }
-    let (mut removable, _) = unmarked_below(walk, of_others).await?;
+    let (mut removable, _) = unmarked_below(marker, of_others).await?;
     removable.retain(|id| !suspects.contains(id));
     // The backups of one VM run one after the other, so a point refers to nothing that a later one
     // had to send.
@@ -152,9 +152,9 @@ pub(super) async fn removable(
     for part in suspects.chunks(ENTRY_BATCH) {
         let mut records = Vec::new();
         for id in part {
-            records.extend(walk.store.place(id)?.map(|at| (*id, at)));
+            records.extend(marker.store.place(id)?.map(|at| (*id, at)));
         }
-        let senders = walk.store.senders(records).await.into_iter();
+        let senders = marker.store.senders(records).await.into_iter();
         removable.extend(senders.filter(|(_, job)| later.contains(job)).map(|(id, _)| id));
     }
     Ok(removable)
@@ -162,33 +162,23 @@ pub(super) async fn removable(
 
 /// The unmarked records on this node in what is left of these trees, and whether that is all of them.
 async fn unmarked_below(
-    walk: &Marker<'_>,
-    mut pending: Vec<ChunkId>,
+    marker: &Marker<'_>,
+    manifests: Vec<ChunkId>,
 ) -> Result<(HashSet<ChunkId>, bool), GcError> {
-    let mut seen: HashSet<ChunkId> = pending.iter().copied().collect();
-    let mut found = HashSet::new();
-    while !pending.is_empty() {
-        if seen.len().max(found.len()) >= MAX_IDS {
+    let (mut trees, mut found) = (TreeWalk::new(manifests), HashSet::new());
+    while let Some(mut ids) = trees.next_pages(PAGE_BATCH) {
+        if trees.pages_seen().max(found.len()) >= MAX_IDS {
             return Ok((found, false));
         }
-        let pages = pending.split_off(pending.len().saturating_sub(PAGE_BATCH));
-        let mut ids = pages.clone();
-        for record in walk.fetch(&pages).await?.into_iter().flatten() {
-            let Ok(links) = Links::decode(record.clear()) else { continue };
-            for link in links.children() {
-                if link.level == 0 {
-                    ids.push(link.id);
-                } else if seen.insert(link.id) {
-                    pending.push(link.id);
-                }
-            }
+        for record in marker.fetch(&ids).await?.into_iter().flatten() {
+            ids.extend(trees.visit(&record).unwrap_or_default());
         }
         for id in ids {
-            if !walk.marks.contains(&id) && walk.store.place(&id)?.is_some() {
+            if !marker.marks.contains(&id) && marker.store.place(&id)?.is_some() {
                 found.insert(id);
             }
         }
-        walk.throttle.pause().await;
+        marker.throttle.pause().await;
     }
     Ok((found, true))
 }
@@ -196,21 +186,21 @@ async fn unmarked_below(
 /// Marks all records before the boundary, except for the `removable` ones. Returns the size of those
 /// that were unmarked, bytes.
 pub(super) async fn retain(
-    walk: &Marker<'_>,
+    marker: &Marker<'_>,
     boundary: &Boundary,
     removable: &HashSet<ChunkId>,
 ) -> Result<u64, GcError> {
     let (mut after, mut bytes) = (ChunkId::HOLE, 0);
     loop {
-        let entries = walk.store.entries(after, ENTRY_BATCH)?;
+        let entries = marker.store.entries(after, ENTRY_BATCH)?;
         let Some((last, _)) = entries.last() else { return Ok(bytes) };
         after = *last;
         for (id, at) in &entries {
-            if boundary.covers(at) && !removable.contains(id) && !walk.marks.contains(id) {
-                walk.marks.mark(id);
+            if boundary.covers(at) && !removable.contains(id) && !marker.marks.contains(id) {
+                marker.marks.mark(id);
                 bytes += u64::from(at.len);
             }
         }
-        walk.throttle.pause().await;
+        marker.throttle.pause().await;
     }
 }

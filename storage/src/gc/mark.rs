@@ -11,8 +11,9 @@ use std::sync::Arc;
 use futures::future::join_all;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;
-use outrider_proto::page::{Link, Links, MAX_LEVEL};
+use outrider_proto::page::{Link, MAX_LEVEL};
 use outrider_proto::record::Record;
+use outrider_proto::tree;
 use outrider_storage_client::TransportError;
 
 use crate::error::StoreError;
@@ -130,7 +131,7 @@ impl Marker<'_> {
                 PageEntry { id: manifest, tree, owner }
             });
             let entries: Vec<PageEntry> = entries.collect();
-            for (entry, links) in self.read(&entries, &trees, &mut walked).await? {
+            for (entry, links) in self.read(&entries, None, &trees, &mut walked).await? {
                 walked.manifests.insert(entry.id);
                 known += self.take(&links, entry, &mut levels)?;
             }
@@ -162,11 +163,7 @@ impl Marker<'_> {
                 if part.is_empty() {
                     break;
                 }
-                for (entry, links) in self.read(&part, &trees, &mut walked).await? {
-                    if !matches!(&links, Links::Page { level: found, .. } if *found == level) {
-                        walked.skip(&entry, &trees);
-                        continue;
-                    }
+                for (entry, links) in self.read(&part, Some(level), &trees, &mut walked).await? {
                     known += self.take(&links, entry, &mut levels)?;
                 }
                 read += part.len() as u64;
@@ -181,12 +178,12 @@ impl Marker<'_> {
     /// Marks data chunks and collects pages. Returns the number of pages.
     fn take(
         &self,
-        links: &Links,
+        links: &[Link],
         from: PageEntry,
         levels: &mut BTreeMap<u8, PageSetBuilder>,
     ) -> Result<u64, MarkError> {
         let mut pages = 0;
-        for Link { level, id } in links.children() {
+        for &Link { level, id } in links {
             match levels.get_mut(&level) {
                 Some(level) => {
                     level.add(PageEntry { id, ..from })?;
@@ -211,19 +208,24 @@ impl Marker<'_> {
         }
     }
 
-    /// Marks pages or manifests and reads their links.
+    /// Marks pages of a level, or manifests, and reads their links.
     async fn read(
         &self,
         entries: &[PageEntry],
+        level: Option<u8>,
         trees: &[PointTree],
         walked: &mut MarkCoverage,
-    ) -> Result<Vec<(PageEntry, Links)>, MarkError> {
+    ) -> Result<Vec<(PageEntry, Vec<Link>)>, MarkError> {
         self.throttle.pause().await;
         let ids: Vec<ChunkId> = entries.iter().map(|entry| entry.id).collect();
         entries.iter().for_each(|entry| self.mark_id(&entry.id, entry.owner));
         let mut links = Vec::with_capacity(ids.len());
         for (entry, record) in entries.iter().zip(self.fetch(&ids).await?) {
-            match record.and_then(|record| Links::decode(record.clear()).ok()) {
+            let children = record.map(|record| match level {
+                Some(level) => tree::children_of_page(&record, level),
+                None => tree::children(&record),
+            });
+            match children.and_then(Result::ok) {
                 Some(found) => links.push((*entry, found)),
                 None => walked.skip(entry, trees),
             }

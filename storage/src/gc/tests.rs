@@ -300,8 +300,8 @@ impl World {
         let mut chunks = job.chunks;
         if let Some(page) = job.reused {
             let base = self.store().get(page).await?.expect("the page of the base");
-            let links = Links::decode(base.clear()).expect("links");
-            chunks.extend(links.children().map(|link| link.id));
+            let links = outrider_proto::tree::children(&base).expect("links");
+            chunks.extend(links.iter().map(|link| link.id));
         }
         self.points.push(Point { id: root.point, manifest, pages, chunks });
         Ok(())

@@ -161,8 +161,9 @@ impl Repairer {
         Ok(if waits > 0 { RETRY_PAUSE } else { next })
     }
 
-    /// Forgets records that can be read here: a backup may store a record between the look-up that
-    /// missed it and the report of that.
+    /// Forgets records that can be read here again. A backup may have stored one after the lookup
+    /// that missed it, a read error may have passed, or a segment may have returned with its disk.
+    /// The index alone cannot tell, because it also lists records that the disk does not return.
     async fn forget_readable(&self) -> Result<(), StoreError> {
         let losses = self.store.losses();
         for id in [LossState::Damaged, LossState::Lost].into_iter().flat_map(|fate| losses.of(fate))

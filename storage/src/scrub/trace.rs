@@ -13,10 +13,11 @@ use futures::future::{BoxFuture, join_all};
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, PointId};
 use outrider_proto::layout::Layout;
-use outrider_proto::page::{FANOUT, Link, Links, MAX_LEVEL};
+use outrider_proto::page::{FANOUT, Link, MAX_LEVEL};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
+use outrider_proto::tree;
 
 use crate::error::StoreError;
 use crate::losses::Losses;
@@ -169,10 +170,10 @@ impl<'a> LossTrace<'a> {
         let (random, mut page) = (RandomState::new(), manifest);
         for _ in 0..=MAX_LEVEL {
             let record = self.pages(&[page]).await?.pop().flatten();
-            let Some(links) = record.and_then(|r| Links::decode(r.clear()).ok()) else { break };
+            let Some(links) = record.and_then(|r| tree::children(&r).ok()) else { break };
             // The data directly below a manifest is the VM's configuration, which is new.
             let wanted = |link: &Link| link.level > 0 || page != manifest && self.keeps(&link.id);
-            let next = links.children().filter(wanted).min_by_key(|link| random.hash_one(link.id));
+            let next = links.into_iter().filter(wanted).min_by_key(|link| random.hash_one(link.id));
             match next {
                 Some(Link { level: 0, id }) => {
                     if self.store.get(id).await?.is_none() {
@@ -200,9 +201,9 @@ impl<'a> LossTrace<'a> {
                     part.iter().filter(unknown).map(|link| link.id).collect();
                 let pages: Vec<ChunkId> = pages.into_iter().collect();
                 for (id, record) in pages.iter().zip(self.pages(&pages).await?) {
-                    let links = record.and_then(|record| Links::decode(record.clear()).ok());
+                    let links = record.and_then(|record| tree::children(&record).ok());
                     let count = match links {
-                        Some(links) => self.below(links.children().collect()).await?,
+                        Some(links) => self.below(links).await?,
                         None => {
                             self.met.insert(*id);
                             1

@@ -1,17 +1,17 @@
 //! One audit: walks the trees of all recovery points, and fetches the records that this node should
 //! hold but lacks from any node that has them. Each page is read once.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_format::entry::Provenance;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, PgId, PointId};
 use outrider_proto::layout::Layout;
-use outrider_proto::page::Links;
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::root::Root;
+use outrider_proto::tree::TreeWalk;
 
 use crate::error::StoreError;
 use crate::replicas::{self, ReplicaRead};
@@ -60,22 +60,14 @@ impl Auditor {
 impl AuditWalk<'_> {
     async fn all(&mut self) -> Result<(), StoreError> {
         let store = &self.auditor.store;
-        let mut pages = self.manifests().await?;
-        // Half of an id is enough to tell pages apart.
-        let mut seen: HashSet<[u8; 16]> = HashSet::new();
-        while !pages.is_empty() {
-            // The last pages first, so that the list stays short.
-            let ids = pages.split_off(pages.len().saturating_sub(RECORD_BATCH));
+        let mut walk = TreeWalk::compact(self.manifests().await?);
+        while let Some(ids) = walk.next_pages(RECORD_BATCH) {
             let mut absent = BTreeSet::new();
             for record in self.pages(&ids).await? {
-                let Ok(links) = Links::decode(record.clear()) else { continue };
-                for link in links.children() {
-                    if link.level > 0 {
-                        if link.id.0.first_chunk().is_some_and(|half| seen.insert(*half)) {
-                            pages.push(link.id);
-                        }
-                    } else if self.pg_here(&link.id).is_some() && !store.is_indexed(&link.id)? {
-                        absent.insert(link.id);
+                let Ok(chunks) = walk.visit(&record) else { continue };
+                for id in chunks {
+                    if self.pg_here(&id).is_some() && !store.is_indexed(&id)? {
+                        absent.insert(id);
                     }
                 }
             }
