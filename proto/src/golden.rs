@@ -22,8 +22,8 @@ use crate::journal::{
 };
 use crate::manifest::{
     CheckpointFacts, CheckpointTree, ClusterGroup, ConfigFile, DiskManifest, FormerDisk,
-    FrozenLayer, Guardian, Image, ImageFormat, Layer, Machine, Manifest, Nic, SavedCheckpoint,
-    Security, Switch,
+    FrozenLayer, Guardian, Hardware, Image, ImageFormat, Layer, Machine, Manifest, Nic,
+    SavedCheckpoint, Security, Switch,
 };
 use crate::model::OmittedDisk;
 use crate::page::Links;
@@ -111,6 +111,7 @@ fn manifest_with_sections() -> Manifest {
     let mut manifest = manifest();
     let checkpoint = CheckpointId::from_bytes([9; 16]);
     manifest.machine = Machine {
+        hardware: Hardware::default(),
         host: "hv1".into(),
         version: "10.0".into(),
         generation: 2,

@@ -14,7 +14,7 @@ mod sections;
 pub use at_checkpoint::CheckpointLookupError;
 pub use checkpoints::{CheckpointFacts, CheckpointTree, FormerDisk, FrozenLayer, SavedCheckpoint};
 pub use format::{ImageFormat, UnknownFormat};
-pub use machine::{ClusterGroup, Guardian, Image, Machine, Nic, Security, Switch};
+pub use machine::{ClusterGroup, Guardian, Hardware, Image, Machine, Nic, Security, Switch};
 
 use serde::{Deserialize, Serialize};
 

@@ -8,6 +8,7 @@
 
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::{Checkpoint, HostFacts};
+use outrider_proto::manifest::Hardware;
 use outrider_proto::manifest::{Guardian, Image, Machine, Nic, Security, Switch};
 use outrider_wmi::{NS_HGS, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
 
@@ -57,6 +58,7 @@ impl HyperV {
                 Some(vm) => self.group_of(vm).await?.map(|(_, group)| group),
                 None => None,
             },
+            hardware: Hardware::default(),
         })
     }
 

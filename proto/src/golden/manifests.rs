@@ -84,3 +84,14 @@ fn sections_of_a_later_release_are_skipped_and_a_tree_that_does_not_fit_is_refus
     let tree = postcard::to_stdvec(&odd.tree).expect("encodes");
     Manifest::open(&sealer, &seal(&odd, &[(2, tree)])).expect_err("a layer too many");
 }
+
+#[test]
+fn the_hardware_of_a_vm_has_a_section_of_its_own() {
+    let mut manifest = manifest_with_sections();
+    let hardware = Hardware { memory_bytes: 4 << 30, processors: 2, secure_boot: true };
+    manifest.machine.hardware = hardware;
+    let record = manifest.seal(&sealer()).expect("sealed");
+    assert_eq!(Manifest::open(&sealer(), &record).expect("opens"), manifest);
+    let section = [9, 7, 0x80, 0x80, 0x80, 0x80, 0x10, 2, 1];
+    assert!(sealer().open(&record).expect("opens").ends_with(&section));
+}

@@ -23,6 +23,20 @@ pub struct Machine {
     pub security: Option<Security>,
     /// Its cluster group, if it had one.
     pub group: Option<ClusterGroup>,
+    /// Memory, processors and firmware (section 9).
+    #[serde(skip)]
+    pub hardware: Hardware,
+}
+
+/// What another hypervisor needs to define the VM. The default means unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hardware {
+    /// Startup memory.
+    pub memory_bytes: u64,
+    /// Number of virtual processors.
+    pub processors: u32,
+    /// Whether the firmware enforces Secure Boot.
+    pub secure_boot: bool,
 }
 
 /// A network adapter.

@@ -2,8 +2,8 @@
 //! know.
 
 use super::{
-    CheckpointFacts, CheckpointTree, DiskManifest, FormerDisk, FrozenLayer, ImageFormat, Machine,
-    Manifest, UnknownFormat,
+    CheckpointFacts, CheckpointTree, DiskManifest, FormerDisk, FrozenLayer, Hardware, ImageFormat,
+    Machine, Manifest, UnknownFormat,
 };
 
 /// Maximum number of sections in a manifest.
@@ -17,6 +17,7 @@ const FORMER_DISKS: u16 = 5;
 const OMITTED_DISKS: u16 = 6;
 const DISKS_ONLY: u16 = 7;
 const TRACKING: u16 = 8;
+const HARDWARE: u16 = 9;
 
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +71,9 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
     if !manifest.tracking.is_empty() {
         sections.push((TRACKING, postcard::to_stdvec(&manifest.tracking)?));
     }
+    if manifest.machine.hardware != Hardware::default() {
+        sections.push((HARDWARE, postcard::to_stdvec(&manifest.machine.hardware)?));
+    }
     Ok(sections)
 }
 
@@ -78,7 +82,7 @@ pub(super) fn read(manifest: &mut Manifest, bytes: &[u8]) -> Result<(), SectionE
     if sections.len() > MAX_SECTIONS {
         return Err(SectionError::TooMany(sections.len()));
     }
-    // Sections about checkpoints need the tree, so they are read in numerical order.
+    // Later sections add to earlier ones, so they are read in numerical order.
     sections.sort_by_key(|(number, _)| *number);
     for (number, content) in sections {
         read_one(manifest, number, &content)?;
@@ -119,6 +123,7 @@ fn read_one(manifest: &mut Manifest, number: u16, content: &[u8]) -> Result<(), 
         OMITTED_DISKS => manifest.omitted = postcard::from_bytes(content).map_err(failed)?,
         DISKS_ONLY => manifest.disks_only = postcard::from_bytes(content).map_err(failed)?,
         TRACKING => manifest.tracking = postcard::from_bytes(content).map_err(failed)?,
+        HARDWARE => manifest.machine.hardware = postcard::from_bytes(content).map_err(failed)?,
         // Written by a later release and not needed by this one.
         _ => {}
     }
