@@ -1,5 +1,6 @@
 //! Connections to other machines, and the ports on which a process listens.
 
+pub mod http;
 pub mod leader;
 pub mod network;
 pub mod ports;

@@ -9,7 +9,7 @@ use outrider_process::identity::Identity;
 use serde_json::json;
 use tokio::sync::Notify;
 
-use super::http::{self, Connection};
+use super::http::Connection;
 use super::{Args, Distribution, Fleet, Measure, Members};
 use crate::operator::Operator;
 use crate::report::Failure;
@@ -49,13 +49,13 @@ pub(super) async fn measure(
         let address = members.serving(service).remove(&leader);
         address.ok_or_else(|| Failure::new(format!("coordinator c{leader} serves no {service}")))
     };
-    let mut console = Connection::console(of_leader("console")?, identity, token).await?;
+    let console = Connection::console(of_leader("console")?, identity, token)?;
     let mut measures = vec![
-        timed("console: overview", &mut console, PAGES[0], OVERVIEW).await?,
-        timed("console: list of VMs", &mut console, PAGES[1], LIST).await?,
+        timed("console: overview", &console, PAGES[0], OVERVIEW).await?,
+        timed("console: list of VMs", &console, PAGES[1], LIST).await?,
     ];
-    let mut metrics = Connection::plain(of_leader("metrics")?).await?;
-    measures.push(timed("one scrape of the leader", &mut metrics, "/metrics", SCRAPE).await?);
+    let metrics = Connection::plain(of_leader("metrics")?)?;
+    measures.push(timed("one scrape of the leader", &metrics, "/metrics", SCRAPE).await?);
 
     let busy = async || {
         let (began, before) = (Instant::now(), cpu_seconds(members).await?);
@@ -90,7 +90,7 @@ pub(super) async fn measure(
 /// Times requests whose answers are computed anew, from sending to the last byte.
 async fn timed(
     name: &'static str,
-    connection: &mut Connection,
+    connection: &Connection,
     path: &str,
     goal: Duration,
 ) -> Result<Measure, Failure> {
@@ -113,16 +113,16 @@ async fn stay_open(
     page: &str,
     loads: &AtomicU64,
 ) -> Result<(), Failure> {
-    let connect = async || {
-        let mut connection = Connection::console(address, identity, token).await?;
+    let connect = || {
+        let mut connection = Connection::console(address, identity, token)?;
         connection.headers.push(("x-outrider-refresh", "1".to_owned()));
         Ok::<_, Failure>(connection)
     };
     let changed = Notify::new();
     let listen = async {
-        let mut connection = connect().await?;
+        let connection = connect()?;
         let mut events = connection.open("/api/v1/events").await?;
-        while let Some(part) = http::next(&mut events).await? {
+        while let Some(part) = events.chunk().await? {
             if String::from_utf8_lossy(&part).contains("event: changed") {
                 changed.notify_one();
             }
@@ -131,12 +131,9 @@ async fn stay_open(
             .hint("Run the benchmark again on a machine without other load."))
     };
     let reload = async {
-        let mut connection = connect().await?;
+        let connection = connect()?;
         loop {
             changed.notified().await;
-            if connection.is_closed() {
-                connection = connect().await?;
-            }
             connection.get(page).await?;
             loads.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(PAUSE).await;
@@ -152,7 +149,7 @@ async fn stay_open(
 async fn cpu_seconds(members: &Members) -> Result<f64, Failure> {
     let mut sum = 0.0;
     for address in members.serving("metrics").into_values() {
-        let text = String::from_utf8(Connection::plain(address).await?.get("/metrics").await?)?;
+        let text = String::from_utf8(Connection::plain(address)?.get("/metrics").await?)?;
         let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
         let unknown = || {
             Failure::new("coordinators report their processor time on Linux only")
