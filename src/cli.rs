@@ -42,9 +42,6 @@ pub(crate) use outrider_proto::json as view;
 pub(crate) use outrider_terminal::duration;
 
 pub(crate) use self::storage::StorageCommand;
-use crate::bench;
-#[cfg(feature = "demo")]
-use crate::demo;
 use crate::report::Failure;
 use crate::roles::{CoordinatorArgs, NodeArgs, StorageArgs, up};
 
@@ -67,7 +64,7 @@ pub(crate) struct Cli {
 enum Command {
     /// Show the main job on this machine: protect, follow a migration, survive kills, restore
     #[cfg(feature = "demo")]
-    Demo(Box<demo::Options>),
+    Demo(Box<outrider_demo::Options>),
     /// Run everything on this machine in one process: coordinator, storage and node agent
     Up(up::UpArgs),
     /// Print, explain and check configuration files
@@ -135,8 +132,9 @@ enum Command {
     #[cfg(feature = "demo")]
     Lab(crate::roles::RoleArgs),
     /// Measure this machine
+    #[cfg(feature = "bench")]
     #[command(subcommand)]
-    Bench(bench::Command),
+    Bench(outrider_bench::Command),
 }
 
 impl Cli {
@@ -153,7 +151,7 @@ impl Cli {
         let json = self.json;
         match self.command {
             #[cfg(feature = "demo")]
-            Command::Demo(options) => demo::run(*options, json).await,
+            Command::Demo(options) => outrider_demo::run(*options, json).await,
             Command::Up(options) => Box::pin(up::run(options)).await,
             Command::Config(command) => config::run(command, json),
             Command::Completions(options) => shell::completions(&options),
@@ -200,7 +198,8 @@ impl Cli {
                 .hint("outrider node --config FILE, or outrider node install --join TOKEN")),
             #[cfg(feature = "demo")]
             Command::Lab(args) => crate::roles::lab(args).await,
-            Command::Bench(command) => bench::run(command, json).await,
+            #[cfg(feature = "bench")]
+            Command::Bench(command) => outrider_bench::run(command, json).await,
         }
     }
 }

@@ -1,21 +1,17 @@
-//! The one binary of Outrider: the processes of a fabric, the operator's commands, the demo and the benchmark.
+//! The one binary of Outrider: the command line, its output, and the wiring of a fabric's processes.
+//! The features `demo` and `bench` add the commands of `tools/demo` and `tools/bench`.
 //!
 //! | module | idea |
 //! | --- | --- |
 //! | [`cli`] | the command line, noun then verb |
 //! | [`roles`] | starts a process from a configuration file |
 //! | [`portable`] | recovery points in a folder, such as one on a removable disk |
-//! | [`demo`] | backup, migration and restore, step by step with real processes |
-//! | [`mod@bench`] | measures each stage of the pipeline |
 //! | [`report`] | codes and remedies for the errors of libraries |
 
 #[macro_use]
 extern crate outrider_terminal;
 
-mod bench;
 mod cli;
-#[cfg(feature = "demo")]
-mod demo;
 mod portable;
 mod report;
 mod roles;

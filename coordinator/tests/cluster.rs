@@ -17,8 +17,6 @@ mod long_job;
 mod membership;
 #[path = "cluster/newcomer.rs"]
 mod newcomer;
-#[path = "cluster/relay.rs"]
-mod relay;
 #[path = "cluster/revocation.rs"]
 mod revocation;
 #[path = "cluster/set_back.rs"]

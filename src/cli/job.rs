@@ -226,17 +226,3 @@ fn results(job: &rpc::Job) -> String {
     let clean = if job.host_clean { "host clean" } else { "host not clean" };
     format!("{safe}, {clean}")
 }
-
-/// A job that ended without success, as a failure.
-pub(crate) fn failure_of(job: &rpc::Job) -> Failure {
-    let failure =
-        Failure::new(format!("the {} of {:?} ended as {}", job.kind, job.vm_name, job.state));
-    let failure = if job.reason.is_empty() { failure } else { failure.because(&job.reason) };
-    // The hypervisor's refusals share this code, whose remedy is about backups.
-    let is_refusal = job.error_code == outrider_proto::error_code::CHECKPOINT_FAILED.code;
-    let failure = match is_refusal && job.kind == "restore" {
-        true => failure.hint(format!("`outrider job show {}` has the details.", job.job_id)),
-        false => failure,
-    };
-    if job.error_code.is_empty() { failure } else { failure.with_code(&job.error_code) }
-}

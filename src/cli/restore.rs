@@ -275,7 +275,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
     let jobs =
         operator.watch(&ids, |job| if runs(job) { Follow::Stop } else { Follow::On }).await?;
     let Some(job) = jobs.first().filter(|job| !has_ended(job) || has_succeeded(job)) else {
-        return Err(jobs.first().map_or_else(|| Failure::new("the job is gone"), job::failure_of));
+        return Err(jobs.first().map_or_else(|| Failure::new("the job is gone"), Failure::of_job));
     };
     if json {
         output::json(&json!({ "ok": true, "jobs": [view::job(job)] }));

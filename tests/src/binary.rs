@@ -70,6 +70,12 @@ impl Program {
         ])
     }
 
+    /// The program, preceded by whatever runs it.
+    #[must_use]
+    pub fn into_words(self) -> Vec<PathBuf> {
+        self.0
+    }
+
     /// A command that runs the program.
     #[must_use]
     pub fn command(&self) -> Command {

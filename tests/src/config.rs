@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use outrider_lab::site::{Member, Site, text};
+use outrider_harness::config::{FabricConfig, MemberConfig, text};
 use outrider_proto::role::Role;
 use toml::{Table, toml};
 
@@ -72,8 +72,8 @@ pub struct Ground<'a> {
 }
 
 impl Ground<'_> {
-    fn site(&self) -> Site<'_> {
-        Site { fabric: self.fabric, coordinators: self.coordinators }
+    fn shared(&self) -> FabricConfig {
+        FabricConfig::new(self.fabric, self.coordinators)
     }
 
     fn folders(&self, role: Role, name: &str) -> (PathBuf, PathBuf) {
@@ -83,10 +83,11 @@ impl Ground<'_> {
     /// `coordinator.toml` of the coordinator at this position in the list.
     #[must_use]
     pub fn coordinator(&self, place: usize) -> String {
-        let (id, plan) = (place + 1, self.plan);
+        let (id, plan) = (place as u64 + 1, self.plan);
         let name = format!("c{id}");
         let (identity, data) = self.folders(Role::Coordinator, &name);
-        let member = Member { name: &name, identity: &identity, data: &data, observability: ANY };
+        let member =
+            MemberConfig { name: &name, identity: &identity, data: &data, observability: ANY };
         let [duration, renew, cutoff] = plan.lease_ms.map(|ms| format!("{ms}ms"));
         let (nodes, replicas, min_durable) = (plan.storage, plan.replicas, plan.min_durable);
         let mut more = watched(plan);
@@ -106,7 +107,7 @@ impl Ground<'_> {
             plan.enrolled_for
         );
         let more = with(with(more, &of_plan), &plan.coordinator_settings);
-        self.site().coordinator(id, &member, &self.dir.join("kek"), more).to_string()
+        self.shared().coordinator(id, &member, &self.dir.join("kek"), more).to_string()
     }
 
     /// `storage.toml`.
@@ -114,19 +115,20 @@ impl Ground<'_> {
     pub fn storage(&self, name: &str) -> String {
         let plan = self.plan;
         let (identity, data) = self.folders(Role::Storage, name);
-        let member = Member { name, identity: &identity, data: &data, observability: ANY };
+        let member = MemberConfig { name, identity: &identity, data: &data, observability: ANY };
         let of_plan = format!(
             "capacity = \"{}\"\nsegment_size = \"16 MiB\"\nlimits = {{ min_free = \"{}\" }}\n{}",
             plan.capacity, plan.min_free, plan.storage_node_settings
         );
         let more = with(watched(plan), &of_plan);
-        self.site().storage(&member, SocketAddr::new(plan.address, 0), name, more).to_string()
+        self.shared().storage(&member, SocketAddr::new(plan.address, 0), name, more).to_string()
     }
 
     fn agent(&self, host: &str, more: Table) -> String {
         let plan = self.plan;
         let (identity, data) = self.folders(Role::Node, host);
-        let member = Member { name: host, identity: &identity, data: &data, observability: ANY };
+        let member =
+            MemberConfig { name: host, identity: &identity, data: &data, observability: ANY };
         let times = format!(
             "limits = {{ read_size = \"1 MiB\", in_flight = \"16 MiB\" }}\n\
              jobs = {{ barrier_interval = \"{}\", busy_first = \"20ms\", busy_ceiling = \"200ms\", merge_wait = \"{}\", \
@@ -139,7 +141,7 @@ impl Ground<'_> {
         );
         let mut all = with(watched(plan), &times);
         all.extend(more);
-        self.site().node(&member, self.realm, with(all, &plan.node_settings)).to_string()
+        self.shared().node(&member, self.realm, with(all, &plan.node_settings)).to_string()
     }
 
     /// `node.toml` of the agent on a host of the lab.

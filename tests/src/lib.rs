@@ -25,7 +25,6 @@
 //! | [`random`] | random operation, judged by what VMs had on their disks |
 //! | [`real`] | a fabric with real VMs: QEMU instead of the simulated cluster |
 //! | [`restores`] | restore requests and their results |
-//! | [`running`] | a process started with a given command line |
 //! | [`sabotage`] | power cuts and bit rot in a storage node's files |
 //! | [`small_disk`] | a file system that a test can fill |
 //! | [`traces`] | an OTLP receiver |
@@ -52,7 +51,6 @@ pub mod random;
 #[cfg(target_os = "linux")]
 pub mod real;
 pub mod restores;
-pub mod running;
 pub mod sabotage;
 pub mod small_disk;
 pub mod traces;

@@ -1,30 +1,25 @@
-//! One process of the fabric: start, wait, stop and kill. It never outlives the test.
+//! A process of the harness whose failures fail the test. It never outlives the test.
 
+use std::ffi::OsStr;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus};
-use std::time::{Duration, Instant};
+use std::process::ExitStatus;
 
-use outrider_lab::site;
+use outrider_harness::process::{self as harness, Attachment, ProcessSpec};
 use outrider_process::net::ports::Ready;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::binary::Program;
 use crate::wait::DEADLINE;
 
 /// Number of log lines that a failed test shows.
-const TAIL: usize = 60;
+const MAX_LOG_LINES: usize = 60;
 
-/// A process with its configuration, its log, and the file in which it reports that it serves
-/// requests.
+/// A running `outrider`. When the test fails, the end of its log is shown.
 #[derive(Debug)]
 pub struct Process {
-    role: &'static str,
     name: String,
-    dir: PathBuf,
-    child: Option<Child>,
-    starts: u32,
-    program: Program,
+    inner: harness::Process,
 }
 
 impl Process {
@@ -43,28 +38,46 @@ impl Process {
         dir: &Path,
         config: &str,
     ) -> Self {
-        let (name, dir) = (name.to_owned(), dir.to_owned());
-        let mut process = Self { role, name, dir, child: None, starts: 0, program };
-        std::fs::write(process.config_file(), config).expect("the folder is writable");
-        process.restart();
-        process
+        let file = dir.join(format!("{role}-{name}.toml"));
+        std::fs::write(&file, config).expect("the folder is writable");
+        let spec = ProcessSpec {
+            name: format!("{role} {name}"),
+            program: program.into_words(),
+            arguments: ProcessSpec::member_arguments(role, &file),
+            log: file.with_extension("log"),
+            attachment: Attachment::Child,
+        };
+        Self::spawn(name, spec)
+    }
+
+    /// Starts `outrider ARGUMENTS` as an operator types it, with its log in `dir`. `name` must be new
+    /// for each call.
+    #[must_use]
+    pub fn with_arguments<A: AsRef<OsStr>>(dir: &Path, name: &str, arguments: &[A]) -> Self {
+        let spec = ProcessSpec {
+            name: name.to_owned(),
+            program: Program::native().into_words(),
+            arguments: arguments.iter().map(Into::into).collect(),
+            log: dir.join(format!("{name}.log")),
+            attachment: Attachment::Child,
+        };
+        Self::spawn(name, spec)
+    }
+
+    fn spawn(name: &str, spec: ProcessSpec) -> Self {
+        let inner = harness::Process::start(spec).expect("the program starts");
+        Self { name: name.to_owned(), inner }
     }
 
     /// Kills the process if it runs, and starts it again.
     pub fn restart(&mut self) {
-        self.kill();
-        self.starts += 1;
-        let (config, ready, log) = (self.config_file(), self.ready_file(), self.log());
-        // The process exits whenever the test ends, even by a signal.
-        let command = self.program.command();
-        let command = site::start(command, self.role, &config, &ready, &log, true);
-        let mut command = command.expect("a log");
-        self.child = Some(command.spawn().expect("the program starts"));
+        self.inner.restart().expect("the program starts");
     }
 
     /// Kills the process if it runs, and starts it again with another configuration.
     pub fn restart_with(&mut self, config: &str) {
-        std::fs::write(self.config_file(), config).expect("the folder is writable");
+        std::fs::write(self.spec.log.with_extension("toml"), config)
+            .expect("the folder is writable");
         self.restart();
     }
 
@@ -76,7 +89,7 @@ impl Process {
 
     /// Kills the process if it runs, and starts another build of the program with the same files.
     pub fn start_as(&mut self, program: Program) {
-        self.program = program;
+        self.spec.program = program.into_words();
         self.restart();
     }
 
@@ -86,48 +99,24 @@ impl Process {
         &self.name
     }
 
-    fn file(&self, extension: &str) -> PathBuf {
-        self.dir.join(format!("{}-{}.{extension}", self.role, self.name))
-    }
-
-    fn config_file(&self) -> PathBuf {
-        self.file("toml")
-    }
-
-    fn ready_file(&self) -> PathBuf {
-        // Each start has its own file, so that an old file is not mistaken for a report of the new
-        // process.
-        self.file(&format!("{}.ready", self.starts))
-    }
-
     /// Path of the log, which contains all starts.
     #[must_use]
     pub fn log(&self) -> PathBuf {
-        self.file("log")
+        self.spec.log.clone()
     }
 
-    /// The content of the log so far.
+    /// The process id.
     #[must_use]
-    pub fn logged(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.log()).unwrap_or_default()).into_owned()
+    pub fn pid(&self) -> u32 {
+        self.id().expect("it runs")
     }
 
     /// Waits until the process serves requests.
     ///
     /// # Errors
-    /// The log, if the process exits instead.
+    /// The process exits instead; the message has the end of its log.
     pub async fn try_ready(&mut self) -> Result<Ready, String> {
-        let give_up = Instant::now() + DEADLINE;
-        loop {
-            if let Some(ready) = Ready::wait(&self.ready_file(), Duration::from_millis(200)).await {
-                return Ok(ready);
-            }
-            let ended = self.exited();
-            if ended.is_some() || Instant::now() > give_up {
-                let state = ended.map_or("is not ready".to_owned(), |s| format!("ended with {s}"));
-                return Err(format!("{} {} {state}:\n{}", self.role, self.name, self.tail()));
-            }
-        }
+        self.wait_ready(DEADLINE).await.map_err(|error| error.to_string())
     }
 
     /// Waits until the process serves requests. Panics with its log if it does not.
@@ -139,57 +128,31 @@ impl Process {
     pub async fn observability(&mut self) -> SocketAddr {
         let ready = self.ready().await;
         let mut named = ["metrics", "observability"].iter().filter_map(|n| ready.addresses.get(*n));
-        *named.next().unwrap_or_else(|| panic!("it tells where: {ready:?}"))
-    }
-
-    /// The exit status, if the process has exited.
-    pub fn exited(&mut self) -> Option<ExitStatus> {
-        self.child.as_mut()?.try_wait().expect("a child of ours")
-    }
-
-    /// The process id.
-    #[must_use]
-    pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
-    }
-
-    fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(pid, signal).expect("a child of ours can be signalled");
-    }
-
-    /// Sends SIGSTOP. The process is suspended until [`Self::resume`].
-    pub fn pause(&self) {
-        self.signal(Signal::STOP);
-    }
-
-    /// Sends SIGCONT.
-    pub fn resume(&self) {
-        self.signal(Signal::CONT);
+        *named.next().unwrap_or_else(|| panic!("no address for metrics: {ready:?}"))
     }
 
     /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // This fails only if the process has already exited.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.inner.kill();
     }
 
     /// Sends SIGTERM, and returns the exit status.
     pub async fn stop(&mut self) -> ExitStatus {
-        self.signal(Signal::TERM);
-        crate::eventually(&format!("{} {} leaves", self.role, self.name), async || {
-            self.exited().ok_or_else(|| "it still runs".to_owned())
-        })
-        .await
+        self.inner.stop(DEADLINE).await.unwrap_or_else(|error| panic!("{error}"))
     }
+}
 
-    fn tail(&self) -> String {
-        let log = self.logged();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(TAIL)..].join("\n")
+impl Deref for Process {
+    type Target = harness::Process;
+
+    fn deref(&self) -> &Self::Target {
+        &self.inner
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.inner
     }
 }
 
@@ -197,7 +160,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            eprintln!("---- {} {}\n{}", self.role, self.name, self.tail());
+            eprintln!("---- {}\n{}", self.spec.name, self.log_tail(MAX_LOG_LINES));
         }
     }
 }

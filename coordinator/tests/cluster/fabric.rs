@@ -2,21 +2,17 @@
 //! members.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::settings::{LeaseConfig, StorageConfig};
-use outrider_coordinator::config::{
-    ConsoleConfig, CopiesConfig, EnrolmentConfig, LimitsConfig, MemberConfig, RaftConfig,
-    SpaceConfig,
-};
 use outrider_coordinator::{Config, CoordinatorError, run};
+use outrider_harness::config::{FabricConfig, MemberConfig, table, text};
+use outrider_harness::relay::Relay;
 use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::KeyEncryptionKey;
-use outrider_process::telemetry::{LogConfig, TraceConfig};
 use outrider_proto::ids::FabricId;
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
@@ -26,13 +22,15 @@ use outrider_proto::rpc::raft_client::RaftClient;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use toml::toml;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::fake::{DEADLINE, eventually};
-use crate::relay::Relay;
 
 /// Short, so that tests can wait for a lease to expire.
 pub(crate) const LEASE: Duration = Duration::from_millis(1500);
+
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The role that a test calls as.
 #[derive(Clone, Copy)]
@@ -81,7 +79,7 @@ impl Fabric {
         let mut relays = BTreeMap::new();
         if let Some(distance) = distance {
             for (id, address) in &addresses {
-                relays.insert(*id, Relay::start(*address, distance).await);
+                relays.insert(*id, Relay::start(*address, distance).await.expect("a free port"));
             }
         }
         let members = BTreeMap::new();
@@ -147,41 +145,31 @@ impl Fabric {
 
     fn config(&self, id: u64) -> Config {
         let name = format!("c{id}");
-        Config {
-            identity_dir: self.identity_dir(Role::Coordinator, &name),
-            name,
-            id,
-            fabric: self.id,
-            data_dir: self.dir.path().join(format!("data-{id}")),
-            kek_file: self.dir.path().join("kek"),
-            listen: self.addresses[&id],
-            advertise: None,
-            members: self
-                .addresses
-                .iter()
-                .filter(|(other, _)| self.alone != Some(id) || **other == id)
-                .map(|(id, address)| MemberConfig {
-                    id: *id,
-                    address: self.relays.get(id).map_or(*address, Relay::address).to_string(),
-                })
-                .collect(),
-            lease: LeaseConfig { duration: LEASE, renew: LEASE / 3, cutoff: LEASE * 2 / 3 },
-            storage: StorageConfig::default(),
-            raft: RaftConfig::default(),
-            space: SpaceConfig::default(),
-            enrolment: EnrolmentConfig::default(),
-            // The simulated storage nodes do not accept copies.
-            console: ConsoleConfig { enabled: false, ..ConsoleConfig::default() },
-            alerts: outrider_coordinator::config::AlertsConfig::default(),
-            proxy: outrider_coordinator::config::ProxyConfig::default(),
-            copies: CopiesConfig { every: Duration::ZERO, look: Duration::ZERO },
-            retention: outrider_control::settings::RetentionConfig::default(),
-            leftovers: outrider_coordinator::config::LeftoversConfig::default(),
-            limits: LimitsConfig { back_off: Duration::from_millis(50), ..LimitsConfig::default() },
-            observability: None,
-            telemetry: TraceConfig::default(),
-            log: LogConfig::default(),
-        }
+        let (identity, data) = (self.identity_dir(Role::Coordinator, &name), self.data_dir(id));
+        let member =
+            MemberConfig { name: &name, identity: &identity, data: &data, observability: ANY_PORT };
+        let listed =
+            self.addresses.iter().filter(|(other, _)| self.alone != Some(id) || **other == id);
+        let coordinators = listed.map(|(id, address)| {
+            (*id, self.relays.get(id).map_or(*address, Relay::address).to_string())
+        });
+        let mut more = toml! {
+            console = { enabled = false }
+            limits = { back_off = "50ms" }
+            // The simulated storage nodes do not accept state backups.
+            copies = { every = "0s", look = "0s" }
+        };
+        let millis = |time: Duration| text(format!("{}ms", time.as_millis()));
+        let lease = [
+            ("duration", millis(LEASE)),
+            ("renew", millis(LEASE / 3)),
+            ("cutoff", millis(LEASE * 2 / 3)),
+        ];
+        more.extend(table([("lease", table(lease).into()), ("listen", text(self.addresses[&id]))]));
+        let shared =
+            FabricConfig { fabric: self.id.to_string(), coordinators: coordinators.collect() };
+        let config = shared.coordinator(id, &member, &self.dir.path().join("kek"), more);
+        config.try_into().expect("a coordinator's configuration")
     }
 
     fn identity_dir(&self, role: Role, name: &str) -> PathBuf {

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
-use outrider_proto::status;
+use outrider_proto::{rpc, status};
 use serde::Serialize;
 use tonic::Status;
 
@@ -198,6 +198,20 @@ impl CommandError {
         parts.find(|(_, advice)| {
             verb(advice) == verb(remedy) || command.is_some_and(|command| advice.contains(command))
         })
+    }
+
+    /// Reports a job that has not succeeded.
+    pub fn of_job(job: &rpc::Job) -> Self {
+        let failure =
+            Self::new(format!("the {} of {:?} ended as {}", job.kind, job.vm_name, job.state));
+        let failure = if job.reason.is_empty() { failure } else { failure.because(&job.reason) };
+        // The hypervisor's refusals share this code, whose remedy is about backups.
+        let is_refusal = job.error_code == error_code::CHECKPOINT_FAILED.code;
+        let failure = match is_refusal && job.kind == "restore" {
+            true => failure.hint(format!("`outrider job show {}` has the details.", job.job_id)),
+            false => failure,
+        };
+        if job.error_code.is_empty() { failure } else { failure.with_code(&job.error_code) }
     }
 
     fn of_status(status: &Status) -> Self {

@@ -7,7 +7,7 @@ use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::rpc;
 
 use super::progress::Progress;
-use super::{Began, details, failure_of, summary};
+use super::{Began, details, summary};
 use crate::cli::Done;
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
 use crate::output;
@@ -50,7 +50,7 @@ pub(in crate::cli) async fn follow(
             println!("{line}");
         }
         for job in &failed {
-            eprintln!("{}", failure_of(job));
+            eprintln!("{}", Failure::of_job(job));
         }
         for job in seen.iter().filter(|job| !has_ended(job)) {
             eprintln!("{}", goes_on(job));

@@ -112,7 +112,7 @@ async fn results(
             None if has_succeeded(&job) => {
                 (0, format!("not checked: job {} did not test this level; try again", job.job_id))
             }
-            None => (0, job::failure_of(&job).sentence()),
+            None => (0, Failure::of_job(&job).sentence()),
         };
         findings.push(Finding { vm_name: job.vm_name, point_id: job.point_id, took_ms, failure });
     }

@@ -104,6 +104,40 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-qemulab", &["outrider-prerequisites"]),
     ("outrider-prerequisites", &[]),
     (
+        "outrider-bench",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-setup",
+            "outrider-terminal",
+            "outrider-format",
+            "outrider-storage-client",
+            "outrider-storage",
+            "outrider-coordinator",
+            "outrider-client",
+            "outrider-disk",
+            "outrider-files",
+            "outrider-hypervisor",
+            "outrider-node",
+            "outrider-harness",
+        ],
+    ),
+    (
+        "outrider-demo",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-setup",
+            "outrider-terminal",
+            "outrider-client",
+            "outrider-disk",
+            "outrider-lab",
+            "outrider-qemulab",
+            "outrider-harness",
+        ],
+    ),
+    ("outrider-harness", &["outrider-process"]),
+    (
         "outrider-install",
         &[
             "outrider-proto",
@@ -180,5 +214,39 @@ fn nothing_brings_a_second_tls_stack_or_a_c_plus_plus_library() {
             metadata.packages.iter().all(|p| p.name.as_str() != banned),
             "{banned} came in: see docs/decisions.md, 0002"
         );
+    }
+}
+
+#[test]
+fn without_default_features_the_program_has_nothing_of_tools_or_tests() {
+    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
+    let is_tool = |package: &&cargo_metadata::Package| {
+        let path = &package.manifest_path;
+        ["tools", "tests"].iter().any(|top| path.starts_with(metadata.workspace_root.join(top)))
+    };
+    let tools: BTreeSet<&str> =
+        metadata.packages.iter().filter(is_tool).map(|p| p.name.as_str()).collect();
+    let linked = |features: &[&str]| -> Vec<String> {
+        let mut tree = std::process::Command::new(env!("CARGO"));
+        tree.args([
+            "tree",
+            "--locked",
+            "--package",
+            "outrider",
+            "--edges",
+            "normal",
+            "--prefix",
+            "none",
+        ]);
+        let output = tree.args(features).output().expect("cargo runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8_lossy(&output.stdout);
+        let names = text.lines().filter_map(|line| line.split(' ').next());
+        names.filter(|name| tools.contains(name)).map(str::to_owned).collect()
+    };
+    assert_eq!(linked(&["--no-default-features"]), [""; 0]);
+    let by_default = linked(&[]);
+    for tool in ["outrider-demo", "outrider-lab", "outrider-bench"] {
+        assert!(by_default.iter().any(|name| name == tool), "`cargo install` lacks {tool}");
     }
 }

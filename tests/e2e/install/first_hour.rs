@@ -8,7 +8,7 @@ use outrider_qemulab::{Format, image};
 use outrider_tests::eventually;
 use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::operator::{Outcome, run};
-use outrider_tests::running::Running;
+use outrider_tests::process::Process;
 use serde_json::Value;
 
 /// 12 MiB that are not compressible.
@@ -67,7 +67,7 @@ async fn one_command_protects_a_machine_and_continues_after_a_restart() {
         let folder = site.to_str().expect("Unicode");
         // A separate loopback address, so that other tests cannot use these ports.
         let line = ["up", "--dir", folder, "--address", "127.0.90.1", "--name", "kvm1"];
-        Running::start(dir.path(), name, &line)
+        Process::with_arguments(dir.path(), name, &line)
     };
     let shell = Shell(site.join("fabric/operators/admin/operator.toml"));
 
@@ -151,7 +151,7 @@ async fn the_files_of_a_new_fabric_start_as_they_are() {
                 "--log-file".to_owned(),
                 dir.path().join(format!("{name}.log")).display().to_string(),
             ]);
-            running.push(Running::start(dir.path(), &name, &line));
+            running.push(Process::with_arguments(dir.path(), &name, &line));
         }
     }
     for process in &mut running {

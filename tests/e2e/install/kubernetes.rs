@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use outrider_tests::idle_vm::IdleVm;
-use outrider_tests::running::Running;
+use outrider_tests::process::Process;
 use outrider_tests::wait::within;
 use tempfile::TempDir;
 
@@ -176,7 +176,7 @@ async fn receivers_of_alarms_and_the_console_take_their_settings_from_secrets() 
 struct Site {
     shell: Shell,
     vm: IdleVm,
-    _agent: Running,
+    _agent: Process,
     dir: TempDir,
 }
 
@@ -208,7 +208,7 @@ impl Site {
         std::fs::write(at("node.toml"), config).expect("written");
         let vm = IdleVm::start(dir.path(), &dir.path().join("vms"), "web", &content());
         let mut agent =
-            Running::start(dir.path(), "agent", &["node", "--config", &at("node.toml")]);
+            Process::with_arguments(dir.path(), "agent", &["node", "--config", &at("node.toml")]);
         agent.ready().await;
         shell.knows("web").await;
         Self { shell, vm: vm.expect("QEMU is installed"), _agent: agent, dir }

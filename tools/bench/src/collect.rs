@@ -19,9 +19,9 @@ use super::index::made_up_id;
 use super::measure::{self, Measure};
 use super::tier::{self, Members, Tier};
 use super::{files, memory, stages};
-use crate::cli::Done;
-use crate::output::bytes;
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::bytes;
 
 /// Chunks below a page of the second level.
 const SUBTREE: usize = FANOUT * FANOUT;
@@ -30,7 +30,7 @@ const TIME: Duration = Duration::from_secs(600);
 const MEMORY: u64 = 256 << 20;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Number of chunks that stay; a hundredth as many are garbage
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(100..=500_000_000))]
     chunks: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     check: bool,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let scratch = files::scratch(args.dir.as_deref())?;
     let note = "with real chunks, add the time to rewrite segments at `limits.compact_rate`";
     Ok(measure::show(
@@ -56,7 +56,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     ))
 }
 
-async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, Failure> {
+async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, CommandError> {
     let Members { id, agent, nodes } = Members::create(dir)?;
     let tier =
         Tier::start_with(dir, id, &nodes[..1], |config| config.segment_size = ByteSize::mib(4))
@@ -89,7 +89,7 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
     let (stored, before, began) = (store.status().chunks, memory::start_peak(), Instant::now());
     let freed = tier.keep_only(&agent, &sealer, trees.clone()).await?;
     let mut all = vec![Measure::time("until the space is back", began.elapsed(), Some(TIME))];
-    if let Some(peak) = before.and_then(memory::peak_above) {
+    if let Some(peak) = before.map(memory::peak_above) {
         all.push(
             Measure::plain("additional memory", bytes(peak), json!({ "bytes": peak }))
                 .goal(bytes(MEMORY), peak <= MEMORY),
@@ -99,7 +99,7 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
         (chunks..chunks + garbage).filter(|n| store.contains(&id(*n)) == Ok(false)).count() as u64;
     // The collection has added its manifest.
     if store.status().chunks + removed != stored + 1 {
-        return Err(Failure::new("the collection has removed chunks that are in use"));
+        return Err(CommandError::new("the collection has removed chunks that are in use"));
     }
     let value = format!("{removed} of {garbage}, {}", bytes(freed));
     all.push(
@@ -117,7 +117,7 @@ fn parts(all: Range<u64>, size: usize) -> impl Iterator<Item = Range<u64>> {
     all.clone().step_by(size).map(move |first| first..all.end.min(first + size as u64))
 }
 
-async fn append(store: &Store, records: Vec<Record>) -> Result<(), Failure> {
+async fn append(store: &Store, records: Vec<Record>) -> Result<(), CommandError> {
     let provenance = Provenance {
         layout_epoch: LayoutEpoch(1),
         incarnation: store.incarnation(),

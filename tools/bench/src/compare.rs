@@ -26,12 +26,12 @@ use super::peers::{Peer, Repository};
 use super::sample::CHUNK;
 use super::tier::{IN_FLIGHT, Members, Tier};
 use super::{files, restore, stages, whole};
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::{self, bytes};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Also measure this backup program, which has to be installed; may be given several times
     #[arg(long, value_enum, value_name = "PROGRAM")]
     beside: Vec<Peer>,
@@ -94,13 +94,13 @@ struct Host {
     limits: Limits,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let scratch = files::scratch(args.dir.as_deref())?;
     show(&Box::pin(measure(&args, scratch.path())).await?, json);
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(args: &Args, dir: &Path) -> Result<Report, Failure> {
+async fn measure(args: &Args, dir: &Path) -> Result<Report, CommandError> {
     let peers = args.beside.iter().map(|peer| Repository::create(*peer, dir));
     let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
     let Members { id, agent, nodes } = Members::create(dir)?;
@@ -165,8 +165,8 @@ async fn measure(args: &Args, dir: &Path) -> Result<Report, Failure> {
 
 fn times(
     peers: &mut [Repository],
-    work: impl Fn(&mut Repository) -> Result<Duration, Failure>,
-) -> Result<Vec<(&'static str, f64)>, Failure> {
+    work: impl Fn(&mut Repository) -> Result<Duration, CommandError>,
+) -> Result<Vec<(&'static str, f64)>, CommandError> {
     peers.iter_mut().map(|r| Ok((r.peer.name(), work(r)?.as_secs_f64()))).collect()
 }
 
@@ -177,7 +177,7 @@ impl Host {
         tier: &Tier,
         paths: &[PathBuf],
         since: Option<(&[TreeRoot], &RangeSet)>,
-    ) -> Result<(Row, Vec<TreeRoot>), Failure> {
+    ) -> Result<(Row, Vec<TreeRoot>), CommandError> {
         let watch = Stopwatch::start();
         let jobs = paths.iter().enumerate().map(async |(n, path)| {
             let source: Arc<dyn ReadDisk> = Arc::from(open_disk(path)?);
@@ -206,7 +206,12 @@ impl Host {
     }
 
     /// Restores all disks at once, and then compares them with the originals.
-    async fn restore(&self, tier: &Tier, roots: &[TreeRoot], dir: &Path) -> Result<Row, Failure> {
+    async fn restore(
+        &self,
+        tier: &Tier,
+        roots: &[TreeRoot],
+        dir: &Path,
+    ) -> Result<Row, CommandError> {
         let opened = tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
         let (store, sealer) = (Arc::new(opened.store.clone()), self.sealer.clone());
         let reader = Reader { store, sealer, pool: self.pool.clone(), stats: Arc::default() };
@@ -215,7 +220,7 @@ impl Host {
         let jobs = self.disks.paths.iter().enumerate().map(async |(n, path)| {
             let disk = restore::described(open_disk(path)?.info(), roots[n]);
             let disk = DiskManifest { block_size: 32 << 20, ..disk };
-            Ok::<_, Failure>(export_disk(&reader, &disk, CHUNK as u32, &target(n)).await?)
+            Ok::<_, CommandError>(export_disk(&reader, &disk, CHUNK as u32, &target(n)).await?)
         });
         let written: u64 = try_join_all(jobs).await?.iter().sum();
         let (row, fetched) = (watch.row(), opened.store.stats().got_bytes as f64);
@@ -224,7 +229,7 @@ impl Host {
             if let Some(at) =
                 compare::first_difference(&*open_disk(path)?, &*open_disk(target(n))?)?
             {
-                return Err(Failure::new(format!(
+                return Err(CommandError::new(format!(
                     "the restored {} differs at byte {at}",
                     path.display()
                 )));

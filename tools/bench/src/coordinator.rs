@@ -3,7 +3,6 @@
 //! | file | idea |
 //! | --- | --- |
 //! | `members` | the coordinator processes and their resource use |
-//! | `relay` | simulated network delay between them |
 //! | `fleet` | agents: inventories, migrations, and backups that store nothing |
 //! | `consoles`, `http` | open consoles and scrapes, and their connections |
 //! | `storage` | storage nodes that only sign receipts |
@@ -12,7 +11,6 @@ mod consoles;
 mod fleet;
 mod http;
 mod members;
-mod relay;
 mod storage;
 
 use std::io::Write;
@@ -31,11 +29,11 @@ use self::members::Members;
 use super::distribution::Distribution;
 use super::measure::{self, Measure};
 use super::memory;
-use crate::cli::Done;
-use crate::operator::Operator;
-use crate::output::bytes;
-use crate::report::Failure;
+use outrider_client::Operator;
 use outrider_setup::fabric::FabricDir;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::bytes;
 
 /// Targets for deciding on a change, and for taking over after a leader's death.
 const DECISION: Duration = Duration::from_millis(200);
@@ -49,7 +47,7 @@ const NOTE: &str = "all processes share this machine: compare runs on one machin
 const TICK: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// VMs, spread over the hosts
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     vms: u32,
@@ -75,7 +73,7 @@ pub(crate) struct Args {
     #[arg(long)]
     state_only: bool,
     /// How long VMs migrate
-    #[arg(long, default_value = "20s", value_parser = crate::cli::duration, value_name = "TIME")]
+    #[arg(long, default_value = "20s", value_parser = outrider_terminal::duration, value_name = "TIME")]
     migrate_for: Duration,
     /// Consoles that are open for as long again; 0: console and metrics are not measured
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u32).range(..=400))]
@@ -88,10 +86,10 @@ pub(crate) struct Args {
     check: bool,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     if fs::is_tmpfs(&dir)? {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "{} is in memory: what a coordinator waits for most is its disk",
             dir.display()
         ))
@@ -108,7 +106,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let fabric = FabricDir::create(&scratch.path().join("fabric"))?;
     let rtt = Duration::from_millis(args.rtt);
     let mut members = Members::start(scratch.path(), &fabric, count, rtt, args.hosts).await?;
-    let identity = |role, name: &str| -> Result<Arc<Identity>, Failure> {
+    let identity = |role, name: &str| -> Result<Arc<Identity>, CommandError> {
         Ok(Arc::new(Identity::load(&fabric.issue(role, name, DAY)?)?))
     };
     let operator =
@@ -130,7 +128,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let take_over = if count > 1 {
         let leader = operator.status().await?.leader_id;
         let killed = Instant::now();
-        members.kill(leader).await?;
+        members.kill(leader)?;
         let served = fleet.next_leader(&operator, leader).await?;
         let attached = fleet.all_attached(killed).await?;
         Some((served.duration_since(killed), attached))
@@ -177,7 +175,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 fn made_up(args: &Args) -> Vec<Measure> {
     let before = memory::start_peak();
     let state = MadeUp::new(args.vms, args.hosts, args.points);
-    let used = before.and_then(memory::peak_above).unwrap_or_default();
+    let used = before.map(memory::peak_above).unwrap_or_default();
     let costs = state.costs();
     let things = u64::from(args.vms) * u64::from(args.points.max(1));
     vec![
@@ -208,7 +206,7 @@ fn made_up(args: &Args) -> Vec<Measure> {
 }
 
 /// Latency of syncs to the coordinators' disk without other load.
-fn disk_alone(dir: &Path) -> Result<Distribution, Failure> {
+fn disk_alone(dir: &Path) -> Result<Distribution, CommandError> {
     let path = dir.join("sync");
     let mut file = std::fs::File::create(&path)?;
     let mut times = Distribution::default();

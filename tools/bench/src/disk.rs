@@ -13,10 +13,10 @@ use serde_json::json;
 
 use super::memory;
 use super::sample::synthesize;
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 use huge::Huge;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::{self, bytes};
 
 /// Size of one read; the agent's default.
 const READ: u64 = 4 << 20;
@@ -33,7 +33,7 @@ const MOST_MAP_BYTES: u64 = 64 << 20;
 const MOST_MATHS_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// A disk to read; without it one is made
     file: Option<PathBuf>,
     /// Size of the disk that is made
@@ -56,7 +56,7 @@ struct Measure {
     facts: serde_json::Value,
 }
 
-pub(super) fn run(args: &Args, json: bool) -> Done {
+pub(super) fn run(args: &Args, json: bool) -> CommandResult {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
     let path = match &args.file {
@@ -87,7 +87,7 @@ pub(super) fn run(args: &Args, json: bool) -> Done {
 }
 
 /// Reads guest bytes through the disk, and the same bytes directly from their places in the files.
-fn sequential(path: &Path) -> Result<Measure, Failure> {
+fn sequential(path: &Path) -> Result<Measure, CommandError> {
     let chain = DiskChain::open(path)?;
     let files = chain.files().iter().map(|f| BlockFile::open(f)).collect::<Result<Vec<_>, _>>()?;
     let mut stored: Vec<Origin> = Vec::new();
@@ -97,7 +97,10 @@ fn sequential(path: &Path) -> Result<Measure, Failure> {
     })?;
     let total: u64 = stored.iter().map(|origin| origin.len).sum();
     if total == 0 {
-        return Err(Failure::refused(format!("{} holds no data to measure with", path.display())));
+        return Err(CommandError::refused(format!(
+            "{} holds no data to measure with",
+            path.display()
+        )));
     }
     let mut buf = vec![0; READ as usize];
     let (mut guest, mut plain) = (Duration::MAX, Duration::MAX);
@@ -137,14 +140,14 @@ fn sequential(path: &Path) -> Result<Measure, Failure> {
 }
 
 /// Reads the allocation map of a 64 TiB disk that was just opened.
-fn map(huge: &Huge, dir: &Path) -> Result<Measure, Failure> {
+fn map(huge: &Huge, dir: &Path) -> Result<Measure, CommandError> {
     let source = huge.source(dir)?;
     let before = memory::start_peak();
     let began = Instant::now();
     let chain = DiskChain::open_with("huge.vhdx", &|_: &Path| Ok(source.clone()))?;
     let allocated = chain.allocated()?;
     let took = began.elapsed();
-    let used = before.and_then(memory::peak_above);
+    let used = before.map(memory::peak_above);
     let memory = used.map_or_else(|| "memory not known here".to_owned(), bytes);
     Ok(Measure {
         name: format!("map of 64 TiB, {huge}"),

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use outrider_process::io::fs;
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// A temporary folder on a real disk.
-pub(super) fn scratch(dir: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
+pub(super) fn scratch(dir: Option<&Path>) -> Result<tempfile::TempDir, CommandError> {
     let dir = dir.map_or_else(std::env::temp_dir, Path::to_owned);
     if fs::is_tmpfs(&dir)? {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "{} is in memory: what a storage node waits for most is its disk",
             dir.display()
         ))
@@ -35,7 +35,7 @@ pub(super) fn size_of(folder: &Path) -> u64 {
 }
 
 /// Drops the files of a folder and its subfolders from the page cache.
-pub(super) fn forget(dir: &Path) -> Result<(), Failure> {
+pub(super) fn forget(dir: &Path) -> Result<(), CommandError> {
     for path in below(dir) {
         fs::forget_cached(&std::fs::File::open(path)?, 0, 0);
     }

@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::measure::{self, Measure};
 use super::{files, memory, stages};
-use crate::cli::Done;
-use crate::output::bytes;
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::bytes;
 
 /// Chunks in a full segment, and the length of each.
 const SEGMENT: u64 = 2048;
@@ -33,7 +33,7 @@ const RATE: f64 = 500_000.0;
 const OPEN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Number of chunks; 4 million are 1 TiB before compression
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..1 << 40))]
     chunks: u64,
@@ -51,13 +51,13 @@ pub(crate) struct Args {
     check: bool,
 }
 
-pub(super) fn run(args: &Args, json: bool) -> Done {
+pub(super) fn run(args: &Args, json: bool) -> CommandResult {
     let scratch = files::scratch(args.dir.as_deref())?;
     let note = "lookups use all processors; beyond the memory for ids and the page cache, they read the disk";
     Ok(measure::show(measure(args, scratch.path())?, args.check, json, note))
 }
 
-fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, Failure> {
+fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, CommandError> {
     let open = || match args.sled {
         true => ChunkIndex::open(SledTable::open(dir, CACHE)?),
         false => ChunkIndex::open(LsmTable::open(dir, CACHE)?),
@@ -91,7 +91,7 @@ fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, Failure> {
         Measure::plain(name, value, json!({ "bytes": total }))
     };
     all.push(size("files", files::size_of(dir)));
-    if let Some(peak) = before.and_then(memory::peak_above) {
+    if let Some(peak) = before.map(memory::peak_above) {
         all.push(
             size("peak memory", peak)
                 .goal(format!("{MEMORY} bytes a chunk"), peak <= MEMORY * chunks),
@@ -126,7 +126,7 @@ fn fill(
 }
 
 /// Looks up `each` ids on every processor and checks the answers. Returns lookups per second.
-fn look_up(each: u64, is_right: &(dyn Fn(u64) -> bool + Sync)) -> Result<f64, Failure> {
+fn look_up(each: u64, is_right: &(dyn Fn(u64) -> bool + Sync)) -> Result<f64, CommandError> {
     let threads = std::thread::available_parallelism().map_or(2, std::num::NonZero::get) as u64;
     let began = Instant::now();
     let right = std::thread::scope(|scope| {
@@ -136,7 +136,7 @@ fn look_up(each: u64, is_right: &(dyn Fn(u64) -> bool + Sync)) -> Result<f64, Fa
     });
     match right {
         true => Ok((threads * each) as f64 / began.elapsed().as_secs_f64()),
-        false => Err(Failure::new("the index failed or gave a wrong answer")),
+        false => Err(CommandError::new("the index failed or gave a wrong answer")),
     }
 }
 

@@ -1,5 +1,8 @@
 //! `outrider bench`: measures how fast this machine runs each stage of the pipeline.
 
+#[macro_use]
+extern crate outrider_terminal;
+
 mod collect;
 mod compare;
 mod coordinator;
@@ -23,10 +26,11 @@ mod year;
 
 use clap::Subcommand;
 
-use crate::cli::Done;
+use outrider_terminal::CommandResult;
 
+/// The benchmarks.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Backups and restores of five disks, beside other backup programs and the limits of this machine
     Compare(compare::Args),
     /// The backup pipeline: each stage alone, then the whole
@@ -47,7 +51,8 @@ pub(crate) enum Command {
     Year(year::Args),
 }
 
-pub(crate) async fn run(command: Command, json: bool) -> Done {
+/// Runs a benchmark and prints its results.
+pub async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Compare(args) => Box::pin(compare::run(args, json)).await,
         Command::Index(args) => index::run(&args, json),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::output;
+use outrider_terminal::output;
 
 /// One measurement, with its target if it has one.
 pub(super) struct Measure {

@@ -9,7 +9,7 @@ use outrider_process::identity::Identity;
 use outrider_proto::record::Record;
 use outrider_storage_client::quic::{endpoint, tuning};
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// Number of parallel streams.
 const LANES: usize = 4;
@@ -22,7 +22,7 @@ pub(super) async fn quic(
     server: &Identity,
     client: &Identity,
     records: &[Record],
-) -> Result<Duration, Failure> {
+) -> Result<Duration, CommandError> {
     let transport = || Arc::new(tuning::server(WINDOW));
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let listening =
@@ -74,7 +74,7 @@ pub(super) async fn quic(
             if u64::from_le_bytes(got) == sent {
                 Ok(())
             } else {
-                Err(Failure::new("the server received fewer bytes than were sent"))
+                Err(CommandError::new("the server received fewer bytes than were sent"))
             }
         }
     });
@@ -82,6 +82,6 @@ pub(super) async fn quic(
     let took = began.elapsed();
     connection.close(0_u32.into(), b"done");
     calling.wait_idle().await;
-    receiver.await?.map_err(Failure::new)?;
+    receiver.await?.map_err(CommandError::new)?;
     Ok(took)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// A program to compare with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -38,7 +38,7 @@ pub(super) struct Repository {
 }
 
 impl Repository {
-    pub(super) fn create(peer: Peer, inside: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(peer: Peer, inside: &Path) -> Result<Self, CommandError> {
         let dir = tempfile::tempdir_in(std::path::absolute(inside)?)?;
         let repository = Self { peer, dir, backups: 0 };
         let arguments = match peer {
@@ -53,7 +53,7 @@ impl Repository {
     }
 
     /// Backs a folder up. Returns the time until the backup is durable.
-    pub(super) fn back_up(&mut self, folder: &Path) -> Result<Duration, Failure> {
+    pub(super) fn back_up(&mut self, folder: &Path) -> Result<Duration, CommandError> {
         self.backups += 1;
         let arguments = match self.peer {
             Peer::Restic | Peer::Rustic => "backup .".to_owned(),
@@ -66,7 +66,7 @@ impl Repository {
     }
 
     /// Restores the latest backup. Returns the time until its files are durable.
-    pub(super) fn restore(&self) -> Result<Duration, Failure> {
+    pub(super) fn restore(&self) -> Result<Duration, CommandError> {
         let target = tempfile::tempdir_in(self.dir.path())?;
         let arguments = match self.peer {
             Peer::Restic => "restore latest --sparse --target .".to_owned(),
@@ -77,7 +77,7 @@ impl Repository {
     }
 
     /// Removes all backups but the latest. Returns the time until their space is free.
-    pub(super) fn prune(&self) -> Result<Duration, Failure> {
+    pub(super) fn prune(&self) -> Result<Duration, CommandError> {
         let steps: &[&str] = match self.peer {
             Peer::Restic => &["forget --keep-last 1 --prune"],
             Peer::Borg => &["prune --keep-last 1", "compact"],
@@ -93,7 +93,12 @@ impl Repository {
     }
 
     /// Runs the program in `folder`, and makes what is in `written` durable.
-    fn run(&self, arguments: &str, folder: &Path, written: &Path) -> Result<Duration, Failure> {
+    fn run(
+        &self,
+        arguments: &str,
+        folder: &Path,
+        written: &Path,
+    ) -> Result<Duration, CommandError> {
         let name = self.peer.name();
         let mut command = Command::new(name);
         for variable in ["RESTIC_REPOSITORY", "BORG_REPO", "RUSTIC_REPOSITORY"] {
@@ -108,12 +113,12 @@ impl Repository {
         command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null());
         let began = Instant::now();
         let ended = command.output().map_err(|e| {
-            Failure::from(e)
+            CommandError::from(e)
                 .during(format!("{name} could not be started"))
                 .hint("Install it, or leave out --beside.")
         })?;
         if !ended.status.success() {
-            return Err(Failure::new(format!("`{name} {arguments}` failed"))
+            return Err(CommandError::new(format!("`{name} {arguments}` failed"))
                 .because(String::from_utf8_lossy(&ended.stderr).trim().to_owned()));
         }
         for file in super::files::below(written) {

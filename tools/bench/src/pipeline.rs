@@ -13,13 +13,13 @@ use super::sample::{Sample, read_through, synthesize};
 use super::tier::Members;
 use super::whole::Whole;
 use super::{network, stages};
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::{self, bytes};
 
 /// What is measured with.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// A VHDX (with its parents) or raw disk; it is only read
     #[arg(required_unless_present = "synthetic", conflicts_with = "synthetic")]
     file: Option<PathBuf>,
@@ -50,10 +50,10 @@ impl Stage {
     }
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     if fs::is_tmpfs(&dir)? {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "{} lies in memory, where an fsync proves nothing",
             dir.display()
         ))
@@ -63,7 +63,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let path = match (&args.file, args.synthetic) {
         (Some(file), _) => file.clone(),
         (None, Some(size)) => synthesize(scratch.path(), size.as_u64())?,
-        (None, None) => return Err(Failure::usage("neither a file nor --synthetic")),
+        (None, None) => return Err(CommandError::usage("neither a file nor --synthetic")),
     };
     let workers = args
         .workers

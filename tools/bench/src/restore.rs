@@ -30,9 +30,9 @@ use super::measure::{self, Measure};
 use super::sample::{CHUNK, fill, synthesize};
 use super::tier::{IN_FLIGHT, Members, Tier};
 use super::{peers, stages, whole};
-use crate::cli::Done;
-use crate::output::bytes;
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::bytes;
 
 /// Goals: data per second of a restore on two cores, and what must be left of the rate.
 const RATE: f64 = 1000.0 * MIB;
@@ -49,7 +49,7 @@ const READERS: u64 = 4;
 const MEMORY: usize = 64 << 20;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// A VHDX (with its parents) or raw disk; it is only read
     file: Option<PathBuf>,
     /// Without a file: make a disk of this size
@@ -84,7 +84,7 @@ struct World {
     dir: PathBuf,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
     let Members { id, agent, nodes } = Members::create(scratch.path())?;
@@ -103,11 +103,11 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let note = format!(
         "rates are bytes of real data per second, until they are durable; {workers} workers"
     );
-    Ok::<ExitCode, Failure>(measure::show(measures?, args.check, json, &note))
+    Ok::<ExitCode, CommandError>(measure::show(measures?, args.check, json, &note))
 }
 
 impl World {
-    async fn measure(&self, args: &Args) -> Result<Vec<Measure>, Failure> {
+    async fn measure(&self, args: &Args) -> Result<Vec<Measure>, CommandError> {
         let path = match &args.file {
             Some(file) => file.clone(),
             None => synthesize(&self.dir, args.synthetic.as_u64())?,
@@ -120,7 +120,7 @@ impl World {
         let restored = self.dir.join("restored-0.vhdx");
         let (original, copy) = (open_disk(&path)?, open_disk(&restored)?);
         if let Some(at) = compare::first_difference(&*original, &*copy)? {
-            return Err(Failure::new(format!("the restored disk differs at byte {at}")));
+            return Err(CommandError::new(format!("the restored disk differs at byte {at}")));
         }
         let measure = rated("one restore", one, json!({ "bytes": data }));
         let mut all = vec![measure.goal(format!("{:.0} MiB/s", RATE / MIB), one >= RATE)];
@@ -171,7 +171,7 @@ impl World {
         &self,
         path: &Path,
         parent: Option<(TreeRoot, &RangeSet)>,
-    ) -> Result<TreeRoot, Failure> {
+    ) -> Result<TreeRoot, CommandError> {
         let source: Arc<dyn ReadDisk> = Arc::from(open_disk(path)?);
         let (size, chunk) = (source.info().size, CHUNK as u32);
         let plan = match parent {
@@ -184,7 +184,7 @@ impl World {
     }
 
     /// Days on which a hundredth of the disk changes, each with a backup.
-    async fn live(&self, path: &Path, days: u32, root: TreeRoot) -> Result<TreeRoot, Failure> {
+    async fn live(&self, path: &Path, days: u32, root: TreeRoot) -> Result<TreeRoot, CommandError> {
         let chunks = open_disk(path)?.info().size / CHUNK as u64;
         let (mut root, mut buf) = (root, vec![0; CHUNK]);
         // Coprime to any size that people choose, so that the changes spread over the disk.
@@ -204,7 +204,11 @@ impl World {
     }
 
     /// Restores the disk `times` times at once. Returns the bytes that were written, and the time.
-    async fn restore(&self, disk: &DiskManifest, times: u32) -> Result<(u64, Duration), Failure> {
+    async fn restore(
+        &self,
+        disk: &DiskManifest,
+        times: u32,
+    ) -> Result<(u64, Duration), CommandError> {
         let opened = self.tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
         let reader = Reader {
             store: Arc::new(opened.store.clone()),
@@ -232,28 +236,28 @@ impl World {
     }
 
     /// The time of the first read from a recovery point, and the rate of reading through it.
-    async fn read_as_a_vm(&self, disk: &DiskManifest) -> Result<(Duration, f64), Failure> {
+    async fn read_as_a_vm(&self, disk: &DiskManifest) -> Result<(Duration, f64), CommandError> {
         let opened = self.tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
         let source = Arc::new(Stored(opened.store.clone(), Handle::current()));
         let (sealer, manifest) = (self.sealer.clone(), of_one(disk.clone()));
         let reading = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
             let disks = outrider_files::disks(source, sealer, &manifest, MEMORY);
-            let disk = disks.first().ok_or_else(|| Failure::new("no disk to read"))?;
+            let disk = disks.first().ok_or_else(|| CommandError::new("no disk to read"))?;
             disk.read_at(0, &mut [0; 4096])?;
             let first = began.elapsed();
             let began = Instant::now();
             let read = read_through(disk)?;
-            Ok::<_, Failure>((first, read as f64 / began.elapsed().as_secs_f64()))
+            Ok::<_, CommandError>((first, read as f64 / began.elapsed().as_secs_f64()))
         });
-        let read = reading.await.map_err(|e| Failure::new(e.to_string()))?;
+        let read = reading.await.map_err(|e| CommandError::new(e.to_string()))?;
         opened.close().await;
         read
     }
 }
 
 /// Reads all data of a disk in order, several reads at a time. Returns its size.
-fn read_through(disk: &PointDisk) -> Result<u64, Failure> {
+fn read_through(disk: &PointDisk) -> Result<u64, CommandError> {
     let mut offsets = Vec::new();
     for range in &disk.allocated()? {
         offsets.extend(
@@ -271,13 +275,13 @@ fn read_through(disk: &PointDisk) -> Result<u64, Failure> {
             disk.read_at(*at, &mut buf[..*len as usize])?;
             read += len;
         }
-        Ok::<u64, Failure>(read)
+        Ok::<u64, CommandError>(read)
     };
     std::thread::scope(|scope| {
         let readers: Vec<_> = (0..READERS).map(|_| scope.spawn(reader)).collect();
         let all = readers.into_iter().map(|reader| match reader.join() {
             Ok(read) => read,
-            Err(_) => Err(Failure::new("a reader failed")),
+            Err(_) => Err(CommandError::new("a reader failed")),
         });
         all.sum()
     })

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_disk::{ReadDisk, open_disk};
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// Chunk size of the default dedup domain.
 pub(super) const CHUNK: usize = 256 << 10;
@@ -28,7 +28,7 @@ pub(super) struct Sample {
 
 impl Sample {
     /// Reads the sample from a disk.
-    pub(super) fn read(path: &Path) -> Result<Self, Failure> {
+    pub(super) fn read(path: &Path) -> Result<Self, CommandError> {
         let disk = open_disk(path)?;
         let size = disk.info().size;
         let ranges = disk.allocated()?.align_out(CHUNK as u64, size);
@@ -47,7 +47,7 @@ impl Sample {
             }
         }
         if chunks.is_empty() {
-            return Err(Failure::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{} holds no data to measure with",
                 path.display()
             )));
@@ -57,7 +57,7 @@ impl Sample {
 }
 
 /// Reads all allocated bytes of a disk as the agent does, and returns their number.
-pub(super) fn read_through(path: &Path) -> Result<u64, Failure> {
+pub(super) fn read_through(path: &Path) -> Result<u64, CommandError> {
     let disk = open_disk(path)?;
     let mut buf = vec![0; READ as usize];
     let mut bytes = 0;
@@ -73,7 +73,7 @@ pub(super) fn read_through(path: &Path) -> Result<u64, Failure> {
 
 /// Creates a disk of the given size. A quarter is zeros; half of the rest is noise and half text.
 /// No two chunks are equal.
-pub(super) fn synthesize(folder: &Path, size: u64) -> Result<PathBuf, Failure> {
+pub(super) fn synthesize(folder: &Path, size: u64) -> Result<PathBuf, CommandError> {
     let path = folder.join("synthetic.vhdx");
     let size = size.next_multiple_of(1 << 20).max(1 << 20);
     let options = CreateOptions { block_size: 2 << 20, ..CreateOptions::dynamic(size) };

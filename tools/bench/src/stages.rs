@@ -12,7 +12,7 @@ use outrider_proto::seal::{self, DomainKeys, Key32, Sealer};
 use outrider_storage::{Append, Store, StoreConfig};
 
 use super::sample::{CHUNK, Sample};
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// Bytes of records that are appended at once, as in one put request.
 const BATCH: usize = 4 << 20;
@@ -116,7 +116,7 @@ pub(super) fn records(
     sample: &Sample,
     workers: usize,
     sealer: &Sealer,
-) -> Result<Vec<Record>, Failure> {
+) -> Result<Vec<Record>, CommandError> {
     let (_, sealed) = on_all(sample, workers, |chunk| {
         (!seal::is_zero(chunk))
             .then(|| sealer.seal(Kind::Data, sealer.chunk_id(chunk), &[], chunk))
@@ -134,7 +134,7 @@ pub(super) async fn segment_write(
     dir: &Path,
     fabric: FabricId,
     records: &[Record],
-) -> Result<Duration, Failure> {
+) -> Result<Duration, CommandError> {
     let store = Store::open(dir, StoreConfig::new(fabric, "bench"))?;
     let provenance = Provenance {
         layout_epoch: LayoutEpoch(1),

@@ -22,9 +22,9 @@ use super::link::{self, Link};
 use super::sample::{CHUNK, Sample};
 use super::tier::{self, Members, Tier};
 use super::{files, memory, network, stages};
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::{self, bytes};
 
 /// Backups that age a store, and the percentage of the chunks that each replaces.
 const POINTS: usize = 30;
@@ -39,7 +39,7 @@ const READS: usize = 4;
 const STEADY: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Bytes that each measure writes or reads; they are also held in memory
     #[arg(long, default_value = "512 MiB", value_name = "SIZE")]
     size: bytesize::ByteSize,
@@ -84,7 +84,7 @@ impl Measure {
     }
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let scratch = files::scratch(args.dir.as_deref())?;
     let Members { id, agent, nodes } = Members::create(scratch.path())?;
     let sealer = stages::sealer(id, "bench");
@@ -108,7 +108,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let three = Tier::start(&scratch.path().join("three"), id, &nodes).await?;
     let put_three = rate(run.put(&three).await?);
     three.stop().await?;
-    let memory = before.and_then(memory::peak_above);
+    let memory = before.map(memory::peak_above);
     let newest = run.age(&one, &sealer).await?;
     files::forget(&scratch.path().join("one"))?;
     let get_aged = rate(Run { records: &newest, ..run }.get(&one).await?);
@@ -210,22 +210,24 @@ fn show(args: &Args, measures: &[Measure], memory: Option<u64>, json: bool) -> E
 }
 
 /// Sealed records with content that cannot be compressed.
-fn noise(size: u64, sealer: &Sealer) -> Result<Vec<Record>, Failure> {
+fn noise(size: u64, sealer: &Sealer) -> Result<Vec<Record>, CommandError> {
     let random = SystemRandom::new();
     let count = usize::try_from(size)?.div_ceil(CHUNK).max(1);
     let chunk = |_| {
         let mut chunk = vec![0; CHUNK];
-        random.fill(&mut chunk).map_err(|_| Failure::new("the system gives no random numbers"))?;
+        random
+            .fill(&mut chunk)
+            .map_err(|_| CommandError::new("the system gives no random numbers"))?;
         Ok(chunk)
     };
-    let chunks = (0..count).map(chunk).collect::<Result<_, Failure>>()?;
+    let chunks = (0..count).map(chunk).collect::<Result<_, CommandError>>()?;
     let sample = Sample { chunks, bytes: size, allocated: size };
     let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
     stages::records(&sample, workers, sealer)
 }
 
 /// Writes the records into files and syncs as often as a storage node does.
-pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Failure> {
+pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, CommandError> {
     std::fs::create_dir(dir)?;
     let began = Instant::now();
     let (mut written, mut synced) = (0, 0);
@@ -250,7 +252,7 @@ pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Fa
 }
 
 /// Reads all files of a folder from the disk.
-fn read_alone(dir: &Path) -> Result<Duration, Failure> {
+fn read_alone(dir: &Path) -> Result<Duration, CommandError> {
     files::forget(dir)?;
     let began = Instant::now();
     let mut buffer = vec![0; 4 << 20];
@@ -262,7 +264,7 @@ fn read_alone(dir: &Path) -> Result<Duration, Failure> {
 }
 
 /// The same as a storage node reads. `None` if the file system cannot bypass its cache.
-fn read_uncached(dir: &Path) -> Result<Option<Duration>, Failure> {
+fn read_uncached(dir: &Path) -> Result<Option<Duration>, CommandError> {
     const PART: u64 = 4 << 20;
     let began = Instant::now();
     for entry in std::fs::read_dir(dir)? {
@@ -285,7 +287,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     /// Writes all records until more than half of the nodes have them on disk.
-    async fn put(&self, tier: &Tier) -> Result<Duration, Failure> {
+    async fn put(&self, tier: &Tier) -> Result<Duration, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::BACKUP)?;
         let began = Instant::now();
         for record in self.records {
@@ -299,7 +301,7 @@ impl Run<'_> {
 
     /// Replaces scattered records as daily backups do, and collects the old ones twice. Returns the
     /// newest records in the order of their disk.
-    async fn age(&self, tier: &Tier, sealer: &Sealer) -> Result<Vec<Record>, Failure> {
+    async fn age(&self, tier: &Tier, sealer: &Sealer) -> Result<Vec<Record>, CommandError> {
         let mut disk = self.records.to_vec();
         for point in 1..=POINTS {
             let mut new = noise((disk.len() * CHUNK * CHURN / 100) as u64, sealer)?;
@@ -326,7 +328,7 @@ impl Run<'_> {
 
     /// Writes records for a limited time. Returns the bytes per second that the nodes took after
     /// the transfer had gathered speed.
-    async fn steady_rate(&self, tier: &Tier) -> Result<f64, Failure> {
+    async fn steady_rate(&self, tier: &Tier) -> Result<f64, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::BACKUP)?;
         let put_for = async |time| {
             let (began, mut sent) = (Instant::now(), 0);
@@ -334,7 +336,7 @@ impl Run<'_> {
                 opened.store.put(record.clone()).await?;
                 sent += record.bytes().len();
             }
-            Ok::<_, Failure>(sent as f64 / began.elapsed().as_secs_f64())
+            Ok::<_, CommandError>(sent as f64 / began.elapsed().as_secs_f64())
         };
         put_for(STEADY).await?;
         let rate = put_for(STEADY).await;
@@ -343,7 +345,7 @@ impl Run<'_> {
     }
 
     /// Reads all records in the order in which they were written.
-    async fn get(&self, tier: &Tier) -> Result<Duration, Failure> {
+    async fn get(&self, tier: &Tier) -> Result<Duration, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::RESTORE)?;
         let ids: Vec<ChunkId> = self.records.iter().map(Record::id).collect();
         let began = Instant::now();
@@ -352,6 +354,6 @@ impl Run<'_> {
         let read = read.try_fold(0, |sum, part| async move { Ok(sum + part.len()) }).await?;
         let took = began.elapsed();
         opened.close().await;
-        if read == ids.len() { Ok(took) } else { Err(Failure::new("records are missing")) }
+        if read == ids.len() { Ok(took) } else { Err(CommandError::new("records are missing")) }
     }
 }

@@ -22,8 +22,8 @@ use outrider_storage_client::{ClientRole, JobAccess, JobStore, Limits, StoreClie
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use tokio::sync::watch;
 
-use crate::report::Failure;
 use outrider_setup::fabric::FabricDir;
+use outrider_terminal::CommandError;
 
 /// Maximum number of bytes that a client sends before they are confirmed.
 pub(super) const IN_FLIGHT: usize = 32 << 20;
@@ -39,9 +39,9 @@ pub(super) struct Members {
 }
 
 impl Members {
-    pub(super) fn create(dir: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(dir: &Path) -> Result<Self, CommandError> {
         let fabric = FabricDir::create(&dir.join("fabric"))?;
-        let identity = |role, name| -> Result<Identity, Failure> {
+        let identity = |role, name| -> Result<Identity, CommandError> {
             Ok(Identity::load(&fabric.issue(role, name, Duration::from_secs(86_400))?)?)
         };
         let nodes =
@@ -83,7 +83,7 @@ impl Tier {
         dir: &Path,
         fabric: FabricId,
         nodes: &[Arc<Identity>],
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         Self::start_with(dir, fabric, nodes, |_| ()).await
     }
 
@@ -93,11 +93,11 @@ impl Tier {
         fabric: FabricId,
         nodes: &[Arc<Identity>],
         adjust: fn(&mut outrider_storage::Config),
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         std::fs::create_dir_all(dir)?;
         let tasks = TaskGroup::new("bench");
         let signer = Ed25519KeyPair::from_pkcs8(SigningKey::generate_pkcs8().expose())
-            .map_err(|e| Failure::new(format!("no key for tickets: {e}")))?;
+            .map_err(|e| CommandError::new(format!("no key for tickets: {e}")))?;
         let ticket_key: [u8; 32] = signer.public_key().as_ref().try_into()?;
         let mut servers = Vec::new();
         for identity in nodes {
@@ -148,7 +148,7 @@ impl Tier {
         agent: &Identity,
         domain: DomainId,
         operations: Operations,
-    ) -> Result<Opened, Failure> {
+    ) -> Result<Opened, CommandError> {
         let job = JobId::random();
         let ticket = Ticket {
             operations,
@@ -174,7 +174,7 @@ impl Tier {
         agent: &Identity,
         sealer: &Sealer,
         trees: Vec<Link>,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, CommandError> {
         let manifest = page(sealer, &Links::Manifest(trees))?;
         let opened = self.open(agent, sealer.domain(), Operations::BACKUP)?;
         opened.store.put(manifest.clone()).await?;
@@ -188,17 +188,17 @@ impl Tier {
     }
 
     /// Stops all nodes.
-    pub(super) async fn stop(self) -> Result<(), Failure> {
+    pub(super) async fn stop(self) -> Result<(), CommandError> {
         for server in self.servers {
             server.shutdown().await;
         }
         let report = self.tasks.shutdown(GRACE).await;
-        if report.is_clean() { Ok(()) } else { Err(Failure::new(report.to_string())) }
+        if report.is_clean() { Ok(()) } else { Err(CommandError::new(report.to_string())) }
     }
 }
 
 /// Seals a page or a manifest.
-pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, Failure> {
+pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, CommandError> {
     let clear = links.encode();
     Ok(sealer.seal(Kind::Page, sealer.id_of(Kind::Page, &clear, &[]), &clear, &[])?)
 }
@@ -209,7 +209,7 @@ pub(super) async fn collect(
     server: &StorageServer,
     step: GcStep,
     manifests: Arc<[ChunkId]>,
-) -> Result<GcProgress, Failure> {
+) -> Result<GcProgress, CommandError> {
     let collection = server.orders.borrow().collection + u64::from(step == GcStep::Mark);
     server.orders.send_replace(GcOrder {
         collection,
@@ -226,7 +226,7 @@ pub(super) async fn collect(
     match now.problem.is_empty() {
         true => Ok(now),
         false => {
-            Err(Failure::new("the collection of space makes no progress").because(now.problem))
+            Err(CommandError::new("the collection of space makes no progress").because(now.problem))
         }
     }
 }
@@ -236,7 +236,7 @@ fn storage_config(
     identity: &Identity,
     fabric: FabricId,
     data: &Path,
-) -> Result<outrider_storage::Config, Failure> {
+) -> Result<outrider_storage::Config, CommandError> {
     let mut table = toml::Table::new();
     let texts = [
         ("name", identity.peer().name.clone()),

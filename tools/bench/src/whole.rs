@@ -18,7 +18,7 @@ use outrider_proto::ticket::Operations;
 
 use super::sample::CHUNK;
 use super::tier::{IN_FLIGHT, Tier};
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// Size of one read; the agent's default.
 const READ: usize = 4 << 20;
@@ -41,7 +41,7 @@ pub(super) struct Whole<'a> {
 impl Whole<'_> {
     /// Captures the disk once, until everything is durable. Returns the number of guest bytes read,
     /// and the time.
-    pub(super) async fn run(self) -> Result<(u64, Duration), Failure> {
+    pub(super) async fn run(self) -> Result<(u64, Duration), CommandError> {
         let tier = Tier::start(self.dir, self.fabric, std::slice::from_ref(&self.storage)).await?;
         let source: Arc<dyn ReadDisk> = Arc::from(open_disk(self.disk)?);
         let plan = DiskPlan::full(source.info().size, CHUNK as u32, &source.allocated()?);
@@ -68,7 +68,7 @@ pub(super) async fn capture(
     pool: Pool,
     source: Arc<dyn ReadDisk>,
     plan: DiskPlan,
-) -> Result<Captured, Failure> {
+) -> Result<Captured, CommandError> {
     let opened = tier.open(agent, sealer.domain(), Operations::BACKUP)?;
     let clock = Arc::new(SystemClock::new());
     let lease = Lease::granted(opened.job, LeaseEpoch(1), DAY, false, clock);
@@ -96,6 +96,6 @@ pub(super) async fn capture(
     opened.close().await;
     match roots.first() {
         Some(root) if durable => Ok(Captured { stats: stats.snapshot(), took, root: *root }),
-        _ => Err(Failure::new("the storage node lost records on the way; its log says why")),
+        _ => Err(CommandError::new("the storage node lost records on the way; its log says why")),
     }
 }

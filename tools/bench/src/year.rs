@@ -28,9 +28,9 @@ use self::storage::{Backup, Point, Storage};
 use super::measure::{self, Measure};
 use super::memory;
 use super::tier::Members;
-use crate::cli::Done;
-use crate::output::bytes;
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::bytes;
 
 /// Midnight of 1 January 2025, a Wednesday.
 const START_MS: u64 = 1_735_689_600_000;
@@ -51,7 +51,7 @@ const GROWTH: f64 = 1.5;
 const LONGEST: Duration = Duration::from_secs(600);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// VMs, backed up every hour, every four hours or daily
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1000))]
     vms: u32,
@@ -120,12 +120,12 @@ impl Quarter {
     }
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let measures = simulate(&args).await?;
     Ok(measure::show(measures, args.check, json, "bytes read include those from the page cache"))
 }
 
-async fn simulate(args: &Args) -> Result<Vec<Measure>, Failure> {
+async fn simulate(args: &Args) -> Result<Vec<Measure>, CommandError> {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
     let Members { id, nodes, .. } = Members::create(scratch.path())?;
@@ -152,7 +152,7 @@ async fn simulate(args: &Args) -> Result<Vec<Measure>, Failure> {
             space.push(quarter.stored as f64 / year.live() as f64);
         }
         if (day + 1) * 4 / args.days > day * 4 / args.days {
-            quarter.peak = before.and_then(|before| Some(before + memory::peak_above(before)?));
+            quarter.peak = before.map(|before| before + memory::peak_above(before));
             before = memory::start_peak();
         }
     }
@@ -198,7 +198,7 @@ impl Year {
         START_MS + self.hour * HOUR_MS
     }
 
-    async fn next_hour(&mut self) -> Result<(), Failure> {
+    async fn next_hour(&mut self) -> Result<(), CommandError> {
         self.hour += 1;
         if self.hour.is_multiple_of(REPLACE) {
             self.replace_a_vm();
@@ -237,7 +237,7 @@ impl Year {
         Backup::new(now_ms, &guest.disk, points.last().cloned())
     }
 
-    async fn commit(&mut self, vm: usize, backup: Backup) -> Result<(), Failure> {
+    async fn commit(&mut self, vm: usize, backup: Backup) -> Result<(), CommandError> {
         let point = self.storage.commit(backup).await?;
         self.vms[vm].points.push(point);
         self.backups += 1;
@@ -268,7 +268,7 @@ impl Year {
     /// Collects space as the leader does, while backups run: it waits for those that began before
     /// the storage node answered `no` for everything that is to be removed.
     /// Returns the bytes that no point referred to.
-    async fn collect(&mut self) -> Result<u64, Failure> {
+    async fn collect(&mut self) -> Result<u64, CommandError> {
         let (first, second) = (self.dice.below(self.vms.len()), self.dice.below(self.vms.len()));
         let mut early = self.begin(first);
         self.storage.advance(&mut early).await?;
@@ -286,7 +286,7 @@ impl Year {
         Ok(garbage)
     }
 
-    async fn step(&mut self, step: GcStep) -> Result<u64, Failure> {
+    async fn step(&mut self, step: GcStep) -> Result<u64, CommandError> {
         let Self { vms, deleted, storage, .. } = self;
         storage.collect(step, every_point(vms, deleted)).await
     }
@@ -296,7 +296,7 @@ impl Year {
         storage.live(every_point(vms, deleted))
     }
 
-    async fn compare_one(&mut self) -> Result<(), Failure> {
+    async fn compare_one(&mut self) -> Result<(), CommandError> {
         let vm = self.dice.below(self.vms.len());
         let points = &self.vms[vm].points;
         match points.get(self.dice.below(points.len())).cloned() {
@@ -306,7 +306,7 @@ impl Year {
     }
 
     /// Compares all points, also the deleted ones that can still come back.
-    async fn compare_all(&mut self) -> Result<(), Failure> {
+    async fn compare_all(&mut self) -> Result<(), CommandError> {
         let points: Vec<_> = every_point(&self.vms, &self.deleted).cloned().collect();
         for point in points {
             self.compare(&point).await?;
@@ -314,7 +314,7 @@ impl Year {
         Ok(())
     }
 
-    async fn compare(&mut self, point: &Point) -> Result<(), Failure> {
+    async fn compare(&mut self, point: &Point) -> Result<(), CommandError> {
         self.compared += 1;
         self.different.extend(self.storage.compare(point).await?);
         Ok(())

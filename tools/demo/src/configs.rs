@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use outrider_lab::site::{Member, Site, text};
+use outrider_harness::config::{FabricConfig, MemberConfig, table, text};
 use outrider_lab::{CsvConfig, Delays, LabConfig, TruthConfig};
 use outrider_process::io::fs;
 use outrider_proto::role::Role;
 use serde::Serialize;
 use toml::{Table, Value, toml};
 
-use super::processes::Spec;
-use crate::report::Failure;
+use super::processes::{LAB, MemberProcess};
 use outrider_setup::fabric::FabricDir;
+use outrider_terminal::CommandError;
 
 /// Hosts of the simulated cluster.
 pub(super) const HOSTS: [&str; 3] = ["hv-1", "hv-2", "hv-3"];
@@ -26,14 +26,14 @@ pub(super) const CSV: &str = "Volume1";
 pub(super) const STORAGE: [&str; 3] = ["s1", "s2", "s3"];
 /// Number of checkpoints per VM of which the lab keeps raw copies. It keeps only hashes of older
 /// ones.
-pub(super) const TRUTHS: usize = 2;
+pub(super) const KEPT_CHECKPOINTS: usize = 2;
 
 /// Lease times of the demo. They are short, so that steps that wait for a lease's end are fast, but
 /// longer than an election.
 const LEASE: [&str; 3] = ["6s", "1s", "4s"];
 
 /// Validity of the demo's certificates.
-const VALID: Duration = Duration::from_secs(30 * 24 * 3600);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The written configuration files, and the addresses in them.
 #[derive(Debug)]
@@ -42,11 +42,11 @@ pub(super) struct Configs {
     pub(super) coordinators: Vec<String>,
     /// Identity of the operator who runs the steps.
     pub(super) operator: PathBuf,
-    pub(super) lab: Spec,
+    pub(super) lab: MemberProcess,
     pub(super) lab_address: SocketAddr,
-    pub(super) coordinator_specs: Vec<Spec>,
-    pub(super) storage_specs: Vec<Spec>,
-    pub(super) node_specs: Vec<Spec>,
+    pub(super) coordinator_specs: Vec<MemberProcess>,
+    pub(super) storage_specs: Vec<MemberProcess>,
+    pub(super) node_specs: Vec<MemberProcess>,
     /// Address of the console on the first coordinator.
     pub(super) console: SocketAddr,
     /// Address for metrics and health of each process.
@@ -70,13 +70,13 @@ pub(super) enum Hosts {
     Lab,
     /// Hosts with real VMs, by name.
     #[cfg(unix)]
-    Real(std::collections::BTreeMap<&'static str, RealHost>),
+    Qemu(std::collections::BTreeMap<&'static str, QemuHost>),
 }
 
 /// A host with real VMs.
 #[cfg(unix)]
 #[derive(Debug)]
-pub(super) struct RealHost {
+pub(super) struct QemuHost {
     /// Folder with the sockets of its VMs.
     pub(super) sockets: PathBuf,
     /// Folder that restores may use.
@@ -98,7 +98,7 @@ impl Hosts {
                 ("lab", table([("address", text(lab))]).into()),
             ]),
             #[cfg(unix)]
-            Self::Real(hosts) => {
+            Self::Qemu(hosts) => {
                 let of = hosts.get(host).map(|h| {
                     table([
                         ("sockets", text(h.sockets.display())),
@@ -113,7 +113,7 @@ impl Hosts {
 }
 
 /// Creates the fabric and writes a configuration file for every process below `dir`.
-pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Failure> {
+pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, CommandError> {
     let fabric = FabricDir::create(&dir.join("fabric"))?;
     let unused = || outrider_process::net::ports::unused([127, 0, 0, 1].into());
     let mut watch = Vec::new();
@@ -130,32 +130,32 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
         seed,
         delays: Delays::default(),
         checkpoint_on_migration: outrider_lab::CheckpointOnMigration::Travels,
-        truth: TruthConfig { dir: dir.join("truth"), keep: TRUTHS },
+        truth: TruthConfig { dir: dir.join("truth"), keep: KEPT_CHECKPOINTS },
     };
-    let lab = spec(&conf, "lab".into(), "lab", &lab)?;
+    let lab = spec(&conf, LAB.into(), "lab", &lab)?;
 
     let coordinators: Vec<String> =
-        (1..=3).map(|_| Ok(unused()?.to_string())).collect::<Result<_, Failure>>()?;
-    let site = Site { fabric: fabric.id(), coordinators: &coordinators };
+        (1..=3).map(|_| Ok(unused()?.to_string())).collect::<Result<_, CommandError>>()?;
+    let shared = FabricConfig::new(fabric.id(), &coordinators);
     let mut coordinator_specs = Vec::new();
     let mut console = None;
-    for id in 1..=coordinators.len() {
+    for &id in shared.coordinators.keys() {
         let name = coordinator_name(id);
         let metrics = unused()?;
         watch.push((name.clone(), metrics));
-        let people = unused()?;
-        console.get_or_insert(people);
-        let identity = fabric.issue(Role::Coordinator, &name, VALID)?;
+        let console_address = unused()?;
+        console.get_or_insert(console_address);
+        let identity = fabric.issue(Role::Coordinator, &name, CERTIFICATE_LIFETIME)?;
         let data = data(dir, &name)?;
         let member =
-            Member { name: &name, identity: &identity, data: &data, observability: metrics };
+            MemberConfig { name: &name, identity: &identity, data: &data, observability: metrics };
         let [duration, renew, cutoff] = LEASE;
         let mut more = toml! {
             storage = { nodes = 3, pg_count = 64, replicas = 3, min_durable = 2 }
             limits = { back_off = "500ms", back_off_max = "5s", runs = 10 }
         };
         more.extend(table([
-            ("console", table([("listen", text(people))])),
+            ("console", table([("listen", text(console_address))])),
             (
                 "lease",
                 table([
@@ -165,7 +165,7 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
                 ]),
             ),
         ]));
-        let config = site.coordinator(id, &member, &fabric.kek_file(), more);
+        let config = shared.coordinator(id, &member, &fabric.kek_file(), more);
         coordinator_specs.push(spec(&conf, name, "coordinator", &config)?);
     }
 
@@ -174,13 +174,13 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
         let name = storage_name(node);
         let metrics = unused()?;
         watch.push((name.clone(), metrics));
-        let identity = fabric.issue(Role::Storage, node, VALID)?;
+        let identity = fabric.issue(Role::Storage, node, CERTIFICATE_LIFETIME)?;
         let data = data(dir, &name)?;
         let member =
-            Member { name: node, identity: &identity, data: &data, observability: metrics };
+            MemberConfig { name: node, identity: &identity, data: &data, observability: metrics };
         // Short intervals, because the demo waits until a restarted node has caught up.
         let more = toml! { limits = { catch_up_every = "2s", status_every = "1s" } };
-        let config = site.storage(&member, unused()?, &format!("zone-{node}"), more);
+        let config = shared.storage(&member, unused()?, &format!("zone-{node}"), more);
         storage_specs.push(spec(&conf, name, "storage", &config)?);
     }
 
@@ -189,15 +189,15 @@ pub(super) fn write(dir: &Path, seed: u64, hosts: &Hosts) -> Result<Configs, Fai
         let name = format!("node-{host}");
         let metrics = unused()?;
         watch.push((name.clone(), metrics));
-        let identity = fabric.issue(Role::Node, host, VALID)?;
+        let identity = fabric.issue(Role::Node, host, CERTIFICATE_LIFETIME)?;
         let data = data(dir, &name)?;
         let member =
-            Member { name: host, identity: &identity, data: &data, observability: metrics };
-        let config = site.node(&member, REALM, hosts.settings(host, lab_address));
+            MemberConfig { name: host, identity: &identity, data: &data, observability: metrics };
+        let config = shared.node(&member, REALM, hosts.settings(host, lab_address));
         node_specs.push(spec(&conf, name, "node", &config)?);
     }
-    let operator = fabric.issue(Role::Operator, "demo", VALID)?;
-    let console = console.ok_or_else(|| Failure::new("the demo has no coordinators"))?;
+    let operator = fabric.issue(Role::Operator, "demo", CERTIFICATE_LIFETIME)?;
+    let console = console.ok_or_else(|| CommandError::new("the demo has no coordinators"))?;
     Ok(Configs {
         console,
         coordinators,
@@ -216,18 +216,14 @@ fn spec(
     name: String,
     role: &'static str,
     config: &impl Serialize,
-) -> Result<Spec, Failure> {
+) -> Result<MemberProcess, CommandError> {
     let file = folder.join(format!("{name}.toml"));
     fs::write_atomic(&file, toml::to_string(config)?.as_bytes())?;
-    Ok(Spec { name, role, config: file })
+    Ok(MemberProcess { name, role, config: file })
 }
 
-fn data(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
+fn data(dir: &Path, name: &str) -> Result<PathBuf, CommandError> {
     let folder = dir.join("data").join(name);
     std::fs::create_dir_all(&folder)?;
     Ok(folder)
-}
-
-fn table<const N: usize, V: Into<Value>>(entries: [(&str, V); N]) -> Table {
-    entries.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
 }

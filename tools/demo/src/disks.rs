@@ -15,7 +15,7 @@ use fatfs::{Dir, FatType, FileSystem, FormatVolumeOptions, FsOptions};
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_disk::{DiskError, ReadDisk};
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 const MIB: u64 = 1 << 20;
 /// The partition starts at the offset that common partitioning tools use.
@@ -130,7 +130,7 @@ fn fat_name(path: &Path) -> Option<String> {
 }
 
 /// Creates one disk and returns the total size of its files in bytes.
-pub(super) fn make(path: &Path, recipe: &Recipe, files: &Files) -> Result<u64, Failure> {
+pub(super) fn make(path: &Path, recipe: &Recipe, files: &Files) -> Result<u64, CommandError> {
     let options = CreateOptions { block_size: 2 << 20, ..CreateOptions::dynamic(DISK_SIZE) };
     let mut writer = VhdxWriter::create(path, &options)?;
     writer.write_at(0, &mbr())?;

@@ -5,24 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_lab::{Comparison, GateSpec, GuestWrite, LabControl, VmState, WaitFor};
-use outrider_node::restore::ImageKind;
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
+use serde::Deserialize;
+use tokio::process::Command;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::configs::Configs;
-use super::narrator::Narrator;
 use super::processes::Processes;
-use crate::cli::job::failure_of;
-use crate::operator::{Follow, Operator, has_ended, has_succeeded};
-use crate::report::Failure;
-use crate::roles::{What, export_disks};
+use super::progress::Progress;
+use outrider_client::{Follow, Operator, has_ended, has_succeeded};
+use outrider_terminal::CommandError;
 
 /// Timeout for operations that do not depend on the size of disks.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Minimum throughput of a job in bytes per second; a slower job counts as stuck.
-const SLOWEST: u64 = 2 << 20;
+const MIN_THROUGHPUT: u64 = 2 << 20;
 
 /// A VM of the demo.
 #[derive(Debug, Clone)]
@@ -65,11 +64,11 @@ impl Vm {
 
 /// All running parts of the demo.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct LabDemo {
     pub(super) dir: PathBuf,
     pub(super) seed: u64,
-    pub(super) narrator: Narrator,
-    pub(super) processes: Processes,
+    pub(super) progress: Progress,
+    pub(super) processes: Arc<Processes>,
     pub(super) configs: Configs,
     pub(super) operator: Operator,
     pub(super) lab: Lab,
@@ -92,16 +91,22 @@ impl std::ops::Deref for Lab {
     }
 }
 
+/// The result of `outrider export --json`.
+#[derive(Deserialize)]
+struct ExportOutput {
+    files: Vec<PathBuf>,
+}
+
 /// An operator of the demo's fabric.
-pub(super) fn operator(configs: &Configs) -> Result<Operator, Failure> {
+pub(super) fn operator(configs: &Configs) -> Result<Operator, CommandError> {
     let identity = Arc::new(Identity::load(&configs.operator)?);
     Ok(Operator::new(configs.coordinators.clone(), identity, Duration::from_secs(30)))
 }
 
-impl Stage {
+impl LabDemo {
     /// A timeout that grows with the number of bytes to move.
-    pub(super) fn patience(&self, bytes: u64) -> Duration {
-        PATIENCE + Duration::from_secs(bytes / SLOWEST)
+    pub(super) fn timeout_for(&self, bytes: u64) -> Duration {
+        WAIT_TIMEOUT + Duration::from_secs(bytes / MIN_THROUGHPUT)
     }
 
     /// Requests a backup of a VM, or of the group.
@@ -109,7 +114,7 @@ impl Stage {
         &self,
         vm: Option<usize>,
         kind: rpc::BackupKind,
-    ) -> Result<Vec<rpc::Job>, Failure> {
+    ) -> Result<Vec<rpc::Job>, CommandError> {
         let request = rpc::RunBackupRequest {
             vm: vm.map(|i| self.key(i)).unwrap_or_default(),
             group: if vm.is_none() { super::GROUP.to_owned() } else { String::new() },
@@ -127,22 +132,26 @@ impl Stage {
             guid,
             role: rpc::VmRole::Primary.into(),
         };
-        crate::cli::view::vm_key(Some(&key))
+        outrider_proto::json::vm_key(Some(&key))
     }
 
     /// Waits for jobs and records their points. Fails unless all jobs succeeded and left their
     /// hosts clean.
-    pub(super) async fn finish(&mut self, jobs: &[rpc::Job]) -> Result<Vec<rpc::Job>, Failure> {
+    pub(super) async fn finish(
+        &mut self,
+        jobs: &[rpc::Job],
+    ) -> Result<Vec<rpc::Job>, CommandError> {
         let ids: Vec<_> = jobs.iter().map(|j| j.job_id.clone()).collect();
-        let patience = self.patience(self.vms.iter().map(Vm::size).sum());
+        let timeout = self.timeout_for(self.vms.iter().map(Vm::size).sum());
         let watch = self.operator.watch(&ids, |_| Follow::On);
-        let Ok(ended) = tokio::time::timeout(patience, watch).await else {
+        let Ok(ended) = tokio::time::timeout(timeout, watch).await else {
             let now = self
                 .operator
                 .jobs(rpc::ListJobsRequest { limit: 20, ..Default::default() })
                 .await?;
             let stuck = now.into_iter().filter(|j| ids.contains(&j.job_id) && !has_ended(j));
-            let failure = Failure::new(format!("jobs did not end within {} s", patience.as_secs()));
+            let failure =
+                CommandError::new(format!("jobs did not end within {} s", timeout.as_secs()));
             return Err(stuck.fold(failure, |f, j| {
                 f.because(format!(
                     "{}: {} {} on {:?} {}",
@@ -153,10 +162,10 @@ impl Stage {
         let ended = ended?;
         for job in &ended {
             if !has_succeeded(job) {
-                return Err(failure_of(job));
+                return Err(CommandError::of_job(job));
             }
             if job.kind == "backup" && !(job.data_safe && job.host_clean) {
-                return Err(failure_of(job).because(format!(
+                return Err(CommandError::of_job(job).because(format!(
                     "data safe: {}, host clean: {}",
                     job.data_safe, job.host_clean
                 )));
@@ -172,10 +181,14 @@ impl Stage {
     }
 
     /// A recovery point that must exist.
-    pub(super) async fn point(&self, vm: usize, point_id: &str) -> Result<rpc::Point, Failure> {
+    pub(super) async fn point(
+        &self,
+        vm: usize,
+        point_id: &str,
+    ) -> Result<rpc::Point, CommandError> {
         let points = self.operator.points(&self.key(vm)).await?;
         points.into_iter().find(|p| p.point_id == point_id).ok_or_else(|| {
-            Failure::new(format!(
+            CommandError::new(format!(
                 "the job reported point {point_id}, but the coordinators do not list it"
             ))
         })
@@ -183,7 +196,7 @@ impl Stage {
 
     /// Exports a point from the storage nodes alone, and compares every disk byte by byte with the
     /// lab's copy of the checkpoint. Returns the number of guest bytes compared.
-    pub(super) async fn verify(&self, vm: usize, point_id: &str) -> Result<u64, Failure> {
+    pub(super) async fn verify(&self, vm: usize, point_id: &str) -> Result<u64, CommandError> {
         let to = self.dir.join("exports").join(point_id);
         let files = self.export(vm, point_id, &to).await?;
         let point = self.point(vm, point_id).await?;
@@ -198,19 +211,28 @@ impl Stage {
         vm: usize,
         point_id: &str,
         to: &Path,
-    ) -> Result<Vec<PathBuf>, Failure> {
-        let patience = self.patience(self.vms[vm].size());
-        let files = tokio::time::timeout(
-            patience,
-            Box::pin(export_disks(&self.operator, point_id, What::Point(ImageKind::Original), to)),
-        )
-        .await
-        .map_err(|_| {
-            Failure::new(format!("the export took longer than {} s", patience.as_secs()))
+    ) -> Result<Vec<PathBuf>, CommandError> {
+        let timeout = self.timeout_for(self.vms[vm].size());
+        // As an operator does it.
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["export", "--json", "--point", point_id, "--to"]).arg(to);
+        command.args(["--coordinators", &self.configs.coordinators.join(",")]);
+        command.arg("--identity").arg(&self.configs.operator).env_remove("OUTRIDER_CONFIG");
+        let output = tokio::time::timeout(timeout, command.kill_on_drop(true).output()).await;
+        let output = output.map_err(|_| {
+            CommandError::new(format!("the export took longer than {} s", timeout.as_secs()))
         })??;
+        if !output.status.success() {
+            let error =
+                CommandError::new(format!("the export of recovery point {point_id} failed"));
+            return Err(String::from_utf8_lossy(&output.stderr)
+                .lines()
+                .fold(error, CommandError::because));
+        }
+        let ExportOutput { files } = serde_json::from_slice(&output.stdout)?;
         let wanted = self.vms[vm].disks.len();
         if files.len() != wanted {
-            return Err(Failure::new(format!(
+            return Err(CommandError::new(format!(
                 "the point holds {} disks, the VM has {wanted}",
                 files.len()
             )));
@@ -224,19 +246,19 @@ impl Stage {
         vm: usize,
         point: &rpc::Point,
         files: &[PathBuf],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let checkpoint: Uuid = point.checkpoint_id.parse()?;
         for (place, file) in files.iter().enumerate() {
             let name = &self.vms[vm].name;
             match self.lab.compare_disk(file, checkpoint, place).await? {
                 Comparison::Identical => {}
                 Comparison::SizeDiffers { expected, found } => {
-                    return Err(Failure::new(format!(
+                    return Err(CommandError::new(format!(
                         "disk {place} of {name:?} was {expected} bytes at its checkpoint and came back with {found}"
                     )));
                 }
                 Comparison::DiffersAt { offset } => {
-                    return Err(Failure::new(format!(
+                    return Err(CommandError::new(format!(
                         "disk {place} of {name:?} differs from its checkpoint at byte {offset}"
                     ))
                     .hint(format!("The file compared is {}.", file.display())));
@@ -254,7 +276,7 @@ impl Stage {
         bytes: u64,
         sequential: bool,
         salt: u64,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, CommandError> {
         let vm = &self.vms[vm];
         let largest = (0..vm.disks.len()).max_by_key(|i| vm.disks[*i].window.1).unwrap_or(0);
         let (start, length) = vm.disks[largest].window;
@@ -268,34 +290,34 @@ impl Stage {
 
     /// Lets the readers of a VM's disks read `budget` more bytes, and then blocks them. Returns the
     /// id of this gate.
-    pub(super) async fn gate(&self, vm: usize, budget: u64) -> Result<u64, Failure> {
+    pub(super) async fn gate(&self, vm: usize, budget: u64) -> Result<u64, CommandError> {
         Ok(self.lab.set_gate(GateSpec { vm: self.vms[vm].id(), host: None, budget }).await?)
     }
 
     /// Waits until a reader is blocked at the gate. Fails if the jobs end before that.
-    pub(super) async fn held(&self, gate: u64, jobs: &[rpc::Job]) -> Result<(), Failure> {
+    pub(super) async fn held(&self, gate: u64, jobs: &[rpc::Job]) -> Result<(), CommandError> {
         let ids: Vec<_> = jobs.iter().map(|j| j.job_id.clone()).collect();
         tokio::select! {
-            held = self.lab.wait(WaitFor::GateBlocked { gate }, PATIENCE) => Ok(held?),
+            held = self.lab.wait(WaitFor::GateBlocked { gate }, WAIT_TIMEOUT) => Ok(held?),
             ended = self.operator.watch(&ids, |_| Follow::On) => {
                 let ended = ended?;
                 let failed = ended.iter().find(|j| !has_succeeded(j));
                 Err(failed.map_or_else(
-                    || Failure::new("the job ended before it had read what it was to be held at"),
-                    failure_of,
+                    || CommandError::new("the job ended before it had read as much as the gate allows"),
+                    CommandError::of_job,
                 ))
             }
         }
     }
 
     /// Bytes read from a VM's files, summed over all hosts, as counted by the lab.
-    pub(super) async fn bytes_read(&self, vm: usize) -> Result<u64, Failure> {
+    pub(super) async fn bytes_read(&self, vm: usize) -> Result<u64, CommandError> {
         let files = self.lab.bytes_read(Some(&self.vms[vm].id()), None).await?;
         Ok(files.iter().map(|f| f.bytes).sum())
     }
 
     /// The VM as the lab sees it.
-    pub(super) async fn lab_vm(&self, vm: usize) -> Result<VmState, Failure> {
+    pub(super) async fn lab_vm(&self, vm: usize) -> Result<VmState, CommandError> {
         Ok(self.lab.vm(&self.vms[vm].id()).await?)
     }
 
@@ -308,27 +330,18 @@ impl Stage {
         });
         order[rank.min(order.len() - 1)]
     }
-
-    /// Polls until the condition holds. Coordinators do not send an event for every condition.
-    pub(super) async fn until<T, F>(
-        &self,
-        what: &str,
-        patience: Duration,
-        ask: F,
-    ) -> Result<T, Failure>
-    where
-        F: AsyncFn() -> Result<Result<T, String>, Failure>,
-    {
-        until(what, patience, ask).await
-    }
 }
 
 /// Polls until the condition holds. Coordinators do not send an event for every condition.
-pub(super) async fn until<T, F>(what: &str, patience: Duration, ask: F) -> Result<T, Failure>
+pub(super) async fn wait_until<T, F>(
+    what: &str,
+    timeout: Duration,
+    ask: F,
+) -> Result<T, CommandError>
 where
-    F: AsyncFn() -> Result<Result<T, String>, Failure>,
+    F: AsyncFn() -> Result<Result<T, String>, CommandError>,
 {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         let now = match ask().await {
             Ok(Ok(value)) => return Ok(value),
@@ -336,8 +349,11 @@ where
             Err(failure) => failure.to_string(),
         };
         if Instant::now() >= deadline {
-            return Err(Failure::new(format!("waited {} s in vain: {what}", patience.as_secs()))
-                .because(now));
+            return Err(CommandError::new(format!(
+                "timed out after {} s waiting until {what}",
+                timeout.as_secs()
+            ))
+            .because(now));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -5,18 +5,18 @@ use std::time::Instant;
 
 /// Prints progress lines.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Narrator {
+pub(super) struct Progress {
     json: bool,
     since: Instant,
 }
 
-impl Narrator {
+impl Progress {
     pub(super) fn new(json: bool) -> Self {
         Self { json, since: Instant::now() }
     }
 
     /// Prints one line.
-    pub(super) fn say(&self, line: impl AsRef<str>) {
+    pub(super) fn line(&self, line: impl AsRef<str>) {
         if self.json {
             eprintln!("{}", line.as_ref());
         } else {
@@ -26,11 +26,11 @@ impl Narrator {
 
     /// Prints the start of a step.
     pub(super) fn step(&self, title: &str) {
-        self.say(format!("\n[{:6.1} s] {title}", self.since.elapsed().as_secs_f64()));
+        self.line(format!("\n[{:6.1} s] {title}", self.since.elapsed().as_secs_f64()));
     }
 
     /// Prints a detail of the current step.
     pub(super) fn note(&self, line: impl AsRef<str>) {
-        self.say(format!("           {}", line.as_ref()));
+        self.line(format!("           {}", line.as_ref()));
     }
 }

@@ -10,27 +10,27 @@ use std::time::{Duration, Instant};
 use outrider_proto::rpc;
 use outrider_qemulab::{Cluster, Format, Installation, NewVm, Shape};
 
-use super::configs::{self, HOSTS, Hosts, REALM, RealHost, STORAGE};
-use super::narrator::Narrator;
-use super::outcome::{self, Outcome};
+pub(super) use self::steps::QemuFigures;
+use super::configs::{self, HOSTS, Hosts, QemuHost, REALM};
+use super::fabric::{WAIT_TIMEOUT, operator, wait_until};
 use super::processes::Processes;
-use super::stage::{PATIENCE, operator, until};
-use super::steps::Figures;
-use super::{GROUP, gone, note};
-use crate::cli::job::failure_of;
-use crate::operator::{Follow, Operator, has_succeeded};
-use crate::output::bytes;
-use crate::report::Failure;
+use super::progress::Progress;
+use super::report::{self, DemoReport};
+use super::steps::StepFigures;
+use super::{GROUP, record_step};
+use outrider_client::{Follow, Operator, has_succeeded};
+use outrider_terminal::CommandError;
+use outrider_terminal::output::bytes;
 
 const MIB: u64 = 1 << 20;
 /// Bytes that guests write before their first backup.
-const FIRST: u64 = 24 * MIB;
+const INITIAL_BYTES: u64 = 24 * MIB;
 /// Rate at which guests write continuously, in bytes per second.
-const TRICKLE: u64 = 128 << 10;
+const BACKGROUND_WRITE_RATE: u64 = 128 << 10;
 /// Reads are throttled, so that steps can act in the middle of a backup.
 const READ_RATE: &str = "8 MiB";
 /// Timeout for a job, long enough for emulated guests on a busy machine.
-const JOB: Duration = Duration::from_secs(300);
+const JOB_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The VMs with their names and disks. The sizes are deliberately not multiples of any format's
 /// block size.
@@ -41,9 +41,9 @@ const VMS: [(&str, &[(u64, Format)]); 2] = [
 
 /// All running parts of the demo.
 #[derive(Debug)]
-pub(super) struct RealStage {
+pub(super) struct QemuDemo {
     pub(super) seed: u64,
-    pub(super) narrator: Narrator,
+    pub(super) progress: Progress,
     pub(super) processes: Processes,
     pub(super) operator: Operator,
     pub(super) cluster: Cluster,
@@ -53,72 +53,77 @@ pub(super) struct RealStage {
 }
 
 /// Finds everything that real VMs need. The failure lists what to install.
-pub(super) fn installation(kernel: Option<&Path>) -> Result<Installation, Failure> {
+pub(super) fn installation(kernel: Option<&Path>) -> Result<Installation, CommandError> {
     Installation::find(kernel).map_err(|missing| {
-        Failure::refused(missing.to_string())
-            .hint("Without it, `outrider demo` plays the story on a simulated cluster.")
+        CommandError::refused(missing.to_string())
+            .hint("Without it, `outrider demo` runs on a simulated cluster.")
     })
 }
 
 /// Runs the steps. Started processes stay in `slot`, whatever the result.
-pub(super) async fn story(
+pub(super) async fn run_steps(
     dir: &Path,
     seed: u64,
-    narrator: Narrator,
+    progress: Progress,
     installation: &Installation,
-    outcome: &mut Outcome,
-    slot: &mut Option<RealStage>,
-) -> Result<(), Failure> {
+    report: &mut DemoReport,
+    slot: &mut Option<QemuDemo>,
+) -> Result<(), CommandError> {
     let began = Instant::now();
-    let set = Box::pin(raise(dir, seed, narrator, installation, slot)).await;
-    let stage = note(outcome, "setup", began, set.map(|stage| (stage, Figures::new())))?;
-    let mut fatal = stage.processes.fatal();
-    for step in steps::STORY {
-        narrator.step(step.title);
+    let set = Box::pin(start_fabric(dir, seed, progress, installation, slot)).await;
+    let demo = record_step(report, "setup", began, set.map(|demo| (demo, StepFigures::Setup {})))?;
+    for step in steps::STEPS {
+        let fatal = demo.processes.fatal_error();
+        progress.step(step.title);
         let began = Instant::now();
         let result = tokio::select! {
-            result = (step.run)(stage) => result,
-            dead = gone(&mut fatal) => Err(dead),
+            result = (step.run)(demo) => result,
+            error = fatal => Err(error),
         };
-        note(outcome, step.name, began, result.map(|figures| ((), figures)))?;
+        record_step(
+            report,
+            step.name,
+            began,
+            result.map(|figures| ((), StepFigures::Qemu(figures))),
+        )?;
     }
-    for name in stage.cluster.names() {
-        let host = stage.cluster.vm(&name)?.host.clone();
-        let key = stage.key(&name)?;
-        outcome.vms.push(outcome::vm_row(&stage.operator, &key, name, host).await?);
+    for name in demo.cluster.names() {
+        let host = demo.cluster.vm(&name)?.host.clone();
+        let key = demo.key(&name)?;
+        report.vms.push(report::vm_row(&demo.operator, &key, name, host).await?);
     }
-    outcome.storage = outcome::storage_rows(&stage.operator).await?;
-    outcome.processes = stage.processes.all();
+    report.storage = report::storage_rows(&demo.operator).await?;
+    report.processes = demo.processes.all().await;
     Ok(())
 }
 
-async fn raise<'a>(
+async fn start_fabric<'a>(
     dir: &Path,
     seed: u64,
-    narrator: Narrator,
+    progress: Progress,
     installation: &Installation,
-    slot: &'a mut Option<RealStage>,
-) -> Result<&'a mut RealStage, Failure> {
+    slot: &'a mut Option<QemuDemo>,
+) -> Result<&'a mut QemuDemo, CommandError> {
     let mut cluster = Cluster::new(dir, &HOSTS, installation).await?;
     let emulated = match cluster.accelerator() {
         "kvm" => "with KVM",
-        _ => "by software emulation, since no guest gets anywhere with KVM here",
+        _ => "by software emulation, since KVM does not work here",
     };
-    narrator.note(format!("{} runs guests {emulated}", installation.version));
+    progress.note(format!("{} runs guests {emulated}", installation.version));
     if installation.agent.is_none() {
-        narrator
+        progress
             .note("no qemu-ga was found for the guests: recovery points will be crash-consistent");
     }
     let images = cluster.shared().join("restored");
     std::fs::create_dir_all(&images)?;
-    let mut hosts: BTreeMap<&str, RealHost> = BTreeMap::new();
+    let mut hosts: BTreeMap<&str, QemuHost> = BTreeMap::new();
     for host in HOSTS {
         let sockets = cluster.places(host)?.sockets.clone();
         let images: PathBuf = images.clone();
-        hosts.insert(host, RealHost { sockets, images, max_read_rate: READ_RATE });
+        hosts.insert(host, QemuHost { sockets, images, max_read_rate: READ_RATE });
     }
-    let configs = configs::write(dir, seed, &Hosts::Real(hosts))?;
-    let mut processes = Processes::new(dir, false, narrator)?;
+    let configs = configs::write(dir, seed, &Hosts::Qemu(hosts))?;
+    let processes = Processes::new(dir, false, progress)?;
     let mut specs = configs.coordinator_specs.clone();
     specs.extend(configs.storage_specs.clone());
     specs.extend(configs.node_specs.clone());
@@ -132,48 +137,30 @@ async fn raise<'a>(
             agent: installation.agent.is_some(),
         };
         let vm = cluster.create(new).await?;
-        vm.guest.write(seed.wrapping_add(index as u64), FIRST).await?;
-        vm.guest.write_at(seed.wrapping_add(index as u64), TRICKLE).await?;
-        narrator.note(format!(
+        vm.guest.write(seed.wrapping_add(index as u64), INITIAL_BYTES).await?;
+        vm.guest.write_at(seed.wrapping_add(index as u64), BACKGROUND_WRITE_RATE).await?;
+        progress.note(format!(
             "VM {name:?} with {} disks booted on {}; its guest wrote {} and continues writing",
             disks.len(),
             vm.host,
-            bytes(FIRST)
+            bytes(INITIAL_BYTES)
         ));
     }
     let operator = operator(&configs)?;
     let points = BTreeMap::new();
-    let stage = slot.insert(RealStage { seed, narrator, processes, operator, cluster, points });
+    let demo = slot.insert(QemuDemo { seed, progress, processes, operator, cluster, points });
     started?;
-    stage.settle().await?;
-    Ok(stage)
+    let vms = demo.cluster.names().iter().map(|name| demo.key(name)).collect::<Result<_, _>>()?;
+    super::setup::settle(&demo.operator, vms).await?;
+    Ok(demo)
 }
 
-impl RealStage {
-    /// Waits until the fabric is complete, and creates the protection group.
-    async fn settle(&mut self) -> Result<(), Failure> {
-        until("three storage nodes, three hosts and all VMs in sight", PATIENCE, async || {
-            let s = self.operator.status().await?;
-            let serving =
-                s.storage.iter().filter(|n| n.node.as_ref().is_some_and(|n| n.online)).count();
-            let (hosts, vms) = (s.hosts_up as usize, s.vms as usize);
-            let layout = s.layout.as_ref().is_some_and(|l| l.epoch > 0);
-            let whole = serving == STORAGE.len() && hosts == HOSTS.len() && vms >= VMS.len();
-            let seen =
-                format!("{serving} storage nodes, {hosts} hosts, {vms} VMs, layout {layout}");
-            Ok(if layout && whole { Ok(()) } else { Err(seen) })
-        })
-        .await?;
-        let vms = self.cluster.names().iter().map(|n| self.key(n)).collect::<Result<_, _>>()?;
-        self.operator.create_group(GROUP, vms, rpc::Policy::default()).await?;
-        Ok(())
-    }
-
+impl QemuDemo {
     /// The VM's key, as the coordinators use it.
-    fn key(&mut self, vm: &str) -> Result<String, Failure> {
+    fn key(&mut self, vm: &str) -> Result<String, CommandError> {
         let guid = self.cluster.vm(vm)?.machine.guid.to_string();
         let role = rpc::VmRole::Primary.into();
-        Ok(crate::cli::view::vm_key(Some(&rpc::VmKey { realm: REALM.into(), guid, role })))
+        Ok(outrider_proto::json::vm_key(Some(&rpc::VmKey { realm: REALM.into(), guid, role })))
     }
 
     /// Requests a backup of a VM, or of the group.
@@ -181,7 +168,7 @@ impl RealStage {
         &mut self,
         vm: Option<&str>,
         kind: rpc::BackupKind,
-    ) -> Result<Vec<rpc::Job>, Failure> {
+    ) -> Result<Vec<rpc::Job>, CommandError> {
         let names = match vm {
             Some(name) => vec![name.to_owned()],
             None => self.cluster.names(),
@@ -200,16 +187,16 @@ impl RealStage {
 
     /// Waits for jobs and records their points. Fails unless all jobs succeeded and left their
     /// hosts clean.
-    async fn finish(&mut self, jobs: &[rpc::Job]) -> Result<Vec<rpc::Job>, Failure> {
+    async fn finish(&mut self, jobs: &[rpc::Job]) -> Result<Vec<rpc::Job>, CommandError> {
         let ids: Vec<_> = jobs.iter().map(|j| j.job_id.clone()).collect();
         let watch = self.operator.watch(&ids, |_| Follow::On);
-        let ended = tokio::time::timeout(JOB, watch)
-            .await
-            .map_err(|_| Failure::new(format!("jobs did not end within {} s", JOB.as_secs())))??;
+        let ended = tokio::time::timeout(JOB_TIMEOUT, watch).await.map_err(|_| {
+            CommandError::new(format!("jobs did not end within {} s", JOB_TIMEOUT.as_secs()))
+        })??;
         for job in &ended {
             let clean = job.kind != "backup" || (job.data_safe && job.host_clean);
             if !has_succeeded(job) || !clean {
-                return Err(failure_of(job).because(format!(
+                return Err(CommandError::of_job(job).because(format!(
                     "data safe: {}, host clean: {}",
                     job.data_safe, job.host_clean
                 )));
@@ -221,14 +208,14 @@ impl RealStage {
         Ok(ended)
     }
 
-    /// Waits until a running job has read at least `least` bytes.
-    async fn has_read(&self, job: &rpc::Job, least: u64) -> Result<(), Failure> {
+    /// Waits until a running job has read at least `min_bytes` bytes.
+    async fn has_read(&self, job: &rpc::Job, min_bytes: u64) -> Result<(), CommandError> {
         let request = rpc::ListJobsRequest { job_id: job.job_id.clone(), ..Default::default() };
-        until("the backup is in its middle", PATIENCE, async || {
+        wait_until("the backup is in its middle", WAIT_TIMEOUT, async || {
             let now = self.operator.jobs(request.clone()).await?.into_iter().next();
-            let now = now.ok_or_else(|| Failure::new("the job is not listed"))?;
+            let now = now.ok_or_else(|| CommandError::new("the job is not listed"))?;
             let read = now.stats.unwrap_or_default().read_bytes;
-            Ok(if read >= least || now.ended_unix_ms != 0 {
+            Ok(if read >= min_bytes || now.ended_unix_ms != 0 {
                 Ok(())
             } else {
                 Err(format!("{} read, {} {}", bytes(read), now.state, now.reason))

@@ -1,31 +1,33 @@
 //! The final report of the demo: a table, or one JSON object.
 
-use outrider_proto::rpc;
-use serde_json::{Value, json};
+use std::path::Path;
 
-use super::processes::Facts;
-use super::stage::Stage;
-use super::steps::{Figures, sum};
-use crate::operator::Operator;
-use crate::output::{self, bytes, ratio};
-use crate::report::Failure;
+use outrider_proto::rpc;
+use outrider_terminal::ErrorReport;
+use serde::Serialize;
+
+use super::fabric::LabDemo;
+use super::processes::ProcessStatus;
+use super::steps::{JobFigures, StepFigures, sum};
+use outrider_client::Operator;
+use outrider_terminal::CommandError;
+use outrider_terminal::output::{self, bytes, ratio};
 
 /// The result of one step.
 #[derive(Debug)]
 pub(super) struct StepResult {
     pub(super) name: &'static str,
     pub(super) seconds: f64,
-    pub(super) result: Result<Figures, String>,
+    pub(super) result: Result<StepFigures, String>,
 }
 
 /// The content of the final report.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct DemoReport {
     pub(super) steps: Vec<StepResult>,
     pub(super) vms: Vec<VmRow>,
-    pub(super) processes: Vec<(String, Facts)>,
-    /// Name, stored bytes and number of chunks of each storage node, as the node reports them.
-    pub(super) storage: Vec<(String, u64, u64)>,
+    pub(super) processes: Vec<ProcessStatus>,
+    pub(super) storage: Vec<StorageRow>,
 }
 
 /// A VM in the table.
@@ -59,26 +61,75 @@ impl VmRow {
         ratio(self.new_plain(), self.total.sent_bytes)
     }
 
-    fn to_json(&self) -> Value {
+    fn output(&self) -> VmOutput<'_> {
         let s = &self.total;
-        let part = |whole: u64, part: u64| {
-            if part == 0 { Value::Null } else { json!(whole as f64 / part as f64) }
-        };
-        json!({
-            "name": self.name, "host": self.host, "points": self.points,
-            "stats": crate::cli::view::stats(Some(s)), "job_ms": self.job_ms,
-            "dedup_ratio": part(s.chunks_new + s.chunks_known, s.chunks_new),
-            "compression_ratio": part(self.new_plain(), s.sent_bytes),
-        })
+        let ratio = |total: u64, part: u64| (part > 0).then(|| total as f64 / part as f64);
+        VmOutput {
+            name: &self.name,
+            host: &self.host,
+            points: self.points,
+            stats: JobFigures(*s),
+            job_ms: self.job_ms,
+            dedup_ratio: ratio(s.chunks_new + s.chunks_known, s.chunks_new),
+            compression_ratio: ratio(self.new_plain(), s.sent_bytes),
+        }
     }
 }
 
+/// What a storage node reports as stored.
+#[derive(Debug, Serialize)]
+pub(super) struct StorageRow {
+    name: String,
+    stored_bytes: u64,
+    chunks: u64,
+}
+
+#[derive(Serialize)]
+struct DemoOutput<'a> {
+    seconds: f64,
+    steps: Vec<StepOutput<'a>>,
+    vms: Vec<VmOutput<'a>>,
+    storage: &'a [StorageRow],
+    processes: Vec<ProcessOutput<'a>>,
+    error: Option<ErrorReport<'a>>,
+    dir: Option<&'a Path>,
+}
+
+#[derive(Serialize)]
+struct StepOutput<'a> {
+    name: &'static str,
+    ok: bool,
+    seconds: f64,
+    #[serde(flatten)]
+    figures: Option<&'a StepFigures>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a String>,
+}
+
+#[derive(Serialize)]
+struct VmOutput<'a> {
+    name: &'a str,
+    host: &'a str,
+    points: usize,
+    stats: JobFigures,
+    job_ms: u64,
+    dedup_ratio: Option<f64>,
+    compression_ratio: Option<f64>,
+}
+
+#[derive(Serialize)]
+struct ProcessOutput<'a> {
+    name: &'a str,
+    peak_rss_bytes: u64,
+    starts: u32,
+}
+
 /// Collects the figures of every VM from its recovery points.
-pub(super) async fn vm_rows(stage: &Stage) -> Result<Vec<VmRow>, Failure> {
+pub(super) async fn vm_rows(demo: &LabDemo) -> Result<Vec<VmRow>, CommandError> {
     let mut rows = Vec::new();
-    for vm in 0..stage.vms.len() {
-        let (name, host) = (stage.vms[vm].name.clone(), stage.lab_vm(vm).await?.host);
-        rows.push(vm_row(&stage.operator, &stage.key(vm), name, host).await?);
+    for vm in 0..demo.vms.len() {
+        let (name, host) = (demo.vms[vm].name.clone(), demo.lab_vm(vm).await?.host);
+        rows.push(vm_row(&demo.operator, &demo.key(vm), name, host).await?);
     }
     Ok(rows)
 }
@@ -89,7 +140,7 @@ pub(super) async fn vm_row(
     key: &str,
     name: String,
     host: String,
-) -> Result<VmRow, Failure> {
+) -> Result<VmRow, CommandError> {
     let points = operator.points(key).await?;
     let request = rpc::ListJobsRequest { vm: key.to_owned(), limit: 100, ..Default::default() };
     let jobs = operator.jobs(request).await?;
@@ -99,55 +150,46 @@ pub(super) async fn vm_row(
 }
 
 /// What each storage node reports as stored.
-pub(super) async fn storage_rows(operator: &Operator) -> Result<Vec<(String, u64, u64)>, Failure> {
+pub(super) async fn storage_rows(operator: &Operator) -> Result<Vec<StorageRow>, CommandError> {
     let status = operator.status().await?;
-    let row = |n: rpc::StorageNodeStatus| {
-        (n.node.map(|n| n.name).unwrap_or_default(), n.stored_bytes, n.chunks)
+    let row = |n: rpc::StorageNodeStatus| StorageRow {
+        name: n.node.map(|n| n.name).unwrap_or_default(),
+        stored_bytes: n.stored_bytes,
+        chunks: n.chunks,
     };
     Ok(status.storage.into_iter().map(row).collect())
 }
 
-impl Outcome {
-    pub(super) fn to_json(
+impl DemoReport {
+    /// `dir` is the demo's folder, if it was kept.
+    pub(super) fn print_json(
         &self,
-        failure: Option<&Failure>,
+        error: Option<&CommandError>,
         seconds: f64,
-        dir: Option<&std::path::Path>,
-    ) -> Value {
-        let steps: Vec<Value> = self
-            .steps
-            .iter()
-            .map(|step| {
-                let mut object = serde_json::Map::new();
-                object.insert("name".into(), json!(step.name));
-                object.insert("ok".into(), json!(step.result.is_ok()));
-                object.insert("seconds".into(), json!(step.seconds));
-                match &step.result {
-                    Ok(figures) => object.extend(figures.clone()),
-                    Err(error) => {
-                        object.insert("error".into(), json!(error));
-                    }
-                }
-                Value::Object(object)
-            })
-            .collect();
-        let storage: Vec<_> = self
-            .storage
-            .iter()
-            .map(|(name, stored, chunks)| {
-                json!({ "name": name, "stored_bytes": stored, "chunks": chunks })
-            })
-            .collect();
-        let processes: Vec<_> = self
-            .processes
-            .iter()
-            .map(|(name, f)| json!({ "name": name, "peak_rss_bytes": f.peak_rss, "starts": f.starts }))
-            .collect();
-        json!({
-            "ok": failure.is_none(), "seconds": seconds, "steps": steps,
-            "vms": self.vms.iter().map(VmRow::to_json).collect::<Vec<_>>(),
-            "storage": storage, "processes": processes, "error": failure.map(Failure::report), "dir": dir,
-        })
+        dir: Option<&Path>,
+    ) {
+        let steps = self.steps.iter().map(|step| StepOutput {
+            name: step.name,
+            ok: step.result.is_ok(),
+            seconds: step.seconds,
+            figures: step.result.as_ref().ok(),
+            error: step.result.as_ref().err(),
+        });
+        let processes = self.processes.iter().map(|p| ProcessOutput {
+            name: &p.name,
+            peak_rss_bytes: p.peak_rss_bytes,
+            starts: p.starts,
+        });
+        let result = DemoOutput {
+            seconds,
+            steps: steps.collect(),
+            vms: self.vms.iter().map(VmRow::output).collect(),
+            storage: &self.storage,
+            processes: processes.collect(),
+            error: error.map(CommandError::report),
+            dir,
+        };
+        output::result(error.is_none(), &result);
     }
 
     pub(super) fn print(&self) {
@@ -185,15 +227,15 @@ impl Outcome {
         let rows = self
             .storage
             .iter()
-            .map(|(name, stored, chunks)| [name.clone(), bytes(*stored), chunks.to_string()]);
+            .map(|node| [node.name.clone(), bytes(node.stored_bytes), node.chunks.to_string()]);
         let table = output::table(["storage node", "stored", "chunks"], rows.collect());
         println!("{}", output::right(table, &[1, 2]));
-        if self.processes.iter().any(|(_, f)| f.peak_rss > 0) {
+        if self.processes.iter().any(|p| p.peak_rss_bytes > 0) {
             println!();
             let rows = self
                 .processes
                 .iter()
-                .map(|(name, f)| [name.clone(), bytes(f.peak_rss), f.starts.to_string()]);
+                .map(|p| [p.name.clone(), bytes(p.peak_rss_bytes), p.starts.to_string()]);
             println!(
                 "{}",
                 output::right(

@@ -10,27 +10,92 @@ mod restore;
 mod restore_to;
 mod storage_killed;
 
+use std::path::PathBuf;
+
 use futures::future::LocalBoxFuture;
 use outrider_proto::rpc;
-use serde_json::{Map, Value};
+use serde::{Serialize, Serializer};
 
-use super::stage::Stage;
-use crate::report::Failure;
+use super::fabric::LabDemo;
+use outrider_terminal::CommandError;
 
 pub(super) use restore_to::{RestoreTo, check_target, run as restore_to};
 
-/// The figures that a step measured, by name.
-pub(super) type Figures = Map<String, Value>;
+/// What a step measured.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(super) enum StepFigures {
+    Setup {},
+    FirstBackup {
+        #[serde(flatten)]
+        stats: JobFigures,
+        jobs: usize,
+        compared_bytes: u64,
+    },
+    Incremental {
+        #[serde(flatten)]
+        stats: JobFigures,
+        written_bytes: u64,
+        changed_chunks: u64,
+    },
+    Migration {
+        #[serde(flatten)]
+        stats: JobFigures,
+        vm: String,
+        from: String,
+        to: String,
+        written_bytes: u64,
+        lab_read_bytes: u64,
+        lab_reread_bytes: u64,
+        attempts: usize,
+        compared_bytes: u64,
+    },
+    LeaderKilled {
+        #[serde(flatten)]
+        stats: JobFigures,
+        vm: String,
+        killed_leader: u64,
+        new_leader: u64,
+        attempts: usize,
+        compared_bytes: u64,
+    },
+    StorageKilled {
+        #[serde(flatten)]
+        stats: JobFigures,
+        vm: String,
+        killed: String,
+        attempts: usize,
+        compared_bytes: u64,
+    },
+    Restore {
+        vm: String,
+        restored_as: String,
+        host: String,
+        compared_bytes: u64,
+        duration_ms: u64,
+    },
+    HostsClean {
+        vms: usize,
+        reference_points: usize,
+        open_duties: u64,
+    },
+    RestoreTo {
+        files: Vec<PathBuf>,
+    },
+    #[cfg(unix)]
+    Qemu(crate::qemu::QemuFigures),
+}
 
 /// A step: its name in the JSON, its title, and its function.
 pub(super) struct Step {
     pub(super) name: &'static str,
     pub(super) title: &'static str,
-    pub(super) run: for<'a> fn(&'a mut Stage) -> LocalBoxFuture<'a, Result<Figures, Failure>>,
+    pub(super) run:
+        for<'a> fn(&'a mut LabDemo) -> LocalBoxFuture<'a, Result<StepFigures, CommandError>>,
 }
 
 /// The steps, in order.
-pub(super) const STORY: &[Step] = &[
+pub(super) const STEPS: &[Step] = &[
     Step {
         name: "first-backup",
         title: "First backup of the whole group",
@@ -87,15 +152,12 @@ pub(super) fn sum<'a>(stats: impl Iterator<Item = Option<&'a rpc::JobStats>>) ->
     total
 }
 
-/// Creates figures from pairs of name and value.
-pub(super) fn figures<const N: usize>(pairs: [(&str, Value); N]) -> Figures {
-    pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()
-}
+/// Statistics of jobs, with the keys that `outrider job show --json` has for them.
+#[derive(Debug)]
+pub(super) struct JobFigures(pub(super) rpc::JobStats);
 
-/// All fields of `JobStats` as figures.
-pub(super) fn stats_figures(stats: &rpc::JobStats) -> Figures {
-    match crate::cli::view::stats(Some(stats)) {
-        Value::Object(map) => map,
-        _ => Figures::new(),
+impl Serialize for JobFigures {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        outrider_proto::json::stats(Some(&self.0)).serialize(serializer)
     }
 }

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_disk::{DiskChain, DiskKind, ReadDisk};
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// A disk that a VM of the demo will have.
 #[derive(Debug, Clone)]
-pub(super) struct GivenDisk {
+pub(super) struct UserDisk {
     /// Name of the restored files: the stem of the given file, or one made unique.
     pub(super) name: String,
     /// Path as the user gave it.
@@ -26,14 +26,15 @@ pub(super) struct GivenDisk {
 /// Opens every disk and reads it once, so that a damaged file is refused before anything starts.
 pub(super) fn check(
     files: &[PathBuf],
-    mut say: impl FnMut(String),
-) -> Result<Vec<GivenDisk>, Failure> {
+    mut progress: impl FnMut(String),
+) -> Result<Vec<UserDisk>, CommandError> {
     let mut names = HashSet::new();
     let mut disks = Vec::new();
     for path in files {
-        let refused = |f: Failure| f.during(format!("the disk {} cannot be used", path.display()));
+        let refused =
+            |f: CommandError| f.during(format!("the disk {} cannot be used", path.display()));
         if !path.is_file() {
-            return Err(refused(Failure::new("there is no such file")));
+            return Err(refused(CommandError::new("there is no such file")));
         }
         let chain = DiskChain::open(path).map_err(|e| refused(e.into()))?;
         read_all(&chain).map_err(refused)?;
@@ -43,13 +44,13 @@ pub(super) fn check(
             stem.chars().map(|c| if c.is_control() { '_' } else { c }).take(80).collect();
         let name = unique(&stem, &mut names);
         if name != stem {
-            say(format!(
+            progress(format!(
                 "{} is called {name:?}, since another disk has the name {stem:?}",
                 path.display()
             ));
         }
         let info = chain.info();
-        disks.push(GivenDisk {
+        disks.push(UserDisk {
             name,
             path: path.clone(),
             size: info.size,
@@ -69,7 +70,7 @@ fn unique(name: &str, taken: &mut HashSet<String>) -> String {
         .expect("there are more numbers than disks")
 }
 
-fn read_all(chain: &DiskChain) -> Result<(), Failure> {
+fn read_all(chain: &DiskChain) -> Result<(), CommandError> {
     const STEP: u64 = 1 << 20;
     let mut buf = vec![0; STEP as usize];
     for range in &chain.allocated()? {
@@ -83,7 +84,7 @@ fn read_all(chain: &DiskChain) -> Result<(), Failure> {
 
 /// Merges a disk and its parents into one dynamic VHDX. The demo's VM gets this disk, with the
 /// content that the guest sees now.
-pub(super) fn flatten(from: &Path, to: &Path) -> Result<(), Failure> {
+pub(super) fn flatten(from: &Path, to: &Path) -> Result<(), CommandError> {
     const STEP: u64 = 1 << 20;
     let chain = DiskChain::open(from)?;
     let info = chain.info();

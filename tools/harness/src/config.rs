@@ -1,25 +1,23 @@
-//! A fabric on one machine, for the demo and the tests: configuration files of its members, and the
-//! commands that start them.
+//! The configuration files of a fabric's members.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use toml::{Table, Value};
 
 /// Settings that all members share.
-#[derive(Debug, Clone, Copy)]
-pub struct Site<'a> {
+#[derive(Debug, Clone)]
+pub struct FabricConfig {
     /// The fabric's id.
-    pub fabric: &'a str,
-    /// Addresses of the coordinators, in the order of their ids (from 1).
-    pub coordinators: &'a [String],
+    pub fabric: String,
+    /// Addresses of the coordinators by their ids.
+    pub coordinators: BTreeMap<u64, String>,
 }
 
 /// Settings of a single member.
 #[derive(Debug, Clone, Copy)]
-pub struct Member<'a> {
+pub struct MemberConfig<'a> {
     /// Name in its certificate.
     pub name: &'a str,
     /// Folder of its identity.
@@ -35,37 +33,55 @@ pub fn text(value: impl ToString) -> Value {
     Value::String(value.to_string())
 }
 
-fn number(value: usize) -> Value {
+/// A TOML table.
+pub fn table<const N: usize, V: Into<Value>>(entries: [(&str, V); N]) -> Table {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
+}
+
+fn number(value: u64) -> Value {
     Value::Integer(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
-impl Site<'_> {
-    fn member(&self, member: &Member<'_>, data: &str) -> Table {
-        let keys = [
+impl FabricConfig {
+    /// A fabric whose coordinators have the ids 1, 2, ... in the order of their addresses.
+    pub fn new(fabric: &str, coordinators: &[String]) -> Self {
+        Self {
+            fabric: fabric.to_owned(),
+            coordinators: (1..).zip(coordinators.iter().cloned()).collect(),
+        }
+    }
+
+    fn member(&self, member: &MemberConfig<'_>, data: &str) -> Table {
+        table([
             ("name", text(member.name)),
-            ("fabric", text(self.fabric)),
+            ("fabric", text(&self.fabric)),
             ("identity_dir", text(member.identity.display())),
             (data, text(member.data.display())),
             ("observability", text(member.observability)),
-        ];
-        keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+        ])
     }
 
     fn known_coordinators(&self) -> Value {
-        self.coordinators.iter().map(text).collect::<Vec<_>>().into()
+        self.coordinators.values().map(text).collect::<Vec<_>>().into()
     }
 
-    /// `coordinator.toml` of the coordinator with this id. `more` has the keys that differ between
-    /// fabrics.
+    /// `coordinator.toml` of the coordinator with this id. `more` adds keys, or replaces them.
     #[must_use]
-    pub fn coordinator(&self, id: usize, member: &Member<'_>, kek: &Path, more: Table) -> Table {
+    pub fn coordinator(
+        &self,
+        id: u64,
+        member: &MemberConfig<'_>,
+        kek: &Path,
+        more: Table,
+    ) -> Table {
         let mut config = self.member(member, "data_dir");
-        let members = (1..).zip(self.coordinators).map(|(id, address)| {
-            Table::from_iter([("id".to_owned(), number(id)), ("address".to_owned(), text(address))])
-        });
+        let members = self
+            .coordinators
+            .iter()
+            .map(|(&id, address)| table([("id", number(id)), ("address", text(address))]));
         config.insert("id".into(), number(id));
         config.insert("kek_file".into(), text(kek.display()));
-        config.insert("listen".into(), text(&self.coordinators[id - 1]));
+        config.insert("listen".into(), text(&self.coordinators[&id]));
         config.insert("members".into(), members.collect::<Vec<_>>().into());
         config.extend(more);
         config
@@ -75,7 +91,7 @@ impl Site<'_> {
     #[must_use]
     pub fn storage(
         &self,
-        member: &Member<'_>,
+        member: &MemberConfig<'_>,
         listen: SocketAddr,
         zone: &str,
         more: Table,
@@ -90,38 +106,11 @@ impl Site<'_> {
 
     /// `node.toml`. `more` selects the host's hypervisor.
     #[must_use]
-    pub fn node(&self, member: &Member<'_>, realm: &str, more: Table) -> Table {
+    pub fn node(&self, member: &MemberConfig<'_>, realm: &str, more: Table) -> Table {
         let mut config = self.member(member, "scratch_dir");
         config.insert("coordinators".into(), self.known_coordinators());
         config.insert("realm".into(), text(realm));
         config.extend(more);
         config
     }
-}
-
-/// Completes the command that starts a member. Its output is appended to `log`, and it writes
-/// `ready` when it serves requests.
-///
-/// With `lifeline` the member exits when its standard input closes. That also happens when the
-/// process that started it is killed.
-///
-/// # Errors
-/// If the log cannot be opened.
-pub fn start(
-    mut program: Command,
-    role: &str,
-    config: &Path,
-    ready: &Path,
-    log: &Path,
-    lifeline: bool,
-) -> io::Result<Command> {
-    let log = std::fs::File::options().create(true).append(true).open(log)?;
-    program.arg(role).arg("--config").arg(config).arg("--ready-file").arg(ready);
-    program.stdout(log.try_clone()?).stderr(log);
-    if lifeline {
-        program.arg("--until-stdin-closes").stdin(Stdio::piped());
-    } else {
-        program.stdin(Stdio::null());
-    }
-    Ok(program)
 }

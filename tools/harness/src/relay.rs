@@ -1,51 +1,105 @@
-//! Simulates distance between coordinators: a loopback relay that forwards all data after a delay.
+//! A TCP relay on loopback. It delays data, and can freeze connections without closing them, like a
+//! lost network.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-/// Maximum number of delayed parts in one direction. When the queue is full the sender waits, as on
-/// a real line.
-const ON_THE_WAY: usize = 1024;
+/// Maximum number of delayed reads in one direction. When the queue is full the sender waits, as on
+/// a real link.
+const MAX_IN_TRANSIT: usize = 1024;
 
-/// Relays connections to `to`, with `delay` in each direction, until the future is dropped.
-pub(super) async fn relay(listener: TcpListener, to: SocketAddr, delay: Duration) {
+/// Forwards connections until it is dropped.
+#[derive(Debug)]
+pub struct Relay {
+    address: SocketAddr,
+    /// A change freezes the connections that were accepted before it.
+    freezes: watch::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Relay {
+    /// Forwards to `target`, with `delay` in each direction.
+    pub async fn start(target: SocketAddr, delay: Duration) -> io::Result<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
+        let freezes = watch::Sender::new(());
+        let task = tokio::spawn(accept(listener, target, delay, freezes.clone()));
+        Ok(Self { address, freezes, task })
+    }
+
+    /// The address that stands in for the target.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Stops all existing connections without closing them. New ones work.
+    pub fn freeze(&self) {
+        self.freezes.send_replace(());
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn accept(
+    listener: TcpListener,
+    target: SocketAddr,
+    delay: Duration,
+    freezes: watch::Sender<()>,
+) {
     let mut connections = JoinSet::new();
-    loop {
-        let Ok((near, _)) = listener.accept().await else { return };
+    while let Ok((near, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
+        let frozen = freezes.subscribe();
         connections.spawn(async move {
-            let Ok(far) = TcpStream::connect(to).await else { return };
+            let Ok(far) = TcpStream::connect(target).await else { return };
             // Nagle's algorithm would delay small messages a second time.
             if near.set_nodelay(true).is_err() || far.set_nodelay(true).is_err() {
                 return;
             }
             let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-            tokio::join!(carry(near_in, far_out, delay), carry(far_in, near_out, delay));
+            tokio::join!(
+                forward(near_in, far_out, delay, &frozen),
+                forward(far_in, near_out, delay, &frozen)
+            );
         });
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
-    let (sent, mut line) = mpsc::channel::<(Instant, Vec<u8>)>(ON_THE_WAY);
+async fn forward(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    delay: Duration,
+    frozen: &watch::Receiver<()>,
+) {
+    let (sender, mut in_transit) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_IN_TRANSIT);
     let read = async move {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
-            if sent.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_err() {
+            if sender.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_err() {
                 return;
             }
         }
     };
     let write = async move {
-        while let Some((due, part)) = line.recv().await {
+        while let Some((due, data)) = in_transit.recv().await {
             tokio::time::sleep_until(due).await;
-            if to.write_all(&part).await.is_err() {
+            if frozen.has_changed().unwrap_or(true) {
+                // Keep the connection open, so that neither end notices.
+                std::future::pending::<()>().await;
+            }
+            if to.write_all(&data).await.is_err() {
                 return;
             }
         }
@@ -58,18 +112,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_comes_through_is_the_same_and_a_round_trip_late() {
+    async fn data_arrives_unchanged_and_a_round_trip_late() {
         let echo = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-        let (to, near) = (echo.local_addr().expect("bound"), TcpListener::bind("127.0.0.1:0"));
-        let near = near.await.expect("bound");
-        let address = near.local_addr().expect("bound");
+        let target = echo.local_addr().expect("bound");
         let _echo = tokio::spawn(async move {
             let (mut stream, _) = echo.accept().await.expect("connected");
             let (mut read, mut write) = stream.split();
             tokio::io::copy(&mut read, &mut write).await
         });
-        let _relay = tokio::spawn(relay(near, to, Duration::from_millis(20)));
-        let mut stream = TcpStream::connect(address).await.expect("connected");
+        let relay = Relay::start(target, Duration::from_millis(20)).await.expect("bound");
+        let mut stream = TcpStream::connect(relay.address()).await.expect("connected");
         let began = Instant::now();
         stream.write_all(b"there and back").await.expect("sent");
         let mut back = [0; 14];

@@ -17,7 +17,6 @@
 //! | `checkpoint`, `merge`, `migrate`, `host`, `import` | operations of Hyper-V and the cluster |
 //! | `shape` | further properties that WMI reports for guests, replication and the cluster |
 //! | `faults`, `gate` | interference by tests |
-//! | [`site`] | a fabric on one machine |
 
 mod checkpoint;
 mod classes;
@@ -43,7 +42,6 @@ mod model;
 mod rct;
 mod serve;
 mod shape;
-pub mod site;
 mod steer;
 mod truth;
 mod wql;

@@ -12,9 +12,9 @@ use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 use serde_json::json;
 
-use crate::bench::measure::Measure;
-use crate::bench::tier::{self, Tier};
-use crate::report::Failure;
+use crate::measure::Measure;
+use crate::tier::{self, Tier};
+use outrider_terminal::CommandError;
 
 const CHUNK: usize = 256 << 10;
 /// How long a backup runs before it is measured, and how long it is measured.
@@ -33,7 +33,7 @@ pub(super) async fn measure(
     agent: &Identity,
     sealer: &Arc<Sealer>,
     mut trees: Vec<Link>,
-) -> Result<Vec<Measure>, Failure> {
+) -> Result<Vec<Measure>, CommandError> {
     let (before, ids) = back_up(tier, agent, sealer).await?;
     for leaf in ids.chunks(FANOUT) {
         let children = leaf.iter().copied().step_by(2).collect();
@@ -55,8 +55,10 @@ pub(super) async fn measure(
         failed = backups => failed,
     }?;
     if rates.len() < PHASES.len() {
-        return Err(Failure::new("the collection was too short to measure a backup in each phase")
-            .hint("Raise --chunks."));
+        return Err(CommandError::new(
+            "the collection was too short to measure a backup in each phase",
+        )
+        .hint("Raise --chunks."));
     }
     let (after, _) = back_up(tier, agent, sealer).await?;
     let alone = Measure::plain(
@@ -77,7 +79,7 @@ async fn back_up(
     tier: &Tier,
     agent: &Identity,
     sealer: &Arc<Sealer>,
-) -> Result<(f64, Vec<ChunkId>), Failure> {
+) -> Result<(f64, Vec<ChunkId>), CommandError> {
     let opened = tier.open(agent, sealer.domain(), Operations::BACKUP)?;
     let workers = std::thread::available_parallelism()?.get();
     let sealing = futures::stream::repeat(Arc::clone(sealer))
@@ -100,7 +102,7 @@ async fn back_up(
 }
 
 /// A new chunk that shrinks to about a third.
-fn chunk(sealer: &Sealer) -> Result<Record, Failure> {
+fn chunk(sealer: &Sealer) -> Result<Record, CommandError> {
     let mut plain = vec![0; CHUNK];
     blake3::Hasher::new().update(uuid::Uuid::new_v4().as_bytes()).finalize_xof().fill(&mut plain);
     plain.iter_mut().for_each(|byte| *byte &= 3);

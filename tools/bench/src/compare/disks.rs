@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use outrider_disk::RangeSet;
 use outrider_disk::block_file::BlockFile;
 
-use crate::bench::files;
-use crate::bench::sample::fill;
-use crate::report::Failure;
+use crate::files;
+use crate::sample::fill;
+use outrider_terminal::CommandError;
 
 const MIB: u64 = 1 << 20;
 const BLOCK: usize = 4096;
@@ -26,7 +26,7 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    pub(super) fn create(folder: &Path, size: u64, from: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(folder: &Path, size: u64, from: &Path) -> Result<Self, CommandError> {
         std::fs::create_dir(folder)?;
         let names = ["clone-1", "clone-2", "clone-3", "other", "database"];
         let paths = names.map(|name| folder.join(format!("{name}.raw"))).to_vec();
@@ -34,7 +34,7 @@ impl Disks {
         let disks = disks.collect::<Result<Vec<_>, _>>()?;
         let (mib, mut content) = (size.div_ceil(MIB).max(DAILY), content_of(from));
         let too_few = || {
-            Failure::refused(format!(
+            CommandError::refused(format!(
                 "{} has less than {} MiB of readable files",
                 from.display(),
                 2 * mib
@@ -61,7 +61,7 @@ impl Disks {
     }
 
     /// Writes the changes of a day, different bytes in the same places of each disk.
-    pub(super) fn change(&self, day: u64) -> Result<RangeSet, Failure> {
+    pub(super) fn change(&self, day: u64) -> Result<RangeSet, CommandError> {
         let mut changed = RangeSet::new();
         for (number, path) in (0..).zip(&self.paths) {
             let disk = BlockFile::open_writable(path)?;

@@ -10,9 +10,9 @@ use outrider_proto::seal::Sealer;
 
 use super::Stopwatch;
 use super::disks::Disks;
-use crate::bench::sample::{CHUNK, Sample, fill};
-use crate::bench::{network, stages, storage};
-use crate::report::Failure;
+use crate::sample::{CHUNK, Sample, fill};
+use crate::{network, stages, storage};
+use outrider_terminal::CommandError;
 
 /// Seconds per byte of each stage when it has the machine to itself.
 pub(super) struct Limits {
@@ -38,7 +38,7 @@ impl Limits {
         (server, client): (&Identity, &Identity),
         workers: usize,
         dir: &Path,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         let files = disks.paths[2..].iter().map(|path| BlockFile::open(path));
         let files = files.collect::<Result<Vec<_>, _>>()?;
         let offsets = (0..files[0].size()?.min(1 << 30)).step_by(CHUNK);
@@ -75,7 +75,7 @@ impl Limits {
 }
 
 /// The seconds that it takes to write one durable file of this size, as a restore does.
-pub(super) fn write_file(dir: &Path, bytes: u64) -> Result<f64, Failure> {
+pub(super) fn write_file(dir: &Path, bytes: u64) -> Result<f64, CommandError> {
     let folder = tempfile::tempdir_in(dir)?;
     let file = BlockFile::create_new(&folder.path().join("alone"))?;
     file.bypass_cache();

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use super::http::Connection;
 use super::{Args, Distribution, Fleet, Measure, Members};
-use crate::operator::Operator;
-use crate::report::Failure;
+use outrider_client::Operator;
+use outrider_terminal::CommandError;
 
 /// Goals for 95% of the requests.
 const OVERVIEW: Duration = Duration::from_millis(50);
@@ -34,7 +34,7 @@ pub(super) async fn measure(
     members: &Members,
     fleet: &Fleet,
     operator: &Operator,
-) -> Result<Vec<Measure>, Failure> {
+) -> Result<Vec<Measure>, CommandError> {
     // VMs with a calendar take longer to judge. Its run is half a day away.
     let hour = (jiff::Timestamp::now().as_second() / 3600 + 12) % 24;
     let schedule = json!({ "rules": [format!("daily at {hour:02}:00")], "zone": "UTC" });
@@ -47,7 +47,8 @@ pub(super) async fn measure(
     let leader = operator.status().await?.leader_id;
     let of_leader = |service| {
         let address = members.serving(service).remove(&leader);
-        address.ok_or_else(|| Failure::new(format!("coordinator c{leader} serves no {service}")))
+        address
+            .ok_or_else(|| CommandError::new(format!("coordinator c{leader} serves no {service}")))
     };
     let console = Connection::console(of_leader("console")?, identity, token)?;
     let mut measures = vec![
@@ -60,7 +61,7 @@ pub(super) async fn measure(
     let busy = async || {
         let (began, before) = (Instant::now(), cpu_seconds(members).await?);
         fleet.keep_busy(operator, args.migrate_for).await?;
-        Ok::<_, Failure>(
+        Ok::<_, CommandError>(
             (cpu_seconds(members).await? - before) / began.elapsed().as_secs_f64() * 100.0,
         )
     };
@@ -93,7 +94,7 @@ async fn timed(
     connection: &Connection,
     path: &str,
     goal: Duration,
-) -> Result<Measure, Failure> {
+) -> Result<Measure, CommandError> {
     let mut times = Distribution::default();
     for _ in 0..REQUESTS {
         let began = Instant::now();
@@ -112,11 +113,11 @@ async fn stay_open(
     token: &str,
     page: &str,
     loads: &AtomicU64,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let connect = || {
         let mut connection = Connection::console(address, identity, token)?;
         connection.headers.push(("x-outrider-refresh", "1".to_owned()));
-        Ok::<_, Failure>(connection)
+        Ok::<_, CommandError>(connection)
     };
     let changed = Notify::new();
     let listen = async {
@@ -127,7 +128,7 @@ async fn stay_open(
                 changed.notify_one();
             }
         }
-        Err(Failure::new("the events of a console ended, probably because the leader changed")
+        Err(CommandError::new("the events of a console ended, probably because the leader changed")
             .hint("Run the benchmark again on a machine without other load."))
     };
     let reload = async {
@@ -146,13 +147,13 @@ async fn stay_open(
 }
 
 /// Processor time of all coordinators so far.
-async fn cpu_seconds(members: &Members) -> Result<f64, Failure> {
+async fn cpu_seconds(members: &Members) -> Result<f64, CommandError> {
     let mut sum = 0.0;
     for address in members.serving("metrics").into_values() {
         let text = String::from_utf8(Connection::plain(address)?.get("/metrics").await?)?;
         let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
         let unknown = || {
-            Failure::new("coordinators report their processor time on Linux only")
+            CommandError::new("coordinators report their processor time on Linux only")
                 .hint("Omit --consoles.")
         };
         sum += value.ok_or_else(unknown)?.parse::<f64>()?;

@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 use self::agent::Agent;
 use super::storage::Signers;
 use super::{Args, Distribution};
-use crate::operator::Operator;
-use crate::report::Failure;
+use outrider_client::Operator;
+use outrider_terminal::CommandError;
 
 /// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -48,9 +48,9 @@ impl Fleet {
     pub(super) async fn start(
         args: &Args,
         members: &[String],
-        identity: &impl Fn(Role, &str) -> Result<Arc<Identity>, Failure>,
+        identity: &impl Fn(Role, &str) -> Result<Arc<Identity>, CommandError>,
         signers: Signers,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         let (commits, committed) = mpsc::channel(ENDED);
         let world = Arc::new(World {
             places: (0..args.vms).map(|vm| AtomicU32::new(vm % args.hosts)).collect(),
@@ -73,7 +73,7 @@ impl Fleet {
     }
 
     /// Waits until every VM has its host; returns the time since the start.
-    pub(super) async fn all_placed(&self, operator: &Operator) -> Result<Duration, Failure> {
+    pub(super) async fn all_placed(&self, operator: &Operator) -> Result<Duration, CommandError> {
         let wanted = self.world.places.len();
         let mut placed = 0;
         while self.began.elapsed() < PATIENCE {
@@ -83,7 +83,9 @@ impl Fleet {
             }
             tokio::time::sleep(LOOK).await;
         }
-        Err(Failure::new(format!("only {placed} of {wanted} VMs were placed within {PATIENCE:?}")))
+        Err(CommandError::new(format!(
+            "only {placed} of {wanted} VMs were placed within {PATIENCE:?}"
+        )))
     }
 
     /// Backs up `count` VMs at once; returns the total time and the duration of each commit.
@@ -91,7 +93,7 @@ impl Fleet {
         &self,
         operator: &Operator,
         count: u32,
-    ) -> Result<(Duration, Distribution), Failure> {
+    ) -> Result<(Duration, Distribution), CommandError> {
         if count == 0 {
             return Ok((Duration::ZERO, Distribution::default()));
         }
@@ -109,7 +111,7 @@ impl Fleet {
             match tokio::time::timeout(left, committed.recv()).await {
                 Ok(Some(time)) => times.add(time),
                 _ => {
-                    return Err(Failure::new(format!(
+                    return Err(CommandError::new(format!(
                         "only {done} of {count} backups ended within {PATIENCE:?}"
                     )));
                 }
@@ -124,7 +126,7 @@ impl Fleet {
         &self,
         a_second: u32,
         length: Duration,
-    ) -> Result<Distribution, Failure> {
+    ) -> Result<Distribution, CommandError> {
         let hosts = u32::try_from(self.agents.len())?;
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / a_second);
         // Each migration has its own task. If the ticks polled them, the result would be rounded up
@@ -160,7 +162,7 @@ impl Fleet {
         &self,
         operator: &Operator,
         length: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         ticks.tick().await;
         let mut committed = self.committed.lock().await;
@@ -169,7 +171,9 @@ impl Fleet {
             let run = rpc::RunBackupRequest { vm: format!("{REALM}/{guid}"), ..Default::default() };
             operator.run_backup(run).await?;
             let ended = tokio::time::timeout(PATIENCE, committed.recv()).await;
-            ended.map_err(|_| Failure::new(format!("a backup did not end within {PATIENCE:?}")))?;
+            ended.map_err(|_| {
+                CommandError::new(format!("a backup did not end within {PATIENCE:?}"))
+            })?;
             let from = self.world.places[vm].load(Ordering::Relaxed) as usize;
             self.agents[(from + 1) % self.agents.len()].take_over(vm, &self.agents[from]).await;
             ticks.tick().await;
@@ -183,7 +187,7 @@ impl Fleet {
         &self,
         operator: &Operator,
         killed: u64,
-    ) -> Result<Instant, Failure> {
+    ) -> Result<Instant, CommandError> {
         let began = Instant::now();
         while began.elapsed() < PATIENCE {
             let status = operator.status().await;
@@ -194,18 +198,18 @@ impl Fleet {
             }
             tokio::time::sleep(LOOK / 4).await;
         }
-        Err(Failure::new("no other coordinator leads"))
+        Err(CommandError::new("no other coordinator leads"))
     }
 
     /// Waits until every agent has attached after `since`; returns how long that took.
-    pub(super) async fn all_attached(&self, since: Instant) -> Result<Duration, Failure> {
+    pub(super) async fn all_attached(&self, since: Instant) -> Result<Duration, CommandError> {
         while since.elapsed() < PATIENCE {
             if self.agents.iter().all(|agent| agent.attached_since(since)) {
                 return Ok(since.elapsed());
             }
             tokio::time::sleep(LOOK).await;
         }
-        Err(Failure::new("some agents do not find the new leader"))
+        Err(CommandError::new("some agents do not find the new leader"))
     }
 
     pub(super) async fn stop(mut self) {

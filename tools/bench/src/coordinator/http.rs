@@ -8,7 +8,7 @@ use outrider_proto::role::Role;
 use reqwest::{Client, Response};
 use rustls::RootCertStore;
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 pub(super) struct Connection {
     client: Client,
@@ -18,7 +18,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn plain(address: SocketAddr) -> Result<Self, Failure> {
+    pub(super) fn plain(address: SocketAddr) -> Result<Self, CommandError> {
         let client = http::builder(http::trusting(RootCertStore::empty())).build()?;
         Ok(Self { client, origin: format!("http://{address}"), headers: Vec::new() })
     }
@@ -28,7 +28,7 @@ impl Connection {
         address: SocketAddr,
         identity: &Identity,
         token: &str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         let (tls, name) =
             (identity.rustls_client(&[b"http/1.1"])?, Role::Coordinator.server_name());
         let client = http::builder((*tls).clone()).resolve(&name, address).build()?;
@@ -37,12 +37,12 @@ impl Connection {
     }
 
     /// The body of a successful response.
-    pub(super) async fn get(&self, path: &str) -> Result<Vec<u8>, Failure> {
+    pub(super) async fn get(&self, path: &str) -> Result<Vec<u8>, CommandError> {
         Ok(self.open(path).await?.bytes().await?.into())
     }
 
     /// A successful response, whose body is read as it arrives.
-    pub(super) async fn open(&self, path: &str) -> Result<Response, Failure> {
+    pub(super) async fn open(&self, path: &str) -> Result<Response, CommandError> {
         let request = self.client.get(format!("{}{path}", self.origin));
         let request = self
             .headers

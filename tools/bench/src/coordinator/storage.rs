@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 const NAMES: [&str; 3] = ["s1", "s2", "s3"];
 /// Delay before the next attempt to attach.
@@ -34,9 +34,9 @@ pub(super) struct Signers {
 /// Registers three nodes, and registers them again with each new leader.
 pub(super) async fn attach(
     members: &[String],
-    identity: &impl Fn(Role, &str) -> Result<Arc<Identity>, Failure>,
+    identity: &impl Fn(Role, &str) -> Result<Arc<Identity>, CommandError>,
     fabric: &str,
-) -> Result<Signers, Failure> {
+) -> Result<Signers, CommandError> {
     let mut streams = JoinSet::new();
     let mut nodes = Vec::new();
     for name in NAMES {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use outrider_disk::block_file::{BlockFile, ByteSource};
 use outrider_disk::vhdx::{CreateOptions, Region, RegionTable, VhdxWriter};
 
-use crate::output::bytes;
-use crate::report::Failure;
+use outrider_terminal::CommandError;
+use outrider_terminal::output::bytes;
 
 const SIZE: u64 = 64 << 40;
 const REGION_TABLE: (u64, usize) = (192 << 10, 64 << 10);
@@ -34,7 +34,7 @@ impl Huge {
     }
 
     /// The simulated file. Its real part is in `dir`.
-    pub(super) fn source(&self, dir: &Path) -> Result<Arc<dyn ByteSource>, Failure> {
+    pub(super) fn source(&self, dir: &Path) -> Result<Arc<dyn ByteSource>, CommandError> {
         let path = dir.join("huge.vhdx");
         if path.exists() {
             std::fs::remove_file(&path)?;

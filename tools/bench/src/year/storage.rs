@@ -25,10 +25,10 @@ use outrider_storage::{Append, Store};
 
 use super::guest::{CHUNKS, ZEROS};
 use super::spent::{Meter, Spent};
-use crate::bench::sample;
-use crate::bench::stages::sealer;
-use crate::bench::tier::{self, Tier};
-use crate::report::Failure;
+use crate::sample;
+use crate::stages::sealer;
+use crate::tier::{self, Tier};
+use outrider_terminal::CommandError;
 
 /// Chunk size, the smallest of a dedup domain.
 const CHUNK: usize = 64 << 10;
@@ -87,7 +87,7 @@ impl Storage {
         dir: &Path,
         fabric: FabricId,
         identity: Arc<Identity>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         let segments = dir.join(&identity.peer().name).join("segments");
         let tier = Tier::start_with(dir, fabric, &[identity], |config| {
             config.segment_size = ByteSize::mib(SEGMENT);
@@ -113,7 +113,7 @@ impl Storage {
         })
     }
 
-    pub(super) async fn stop(self) -> Result<(), Failure> {
+    pub(super) async fn stop(self) -> Result<(), CommandError> {
         drop(self.remover);
         self.tier.stop().await
     }
@@ -132,7 +132,7 @@ impl Storage {
     }
 
     /// Stores the next leaf page of a backup with its chunks, unless the base has the same.
-    pub(super) async fn advance(&mut self, backup: &mut Backup) -> Result<(), Failure> {
+    pub(super) async fn advance(&mut self, backup: &mut Backup) -> Result<(), CommandError> {
         let at = backup.leaves.len();
         let range = at * FANOUT..(at + 1) * FANOUT;
         let disk = Arc::clone(&backup.disk);
@@ -154,7 +154,7 @@ impl Storage {
     }
 
     /// The chunk of a content. It is sealed if the store lacks it.
-    fn chunk(&mut self, content: u32, records: &mut Vec<Record>) -> Result<ChunkId, Failure> {
+    fn chunk(&mut self, content: u32, records: &mut Vec<Record>) -> Result<ChunkId, CommandError> {
         let known = self.chunks.get(content as usize).copied().unwrap_or(ChunkId::HOLE);
         if content == ZEROS || !known.is_hole() && self.store().contains(&known)? {
             return Ok(known);
@@ -169,7 +169,7 @@ impl Storage {
         Ok(id)
     }
 
-    fn page(&self, links: &Links, records: &mut Vec<Record>) -> Result<ChunkId, Failure> {
+    fn page(&self, links: &Links, records: &mut Vec<Record>) -> Result<ChunkId, CommandError> {
         let clear = links.encode();
         let id = self.sealer.id_of(Kind::Page, &clear, &[]);
         if !self.store().contains(&id)? {
@@ -178,7 +178,7 @@ impl Storage {
         Ok(id)
     }
 
-    async fn append(&mut self, records: Vec<Record>) -> Result<(), Failure> {
+    async fn append(&mut self, records: Vec<Record>) -> Result<(), CommandError> {
         let provenance = self.provenance();
         records.iter().for_each(|record| self.count(record, PREFIX_LEN));
         let records = records.into_iter().map(|record| Append { provenance, record }).collect();
@@ -192,7 +192,7 @@ impl Storage {
     }
 
     /// Ends a backup: the remaining pages, the manifest and the root record.
-    pub(super) async fn commit(&mut self, mut backup: Backup) -> Result<Arc<Point>, Failure> {
+    pub(super) async fn commit(&mut self, mut backup: Backup) -> Result<Arc<Point>, CommandError> {
         while backup.leaves.len() * FANOUT < CHUNKS {
             self.advance(&mut backup).await?;
         }
@@ -224,7 +224,11 @@ impl Storage {
     }
 
     /// Replaces root records by removal records.
-    pub(super) async fn remove(&self, points: &[Arc<Point>], now_ms: u64) -> Result<(), Failure> {
+    pub(super) async fn remove(
+        &self,
+        points: &[Arc<Point>],
+        now_ms: u64,
+    ) -> Result<(), CommandError> {
         let mut records = Vec::with_capacity(points.len());
         for point in points {
             let removal = Removal { point: point.id, removed_unix_ms: now_ms };
@@ -233,7 +237,7 @@ impl Storage {
         let answer = self.remover.remove(records).await;
         match answer.kept.first() {
             None => Ok(()),
-            Some(kept) => Err(Failure::new(format!(
+            Some(kept) => Err(CommandError::new(format!(
                 "the storage node keeps recovery point {}: {}",
                 kept.point_id, kept.why
             ))),
@@ -245,7 +249,7 @@ impl Storage {
         &mut self,
         step: GcStep,
         points: impl Iterator<Item = &'a Arc<Point>>,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, CommandError> {
         let (manifests, meter) = (points.map(|point| point.manifest).collect(), Meter::start());
         let progress = tier::collect(self.tier.first(), step, manifests).await?;
         self.spent += meter.read();
@@ -253,7 +257,7 @@ impl Storage {
     }
 
     /// Bytes of all segment files.
-    pub(super) fn stored(&self) -> Result<u64, Failure> {
+    pub(super) fn stored(&self) -> Result<u64, CommandError> {
         let mut bytes = 0;
         for file in std::fs::read_dir(&self.segments)? {
             bytes += file?.metadata()?.len();
@@ -288,7 +292,7 @@ impl Storage {
 
     /// Restores a point and compares it with the VM's disk at that time. Bytes of a chunk that were
     /// compared before are not read again. Returns what differs.
-    pub(super) async fn compare(&mut self, point: &Point) -> Result<Option<String>, Failure> {
+    pub(super) async fn compare(&mut self, point: &Point) -> Result<Option<String>, CommandError> {
         let differs = |what: String| Ok(Some(format!("recovery point {}: {what}", point.id)));
         let mut ids = vec![point.manifest];
         for (level, name) in [(None, "manifest"), (Some(2), "root page"), (Some(1), "leaf page")] {

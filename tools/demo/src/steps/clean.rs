@@ -1,38 +1,36 @@
 //! hosts-clean: checks in the lab that Outrider has left nothing except one bound reference point
 //! per VM.
 
-use serde_json::json;
+use super::StepFigures;
+use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use outrider_terminal::CommandError;
 
-use super::Figures;
-use crate::demo::stage::{PATIENCE, Stage};
-use crate::report::Failure;
-
-pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
+pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError> {
     // Merges continue in the background. This step waits only until they end.
-    stage
-        .until("every host is clean", PATIENCE, async || {
-            let complaints = complaints(stage).await?;
-            Ok(if complaints.is_empty() { Ok(()) } else { Err(complaints.join("; ")) })
-        })
-        .await?;
-    let status = stage.operator.status().await?;
-    stage.narrator.note(format!(
-        "no checkpoint of Outrider on {} VMs, one bound reference point each, every chain as short as it was, no duty open",
-        stage.vms.len()
+    wait_until("every host is clean", WAIT_TIMEOUT, async || {
+        let problems = problems(demo).await?;
+        Ok(if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) })
+    })
+    .await?;
+    let status = demo.operator.status().await?;
+    demo.progress.note(format!(
+        "no checkpoint of Outrider on {} VMs, one bound reference point each, every chain as short as it was, no cleanup task open",
+        demo.vms.len()
     ));
-    Ok(super::figures([
-        ("vms", json!(stage.vms.len())),
-        ("reference_points", json!(stage.vms.len())),
-        ("open_duties", json!(status.open_duties)),
-    ]))
+    let vms = demo.vms.len();
+    Ok(StepFigures::HostsClean {
+        vms,
+        reference_points: vms,
+        open_duties: status.open_duties.into(),
+    })
 }
 
-async fn complaints(stage: &Stage) -> Result<Vec<String>, Failure> {
+async fn problems(demo: &LabDemo) -> Result<Vec<String>, CommandError> {
     let mut found = Vec::new();
-    let lab = stage.lab.state().await?;
-    let known = stage.operator.vms("").await?;
+    let lab = demo.lab.state().await?;
+    let known = demo.operator.vms("").await?;
     for state in &lab.vms {
-        let ours = stage.vms.iter().find(|v| v.guid == state.id);
+        let ours = demo.vms.iter().find(|v| v.guid == state.id);
         let name = &state.name;
         let checkpoints = state.recovery_checkpoints().count();
         if checkpoints != 0 {
@@ -68,9 +66,9 @@ async fn complaints(stage: &Stage) -> Result<Vec<String>, Failure> {
             ));
         }
     }
-    let duties = stage.operator.status().await?.open_duties;
-    if duties != 0 {
-        found.push(format!("{duties} duties are open"));
+    let cleanup_tasks = demo.operator.status().await?.open_duties;
+    if cleanup_tasks != 0 {
+        found.push(format!("{cleanup_tasks} cleanup tasks are open"));
     }
     Ok(found)
 }

@@ -1,37 +1,36 @@
 //! first-backup: reads all allocated data of every VM, and creates one recovery point of each.
 
 use outrider_proto::rpc;
-use serde_json::json;
 
-use super::{Figures, stats_figures, sum};
-use crate::demo::stage::Stage;
-use crate::output::{bytes, ratio};
-use crate::report::Failure;
+use super::{JobFigures, StepFigures, sum};
+use crate::fabric::LabDemo;
+use outrider_terminal::CommandError;
+use outrider_terminal::output::{bytes, ratio};
 
-pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
-    let jobs = stage.start_backup(None, rpc::BackupKind::Incremental).await?;
-    if jobs.len() != stage.vms.len() {
-        return Err(Failure::new(format!(
+pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError> {
+    let jobs = demo.start_backup(None, rpc::BackupKind::Incremental).await?;
+    if jobs.len() != demo.vms.len() {
+        return Err(CommandError::new(format!(
             "the group has {} VMs, but {} jobs were started",
-            stage.vms.len(),
+            demo.vms.len(),
             jobs.len()
         )));
     }
-    let jobs = stage.finish(&jobs).await?;
-    for vm in 0..stage.vms.len() {
-        let point_id = stage.vms[vm].points.last().cloned().unwrap_or_default();
-        let point = stage.point(vm, &point_id).await?;
+    let jobs = demo.finish(&jobs).await?;
+    for vm in 0..demo.vms.len() {
+        let point_id = demo.vms[vm].points.last().cloned().unwrap_or_default();
+        let point = demo.point(vm, &point_id).await?;
         if point.kind() != rpc::BackupKind::Full {
-            return Err(Failure::new(format!(
+            return Err(CommandError::new(format!(
                 "the first point of {:?} must be a full one and is {:?}",
-                stage.vms[vm].name,
+                demo.vms[vm].name,
                 point.kind()
             )));
         }
         let s = point.stats.unwrap_or_default();
-        stage.narrator.note(format!(
+        demo.progress.note(format!(
             "{}: read {}, sent {}, {} known, {} zeros",
-            stage.vms[vm].name,
+            demo.vms[vm].name,
             bytes(s.read_bytes),
             bytes(s.sent_bytes),
             bytes(s.known_bytes),
@@ -40,18 +39,19 @@ pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
     }
     let total = sum(jobs.iter().map(|j| j.stats.as_ref()));
     // Only the smallest disks are verified here. The later steps verify their own points.
-    let smallest = stage.by_size(usize::MAX);
-    let first = stage.vms[smallest].points[0].clone();
-    let compared = stage.verify(smallest, &first).await?;
-    stage.narrator.note(format!(
+    let smallest = demo.by_size(usize::MAX);
+    let first = demo.vms[smallest].points[0].clone();
+    let compared = demo.verify(smallest, &first).await?;
+    demo.progress.note(format!(
         "read {}, sent {} ({} of what was read); {:?} read back from storage: identical",
         bytes(total.read_bytes),
         bytes(total.sent_bytes),
         ratio(total.read_bytes, total.sent_bytes),
-        stage.vms[smallest].name
+        demo.vms[smallest].name
     ));
-    let mut figures = stats_figures(&total);
-    figures.insert("jobs".into(), json!(jobs.len()));
-    figures.insert("compared_bytes".into(), json!(compared));
-    Ok(figures)
+    Ok(StepFigures::FirstBackup {
+        stats: JobFigures(total),
+        jobs: jobs.len(),
+        compared_bytes: compared,
+    })
 }

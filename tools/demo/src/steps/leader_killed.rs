@@ -1,70 +1,66 @@
 //! leader-killed: kills the leading coordinator; the others and the running job continue.
 
 use outrider_proto::rpc;
-use serde_json::json;
 
-use super::{Figures, stats_figures};
-use crate::demo::configs::coordinator_name;
-use crate::demo::stage::{PATIENCE, Stage};
-use crate::output::bytes;
-use crate::report::Failure;
+use super::{JobFigures, StepFigures};
+use crate::configs::coordinator_name;
+use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use outrider_terminal::CommandError;
+use outrider_terminal::output::bytes;
 
-const WRITES: u64 = 48 << 20;
+const WRITTEN_BYTES: u64 = 48 << 20;
 
-pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
-    let vm = stage.by_size(1);
-    let name = stage.vms[vm].name.clone();
-    let written = stage.guest_writes(vm, WRITES, true, 200).await?;
-    let gate = stage.gate(vm, written / 2).await?;
-    let jobs = stage.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
-    stage.held(gate, &jobs).await?;
+pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError> {
+    let vm = demo.by_size(1);
+    let name = demo.vms[vm].name.clone();
+    let written = demo.guest_writes(vm, WRITTEN_BYTES, true, 200).await?;
+    let gate = demo.gate(vm, written / 2).await?;
+    let jobs = demo.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
+    demo.held(gate, &jobs).await?;
 
-    let old = stage.operator.status().await?.leader_id;
-    let pid = stage.processes.kill(&coordinator_name(old)).await?;
-    stage.narrator.note(format!(
+    let old = demo.operator.status().await?.leader_id;
+    let pid = demo.processes.kill(&coordinator_name(old)).await?;
+    demo.progress.note(format!(
         "{name} is held in mid-backup; coordinator {old} led and is killed (pid {pid})"
     ));
-    let new = stage
-        .until("the coordinators elect another leader", PATIENCE, async || {
-            let s = stage.operator.status().await?;
-            Ok(if s.leader_id != old && s.leader_id != 0 && !s.stale {
-                Ok(s.leader_id)
-            } else {
-                Err(format!("leader {} in term {}", s.leader_id, s.term))
-            })
+    let new = wait_until("the coordinators elect another leader", WAIT_TIMEOUT, async || {
+        let s = demo.operator.status().await?;
+        Ok(if s.leader_id != old && s.leader_id != 0 && !s.stale {
+            Ok(s.leader_id)
+        } else {
+            Err(format!("leader {} in term {}", s.leader_id, s.term))
         })
-        .await;
-    stage.lab.release_gate(gate).await?;
+    })
+    .await;
+    demo.lab.release_gate(gate).await?;
     let new = new?;
-    stage.narrator.note(format!("coordinator {new} leads"));
-    let jobs = stage.finish(&jobs).await?;
-    let compared = stage.verify(vm, &jobs[0].point_id).await?;
-    stage.narrator.note(format!(
+    demo.progress.note(format!("coordinator {new} leads"));
+    let jobs = demo.finish(&jobs).await?;
+    let compared = demo.verify(vm, &jobs[0].point_id).await?;
+    demo.progress.note(format!(
         "the job completed; its point is the checkpoint byte for byte ({} compared)",
         bytes(compared)
     ));
 
-    stage.processes.restart(&coordinator_name(old)).await?;
-    stage
-        .until("the killed coordinator follows again", PATIENCE, async || {
-            let s = stage.operator.status().await?;
-            let role =
-                s.members.iter().find(|m| m.id == old).map(|m| m.role.clone()).unwrap_or_default();
-            Ok(if matches!(role.as_str(), "follower" | "leader") {
-                Ok(())
-            } else {
-                Err(format!("it is {role:?}"))
-            })
+    demo.processes.restart(&coordinator_name(old)).await?;
+    wait_until("the killed coordinator follows again", WAIT_TIMEOUT, async || {
+        let s = demo.operator.status().await?;
+        let role =
+            s.members.iter().find(|m| m.id == old).map(|m| m.role.clone()).unwrap_or_default();
+        Ok(if matches!(role.as_str(), "follower" | "leader") {
+            Ok(())
+        } else {
+            Err(format!("it is {role:?}"))
         })
-        .await?;
-    stage.narrator.note(format!("coordinator {old} was started again and follows"));
-    let mut figures = stats_figures(&jobs[0].stats.unwrap_or_default());
-    figures.extend(super::figures([
-        ("vm", json!(name)),
-        ("killed_leader", json!(old)),
-        ("new_leader", json!(new)),
-        ("attempts", json!(jobs[0].attempts.len())),
-        ("compared_bytes", json!(compared)),
-    ]));
-    Ok(figures)
+    })
+    .await?;
+    demo.progress.note(format!("coordinator {old} was started again and follows"));
+    Ok(StepFigures::LeaderKilled {
+        stats: JobFigures(jobs[0].stats.unwrap_or_default()),
+        vm: name,
+        killed_leader: old,
+        new_leader: new,
+        attempts: jobs[0].attempts.len(),
+        compared_bytes: compared,
+    })
 }

@@ -3,16 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
-
-use super::Figures;
-use crate::demo::setup::same_disk;
-use crate::demo::stage::Stage;
-use crate::report::Failure;
+use super::StepFigures;
+use crate::fabric::LabDemo;
+use crate::setup::same_disk;
+use outrider_terminal::CommandError;
 
 /// The target folder.
 #[derive(Debug, Clone)]
-pub(in crate::demo) struct RestoreTo(pub(in crate::demo) PathBuf);
+pub(crate) struct RestoreTo(pub(crate) PathBuf);
 
 impl RestoreTo {
     fn file(&self, disk: &str, which: &str) -> PathBuf {
@@ -21,16 +19,16 @@ impl RestoreTo {
 }
 
 /// Creates the folder before the first step, and fails if a file would be overwritten.
-pub(in crate::demo) fn check_target<'a>(
+pub(crate) fn check_target<'a>(
     to: &RestoreTo,
     disks: impl Iterator<Item = &'a str>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     std::fs::create_dir_all(&to.0)
-        .map_err(|e| Failure::from(e).during(format!("cannot make {}", to.0.display())))?;
+        .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.0.display())))?;
     for disk in disks {
         for file in ["first", "last"].map(|which| to.file(disk, which)) {
             if file.exists() {
-                return Err(Failure::refused(format!(
+                return Err(CommandError::refused(format!(
                     "{} exists and is not overwritten",
                     file.display()
                 ))
@@ -41,24 +39,27 @@ pub(in crate::demo) fn check_target<'a>(
     Ok(())
 }
 
-pub(in crate::demo) async fn run(stage: &mut Stage, to: &RestoreTo) -> Result<Figures, Failure> {
+pub(crate) async fn run(demo: &mut LabDemo, to: &RestoreTo) -> Result<StepFigures, CommandError> {
     let mut files = Vec::new();
-    for vm in 0..stage.vms.len() {
-        let points = &stage.vms[vm].points;
+    for vm in 0..demo.vms.len() {
+        let points = &demo.vms[vm].points;
         let (Some(first), Some(last)) = (points.first().cloned(), points.last().cloned()) else {
-            return Err(Failure::new(format!("{:?} has no recovery point", stage.vms[vm].name)));
+            return Err(CommandError::new(format!(
+                "{:?} has no recovery point",
+                demo.vms[vm].name
+            )));
         };
         // A folder next to the target, so that a finished file only has to be renamed.
-        let scratch = to.0.join(format!(".outrider-{}", stage.vms[vm].guid));
+        let scratch = to.0.join(format!(".outrider-{}", demo.vms[vm].guid));
         for (which, point_id) in [("first", first), ("last", last)] {
             let folder = scratch.join(which);
-            let disks = stage.export(vm, &point_id, &folder).await?;
+            let disks = demo.export(vm, &point_id, &folder).await?;
             if which == "last" {
-                let point = stage.point(vm, &point_id).await?;
-                stage.compare(vm, &point, &disks).await?;
+                let point = demo.point(vm, &point_id).await?;
+                demo.compare(vm, &point, &disks).await?;
             }
             for (place, file) in disks.iter().enumerate() {
-                let disk = stage.vms[vm].disks[place].clone();
+                let disk = demo.vms[vm].disks[place].clone();
                 if which == "first" {
                     same_disk(disk.source.clone(), file.clone()).await?;
                 }
@@ -68,15 +69,16 @@ pub(in crate::demo) async fn run(stage: &mut Stage, to: &RestoreTo) -> Result<Fi
             }
         }
         std::fs::remove_dir_all(&scratch)?;
-        stage.narrator.note(format!(
+        demo.progress.note(format!(
             "{}: the first point is the given disk, the last one its last checkpoint, byte for byte",
-            stage.vms[vm].name
+            demo.vms[vm].name
         ));
     }
-    Ok(super::figures([("files", json!(files))]))
+    Ok(StepFigures::RestoreTo { files })
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), Failure> {
-    std::fs::rename(from, to)
-        .map_err(|e| Failure::from(e).during(format!("cannot put {} in its place", to.display())))
+fn rename(from: &Path, to: &Path) -> Result<(), CommandError> {
+    std::fs::rename(from, to).map_err(|e| {
+        CommandError::from(e).during(format!("cannot put {} in its place", to.display()))
+    })
 }

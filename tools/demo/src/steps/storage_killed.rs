@@ -2,74 +2,66 @@
 //! node catches up.
 
 use outrider_proto::rpc;
-use serde_json::json;
 
-use super::{Figures, stats_figures};
-use crate::demo::configs::{STORAGE, storage_name};
-use crate::demo::stage::{PATIENCE, Stage};
-use crate::report::Failure;
+use super::{JobFigures, StepFigures};
+use crate::configs::{STORAGE, storage_name};
+use crate::fabric::{LabDemo, WAIT_TIMEOUT, wait_until};
+use outrider_terminal::CommandError;
 
-const WRITES: u64 = 48 << 20;
+const WRITTEN_BYTES: u64 = 48 << 20;
 
-pub(super) async fn run(stage: &mut Stage) -> Result<Figures, Failure> {
-    let vm = stage.by_size(2);
-    let name = stage.vms[vm].name.clone();
-    let written = stage.guest_writes(vm, WRITES, true, 300).await?;
-    let gate = stage.gate(vm, written / 2).await?;
-    let jobs = stage.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
-    stage.held(gate, &jobs).await?;
+pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError> {
+    let vm = demo.by_size(2);
+    let name = demo.vms[vm].name.clone();
+    let written = demo.guest_writes(vm, WRITTEN_BYTES, true, 300).await?;
+    let gate = demo.gate(vm, written / 2).await?;
+    let jobs = demo.start_backup(Some(vm), rpc::BackupKind::Incremental).await?;
+    demo.held(gate, &jobs).await?;
 
     let node = STORAGE[1];
-    let before = incarnation(stage, node).await?;
-    let pid = stage.processes.kill(&storage_name(node)).await?;
-    stage
-        .narrator
+    let before = incarnation(demo, node).await?;
+    let pid = demo.processes.kill(&storage_name(node)).await?;
+    demo.progress
         .note(format!("{name} is held in mid-backup; storage node {node} is killed (pid {pid})"));
-    stage.lab.release_gate(gate).await?;
-    let jobs = stage.finish(&jobs).await?;
-    stage.narrator.note("the job completed on the two nodes that are left");
-    let compared = stage.verify(vm, &jobs[0].point_id).await?;
-    stage.narrator.note("the point, read from the two nodes, is the checkpoint byte for byte");
+    demo.lab.release_gate(gate).await?;
+    let jobs = demo.finish(&jobs).await?;
+    demo.progress.note("the job completed on the two nodes that are left");
+    let compared = demo.verify(vm, &jobs[0].point_id).await?;
+    demo.progress.note("the point, read from the two nodes, is the checkpoint byte for byte");
 
-    stage.processes.restart(&storage_name(node)).await?;
-    stage
-        .until("the storage node has caught up", PATIENCE, async || {
-            let s = stage.operator.status().await?;
-            let find =
-                |n: &&rpc::StorageNodeStatus| n.node.as_ref().is_some_and(|n| n.name == node);
-            let Some(now) = s.storage.iter().find(find) else {
-                return Ok(Err("it is not listed".into()));
-            };
-            let online = now.node.as_ref().is_some_and(|n| n.online && n.incarnation > before);
-            Ok(
-                if online
-                    && now.catching_up_ids == 0
-                    && now.state == "serving"
-                    && now.damaged_records == 0
-                {
-                    Ok(())
-                } else {
-                    Err(format!(
-                        "online {online}, {:?}, {} ids behind",
-                        now.state, now.catching_up_ids
-                    ))
-                },
-            )
-        })
-        .await?;
-    stage.narrator.note(format!("{node} was started again and has caught up"));
-    let mut figures = stats_figures(&jobs[0].stats.unwrap_or_default());
-    figures.extend(super::figures([
-        ("vm", json!(name)),
-        ("killed", json!(node)),
-        ("attempts", json!(jobs[0].attempts.len())),
-        ("compared_bytes", json!(compared)),
-    ]));
-    Ok(figures)
+    demo.processes.restart(&storage_name(node)).await?;
+    wait_until("the storage node has caught up", WAIT_TIMEOUT, async || {
+        let s = demo.operator.status().await?;
+        let find = |n: &&rpc::StorageNodeStatus| n.node.as_ref().is_some_and(|n| n.name == node);
+        let Some(now) = s.storage.iter().find(find) else {
+            return Ok(Err("it is not listed".into()));
+        };
+        let online = now.node.as_ref().is_some_and(|n| n.online && n.incarnation > before);
+        Ok(
+            if online
+                && now.catching_up_ids == 0
+                && now.state == "serving"
+                && now.damaged_records == 0
+            {
+                Ok(())
+            } else {
+                Err(format!("online {online}, {:?}, {} ids behind", now.state, now.catching_up_ids))
+            },
+        )
+    })
+    .await?;
+    demo.progress.note(format!("{node} was started again and has caught up"));
+    Ok(StepFigures::StorageKilled {
+        stats: JobFigures(jobs[0].stats.unwrap_or_default()),
+        vm: name,
+        killed: node.to_owned(),
+        attempts: jobs[0].attempts.len(),
+        compared_bytes: compared,
+    })
 }
 
-async fn incarnation(stage: &Stage, node: &str) -> Result<u64, Failure> {
-    let status = stage.operator.status().await?;
+async fn incarnation(demo: &LabDemo, node: &str) -> Result<u64, CommandError> {
+    let status = demo.operator.status().await?;
     let nodes = status.storage.into_iter().filter_map(|n| n.node);
     Ok(nodes.filter(|n| n.name == node).map(|n| n.incarnation).max().unwrap_or(0))
 }

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::{REALM, World, name_of};
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// Delay before the next attempt to attach; the minimum that real agents use.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -160,9 +160,9 @@ impl Agent {
         }
     }
 
-    async fn steps(&self, lease: &rpc::JobLease) -> Result<Duration, Failure> {
+    async fn steps(&self, lease: &rpc::JobLease) -> Result<Duration, CommandError> {
         let Some(Work::Backup(work)) = &lease.work else {
-            return Err(Failure::new("no backup"));
+            return Err(CommandError::new("no backup"));
         };
         let (job_id, lease_epoch) = (lease.job_id.clone(), lease.lease_epoch);
         let duty = rpc::RecordDutyRequest {
@@ -186,7 +186,7 @@ impl Agent {
         let mut manifest = [0; 32];
         manifest[..16].copy_from_slice(&point.to_bytes());
         let manifest = ChunkId(manifest);
-        let layout = lease.layout.as_ref().ok_or_else(|| Failure::new("no layout"))?;
+        let layout = lease.layout.as_ref().ok_or_else(|| CommandError::new("no layout"))?;
         let layout = Layout::try_from(layout)?;
         let (claim, roots) = self.world.signers.sign(&layout, job_id.parse()?, point, manifest);
         let commit = rpc::CommitRequest {
@@ -207,7 +207,7 @@ impl Agent {
         let reply = self.call(commit, async |mut c, request| c.commit(request).await).await?;
         let took = asked.elapsed();
         if reply.outcome() != rpc::CommitOutcome::Committed {
-            return Err(Failure::new(reply.reason));
+            return Err(CommandError::new(reply.reason));
         }
         let binding = rpc::Binding {
             point_id: work.point_id.clone(),

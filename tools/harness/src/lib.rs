@@ -1,0 +1,12 @@
+//! Runs a fabric on one machine, for the end-to-end tests, the coordinators' cluster tests, the demo
+//! and the benchmarks.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`config`] | the configuration files of the members |
+//! | [`process`] | starts a member, waits for it, kills and restarts it |
+//! | [`relay`] | network delay and lost connections between members |
+
+pub mod config;
+pub mod process;
+pub mod relay;
