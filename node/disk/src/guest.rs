@@ -38,6 +38,7 @@ mod patched;
 pub mod path;
 pub mod recognise;
 pub mod resolve;
+mod security;
 pub mod swap;
 mod window;
 pub mod xfs;
@@ -49,4 +50,5 @@ pub use file_system::{
 };
 pub use name::Name;
 pub use recognise::{Content, FileSystemKind};
+pub use security::SecurityDescriptor;
 pub use window::Limits;

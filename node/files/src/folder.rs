@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use cap_std::ambient_authority;
 use cap_std::fs::{Dir, Metadata, OpenOptions};
-use outrider_disk::guest::{GuestTime, Name, Stat};
+use outrider_disk::guest::{GuestTime, Name, SecurityDescriptor, Stat};
 
 use crate::content::{Content, Part};
 use crate::error::ContentError;
@@ -28,12 +28,17 @@ pub struct Options {
     pub overwrite: bool,
     /// Apply the guest's user and group ids, and with them the setuid and setgid bits. Needs root.
     pub owners: bool,
+    /// Let files inherit the permissions of the folder, although it could hold their NTFS ACLs.
+    pub no_acls: bool,
 }
 
 /// A folder that files are restored into.
 pub struct Folder {
     dir: Dir,
     options: Options,
+    keeps_acls: bool,
+    /// Files that were restored without their ACL, with the reason.
+    problems: Vec<(Vec<u8>, String)>,
     /// Prefix of the temporary names of incomplete files.
     unfinished: String,
     count: u64,
@@ -47,6 +52,7 @@ struct Directory {
     mode: Option<u16>,
     owner: Option<(u32, u32)>,
     modified: Option<GuestTime>,
+    acl: Option<SecurityDescriptor>,
 }
 
 impl Folder {
@@ -59,7 +65,16 @@ impl Folder {
         let dir = Dir::open_ambient_dir(path, ambient_authority())?;
         let run = RandomState::new().build_hasher().finish();
         let unfinished = format!("{TEMPORARY_PREFIX}{run:016x}-");
-        let folder = Self { dir, options, unfinished, count: 0, directories: Vec::new() };
+        let keeps_acls = !options.no_acls && system::holds_acls(&dir);
+        let folder = Self {
+            dir,
+            options,
+            keeps_acls,
+            problems: Vec::new(),
+            unfinished,
+            count: 0,
+            directories: Vec::new(),
+        };
         folder.clean(Path::new("."));
         Ok(folder)
     }
@@ -105,10 +120,11 @@ impl Folder {
     }
 
     fn write(
-        &self,
+        &mut self,
         part: &Path,
         path: &Path,
         stat: &Stat,
+        acl: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<(), TargetError> {
         let mut options = OpenOptions::new();
@@ -136,7 +152,20 @@ impl Folder {
         }
         system::settle_file(&file).map_err(refused("write it"))?;
         drop(file);
+        if let Some(acl) = acl {
+            self.set_acl(part, path, &acl);
+        }
         self.dir.rename(part, &self.dir, path).map_err(refused("give it its name"))
+    }
+
+    /// Sets the ACL of the file that is at `at` now, and is reported as `path`.
+    fn set_acl(&mut self, at: &Path, path: &Path, acl: &SecurityDescriptor) {
+        if let Err(error) = system::set_acl(&self.dir, at, acl) {
+            let why = format!(
+                "it has the permissions of its folder, because its own were refused: {error}"
+            );
+            self.problems.push((path.to_string_lossy().into_owned().into_bytes(), why));
+        }
     }
 
     fn owner(&self, stat: &Stat) -> Option<(u32, u32)> {
@@ -165,9 +194,21 @@ impl Target for Folder {
         NameRules::here()
     }
 
-    fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError> {
+    fn keeps_acls(&self) -> bool {
+        self.keeps_acls
+    }
+
+    fn directory(
+        &mut self,
+        path: &[u8],
+        stat: &Stat,
+        acl: Option<SecurityDescriptor>,
+    ) -> Result<(), TargetError> {
         let path = system::path(path);
-        match self.there(&path)? {
+        let there = self.there(&path)?;
+        // Who may enter an existing folder changes only on request.
+        let acl = acl.filter(|_| there.is_none() || self.options.overwrite);
+        match there {
             None => self.dir.create_dir(&path).map_err(refused("create it"))?,
             Some(there) if there.is_dir() => self.clean(&path),
             Some(_) => {
@@ -177,7 +218,7 @@ impl Target for Folder {
             }
         }
         let (mode, owner, modified) = (stat.mode, self.owner(stat), stat.modified);
-        self.directories.push(Directory { path, mode, owner, modified });
+        self.directories.push(Directory { path, mode, owner, modified, acl });
         Ok(())
     }
 
@@ -185,6 +226,7 @@ impl Target for Folder {
         &mut self,
         path: &[u8],
         stat: &Stat,
+        acl: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let path = system::path(path);
@@ -193,7 +235,7 @@ impl Target for Folder {
         }
         self.count += 1;
         let part = path.with_file_name(format!("{}{}", self.unfinished, self.count));
-        let written = self.write(&part, &path, stat, content);
+        let written = self.write(&part, &path, stat, acl, content);
         if written.is_err()
             && let Err(error) = self.dir.remove_file(&part)
         {
@@ -240,21 +282,23 @@ impl Target for Folder {
     }
 
     fn finish(&mut self) -> Result<Vec<(Vec<u8>, String)>, TargetError> {
-        let mut problems = Vec::new();
         // Start with the deepest directories: stricter permissions on a parent must not block
         // access to its children.
-        for directory in self.directories.drain(..).rev() {
-            let Directory { path, mode, owner, modified } = directory;
+        for directory in std::mem::take(&mut self.directories).into_iter().rev() {
+            let Directory { path, mode, owner, modified, acl } = directory;
             let modified = modified.and_then(system_time);
             let set = system::set_directory(&self.dir, &path, mode, owner, modified);
             if let Err(error) = set {
                 let why = format!("the folder was restored without its rights or time: {error}");
-                problems.push((path.to_string_lossy().into_owned().into_bytes(), why));
+                self.problems.push((path.to_string_lossy().into_owned().into_bytes(), why));
+            }
+            if let Some(acl) = acl {
+                self.set_acl(&path, &path, &acl);
             }
         }
         system::settle(&self.dir).map_err(|error| {
             TargetError::Ended(format!("the files could not be made durable: {error}"))
         })?;
-        Ok(problems)
+        Ok(std::mem::take(&mut self.problems))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use outrider_disk::guest::{FileId, FileKind, FileSystem, Name, Stat};
+use outrider_disk::guest::{FileId, FileKind, FileSystem, Name, SecurityDescriptor, Stat};
 
 use crate::content::Content;
 use crate::error::{ContentError, FilesError};
@@ -22,11 +22,21 @@ pub trait Target {
     /// The naming rules of the target.
     fn rules(&self) -> NameRules;
 
+    /// Whether the target can hold the access control lists of NTFS. Only then does it get them.
+    fn keeps_acls(&self) -> bool {
+        false
+    }
+
     /// Creates a directory, or uses an existing one.
     ///
     /// # Errors
     /// [`TargetError`].
-    fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError>;
+    fn directory(
+        &mut self,
+        path: &[u8],
+        stat: &Stat,
+        acl: Option<SecurityDescriptor>,
+    ) -> Result<(), TargetError>;
 
     /// Creates a complete file, or none at all.
     ///
@@ -36,6 +46,7 @@ pub trait Target {
         &mut self,
         path: &[u8],
         stat: &Stat,
+        acl: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError>;
 
@@ -275,7 +286,8 @@ impl Transfer<'_> {
         self.report.streams += stat.streams.len() as u64;
         match stat.kind {
             FileKind::Directory => {
-                let made = self.target.directory(&item.path, &stat);
+                let acl = self.acl(&item);
+                let made = self.target.directory(&item.path, &stat, acl);
                 if self.took(item.names, made)?.is_some() {
                     self.report.directories += 1;
                 }
@@ -311,6 +323,22 @@ impl Transfer<'_> {
         Ok(())
     }
 
+    /// A file whose access control list cannot be read is restored without it, and reported.
+    fn acl(&mut self, item: &Item<'_>) -> Option<SecurityDescriptor> {
+        if !self.target.keeps_acls() {
+            return None;
+        }
+        item.fs.security_descriptor(item.id).unwrap_or_else(|error| {
+            self.report.problem(
+                item.names,
+                format!(
+                    "it has the permissions of its folder, because its own cannot be read: {error}"
+                ),
+            );
+            None
+        })
+    }
+
     fn file(&mut self, item: &Item<'_>, stat: &Stat) -> Result<(), String> {
         let key = (item.volume.disk, item.volume.name.clone(), item.id);
         if stat.links > 1
@@ -337,7 +365,8 @@ impl Transfer<'_> {
                 return Ok(());
             }
         };
-        let made = self.target.file(&item.path, stat, &content);
+        let acl = self.acl(item);
+        let made = self.target.file(&item.path, stat, acl, &content);
         match self.took(item.names, made)? {
             Some(FileOutcome::New) => {
                 self.report.files += 1;

@@ -107,10 +107,10 @@ fn make(
     if !folder.is_dir() {
         return Err(failed(format!("there is no folder {}", folder.display())));
     }
-    let mut target = Folder::open(folder, Options { overwrite, owners: false })?;
+    let mut target = Folder::open(folder, Options { overwrite, ..Options::default() })?;
     // The size of an alternate stream differs from that of its file.
     let stat = Stat { size: content.size, ..stat.clone() };
-    let made = target.file(&name, &stat, content).map_err(|e| failed(e.to_string()))?;
+    let made = target.file(&name, &stat, None, content).map_err(|e| failed(e.to_string()))?;
     target.finish().map_err(|e| failed(e.to_string()))?;
     Ok((folder.join(outrider_files::names::local_path(&name)), made))
 }

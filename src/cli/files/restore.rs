@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Keep the guest's user and group ids, and set-user-id bits (needs root)
     #[arg(long, requires = "dir")]
     owners: bool,
+    /// Let files from NTFS inherit the permissions of the folder, and not keep their ACLs
+    #[arg(long, requires = "dir")]
+    no_acls: bool,
     #[command(flatten)]
     remote: Remote,
     #[command(flatten)]
@@ -57,7 +60,7 @@ struct To {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
-    let Args { paths, to, overwrite, owners, remote, source } = args;
+    let Args { paths, to, overwrite, owners, no_acls, remote, source } = args;
     if let Some(dir) = to.dir.as_deref().filter(|_| remote.is_wanted()) {
         return Box::pin(remote.restore(source, &paths, dir, json)).await;
     }
@@ -83,7 +86,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         let (to, report) = match to {
             To { dir: Some(dir), .. } => {
                 let during = || format!("cannot restore into {}", dir.display());
-                let folder = Folder::open(&dir, Options { overwrite, owners });
+                let folder = Folder::open(&dir, Options { overwrite, owners, no_acls });
                 let mut folder = folder.map_err(|e| Failure::from(e).during(during()))?;
                 let report = run_transfer(&places, &mut folder).map_err(|f| f.during(during()))?;
                 (dir, report)

@@ -1,6 +1,6 @@
 //! The interface of all supported file systems.
 
-use super::{FileSystemKind, GuestError, Name};
+use super::{FileSystemKind, GuestError, Name, SecurityDescriptor};
 use crate::{ByteRange, RangeSet};
 
 /// Identifies a file or directory of one file system. Stable as long as the disk does not change;
@@ -163,6 +163,14 @@ pub trait FileSystem: Send + Sync {
     /// # Errors
     /// [`GuestError`].
     fn stat(&self, file: FileId) -> Result<Stat, GuestError>;
+
+    /// The file's owner and access control lists. `None` if the file system has none.
+    ///
+    /// # Errors
+    /// [`GuestError`].
+    fn security_descriptor(&self, _file: FileId) -> Result<Option<SecurityDescriptor>, GuestError> {
+        Ok(None)
+    }
 
     /// Reads content from `offset`. Returns the number of bytes read, which is less than the length
     /// of `buf` only at the end of the file.

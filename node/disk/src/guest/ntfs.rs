@@ -10,6 +10,7 @@
 //! | `value` | the bytes of an attribute: resident, plain, sparse, compressed |
 //! | `compress` | LZNT1 |
 //! | `reparse` | links, and files whose content is elsewhere |
+//! | `secure` | security descriptors |
 //! | `health` | the volume's flags, and whether `$LogFile` needs a replay |
 //! | `log` | the pages and records of `$LogFile` |
 //! | `recovery` | which of its changes are redone, and which are undone |
@@ -31,7 +32,10 @@ mod recovery;
 mod reparse;
 mod replay;
 mod runs;
+mod secure;
 mod value;
+
+use std::sync::OnceLock;
 
 use boot::Boot;
 use file::File;
@@ -46,7 +50,8 @@ use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, Stream, not_replayed};
 use super::window::Window;
 use super::{
-    Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, GuestTime, Name, Stat,
+    Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, GuestTime, Name,
+    SecurityDescriptor, Stat,
 };
 use crate::{ByteRange, RangeSet};
 
@@ -68,6 +73,8 @@ pub struct Ntfs {
     mft: Vec<Run>,
     facts: FileSystemFacts,
     recent: FileCache<File>,
+    /// Read when the first shared security descriptor is asked for.
+    descriptors: OnceLock<secure::DescriptorIndex>,
     /// Set after a replay. Its value is then the doubt to report about the log.
     replayed: Option<Option<String>>,
 }
@@ -82,8 +89,8 @@ impl Ntfs {
             cluster: boot.cluster,
             id: format!("{:016X}", boot.serial),
         };
-        let (mft, recent) = Default::default();
-        let mut ntfs = Self { window, boot, mft, facts, recent, replayed: None };
+        let (mft, recent, descriptors) = Default::default();
+        let mut ntfs = Self { window, boot, mft, facts, recent, descriptors, replayed: None };
         ntfs.map_mft()?;
         let volume = ntfs.file(health::VOLUME)?;
         if let Some(label) = volume.resident(kind::VOLUME_NAME) {
@@ -218,6 +225,10 @@ impl FileSystem for Ntfs {
                 .or_else(|| data.and_then(record::Attribute::why_unreadable))
                 .map(str::to_owned),
         })
+    }
+
+    fn security_descriptor(&self, id: FileId) -> Result<Option<SecurityDescriptor>, GuestError> {
+        self.descriptor_of(&self.opened(id)?)
     }
 
     fn read(&self, id: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {

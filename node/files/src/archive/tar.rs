@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use outrider_disk::guest::{Name, Stat};
+use outrider_disk::guest::{Name, SecurityDescriptor, Stat};
 use tar::{Builder, EntryType, Header};
 
 use super::{Gate, Guard, ended, write};
@@ -52,7 +52,12 @@ impl<W: Write> Target for Tar<W> {
         NameRules::here()
     }
 
-    fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError> {
+    fn directory(
+        &mut self,
+        path: &[u8],
+        stat: &Stat,
+        _: Option<SecurityDescriptor>,
+    ) -> Result<(), TargetError> {
         let path = [path, b"/"].concat();
         self.entry(&path, &mut header(EntryType::Directory, stat, 0o755))
     }
@@ -61,6 +66,7 @@ impl<W: Write> Target for Tar<W> {
         &mut self,
         path: &[u8],
         stat: &Stat,
+        _: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let mut header = header(EntryType::Regular, stat, 0o644);

@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 
 use jiff::tz::TimeZone;
-use outrider_disk::guest::{Name, Stat};
+use outrider_disk::guest::{Name, SecurityDescriptor, Stat};
 use zip::write::{FullFileOptions, SimpleFileOptions, StreamWriter};
 use zip::{DateTime, ZipWriter};
 
@@ -83,7 +83,12 @@ impl<W: Write> Target for Zip<W> {
         NameRules::Zip
     }
 
-    fn directory(&mut self, path: &[u8], stat: &Stat) -> Result<(), TargetError> {
+    fn directory(
+        &mut self,
+        path: &[u8],
+        stat: &Stat,
+        _: Option<SecurityDescriptor>,
+    ) -> Result<(), TargetError> {
         self.writer()?.add_directory(text(path), options(stat, 0o755)).map_err(ended)
     }
 
@@ -91,6 +96,7 @@ impl<W: Write> Target for Zip<W> {
         &mut self,
         path: &[u8],
         stat: &Stat,
+        _: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let writer = std::cell::RefCell::new(self.writer()?);

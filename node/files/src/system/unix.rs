@@ -9,6 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cap_std::fs::Dir;
+use outrider_disk::guest::SecurityDescriptor;
+
+/// The extended attribute in which ntfs-3g shows and takes a security descriptor.
+const NTFS_ACL: &str = "system.ntfs_acl";
 
 /// Converts bytes that `Rules::Unix` returned to a path.
 pub(crate) fn path(bytes: &[u8]) -> PathBuf {
@@ -50,6 +54,17 @@ pub(crate) fn set_directory(
         file.set_times(FileTimes::new().set_modified(modified))?;
     }
     set_rights(&file, mode, owner)
+}
+
+/// Whether the directory is on an NTFS volume that ntfs-3g has mounted.
+pub(crate) fn holds_acls(dir: &Dir) -> bool {
+    dir.open(".").is_ok_and(|file| rustix::fs::fgetxattr(file, NTFS_ACL, &mut [0; 0]).is_ok())
+}
+
+/// Sets the whole security descriptor of a file or directory.
+pub(crate) fn set_acl(dir: &Dir, path: &Path, acl: &SecurityDescriptor) -> io::Result<()> {
+    let flags = rustix::fs::XattrFlags::empty();
+    Ok(rustix::fs::fsetxattr(dir.open(path)?, NTFS_ACL, acl.as_bytes(), flags)?)
 }
 
 /// Does nothing: [`settle`] makes all files durable at once.

@@ -44,7 +44,7 @@ fn a_link_and_a_folder_of_one_name_lead_nowhere() {
     // In the second run, the link already exists when the folder is restored.
     for _ in 0..2 {
         let mut folder =
-            Folder::open(&to, Options { overwrite: true, owners: false }).expect("opens");
+            Folder::open(&to, Options { overwrite: true, ..Options::default() }).expect("opens");
         let report = transfer(&[place(&volumes, "/in")], &mut folder, &mut |_| {}).expect("ends");
         assert!(report.problem_count > 0, "one of the two cannot be made: {report:?}");
         assert_eq!(tree(&outside).len(), 0, "nothing is outside");

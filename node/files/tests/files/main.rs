@@ -3,6 +3,7 @@
 
 #![cfg(unix)]
 
+mod acls;
 mod archives;
 mod hostile;
 mod made;

@@ -33,7 +33,7 @@ pub(crate) fn source(root: &Path) {
 }
 
 fn restore(volumes: &Volumes, path: &str, to: &Path, overwrite: bool) -> TransferReport {
-    let mut folder = Folder::open(to, Options { overwrite, owners: false }).expect("opens");
+    let mut folder = Folder::open(to, Options { overwrite, ..Options::default() }).expect("opens");
     let places = [place(volumes, path)];
     transfer(&places, &mut folder, &mut |_| {}).expect("goes to its end")
 }

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-use outrider_disk::guest::{Name, Stat};
+use outrider_disk::guest::{Name, SecurityDescriptor, Stat};
 use outrider_files::Content;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
@@ -48,7 +48,7 @@ impl<'a> IntoVm<'a> {
             let job = in_scratch(&job)?;
             // The hypervisor may still be reading a file of an earlier attempt.
             let dir = job.join(context.lease.epoch().to_string());
-            let folder = Folder::open(&dir, Options { overwrite: true, owners: false })?;
+            let folder = Folder::open(&dir, Options { overwrite: true, ..Options::default() })?;
             Ok(Self { attempt, copier, dir, folder, failures: 0, escaped: HashSet::new() })
         };
         open().map_err(JobError::file("create", &job))
@@ -61,7 +61,12 @@ impl Target for IntoVm<'_> {
     }
 
     /// The guest creates folders together with their files.
-    fn directory(&mut self, _: &[u8], _: &Stat) -> Result<(), TargetError> {
+    fn directory(
+        &mut self,
+        _: &[u8],
+        _: &Stat,
+        _: Option<SecurityDescriptor>,
+    ) -> Result<(), TargetError> {
         Ok(())
     }
 
@@ -69,6 +74,7 @@ impl Target for IntoVm<'_> {
         &mut self,
         path: &[u8],
         stat: &Stat,
+        _: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
         let Attempt { context, vm, work, runtime, .. } = self.attempt;
@@ -87,7 +93,7 @@ impl Target for IntoVm<'_> {
         }
         let path = format!("{}/{}", work.folder, String::from_utf8_lossy(path));
         let (folder, name) = path.rsplit_once('/').unwrap_or_default();
-        self.folder.file(name.as_bytes(), &Stat { mode: None, ..stat.clone() }, content)?;
+        self.folder.file(name.as_bytes(), &Stat { mode: None, ..stat.clone() }, None, content)?;
         let file = self.dir.join(name);
         let copied =
             runtime.block_on(self.copier.copy_into_guest(&context.lease, *vm, &file, folder));

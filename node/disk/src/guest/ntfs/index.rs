@@ -31,13 +31,37 @@ impl Ntfs {
         each: &mut dyn FnMut(IndexName) -> Result<(), GuestError>,
     ) -> Result<(), GuestError> {
         let bad = |detail: &str| GuestError::damaged("a directory", detail);
-        let root = match file.attribute(kind::INDEX_ROOT, &NAME).map(|a| &a.body) {
+        self.index_entries(file, &NAME, "a directory", &mut |entry| {
+            let key = slice(entry, 16, u16_at(entry, 10).into())
+                .ok_or_else(|| bad("a name of its index is cut off"))?;
+            let name = slice(key, 66, usize::from(u8_at(key, 64)) * 2)
+                .ok_or_else(|| bad("a name of its index is cut off"))?;
+            each(IndexName {
+                id: u64_at(entry, 0),
+                name: Name::from_utf16le(name),
+                attributes: u32_at(key, 56),
+                reparse_tag: u32_at(key, 60),
+                dos_only: u8_at(key, 65) == 2,
+            })
+        })
+    }
+
+    /// Passes each entry of the index with this name. `what` names the file in errors.
+    pub(super) fn index_entries(
+        &self,
+        file: &File,
+        name: &[u16],
+        what: &'static str,
+        each: &mut dyn FnMut(&[u8]) -> Result<(), GuestError>,
+    ) -> Result<(), GuestError> {
+        let bad = |detail: &str| GuestError::damaged(what, detail);
+        let root = match file.attribute(kind::INDEX_ROOT, name).map(|a| &a.body) {
             Some(Body::Resident(root)) => root,
-            _ => return Err(bad("it has no index of names")),
+            _ => return Err(bad("it has no index")),
         };
         let node = root.get(16..).ok_or_else(|| bad("its index is cut off"))?;
-        entries(node, each)?;
-        let Some(allocation) = file.attribute(kind::INDEX_ALLOCATION, &NAME) else {
+        entries(node, what, each)?;
+        let Some(allocation) = file.attribute(kind::INDEX_ALLOCATION, name) else {
             return Ok(());
         };
         let Body::NonResident(body) = &allocation.body else {
@@ -48,7 +72,7 @@ impl Ntfs {
             return Err(bad("its index nodes have an impossible size"));
         }
         let bitmap =
-            file.attribute(kind::BITMAP, &NAME).ok_or_else(|| bad("its index has no bitmap"))?;
+            file.attribute(kind::BITMAP, name).ok_or_else(|| bad("its index has no bitmap"))?;
         let bitmap = self.value(bitmap, MAX_BITMAP)?;
         let runs = self.runs(body)?;
         for number in 0..body.size / size {
@@ -62,7 +86,7 @@ impl Ntfs {
                 return Err(bad("a node of its index does not begin with INDX"));
             }
             fix_up(&mut node).map_err(|e| bad(&format!("a node of its index {e}")))?;
-            entries(&node[24..], each)?;
+            entries(&node[24..], what, each)?;
         }
         Ok(())
     }
@@ -71,10 +95,11 @@ impl Ntfs {
 /// Reads the entries of a node, which begins with the index header.
 fn entries(
     node: &[u8],
-    each: &mut dyn FnMut(IndexName) -> Result<(), GuestError>,
+    what: &'static str,
+    each: &mut dyn FnMut(&[u8]) -> Result<(), GuestError>,
 ) -> Result<(), GuestError> {
     const LAST: u16 = 2;
-    let bad = |detail: &str| GuestError::damaged("a directory", detail);
+    let bad = |detail: &str| GuestError::damaged(what, detail);
     let (mut at, end) = (u32_at(node, 0) as usize, u32_at(node, 4) as usize);
     if end > node.len() {
         return Err(bad("a node of its index is cut off"));
@@ -87,17 +112,7 @@ fn entries(
         if u16_at(entry, 12) & LAST != 0 {
             return Ok(());
         }
-        let key = slice(entry, 16, u16_at(entry, 10).into())
-            .ok_or_else(|| bad("a name of its index is cut off"))?;
-        let name = slice(key, 66, usize::from(u8_at(key, 64)) * 2)
-            .ok_or_else(|| bad("a name of its index is cut off"))?;
-        each(IndexName {
-            id: u64_at(entry, 0),
-            name: Name::from_utf16le(name),
-            attributes: u32_at(key, 56),
-            reparse_tag: u32_at(key, 60),
-            dos_only: u8_at(key, 65) == 2,
-        })?;
+        each(entry)?;
         at += len;
     }
 }
