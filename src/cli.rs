@@ -24,6 +24,7 @@ pub(crate) mod node;
 mod point;
 mod recover;
 mod restore;
+mod service;
 mod shell;
 mod status;
 mod storage;
@@ -43,7 +44,7 @@ pub(crate) use outrider_terminal::duration;
 
 pub(crate) use self::storage::StorageCommand;
 use crate::report::Failure;
-use crate::roles::{CoordinatorArgs, NodeArgs, StorageArgs, up};
+use crate::roles::{CoordinatorArgs, NodeArgs, ServiceHandle, StorageArgs, up};
 
 /// The result of a command: its exit code, or the failure to report.
 pub(crate) type Done = Result<ExitCode, Failure>;
@@ -128,6 +129,9 @@ enum Command {
     Storage(StorageArgs),
     /// Run a node agent, or install it as a service
     Node(NodeArgs),
+    /// Run a coordinator, a storage node or `outrider up` as a Windows service
+    #[command(subcommand)]
+    Service(service::ServiceCommand),
     /// Run a simulated failover cluster
     #[cfg(feature = "demo")]
     Lab(crate::roles::RoleArgs),
@@ -152,7 +156,8 @@ impl Cli {
         match self.command {
             #[cfg(feature = "demo")]
             Command::Demo(options) => outrider_demo::run(*options, json).await,
-            Command::Up(options) => Box::pin(up::run(options)).await,
+            Command::Up(options) => Box::pin(up::run(options, ServiceHandle::default())).await,
+            Command::Service(command) => service::run(command, json).await,
             Command::Config(command) => config::run(command, json),
             Command::Completions(options) => shell::completions(&options),
             Command::Manual(options) => shell::manual(&options),
@@ -178,7 +183,7 @@ impl Cli {
                 coordinator::run(command, json).await
             }
             Command::Coordinator(CoordinatorArgs { role: Some(role), .. }) => {
-                crate::roles::coordinator(role).await
+                crate::roles::coordinator(role, ServiceHandle::default()).await
             }
             Command::Coordinator(_) => Err(Failure::usage("neither a configuration nor a command")
                 .hint("outrider coordinator --config FILE, or outrider coordinator list")),
@@ -186,14 +191,16 @@ impl Cli {
                 storage::run(command, json).await
             }
             Command::Storage(StorageArgs { role: Some(role), .. }) => {
-                crate::roles::storage(role).await
+                crate::roles::storage(role, ServiceHandle::default()).await
             }
             Command::Storage(_) => Err(Failure::usage("neither a configuration nor a command")
                 .hint("outrider storage --config FILE, or outrider storage inspect SEGMENT")),
             Command::Node(NodeArgs { command: Some(command), .. }) => {
                 node::run(command, json).await
             }
-            Command::Node(NodeArgs { role: Some(role), .. }) => crate::roles::node(role).await,
+            Command::Node(NodeArgs { role: Some(role), .. }) => {
+                crate::roles::node(role, ServiceHandle::default()).await
+            }
             Command::Node(_) => Err(Failure::usage("neither a configuration nor a command")
                 .hint("outrider node --config FILE, or outrider node install --join TOKEN")),
             #[cfg(feature = "demo")]

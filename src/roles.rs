@@ -94,7 +94,7 @@ pub(crate) struct Who {
     pub(crate) log: LogConfig,
 }
 
-pub(crate) async fn coordinator(args: RoleArgs) -> Done {
+pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Done {
     let config: outrider_coordinator::Config = load(ProcessRole::Coordinator, &args.config)?;
     let who = Who {
         role: "coordinator",
@@ -104,10 +104,10 @@ pub(crate) async fn coordinator(args: RoleArgs) -> Done {
     };
     let console = Some(ConsoleFrontend::boxed(Arc::new(OfConsole)));
     let run = |ready, token| outrider_coordinator::run(config, console, ready, token);
-    Box::pin(serve(args, who, run, |_, ready: Ready| ready)).await
+    Box::pin(serve(args, who, service, run, |_, ready: Ready| ready)).await
 }
 
-pub(crate) async fn storage(args: RoleArgs) -> Done {
+pub(crate) async fn storage(args: RoleArgs, service: ServiceHandle) -> Done {
     let config: outrider_storage::Config = load(ProcessRole::Storage, &args.config)?;
     let who = Who {
         role: "storage",
@@ -116,15 +116,10 @@ pub(crate) async fn storage(args: RoleArgs) -> Done {
         log: config.log.clone(),
     };
     let run = |ready, token| outrider_storage::run(config, ready, token);
-    Box::pin(serve(args, who, run, |_, ready: Ready| ready)).await
+    Box::pin(serve(args, who, service, run, |_, ready: Ready| ready)).await
 }
 
-pub(crate) async fn node(args: RoleArgs) -> Done {
-    node_with(args, ServiceHandle::default()).await
-}
-
-/// Runs a node agent that the caller can also stop.
-pub(crate) async fn node_with(args: RoleArgs, service: ServiceHandle) -> Done {
+pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> Done {
     let config: outrider_node::Config = load(ProcessRole::Node, &args.config)?;
     let who = Who {
         role: "node",
@@ -137,7 +132,7 @@ pub(crate) async fn node_with(args: RoleArgs, service: ServiceHandle) -> Done {
         Some(address) => ready.with("metrics", address),
         None => ready,
     };
-    Box::pin(serviced(args, who, service, run, announce)).await
+    Box::pin(serve(args, who, service, run, announce)).await
 }
 
 #[cfg(feature = "demo")]
@@ -150,26 +145,18 @@ pub(crate) async fn lab(args: RoleArgs) -> Done {
         log: LogConfig::default(),
     };
     let run = |ready, token| outrider_lab::run(config, token, Some(ready));
-    Box::pin(serve(args, who, run, |ready, bound: std::net::SocketAddr| ready.with("lab", bound)))
-        .await
+    Box::pin(serve(
+        args,
+        who,
+        ServiceHandle::default(),
+        run,
+        |ready, bound: std::net::SocketAddr| ready.with("lab", bound),
+    ))
+    .await
 }
 
-/// Runs a role until a signal or the end of its parent process stops it.
+/// Runs a role until a signal, the end of its parent process or the service manager stops it.
 pub(crate) async fn serve<R, E, Fut>(
-    args: RoleArgs,
-    who: Who,
-    run: impl FnOnce(oneshot::Sender<R>, CancellationToken) -> Fut,
-    announce: impl FnOnce(Ready, R) -> Ready,
-) -> Done
-where
-    E: Into<Failure>,
-    Fut: Future<Output = Result<(), E>>,
-{
-    serviced(args, who, ServiceHandle::default(), run, announce).await
-}
-
-/// Like [`serve`], but the caller can also stop it.
-async fn serviced<R, E, Fut>(
     args: RoleArgs,
     who: Who,
     service: ServiceHandle,

@@ -112,7 +112,10 @@ pub(crate) async fn run(command: NodeCommand, json: bool) -> Done {
         NodeCommand::Status { root } => status(root, json),
         NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
         #[cfg(windows)]
-        NodeCommand::Service { config } => crate::roles::service::dispatch(config).await,
+        NodeCommand::Service { config } => {
+            use crate::roles::service::{Launch, dispatch};
+            dispatch(Launch { role: None, config, log_file: None }).await
+        }
     }
 }
 

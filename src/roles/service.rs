@@ -1,4 +1,4 @@
-//! Runs the node agent under the Windows service manager.
+//! Runs a role under the Windows service manager.
 //!
 //! The control handler is registered before anything else, and the start is reported step by step.
 //! Both a stop and the notice before a shutdown let jobs close their files, so that another host
@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use outrider_install::SERVICE_NAME;
+use outrider_install::{SERVICE_NAME, ServerRole};
 use outrider_process::telemetry::event_log;
 use outrider_process::telemetry::host_events::{FAILED, Kind};
 use tokio::sync::oneshot;
@@ -24,6 +24,7 @@ use windows_service::service_control_handler::{
 };
 use windows_service::{define_windows_service, service_dispatcher};
 
+use super::up::UpArgs;
 use super::{RoleArgs, ServiceHandle};
 use crate::cli::Done;
 use crate::report::Failure;
@@ -32,26 +33,56 @@ use crate::report::Failure;
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the service manager waits for the next report.
 const WAIT_HINT: Duration = Duration::from_secs(20);
-/// After this time the agent is reported as running even without a hypervisor. It continues to look
-/// for one.
+/// After this time the service is reported as running even if it is not ready. An agent continues to
+/// look for its hypervisor.
 const MAX_START_TIME: Duration = Duration::from_secs(20);
 /// Error code for a process that was started from a console, not by the service manager.
 const NOT_A_SERVICE: i32 = 1063;
 
+/// What a service runs.
+#[derive(Clone)]
+pub(crate) struct Launch {
+    /// `None` stands for the agent.
+    pub(crate) role: Option<ServerRole>,
+    pub(crate) config: PathBuf,
+    pub(crate) log_file: Option<PathBuf>,
+}
+
+impl Launch {
+    fn name(&self) -> &'static str {
+        self.role.map_or(SERVICE_NAME, ServerRole::service_name)
+    }
+
+    async fn run(self, service: ServiceHandle) -> Done {
+        let Self { role, config, log_file } = self;
+        let args = RoleArgs { config, ready_file: None, log_file, until_stdin_closes: false };
+        match role {
+            None => super::node(args, service).await,
+            Some(ServerRole::Coordinator) => super::coordinator(args, service).await,
+            Some(ServerRole::Storage) => super::storage(args, service).await,
+            Some(ServerRole::Up) => {
+                Box::pin(super::up::run(UpArgs::of_service(args.config, args.log_file), service))
+                    .await
+            }
+        }
+    }
+}
+
 /// Data for the entry point, which gets none of Outrider's arguments.
-static START: OnceLock<(PathBuf, tokio::runtime::Handle)> = OnceLock::new();
+static START: OnceLock<(Launch, tokio::runtime::Handle)> = OnceLock::new();
 
 define_windows_service!(entry, main);
 
 /// Hands this process to the service manager. Returns when the service has stopped.
-pub(crate) async fn dispatch(config: PathBuf) -> Done {
-    let _ = START.set((config, tokio::runtime::Handle::current()));
+pub(crate) async fn dispatch(launch: Launch) -> Done {
+    let name = launch.name();
+    let _ = START.set((launch, tokio::runtime::Handle::current()));
     let served =
-        tokio::task::spawn_blocking(|| service_dispatcher::start(SERVICE_NAME, entry)).await?;
+        tokio::task::spawn_blocking(move || service_dispatcher::start(name, entry)).await?;
     served.map_err(|error| match &error {
         windows_service::Error::Winapi(io) if io.raw_os_error() == Some(NOT_A_SERVICE) => {
             Failure::usage("only the service manager can run this")
-                .hint("outrider node --config FILE runs the agent in this console; outrider node start starts the service.")
+                .hint("`outrider node start` or `outrider service start` starts the service.")
         }
         _ => Failure::from(error),
     })?;
@@ -59,7 +90,7 @@ pub(crate) async fn dispatch(config: PathBuf) -> Done {
 }
 
 fn main(_: Vec<OsString>) {
-    let Some((config, runtime)) = START.get() else { return };
+    let Some((launch, runtime)) = START.get() else { return };
     let token = CancellationToken::new();
     let asked = token.clone();
     let handler = move |control| match control {
@@ -70,13 +101,13 @@ fn main(_: Vec<OsString>) {
         ServiceControl::Interrogate => ServiceControlHandlerResult::NoError,
         _ => ServiceControlHandlerResult::NotImplemented,
     };
-    let Ok(handle) = service_control_handler::register(SERVICE_NAME, handler) else {
+    let Ok(handle) = service_control_handler::register(launch.name(), handler) else {
         event_log::report(Kind::Error, FAILED, "the service manager took no control handler");
         return;
     };
     let reporter = StatusReporter { handle };
     reporter.report(ServiceState::StartPending, 1, 0);
-    let ended = runtime.block_on(run(config.clone(), token, &reporter));
+    let ended = runtime.block_on(run(launch.clone(), token, &reporter));
     let code = match ended {
         Ok(_) => 0,
         Err(failure) => {
@@ -87,12 +118,10 @@ fn main(_: Vec<OsString>) {
     reporter.report(ServiceState::Stopped, 0, code);
 }
 
-async fn run(config: PathBuf, token: CancellationToken, reporter: &StatusReporter) -> Done {
-    let args = RoleArgs { config, ready_file: None, log_file: None, until_stdin_closes: false };
+async fn run(launch: Launch, token: CancellationToken, reporter: &StatusReporter) -> Done {
     let (ready, mut is_ready) = oneshot::channel();
     let service = ServiceHandle { token: token.clone(), ready: Some(ready) };
-    let agent = super::node_with(args, service);
-    tokio::pin!(agent);
+    let mut role = Box::pin(launch.run(service));
     let mut step = tokio::time::interval(REPORT_INTERVAL);
     let up = tokio::time::sleep(MAX_START_TIME);
     tokio::pin!(up);
@@ -100,7 +129,7 @@ async fn run(config: PathBuf, token: CancellationToken, reporter: &StatusReporte
     loop {
         let stopping = token.is_cancelled();
         tokio::select! {
-            ended = &mut agent => return ended,
+            ended = &mut role => return ended,
             _ = &mut is_ready, if !running && !stopping => running = true,
             () = &mut up, if !running && !stopping => running = true,
             () = token.cancelled(), if !stopping => checkpoint = 0,
@@ -117,7 +146,7 @@ async fn run(config: PathBuf, token: CancellationToken, reporter: &StatusReporte
     }
 }
 
-/// StatusReporter the service's state to the service manager.
+/// Reports the service's state to the service manager.
 struct StatusReporter {
     handle: ServiceStatusHandle,
 }

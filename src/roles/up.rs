@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -25,22 +25,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::Done;
 use crate::report::Failure;
-use crate::roles::{OfConsole, RoleArgs, Who, serve};
+use crate::roles::{OfConsole, RoleArgs, ServiceHandle, Who, serve};
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
     /// Folder for everything: keys, configuration, and backups. The first start makes it
     #[arg(long)]
     dir: PathBuf,
-    /// Keep backups here instead; several folders on several disks hold up to three replicas of everything
-    #[arg(long = "storage-dir", value_name = "DIR")]
-    storage: Vec<PathBuf>,
-    /// Address of this machine for hosts and storage nodes that join later, with or without a port; detected by default
-    #[arg(long, value_name = "ADDRESS")]
-    address: Option<String>,
-    /// Name of this host, as its hypervisor knows it; the host name by default
-    #[arg(long, value_name = "NAME")]
-    name: Option<String>,
+    #[command(flatten)]
+    site: SiteArgs,
     /// Written once everything runs: process id and addresses as JSON
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
@@ -52,27 +45,60 @@ pub(crate) struct UpArgs {
     until_stdin_closes: bool,
 }
 
-pub(crate) async fn run(options: UpArgs) -> Done {
-    let host = match options.name {
-        Some(name) => name,
-        None => host_name()?,
-    };
-    let address = match &options.address {
-        Some(text) => {
-            member(&format!("{host}={text}")).map_err(|e| Failure::usage(e.to_string()))?
+/// What the first start needs to know about this machine.
+#[derive(Debug, Default, Args)]
+pub(crate) struct SiteArgs {
+    /// Keep backups here instead; several folders on several disks hold up to three replicas of everything
+    #[arg(long = "storage-dir", value_name = "DIR")]
+    storage: Vec<PathBuf>,
+    /// Address of this machine for hosts and storage nodes that join later, with or without a port; detected by default
+    #[arg(long, value_name = "ADDRESS")]
+    address: Option<String>,
+    /// Name of this host, as its hypervisor knows it; the host name by default
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+}
+
+impl SiteArgs {
+    fn host(&self) -> Result<String, Failure> {
+        Ok(self.name.clone().map_or_else(host_name, Ok)?)
+    }
+
+    /// Finds or creates the fabric in `dir`.
+    pub(crate) fn prepare(&self, dir: &Path) -> Result<(LocalSite, Option<FirstStart>), Failure> {
+        let host = self.host()?;
+        let address = match &self.address {
+            Some(text) => {
+                member(&format!("{host}={text}")).map_err(|e| Failure::usage(e.to_string()))?
+            }
+            None => {
+                let own = outrider_process::net::network::own_address();
+                MemberSpec { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
+            }
+        };
+        let site_options =
+            SiteOptions { dir, storage: &self.storage, host: &host, address: &address };
+        Ok(prepare(&site_options)?)
+    }
+}
+
+impl UpArgs {
+    /// The arguments of a service whose fabric is in `dir`.
+    #[cfg(windows)]
+    pub(crate) fn of_service(dir: PathBuf, log_file: Option<PathBuf>) -> Self {
+        Self {
+            dir,
+            site: SiteArgs::default(),
+            ready_file: None,
+            log_file,
+            until_stdin_closes: false,
         }
-        None => {
-            let own = outrider_process::net::network::own_address();
-            MemberSpec { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
-        }
-    };
-    let site_options = SiteOptions {
-        dir: &options.dir,
-        storage: &options.storage,
-        host: &host,
-        address: &address,
-    };
-    let (site, first_start) = prepare(&site_options)?;
+    }
+}
+
+pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> Done {
+    let host = options.site.host()?;
+    let (site, first_start) = options.site.prepare(&options.dir)?;
     let first_start = Cell::new(first_start);
     let who = Who { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
     let args = RoleArgs {
@@ -89,8 +115,9 @@ pub(crate) async fn run(options: UpArgs) -> Done {
     let served = async {
         let members = MemberConfigs::load(&site)?;
         let in_use: Vec<_> = members.storage.iter().map(|config| config.data_dir.clone()).collect();
-        check_storage_dirs(&options.storage, &in_use)?;
-        Box::pin(serve(args, who, |ready, token| members.run(ready, token), announce)).await
+        check_storage_dirs(&options.site.storage, &in_use)?;
+        Box::pin(serve(args, who, service, |ready, token| members.run(ready, token), announce))
+            .await
     };
     served.await.inspect_err(|_| first_start.take().into_iter().for_each(FirstStart::failed))
 }

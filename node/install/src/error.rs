@@ -37,6 +37,18 @@ pub enum InstallError {
     ServiceMarkedForDeletion,
     #[error("no agent is installed on this machine")]
     NotInstalled,
+    #[error("`outrider service` manages the services of Windows")]
+    NotWindows,
+    #[error("no service for `{0}` is installed on this machine")]
+    NoSuchService(&'static str),
+    #[error(
+        "this machine has no {0}.toml yet, and --from names no folder with one; nothing was changed"
+    )]
+    NoMemberFolder(&'static str),
+    #[error("an agent is installed here, and `up` would run a second one; nothing was changed")]
+    AgentInstalled,
+    #[error("the service {name} stopped while it started; the Application event log and {} say why", log.display())]
+    ServiceFailed { name: &'static str, log: PathBuf },
     #[error("the agent does not run, and only it can clean up here")]
     AgentNotRunning,
     #[error("{0} job(s) run on this host; nothing was changed")]
@@ -124,6 +136,16 @@ impl InstallError {
                 "Close the Services console and other programs that use it, then try again."
             }
             Self::NotInstalled => "Install it with `outrider node install --join TOKEN`.",
+            Self::NotWindows => {
+                "On Linux, the package has units: `systemctl enable --now outrider-coordinator`, outrider-storage, or outrider."
+            }
+            Self::NoSuchService(_) => "Install it with `outrider service install`.",
+            Self::NoMemberFolder(_) => {
+                "Give --from the member's folder that `outrider fabric init` or `outrider fabric join` made."
+            }
+            Self::AgentInstalled => {
+                "Remove it with `outrider node uninstall`, or install the services `coordinator` and `storage` beside it."
+            }
             Self::AgentNotRunning => {
                 "Start it with `outrider node start`, or remove it without cleaning by --force."
             }
@@ -160,6 +182,10 @@ impl InstallError {
                 | Self::NotAdministrator { .. }
                 | Self::ServiceMarkedForDeletion
                 | Self::NotInstalled
+                | Self::NotWindows
+                | Self::NoSuchService(_)
+                | Self::NoMemberFolder(_)
+                | Self::AgentInstalled
                 | Self::AgentNotRunning
                 | Self::JobsRunning(_)
                 | Self::WrongTokenRole(_)

@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `install`, `uninstall`, `service` | the operations |
+//! | `server` | the same for the other roles, on Windows |
 //! | `paths` | all files and folders of an installed agent |
 //! | `plan` | the steps of an installation, as data |
 //! | `config_file` | the configuration file, written once |
@@ -21,6 +22,7 @@ mod retire;
 mod running_jobs;
 #[cfg(windows)]
 mod scm;
+mod server;
 mod service;
 #[cfg(unix)]
 mod systemd;
@@ -31,5 +33,6 @@ pub use install::{InstallOptions, InstallPlan, InstallReport, dry_run, install};
 pub use machine::ServiceStatus;
 #[cfg(windows)]
 pub use scm::SERVICE_NAME;
+pub use server::{Server, ServerReport, ServerRole};
 pub use service::{InstalledAgent, config_path, inspect, start, stop};
 pub use uninstall::{UninstallOptions, UninstallReport, uninstall};

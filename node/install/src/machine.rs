@@ -6,9 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::InstallError;
 use crate::paths::InstallPaths;
 use crate::plan::InstallStep;
+use crate::{InstallError, ServerRole};
 
 /// How long a process may take to exit after its service has stopped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,8 +92,19 @@ pub(crate) fn open(root: Option<PathBuf>) -> Result<Box<dyn Machine>, InstallErr
     #[cfg(windows)]
     return match root {
         Some(_) => Err(InstallError::RootOnWindows),
-        None => Ok(Box::new(crate::scm::Windows::new()?)),
+        None => Ok(Box::new(crate::scm::Windows::new(None)?)),
     };
+}
+
+/// This machine, for the service of another role than the agent.
+#[cfg(windows)]
+pub(crate) fn open_server(role: ServerRole) -> Result<Box<dyn Machine>, InstallError> {
+    Ok(Box::new(crate::scm::Windows::new(Some(role))?))
+}
+
+#[cfg(not(windows))]
+pub(crate) fn open_server(_: ServerRole) -> Result<Box<dyn Machine>, InstallError> {
+    Err(InstallError::NotWindows)
 }
 
 pub(crate) fn folder(path: &Path) -> Result<StepOutcome, InstallError> {

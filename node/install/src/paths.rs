@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::ServerRole;
+
 /// Paths of an installed agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InstallPaths {
@@ -61,6 +63,24 @@ impl InstallPaths {
             status: state.join("status.json"),
             log: Some(state.join("node.log")),
             state,
+        }
+    }
+
+    /// The paths of another role, beside those of the agent on Windows.
+    #[cfg_attr(not(windows), allow(dead_code))]
+    pub(crate) fn of_server(self, role: ServerRole) -> Self {
+        let name = role.as_str();
+        let (program_dir, state) = (self.program_dir.join(name), self.config_dir.join(name));
+        Self {
+            program: program_dir.join("outrider.exe"),
+            program_dir,
+            config: match role {
+                ServerRole::Coordinator | ServerRole::Storage => state.join(format!("{name}.toml")),
+                ServerRole::Up => state.clone(),
+            },
+            log: Some(state.join(format!("{name}.log"))),
+            state,
+            ..self
         }
     }
 }

@@ -16,8 +16,8 @@ pub(crate) enum InstallStep {
     Config { path: PathBuf, content: String },
     /// The source that gives the Windows event log the texts of Outrider's events.
     EventSource,
-    /// A port that the firewall opens for the program.
-    Firewall { port: u16, program: PathBuf },
+    /// A TCP port that the firewall opens for the program; `None`: every port that it listens on.
+    Firewall { port: Option<u16>, program: PathBuf },
     /// The service. It starts with the machine, and restarts after a failure.
     Service { program: PathBuf, config: PathBuf },
 }
@@ -35,9 +35,12 @@ impl InstallStep {
             }
             Self::Config { path, .. } => format!("configuration {}", path.display()),
             Self::EventSource => "event log source Outrider".to_owned(),
-            Self::Firewall { port, .. } => format!("firewall rule for TCP port {port}"),
+            Self::Firewall { port: Some(port), .. } => format!("firewall rule for TCP port {port}"),
+            Self::Firewall { port: None, program } => {
+                format!("firewall rule for {}", program.display())
+            }
             Self::Service { program, config } => {
-                format!("service: {} node --config {}", program.display(), config.display())
+                format!("service: {} with {}", program.display(), config.display())
             }
         }
     }
@@ -78,7 +81,10 @@ pub(crate) fn steps(paths: &InstallPaths, installation: &Installation) -> Vec<In
         steps.push(InstallStep::EventSource);
         let reachable = installation.metrics.filter(|at| !at.ip().is_loopback() && at.port() != 0);
         if let Some(at) = reachable {
-            steps.push(InstallStep::Firewall { port: at.port(), program: paths.program.clone() });
+            steps.push(InstallStep::Firewall {
+                port: Some(at.port()),
+                program: paths.program.clone(),
+            });
         }
     }
     steps.push(InstallStep::Service {
@@ -86,6 +92,23 @@ pub(crate) fn steps(paths: &InstallPaths, installation: &Installation) -> Vec<In
         config: paths.config.clone(),
     });
     steps
+}
+
+/// The folders of another role than the agent.
+pub(crate) fn server_folders(paths: &InstallPaths) -> [InstallStep; 3] {
+    [(&paths.program_dir, false), (&paths.config_dir, true), (&paths.state, true)]
+        .map(|(path, private)| InstallStep::Folder { path: path.clone(), private })
+}
+
+/// The remaining steps of such a role. Its ports may change with its configuration, so the firewall
+/// admits the program.
+pub(crate) fn server_steps(paths: &InstallPaths, program: PathBuf) -> Vec<InstallStep> {
+    vec![
+        InstallStep::Program { from: program, to: paths.program.clone() },
+        InstallStep::EventSource,
+        InstallStep::Firewall { port: None, program: paths.program.clone() },
+        InstallStep::Service { program: paths.program.clone(), config: paths.config.clone() },
+    ]
 }
 
 #[cfg(test)]

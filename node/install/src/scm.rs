@@ -14,18 +14,13 @@ use windows_service::service::{
 };
 use windows_service::service_manager::{ServiceManager, ServiceManagerAccess};
 
-use crate::InstallError;
 use crate::machine::{self, Machine, ServiceStatus, StepOutcome};
 use crate::paths::InstallPaths;
 use crate::plan::InstallStep;
+use crate::{InstallError, ServerRole};
 
 /// Name of the agent's service.
 pub const SERVICE_NAME: &str = "OutriderNode";
-const DISPLAY: &str = "Outrider node agent";
-const DESCRIPTION: &str =
-    "Backs up the virtual machines of this host for an Outrider fabric, and restores them.";
-/// Name of the firewall rule.
-const FIREWALL_RULE: &str = "Outrider node metrics";
 /// Delays in seconds before the service is restarted. The last one repeats.
 const RESTART_DELAYS: [u64; 3] = [5, 30, 120];
 /// After this time without a failure, the delays start again from the first.
@@ -42,20 +37,62 @@ const ALREADY_RUNNING: i32 = 1056;
 const NOT_ACTIVE: i32 = 1062;
 const MARKED_FOR_DELETE: i32 = 1072;
 
-/// This machine.
+/// How Windows knows the service of a role.
+struct ServiceNames {
+    name: &'static str,
+    display: &'static str,
+    description: &'static str,
+    firewall_rule: &'static str,
+}
+
+impl ServiceNames {
+    /// `None` stands for the agent.
+    fn of(role: Option<ServerRole>) -> Self {
+        let (display, description) = match role {
+            None => (
+                "Outrider node agent",
+                "Backs up the virtual machines of this host for an Outrider fabric, and restores them.",
+            ),
+            Some(ServerRole::Coordinator) => (
+                "Outrider coordinator",
+                "Schedules the backups of an Outrider fabric, and serves its console.",
+            ),
+            Some(ServerRole::Storage) => {
+                ("Outrider storage node", "Stores the backups of an Outrider fabric.")
+            }
+            Some(ServerRole::Up) => {
+                ("Outrider", "Coordinator, storage and node agent for this machine.")
+            }
+        };
+        let name = role.map_or(SERVICE_NAME, ServerRole::service_name);
+        let firewall_rule = if role.is_some() { display } else { "Outrider node metrics" };
+        Self { name, display, description, firewall_rule }
+    }
+}
+
+/// This machine, for one service.
 pub(crate) struct Windows {
     paths: InstallPaths,
     system: PathBuf,
+    /// `None` stands for the agent.
+    role: Option<ServerRole>,
+    names: ServiceNames,
 }
 
 impl Windows {
-    pub(crate) fn new() -> Result<Self, InstallError> {
+    pub(crate) fn new(role: Option<ServerRole>) -> Result<Self, InstallError> {
         let folder = |variable: &'static str| {
             let path = std::env::var_os(variable).map(PathBuf::from);
             path.filter(|path| path.is_absolute()).ok_or(InstallError::NoSystemFolder(variable))
         };
         let paths = InstallPaths::windows(&folder("ProgramFiles")?, &folder("ProgramData")?);
-        Ok(Self { paths, system: folder("SystemRoot")?.join("System32") })
+        let paths = role.into_iter().fold(paths, InstallPaths::of_server);
+        Ok(Self {
+            paths,
+            system: folder("SystemRoot")?.join("System32"),
+            role,
+            names: ServiceNames::of(role),
+        })
     }
 
     fn run(&self, program: &str, args: &[&str]) -> Result<String, InstallError> {
@@ -77,6 +114,17 @@ impl Windows {
         Ok(())
     }
 
+    /// Whether another service of Outrider is installed. They share the event log source.
+    fn has_other_services(&self) -> Result<bool, InstallError> {
+        let all = ServerRole::ALL.map(ServerRole::service_name).into_iter().chain([SERVICE_NAME]);
+        for name in all.filter(|name| *name != self.names.name) {
+            if open(name, ServiceAccess::QUERY_STATUS)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn event_source() -> String {
         format!(r"SYSTEM\CurrentControlSet\Services\EventLog\Application\{SOURCE}")
     }
@@ -88,16 +136,16 @@ fn manager(access: ServiceManagerAccess) -> Result<ServiceManager, InstallError>
 }
 
 /// The service, if it is installed.
-fn open(access: ServiceAccess) -> Result<Option<Handle>, InstallError> {
-    match manager(ServiceManagerAccess::CONNECT)?.open_service(SERVICE_NAME, access) {
+fn open(name: &str, access: ServiceAccess) -> Result<Option<Handle>, InstallError> {
+    match manager(ServiceManagerAccess::CONNECT)?.open_service(name, access) {
         Ok(service) => Ok(Some(service)),
         Err(error) if code(&error) == Some(NO_SUCH_SERVICE) => Ok(None),
         Err(error) => Err(failed("open the service", error)),
     }
 }
 
-fn installed(access: ServiceAccess) -> Result<Handle, InstallError> {
-    open(access)?.ok_or(InstallError::NotInstalled)
+fn installed(name: &str, access: ServiceAccess) -> Result<Handle, InstallError> {
+    open(name, access)?.ok_or(InstallError::NotInstalled)
 }
 
 fn code(error: &Error) -> Option<i32> {
@@ -114,13 +162,14 @@ fn failed(action: &'static str, error: Error) -> InstallError {
     InstallError::System { action, source: Box::new(error) }
 }
 
-fn info(program: &Path, config: &Path) -> ServiceInfo {
-    let arguments = ["node", "service", "--config"].map(OsString::from);
-    let mut launch_arguments = arguments.to_vec();
-    launch_arguments.push(config.as_os_str().to_owned());
+fn info(machine: &Windows, program: &Path, config: &Path) -> ServiceInfo {
+    let launch_arguments: Vec<OsString> = match machine.role {
+        None => vec!["node".into(), "service".into(), "--config".into(), config.into()],
+        Some(role) => vec!["service".into(), "run".into(), role.as_str().into()],
+    };
     ServiceInfo {
-        name: SERVICE_NAME.into(),
-        display_name: DISPLAY.into(),
+        name: machine.names.name.into(),
+        display_name: machine.names.display.into(),
         service_type: ServiceType::OWN_PROCESS,
         start_type: ServiceStartType::AutoStart,
         error_control: ServiceErrorControl::Normal,
@@ -133,10 +182,10 @@ fn info(program: &Path, config: &Path) -> ServiceInfo {
     }
 }
 
-fn create(program: &Path, config: &Path) -> Result<StepOutcome, InstallError> {
+fn create(machine: &Windows, program: &Path, config: &Path) -> Result<StepOutcome, InstallError> {
     let access = ServiceAccess::QUERY_STATUS | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START;
-    let info = info(program, config);
-    let (service, outcome) = match open(access)? {
+    let info = info(machine, program, config);
+    let (service, outcome) = match open(machine.names.name, access)? {
         Some(service) => {
             service.change_config(&info).map_err(|e| failed("change the service", e))?;
             (service, StepOutcome::Unchanged)
@@ -165,7 +214,7 @@ fn create(program: &Path, config: &Path) -> Result<StepOutcome, InstallError> {
     };
     // The agent works without each of these settings, so a system that lacks one is accepted.
     let settings = [
-        ("a description", service.set_description(DESCRIPTION)),
+        ("a description", service.set_description(machine.names.description)),
         ("a delayed start", service.set_delayed_auto_start(true)),
         ("to be started again", service.update_failure_actions(failures)),
         (
@@ -214,7 +263,7 @@ impl Machine for Windows {
     }
 
     fn service(&self) -> Result<ServiceStatus, InstallError> {
-        let Some(service) = open(ServiceAccess::QUERY_STATUS)? else {
+        let Some(service) = open(self.names.name, ServiceAccess::QUERY_STATUS)? else {
             return Ok(ServiceStatus::Absent);
         };
         let status = service.query_status().map_err(|e| failed("query the service", e))?;
@@ -226,7 +275,7 @@ impl Machine for Windows {
     }
 
     fn start(&self) -> Result<(), InstallError> {
-        match installed(ServiceAccess::START)?.start::<&str>(&[]) {
+        match installed(self.names.name, ServiceAccess::START)?.start::<&str>(&[]) {
             Err(error) if code(&error) != Some(ALREADY_RUNNING) => {
                 Err(failed("start the service", error))
             }
@@ -235,7 +284,7 @@ impl Machine for Windows {
     }
 
     fn stop(&self) -> Result<(), InstallError> {
-        match installed(ServiceAccess::STOP)?.stop() {
+        match installed(self.names.name, ServiceAccess::STOP)?.stop() {
             Err(error) if code(&error) != Some(NOT_ACTIVE) => {
                 Err(failed("stop the service", error))
             }
@@ -269,27 +318,29 @@ impl Machine for Windows {
             }
             InstallStep::Firewall { port, program } => {
                 self.undo(step)?;
-                let rule = [
+                let name = format!("name={}", self.names.firewall_rule);
+                let program = format!("program={}", program.display());
+                let port = port.map(|port| format!("localport={port}"));
+                let mut rule = vec![
                     "advfirewall",
                     "firewall",
                     "add",
                     "rule",
-                    &format!("name={FIREWALL_RULE}"),
+                    &name,
                     "dir=in",
                     "action=allow",
-                    "protocol=TCP",
-                    &format!("localport={port}"),
-                    &format!("program={}", program.display()),
+                    &program,
                 ];
+                rule.extend(port.iter().flat_map(|port| ["protocol=TCP", port]));
                 self.run("netsh.exe", &rule).map(|_| StepOutcome::Changed)
             }
-            InstallStep::Service { program, config } => create(program, config),
+            InstallStep::Service { program, config } => create(self, program, config),
         }
     }
 
     fn undo(&self, step: &InstallStep) -> Result<StepOutcome, InstallError> {
         match step {
-            InstallStep::Service { .. } => match open(ServiceAccess::DELETE)? {
+            InstallStep::Service { .. } => match open(self.names.name, ServiceAccess::DELETE)? {
                 Some(service) => {
                     service.delete().map_err(|e| failed("remove the service", e))?;
                     Ok(StepOutcome::Changed)
@@ -297,7 +348,7 @@ impl Machine for Windows {
                 None => Ok(StepOutcome::Unchanged),
             },
             InstallStep::EventSource => {
-                if LOCAL_MACHINE.open(Self::event_source()).is_err() {
+                if LOCAL_MACHINE.open(Self::event_source()).is_err() || self.has_other_services()? {
                     return Ok(StepOutcome::Unchanged);
                 }
                 LOCAL_MACHINE
@@ -306,7 +357,7 @@ impl Machine for Windows {
                 Ok(StepOutcome::Changed)
             }
             InstallStep::Firewall { .. } => {
-                let name = format!("name={FIREWALL_RULE}");
+                let name = format!("name={}", self.names.firewall_rule);
                 let args = ["advfirewall", "firewall", "delete", "rule", name.as_str()];
                 // The command fails if the rule does not exist.
                 Ok(if self.run("netsh.exe", &args).is_ok() {

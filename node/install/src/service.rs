@@ -87,7 +87,7 @@ pub(crate) async fn stop_service(machine: &dyn Machine) -> Result<ServiceStatus,
     wait_until(machine, "stop", has_stopped).await
 }
 
-async fn wait_until(
+pub(crate) async fn wait_until(
     machine: &dyn Machine,
     action: &'static str,
     is_done: impl Fn(ServiceStatus) -> bool,
