@@ -51,6 +51,20 @@ impl InstallLine {
         line
     }
 
+    /// The same as properties of the MSI.
+    #[must_use]
+    pub fn msi_properties(&self) -> Vec<String> {
+        let Self { name, token, settings, .. } = self;
+        let properties = [
+            ("JOIN_TOKEN", &**token),
+            ("HOST_NAME", name),
+            ("REALM", "cluster"),
+            ("HYPERVISOR", "lab"),
+            ("SETTINGS", settings),
+        ];
+        properties.map(|(name, value)| format!("{name}={value}")).into()
+    }
+
     /// The arguments for a repeated installation, which needs no token and no name.
     #[must_use]
     pub fn again(&self) -> Vec<&str> {

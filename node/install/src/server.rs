@@ -186,5 +186,5 @@ fn copy_folder(from: &Path, to: &Path, except: &Path) -> Result<(), InstallError
 /// The copy is a new file, so that it has the permissions of its new folder.
 fn copy_file(from: &Path, to: &Path) -> Result<(), InstallError> {
     let content = fs::read(from).map_err(InstallError::file("read", from))?;
-    Ok(outrider_process::fs::write_private(to, &content)?)
+    Ok(outrider_process::io::fs::write_private(to, &content)?)
 }

@@ -1,6 +1,5 @@
-//! The agent as a Windows service (O6, O8, O9). One command installs the Windows program; then it
-//! is controlled, upgraded and removed. Wine's service manager runs it. Coordinators and the
-//! simulated cluster are processes of this machine.
+//! The services of Windows and the MSI, under Wine's service manager and installer. Other members
+//! and the simulated cluster are processes of this machine.
 //!
 //! `.ci/windows` builds the program and sets `OUTRIDER_WINDOWS_EXE`. Without it these tests are
 //! skipped.
@@ -9,9 +8,13 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::install::InstallLine;
-use outrider_tests::operator::Outcome;
+use outrider_tests::operator::{Outcome, run};
+use outrider_tests::running::Running;
 use outrider_tests::{Fabric, Plan, eventually};
+
+use super::first_hour::{Shell, assert_restored, content};
 
 /// A separate Windows machine. Its Wine prefix is a copy, so that tests do not see each other's
 /// services.
@@ -21,7 +24,8 @@ struct Machine {
 }
 
 impl Machine {
-    fn new(dir: &Path, program: PathBuf) -> Self {
+    fn new(dir: &Path) -> Self {
+        let program = PathBuf::from(std::env::var_os("OUTRIDER_WINDOWS_EXE").expect("it is named"));
         let tools = outrider_prerequisites::tool_cache().expect("a cache");
         let prefix = dir.join("windows");
         let copied = Command::new("cp")
@@ -45,7 +49,22 @@ impl Machine {
     }
 
     fn node(&self, args: &[&str]) -> Outcome {
-        let output = self.wine(&self.program, &[&["node"], args, &["--json"]].concat());
+        self.outrider(&[&["node"], args].concat())
+    }
+
+    /// Runs `outrider service`, and returns the status that it reports.
+    fn service(&self, args: &[&str], code: i32) -> String {
+        let outcome = self.outrider(&[&["service"], args].concat());
+        assert_eq!(outcome.code, Some(code), "{args:?}: {outcome:?}");
+        outcome.json()["service"].as_str().unwrap_or_default().to_owned()
+    }
+
+    fn msiexec(&self, args: &[&str]) -> bool {
+        self.wine(Path::new("msiexec"), &[args, &["/qn"]].concat()).status.success()
+    }
+
+    fn outrider(&self, args: &[&str]) -> Outcome {
+        let output = self.wine(&self.program, &[args, &["--json"]].concat());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Outcome {
             code: output.status.code(),
@@ -67,12 +86,13 @@ impl Drop for Machine {
             .env("WINEPREFIX", &self.prefix)
             .status();
         if std::thread::panicking() {
-            let log = self.c("ProgramData/Outrider/Node/node.log");
-            eprintln!(
-                "---- {}\n{}",
-                log.display(),
-                std::fs::read_to_string(&log).unwrap_or_default()
-            );
+            for log in ["Node/node", "coordinator/coordinator", "storage/storage", "up/up"] {
+                if let Ok(text) =
+                    std::fs::read_to_string(self.c(&format!("ProgramData/Outrider/{log}.log")))
+                {
+                    eprintln!("---- {log}\n{text}");
+                }
+            }
         }
     }
 }
@@ -85,10 +105,9 @@ fn windows_path(path: &Path) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the Windows build; .ci/windows runs it"]
 async fn the_agent_lives_and_leaves_as_a_service_of_windows() {
-    let program = PathBuf::from(std::env::var_os("OUTRIDER_WINDOWS_EXE").expect("it is named"));
     let plan = Plan { unmanned: vec!["gamma".to_owned()], ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;
-    let machine = Machine::new(fabric.dir(), program);
+    let machine = Machine::new(fabric.dir());
     let line = InstallLine::of(&mut fabric, "gamma").await.quiet().seen_as(windows_path);
 
     let outcome = machine.node(&["status"]);
@@ -148,4 +167,114 @@ async fn the_agent_lives_and_leaves_as_a_service_of_windows() {
     assert!(!machine.c("ProgramData/Outrider").exists(), "{outcome:?}");
     let outcome = machine.node(&["status"]);
     assert_eq!(outcome.code, Some(3), "no service is left: {outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
+async fn the_msi_joins_a_host_silently_upgrades_it_and_removes_it() {
+    let mut fabric =
+        Fabric::start(Plan { unmanned: vec!["gamma".to_owned()], ..Plan::default() }).await;
+    let machine = Machine::new(fabric.dir());
+    let line = InstallLine::of(&mut fabric, "gamma").await.seen_as(windows_path);
+    let [older, newer] = ["0.1.0", "0.2.0"].map(|version| {
+        let package = fabric.dir().join(format!("{version}.msi"));
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/windows/msi");
+        let built = Command::new(script).arg(&machine.program).arg(version).arg(&package).output();
+        assert!(built.as_ref().is_ok_and(|built| built.status.success()), "{built:?}");
+        windows_path(&package)
+    });
+    let command_line = machine.c("Program Files/Outrider/bin/outrider.exe");
+    assert!(!machine.msiexec(&["/i", &older, "JOIN_TOKEN=wrong"]), "a wrong token fails it");
+    assert_eq!(machine.node(&["status"]).code, Some(3), "no service was left");
+
+    let properties = line.msi_properties();
+    let properties: Vec<&str> = properties.iter().map(String::as_str).collect();
+    assert!(machine.msiexec(&[&["/i", &older], &properties[..]].concat()));
+    fabric.plan.hosts.push("gamma".to_owned());
+    fabric.settled().await;
+    let key = machine.c("ProgramData/Outrider/Node/identity/key.pem");
+    let first_key = std::fs::read(&key).expect("a key");
+
+    assert_eq!(machine.node(&["stop"]).code, Some(0));
+    std::fs::write(machine.c("Program Files/Outrider/outrider.exe"), "older").expect("written");
+    assert!(machine.msiexec(&["/i", &newer]), "an upgrade needs no token");
+    assert_eq!(machine.node(&["status"]).code, Some(0), "the new program runs, and is connected");
+    assert!(!machine.msiexec(&["/i", &older]), "a downgrade is refused");
+    assert!(command_line.is_file());
+
+    assert!(machine.msiexec(&["/x", &newer]));
+    assert_eq!(machine.node(&["status"]).code, Some(3), "no service is left");
+    assert!(!command_line.exists());
+    assert_eq!(std::fs::read(&key).expect("the identity stays"), first_key);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
+async fn a_coordinator_and_a_storage_node_keep_backups_as_services() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (fabric, sockets) = (dir.path().join("fabric"), dir.path().join("vms"));
+    let Some(vm) = IdleVm::start(dir.path(), &sockets, "web", &content()) else { return };
+    let members = "--coordinator c1=127.0.93.1 --storage s1=127.0.93.1 --node kvm1 --operator me";
+    let init = ["fabric", "init", "--dir", fabric.to_str().expect("Unicode")];
+    let made = run(&init.into_iter().chain(members.split(' ')).collect::<Vec<_>>(), &[]);
+    assert_eq!(made.code, Some(0), "{made:?}");
+
+    let machine = Machine::new(dir.path());
+    machine.service(&["install", "storage"], 3);
+    for (role, folder) in [("coordinator", "coordinators/c1"), ("storage", "storage/s1")] {
+        let from = windows_path(&fabric.join(folder));
+        assert_eq!(machine.service(&["install", role, "--from", &from], 0), "running");
+    }
+    let config = fabric.join("nodes/kvm1/node.toml");
+    let text = std::fs::read_to_string(&config).expect("a configuration");
+    let own =
+        text.replace("#sockets = \"/var/lib/outrider/vms\"", &format!("sockets = {sockets:?}"));
+    assert_ne!(own, text, "the test must not use this machine's folder for VMs");
+    std::fs::write(&config, own).expect("written");
+    let _agent = Process::with_arguments(
+        dir.path(),
+        "node",
+        &["node", "--config", config.to_str().expect("Unicode")],
+    );
+    let shell = Shell(fabric.join("operators/me/operator.toml"));
+    shell.knows("web").await;
+    shell.good(&["backup", "run", "--vm", "web", "--wait"]);
+
+    // The data outlasts the services.
+    for role in ["coordinator", "storage"] {
+        assert_eq!(machine.service(&["uninstall", role], 0), "not installed");
+        machine.service(&["start", role], 3);
+        assert_eq!(machine.service(&["install", role], 0), "running");
+    }
+    shell.knows("web").await;
+    shell.good(&["restore", "--vm", "web", "--name", "copy", "--wait"]);
+    assert_restored(&sockets, "copy", &vm.disk);
+
+    assert_eq!(machine.service(&["stop", "storage"], 0), "stopped");
+    assert_eq!(machine.service(&["status", "storage"], 1), "stopped");
+    std::fs::remove_file(machine.c("ProgramData/Outrider/storage/key.pem")).expect("a key");
+    machine.service(&["start", "storage"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the Windows build; .ci/windows runs it"]
+async fn one_service_runs_a_whole_fabric() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let machine = Machine::new(dir.path());
+    let install = ["install", "up", "--address", "127.0.93.2", "--name", "hv1"];
+    assert_eq!(machine.service(&install, 0), "running");
+    let operator = r"C:\ProgramData\Outrider\up\fabric\operators\admin\operator.toml";
+    for restart in [false, true] {
+        if restart {
+            assert_eq!(machine.service(&["stop", "up"], 0), "stopped");
+            assert_eq!(machine.service(&["start", "up"], 0), "running");
+        }
+        eventually("the storage node is online", async || {
+            let status = machine.outrider(&["status", "--config", operator]);
+            let is_online =
+                status.code == Some(0) && status.json()["status"]["storage"][0]["online"] == true;
+            if is_online { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
+    }
 }
