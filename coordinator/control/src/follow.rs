@@ -577,10 +577,10 @@ impl Follow {
     }
 }
 
-/// Whether a QEMU host has the VM defined, and it is off. Hyper-V lists its VMs whether they run or
-/// not.
+/// Whether a host that otherwise lists only running VMs has this one defined, and it is off.
 fn is_defined(facts: &Sighting, host: &str, state: &State) -> bool {
-    facts.state == "off" && state.hosts.get(host).is_some_and(|host| host.hypervisor == "qemu")
+    facts.state == "off"
+        && state.hosts.get(host).is_some_and(|host| !host.capabilities().lists_stopped_vms)
 }
 
 fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {

@@ -41,6 +41,7 @@ fn entry(index: u64) -> Entry {
         realm: "r".into(),
         version: "1".into(),
         hypervisor: "hyperv".into(),
+        capabilities: None,
         boot_id: index,
         started_ms: 0,
         key: String::new(),

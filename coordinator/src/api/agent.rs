@@ -128,6 +128,7 @@ impl Agent for AgentService {
             realm: hello.realm,
             version: hello.version,
             hypervisor: hello.hypervisor,
+            capabilities: hello.capabilities.map(Into::into),
             boot_id: hello.boot_id,
             started_ms: hello.host_started_unix_ms,
             key,

@@ -230,7 +230,7 @@ impl Leader {
     /// [`AttachError`]. The agent retries, here or at the leader.
     pub(crate) async fn attach_agent(
         &self,
-        attached: Attached,
+        mut attached: Attached,
         address: String,
         renews_tickets: bool,
     ) -> Result<(AgentSession, mpsc::Receiver<Result<rpc::AgentDown, Status>>), AttachError> {
@@ -240,6 +240,11 @@ impl Leader {
         }
         let (host, realm, boot_id) =
             (attached.host.clone(), attached.realm.clone(), attached.boot_id);
+        if self.member.replica().read(|state| state.members.level)
+            < outrider_state::levels::CAPABILITIES
+        {
+            attached.capabilities = None;
+        }
         self.propose(Change::HostAttached(attached)).await?;
         self.agent_restarted(&host, boot_id).await?;
         let (down, receiver) = mpsc::channel(SESSION_QUEUE);

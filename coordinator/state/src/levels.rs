@@ -18,7 +18,7 @@ use crate::jobs::{Restore, RestoreKind, Work};
 use crate::retention::KeepingChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 
 /// Since this level, the state has fields for the facts that earlier levels mark only by a text.
 pub const TYPED_FACTS: u32 = 8;
@@ -71,6 +71,8 @@ pub const COPIES: u32 = 7;
 pub const COMPARISONS: u32 = 8;
 /// Since this level, the state knows QEMU VMs by their images.
 pub const IMAGES: u32 = 8;
+/// Since this level, the state records the capabilities that agents report.
+pub const CAPABILITIES: u32 = 9;
 /// Since this level, state backups are numbered, and a leader takes over a newer one.
 pub const STATE_BACKUPS: u32 = 8;
 /// Since this level, locks are read back from storage nodes and end only when these confirm it, points
@@ -92,6 +94,7 @@ pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => all.iter().map(level_of).max().unwrap_or(0),
         Change::Commit(proposal) if proposal.comparison.is_some() => COMPARISONS,
+        Change::HostAttached(host) if host.capabilities.is_some() => CAPABILITIES,
         Change::CreateKeys(_)
         | Change::Advertise { .. }
         | Change::SetEnrolmentAuthority(_)

@@ -80,6 +80,7 @@ impl World {
             realm: realm.to_owned(),
             version: "1".into(),
             hypervisor: "hyperv".into(),
+            capabilities: None,
             boot_id: 1,
             started_ms,
             key: format!("key of {host}"),

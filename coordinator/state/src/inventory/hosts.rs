@@ -1,6 +1,9 @@
 //! Hypervisor hosts.
 
+use std::borrow::Cow;
+
 use outrider_proto::ids::VmKey;
+use outrider_proto::model::Capabilities;
 use serde::{Deserialize, Serialize};
 
 use super::host_removal::Leaving;
@@ -15,6 +18,9 @@ pub struct Host {
     pub realm: String,
     pub version: String,
     pub hypervisor: String,
+    /// `None` if the agent reported none, or attached before all coordinators could store them.
+    #[serde(default)]
+    pub capabilities: Option<Capabilities>,
     /// Id of the agent process that attached last.
     pub boot_id: u64,
     /// Whether the host is up according to the cluster database. An agent that attaches also proves
@@ -36,6 +42,17 @@ pub struct Host {
     pub leaving: Option<Leaving>,
 }
 
+impl Host {
+    /// How the host's hypervisor behaves.
+    #[must_use]
+    pub fn capabilities(&self) -> Cow<'_, Capabilities> {
+        match &self.capabilities {
+            Some(reported) => Cow::Borrowed(reported),
+            None => Cow::Owned(Capabilities::of_legacy_agent(&self.hypervisor)),
+        }
+    }
+}
+
 /// What an agent reports about itself when it attaches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Attached {
@@ -43,6 +60,9 @@ pub struct Attached {
     pub realm: String,
     pub version: String,
     pub hypervisor: String,
+    /// `None` if the agent reported none, or attached before all coordinators could store them.
+    #[serde(default)]
+    pub capabilities: Option<Capabilities>,
     pub boot_id: u64,
     /// Start of the host's operating system, Unix milliseconds; 0: not known.
     #[serde(default)]
@@ -71,6 +91,7 @@ impl State {
                 realm: a.realm,
                 version: a.version,
                 hypervisor: a.hypervisor,
+                capabilities: a.capabilities,
                 boot_id: a.boot_id,
                 up: true,
                 since_ms,

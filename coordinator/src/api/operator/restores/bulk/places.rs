@@ -69,8 +69,8 @@ impl<'a> Places<'a> {
             }
         }
         for (host, answer) in rooms {
-            // All hosts of a Hyper-V cluster list the same shared volumes.
-            let known = state.hosts.get(host).filter(|known| known.hypervisor == "hyperv");
+            // Shared volumes count once for their realm, however many hosts list them.
+            let known = state.hosts.get(host).filter(|known| known.capabilities().shared_storage);
             let owner = known.map_or(host, |known| &known.realm);
             for room in answer.volumes.iter().chain(&answer.folders) {
                 places.add(owner, host, room);

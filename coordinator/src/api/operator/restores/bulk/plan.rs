@@ -9,6 +9,7 @@ use outrider_control::schedule::Live;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
+use outrider_state::inventory::hosts::Host;
 use outrider_state::inventory::vms::is_primary;
 use outrider_state::jobs::{End, Job, Restore, Stage, Work};
 use tonic::Status;
@@ -389,7 +390,10 @@ fn hosts(
     let (near, far): (Vec<_>, Vec<_>) = usable.partition(|(_, host)| host.realm == realm);
     let known = chosen.point.as_ref().ok().and_then(|point| point.hosts.last());
     let hypervisor = known.and_then(|host| Some(&state.hosts.get(host)?.hypervisor));
-    let far = far.into_iter().filter(|(_, host)| hypervisor.is_none_or(|h| *h == host.hypervisor));
+    // Hosts that would convert the point are chosen only if none has its hypervisor.
+    let rank = |host: &Host| hypervisor.map_or(Some(0), |h| host.capabilities().restore_rank(h));
+    let best = far.iter().filter_map(|(_, host)| rank(host)).min();
+    let far = far.into_iter().filter(|(_, host)| best.is_some() && rank(host) == best);
     let chosen: Vec<_> = if near.is_empty() { far.collect() } else { near };
     chosen.into_iter().map(|(name, _)| name.clone()).collect()
 }

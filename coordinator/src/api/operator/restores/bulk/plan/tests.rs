@@ -1,4 +1,5 @@
 use outrider_proto::ids::{GroupId, PointId, VmKey};
+use outrider_proto::model::Capabilities;
 use outrider_state::facts::Disk;
 use outrider_state::groups::{NewGroup, Policy};
 use outrider_state::jobs::Report;
@@ -273,4 +274,33 @@ fn a_request_has_a_limit() {
     let request = rpc::RestoresRequest { vms, ..rpc::RestoresRequest::default() };
     let refused = questions(&World::new().state, &live(&[]), &request).expect_err("too many");
     assert!(refused.message().contains("at most 5000"), "{refused}");
+}
+
+#[test]
+fn outside_its_realm_a_point_goes_to_its_own_hypervisor_before_one_that_converts_it() {
+    let mut w = World::new();
+    let (vm, _) = backed_up(&mut w, 1, "hv1", 1);
+    w.state.vms.get_mut(&vm).expect("the VM").gone_since_ms = Some(w.now);
+    for (name, restores) in
+        [("a-other", &["x"][..]), ("b-converts", &["y", "hyperv"]), ("c-own", &["hyperv"])]
+    {
+        let restores: Vec<String> = restores.iter().map(|&name| name.into()).collect();
+        let hypervisor = restores[0].clone();
+        let capabilities =
+            Some(Capabilities { lists_stopped_vms: true, shared_storage: false, restores });
+        let host =
+            Host { realm: name.into(), hypervisor, capabilities, ..w.state.hosts["hv1"].clone() };
+        w.state.hosts.insert(name.into(), host);
+    }
+    let request = rpc::RestoresRequest {
+        vms: vec![rpc::WantedVm { vm: "vm1".into(), ..rpc::WantedVm::default() }],
+        ..rpc::RestoresRequest::default()
+    };
+    let chosen = |hosts: &[&str]| {
+        let planned = plan(&w.state, &live(hosts), &rooms(hosts, 100, &[]), &request, w.now);
+        planned.expect("a plan").vms[0].shown.host.clone()
+    };
+    assert_eq!(chosen(&["a-other", "b-converts", "c-own"]), "c-own");
+    assert_eq!(chosen(&["a-other", "b-converts"]), "b-converts");
+    assert_eq!(chosen(&["a-other"]), "");
 }
