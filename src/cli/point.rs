@@ -49,6 +49,9 @@ pub(super) enum Command {
     Import(import::Args),
     /// Serve the disks of a recovery point to NBD or iSCSI clients; what they write goes into a folder (Linux)
     Serve(serve::Args),
+    /// The process that `point serve --iscsi` starts
+    #[command(hide = true)]
+    IscsiDaemon(iscsi::Args),
     #[command(flatten)]
     Keeping(keeping::Keeping),
 }
@@ -60,6 +63,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Copy(args) => return Box::pin(copy::run(args, json)).await,
         Command::Import(args) => return Box::pin(import::run(args, json)).await,
         Command::Serve(args) => return Box::pin(serve::run(args, json)).await,
+        Command::IscsiDaemon(args) => return iscsi::run(args).await,
         Command::Keeping(command) => return keeping::run(command, json).await,
     };
     let vm = vm.unwrap_or_default();

@@ -1,5 +1,4 @@
-//! An iSCSI target (RFC 7143) for the initiator of this host: one session at a time, CHAP, no digests,
-//! error recovery level 0.
+//! An iSCSI target (RFC 7143): CHAP, one connection a session, no digests, error recovery level 0.
 //!
 //! | file | idea |
 //! | --- | --- |
@@ -7,31 +6,41 @@
 //! | `login` | authentication and negotiation (pure) |
 //! | `scsi` | what a command means, and the answers that need no I/O (pure) |
 //! | `session` | commands and their data on one connection |
+//! | [`daemon`] | a target in a process of its own, which outlives the command that started it |
+//! | `nbd_unit` | an NBD export as a logical unit |
 
+#[cfg_attr(not(unix), path = "iscsi/daemon_windows.rs")]
+pub mod daemon;
 mod login;
+#[cfg(unix)]
+mod nbd_unit;
 mod pdu;
 mod scsi;
 mod session;
 #[cfg(all(test, unix))]
 mod tests;
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_disk::DiskError;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use self::login::{Login, LoginStep};
+use self::login::{InitiatorPort, Login, LoginStep, SessionParameters};
 use self::pdu::Pdu;
 
 /// The name with which the initiator logs in.
 pub const CHAP_USER: &str = "outrider";
-/// Most connections at a time. All but one are logging in, or only ask for the target's name.
-const MAX_CONNECTIONS: usize = 16;
+/// Connections at a time, including those that are logging in.
+const MAX_CONNECTIONS: usize = 64;
+/// Idle time after which TCP probes an initiator, so that the session of a dead one ends.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// How long a login may take.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -50,14 +59,19 @@ pub trait LogicalUnit: Send + Sync {
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 }
 
-/// A target with its disks as LUN 0, 1 and so on.
+/// A target and its disks.
 pub struct IscsiTarget {
     /// Identifies it. Its name and the serial numbers of its disks contain this.
     pub id: uuid::Uuid,
     /// The CHAP secret.
     pub secret: String,
-    /// Its disks.
+    /// Its disks, with consecutive LUNs.
     pub units: Vec<Arc<dyn LogicalUnit>>,
+    /// The LUN of the first disk.
+    pub first_lun: usize,
+    /// Whether a login ends every other session. Otherwise it ends only the session that it
+    /// reinstates: that of the same initiator with the same ISID.
+    pub exclusive: bool,
 }
 
 /// The iSCSI name of a target.
@@ -72,22 +86,44 @@ pub fn serial(id: uuid::Uuid, lun: usize) -> String {
 
 /// A target that is served until this is dropped.
 pub struct IscsiServer {
-    _accepting: JoinSet<()>,
+    accepting: JoinSet<()>,
+    state: Arc<TargetState>,
+}
+
+impl IscsiServer {
+    /// Waits until no initiator is logged in.
+    pub async fn idle(&self) {
+        // The sender lives as long as `self`.
+        drop(self.state.sessions.subscribe().wait_for(HashMap::is_empty).await);
+    }
+
+    /// Like dropping it, and waits until its port is closed.
+    pub async fn stop(mut self) {
+        self.accepting.shutdown().await;
+    }
 }
 
 struct TargetState {
     target: IscsiTarget,
+    /// The latest login of each initiator port; an exclusive target has the one key `None`.
+    sessions: watch::Sender<HashMap<Option<InitiatorPort>, SessionSlot>>,
+}
+
+#[derive(Clone, Default)]
+struct SessionSlot {
     /// Counts logins. A session ends when the next one logs in.
-    logins: watch::Sender<u64>,
+    login: u64,
+    /// Logins that hold or await `turn`.
+    users: usize,
     /// Held by a session until its last write has ended, so that none overtakes one of the next
     /// session.
-    turn: Mutex<()>,
+    turn: Arc<Mutex<()>>,
 }
 
 /// Serves a target to the connections of `listener`.
 pub fn serve(listener: TcpListener, target: IscsiTarget) -> IscsiServer {
-    let shared =
-        Arc::new(TargetState { target, logins: watch::Sender::new(0), turn: Mutex::new(()) });
+    let state = Arc::new(TargetState { target, sessions: watch::Sender::default() });
+    let shared = state.clone();
     let mut accepting = JoinSet::new();
     accepting.spawn(async move {
         let mut connections = JoinSet::new();
@@ -108,29 +144,45 @@ pub fn serve(listener: TcpListener, target: IscsiTarget) -> IscsiServer {
             }
         }
     });
-    IscsiServer { _accepting: accepting }
+    IscsiServer { accepting, state }
 }
 
 async fn connection(mut stream: TcpStream, shared: Arc<TargetState>) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE))?;
     let address: SocketAddr = stream.local_addr()?;
-    let agreed = tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut stream, &shared.target)).await??;
+    let (agreed, port) =
+        tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut stream, &shared.target)).await??;
     if agreed.discovery {
         let session = session::run(stream, address, &shared.target, agreed, std::future::pending());
         return tokio::time::timeout(LOGIN_TIMEOUT, session).await?;
     }
-    let mut own = 0;
-    shared.logins.send_modify(|count| (*count, own) = (*count + 1, *count + 1));
-    let mut logins = shared.logins.subscribe();
-    let _turn = shared.turn.lock().await;
-    let replaced = async move { drop(logins.wait_for(|count| *count != own).await) };
-    session::run(stream, address, &shared.target, agreed, replaced).await
+    let key = Some(port).filter(|_| !shared.target.exclusive);
+    let mut own = SessionSlot::default();
+    shared.sessions.send_modify(|sessions| {
+        let slot = sessions.entry(key.clone()).or_default();
+        (slot.login, slot.users) = (slot.login + 1, slot.users + 1);
+        own = slot.clone();
+    });
+    let mut sessions = shared.sessions.subscribe();
+    let _turn = own.turn.lock().await;
+    let replaced = async {
+        drop(
+            sessions.wait_for(|all| all.get(&key).is_none_or(|slot| slot.login != own.login)).await,
+        );
+    };
+    let ended = session::run(stream, address, &shared.target, agreed, replaced).await;
+    shared.sessions.send_modify(|sessions| {
+        sessions.entry(key).and_modify(|slot| slot.users -= 1);
+        sessions.retain(|_, slot| slot.users > 0);
+    });
+    ended
 }
 
 async fn log_in(
     stream: &mut TcpStream,
     target: &IscsiTarget,
-) -> io::Result<login::SessionParameters> {
+) -> io::Result<(SessionParameters, InitiatorPort)> {
     let mut login = Login::new(name(target.id), &target.secret, rand::random());
     loop {
         let request = Pdu::read(stream).await?;
@@ -138,7 +190,7 @@ async fn log_in(
         answer.write(stream).await?;
         match step {
             LoginStep::Continue => {}
-            LoginStep::Done(agreed) => return Ok(agreed),
+            LoginStep::Done(agreed) => return Ok((agreed, login.initiator)),
             LoginStep::Refused(why) => {
                 return Err(io::Error::other(format!("login refused: {why}")));
             }

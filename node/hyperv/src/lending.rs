@@ -338,7 +338,10 @@ async fn begin(
         unusable(format!("cannot listen at {address}: {e}; stop the program that uses this port"))
     })?;
     let units = lent.disks.iter().map(|disk| disk.clone() as _).collect();
-    let server = iscsi::serve(listener, IscsiTarget { id: job.0, secret: record.secret, units });
+    let server = iscsi::serve(
+        listener,
+        IscsiTarget { id: job.0, secret: record.secret, units, first_lun: 0, exclusive: true },
+    );
     Ok(Lent { _server: Some(Arc::new(server)), ..lent })
 }
 

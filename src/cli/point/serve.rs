@@ -10,10 +10,11 @@ use clap::Args as ClapArgs;
 use futures::FutureExt;
 use outrider_backends::Gateway;
 use outrider_disk::ReadDisk;
+use outrider_export::iscsi::{self, CHAP_USER};
 use outrider_process::runtime::signals;
 use serde_json::json;
 
-use super::iscsi::{Target, USER};
+use super::iscsi::offer;
 use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
@@ -68,31 +69,29 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         return Ok(signal.map(|_| ExitCode::SUCCESS)?);
     }
     let target = match args.iscsi {
-        Some(address) => Some(
-            Target::start(
-                &args.overlay,
-                point,
+        Some(address) => {
+            let name = iscsi::name(point.parse().map_err(std::io::Error::other)?);
+            Some((
+                offer(&args.overlay, point, address, sockets.iter().zip(sectors)).await?,
+                name,
                 address,
-                sockets.iter().cloned().zip(sectors).collect(),
-            )
-            .await?,
-        ),
+            ))
+        }
         None => None,
     };
     if json {
-        let iscsi = target.as_ref().map(|target| {
-            json!({ "portal": target.address, "target": target.name(), "user": USER, "secret_file": target.secret_file() })
+        let iscsi = target.as_ref().map(|(target, name, address)| {
+            json!({ "portal": address, "target": name, "user": CHAP_USER, "secret_file": target.secret_file() })
         });
         output::json(&json!({ "ok": true, "point_id": point, "sockets": sockets, "iscsi": iscsi }));
     } else {
         for socket in sockets {
             println!("{}", socket.display());
         }
-        if let Some(target) = &target {
-            let (name, secret) = (target.name(), target.secret_file());
+        if let Some((target, name, address)) = &target {
+            let secret = target.secret_file();
             eprintln!(
-                "iSCSI target {name} at {}; CHAP name {USER}, secret in {}",
-                target.address,
+                "iSCSI target {name} at {address}; CHAP name {CHAP_USER}, secret in {}",
                 secret.display()
             );
         }
@@ -102,7 +101,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         signal = signal => signal?,
         never = keep(operator.as_ref(), point) => match never {},
     };
-    if let Some(target) = target
+    if let Some((target, ..)) = target
         && !target.stop().await
     {
         eprintln!(

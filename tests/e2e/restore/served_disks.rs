@@ -1,9 +1,9 @@
 //! A recovery point as a writable disk for NBD and iSCSI clients.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
-use outrider_prerequisites::{cached, have, have_qemu_iscsi};
+use outrider_prerequisites::{have, have_qemu_iscsi};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
@@ -40,8 +40,6 @@ async fn prints(child: &mut Child, wanted: &str) {
 
 async fn gateway(fabric: &Fabric, args: &[&str]) -> Child {
     let mut command = Command::new(outrider());
-    let path = std::env::var("PATH").expect("a path");
-    command.env("PATH", format!("{}:{path}", tgt().display()));
     command.args(args).args(["--coordinators", &fabric.addresses[0], "--identity"]);
     let mut gateway = start(command.arg(fabric.identity(Role::Operator, "op")));
     prints(&mut gateway, "disk1.sock").await;
@@ -91,11 +89,6 @@ async fn assert_holds(fabric: &Fabric, url: &str, expected: &[u8]) {
     assert!(compared.as_ref().is_ok_and(|out| out.status.success()), "{compared:?}");
 }
 
-/// Where `.ci/tools iscsi` unpacks tgt.
-fn tgt() -> PathBuf {
-    outrider_prerequisites::tool_cache().expect("a cache").join("tgt/usr/sbin")
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_killed() {
     if !have(&QEMU_TOOLS) {
@@ -137,11 +130,7 @@ async fn a_client_reads_the_point_and_keeps_its_writes_when_the_gateway_is_kille
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
-    if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-        return outrider_prerequisites::unsupported("root and FUSE");
-    }
-    let gateway_runs = have(&QEMU_TOOLS) && have(&["nbdfuse", "fusermount3"]);
-    if !gateway_runs || cached("tgt").is_none() || !have_qemu_iscsi() {
+    if !have(&QEMU_TOOLS) || !have(&["iscsi-ls"]) || !have_qemu_iscsi() {
         return;
     }
     let fabric = Fabric::start(Plan::default()).await;
@@ -153,7 +142,7 @@ async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
         |at| ["point", "serve", "--point", &point, "--overlay", text(dir.path()), "--iscsi", at];
     refused(&fabric, &serve(&fabric.addresses[0]), "cannot offer an iSCSI target");
 
-    let portal = free_address().to_string();
+    let (portal, elsewhere) = (free_address().to_string(), free_address().to_string());
     let mut served = gateway(&fabric, &serve(&portal)).await;
     let secret = std::fs::read_to_string(dir.path().join("chap-secret")).expect("made");
     let disk = format!("{portal}/iqn.2026-12.invalid.outrider:{point}/1");
@@ -165,7 +154,14 @@ async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
     let url = format!("iscsi://outrider%{secret}@{disk}");
     let mut client = start(Command::new("qemu-io").args(["-f", "raw", &url]));
     write(&mut client, 70_000, &mut expected).await;
+    // Other initiators log in beside the first.
+    assert_holds(&fabric, &url, &expected).await;
+    let listed = format!("iscsi://outrider%{secret}@{portal}");
+    let listed = Command::new("iscsi-ls").args(["-s", &listed]).output().await.expect("run");
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    assert!(listed.contains("Lun:1") && !listed.contains("Lun:0"), "{listed}");
     served.kill().await.expect("killed");
+    refused(&fabric, &serve(&elsewhere), &format!("at {portal}; use that address"));
     // Neither that nor Ctrl-C cuts an initiator off.
     stop(gateway(&fabric, &serve(&portal)).await).await;
     served = gateway(&fabric, &serve(&portal)).await;
@@ -177,6 +173,8 @@ async fn an_iscsi_initiator_needs_the_secret_and_outlasts_the_gateway() {
 
     served = gateway(&fabric, &serve(&portal)).await;
     assert_holds(&fabric, &url, &expected).await;
-    stop(served).await;
+    // Without initiators, nothing outlives the gateway.
+    served.kill().await.expect("killed");
+    closed(&dir.path().join("iscsi.sock")).await;
     closed(&dir.path().join("disk1.sock")).await;
 }

@@ -33,6 +33,9 @@ pub(super) struct SessionParameters {
     pub(super) status: u32,
 }
 
+/// Identifies a session across reconnects: the initiator's name and the ISID.
+pub(super) type InitiatorPort = (String, [u8; 6]);
+
 pub(super) enum LoginStep {
     Continue,
     Done(SessionParameters),
@@ -48,6 +51,7 @@ pub(super) struct Login<'a> {
     authenticated: bool,
     declared: bool,
     agreed: SessionParameters,
+    pub(super) initiator: InitiatorPort,
 }
 
 impl<'a> Login<'a> {
@@ -60,7 +64,16 @@ impl<'a> Login<'a> {
             status: 0,
         };
         let (challenged, authenticated, declared) = (false, false, false);
-        Self { name, secret, challenge, challenged, authenticated, declared, agreed }
+        Self {
+            name,
+            secret,
+            challenge,
+            challenged,
+            authenticated,
+            declared,
+            agreed,
+            initiator: InitiatorPort::default(),
+        }
     }
 
     pub(super) fn answer(&mut self, request: &Pdu) -> (Pdu, LoginStep) {
@@ -95,6 +108,8 @@ impl<'a> Login<'a> {
         }
         let find = |wanted| request.pairs().find(|(key, _)| *key == wanted).map(|(_, value)| value);
         if self.agreed.status == 0 {
+            self.initiator.0 = find("InitiatorName").unwrap_or_default().to_ascii_lowercase();
+            self.initiator.1.copy_from_slice(&request.header[8..14]);
             self.agreed.discovery = find("SessionType") == Some("Discovery");
             self.authenticated = self.agreed.discovery;
             if !self.agreed.discovery {

@@ -11,7 +11,7 @@ pub(super) const FINAL: u8 = 0x80;
 /// In place of a tag.
 pub(super) const NO_TAG: u32 = u32::MAX;
 
-/// Codes of requests. The code of an answer is that of its request plus [`RESPONSE`](op::ANSWER).
+/// Codes of requests. The code of an answer is that of its request plus [`op::RESPONSE`].
 pub(super) mod op {
     pub(in super::super) const NOP: u8 = 0;
     pub(in super::super) const COMMAND: u8 = 1;

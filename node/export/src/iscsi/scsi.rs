@@ -25,12 +25,12 @@ impl Sense {
     }
 }
 
-/// What a command asks for. Offsets and lengths are in bytes.
+/// What a command asks for. `index` is that of the target's units; offsets and lengths are in bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ScsiRequest {
     Answer(Vec<u8>),
-    Read { lun: usize, offset: u64, len: usize },
-    Write { lun: usize, offset: u64, len: usize },
+    Read { index: usize, offset: u64, len: usize },
+    Write { index: usize, offset: u64, len: usize },
 }
 
 fn number(bytes: &[u8]) -> u64 {
@@ -44,14 +44,15 @@ pub(super) fn decode(
     cdb: &[u8],
 ) -> Result<ScsiRequest, Sense> {
     let lun = (number(&address[..2]) & 0x3fff) as usize;
-    let unit = target.units.get(lun).filter(|_| number(&address[2..]) == 0);
+    let index = lun.wrapping_sub(target.first_lun);
+    let unit = target.units.get(index).filter(|_| number(&address[2..]) == 0);
     let answer = |mut bytes: Vec<u8>, most: &[u8]| {
         bytes.truncate(number(most) as usize);
         Ok(ScsiRequest::Answer(bytes))
     };
     let unit = match (cdb[0], unit) {
         // REPORT LUNS
-        (0xa0, _) => return answer(luns(target.units.len()), &cdb[6..10]),
+        (0xa0, _) => return answer(luns(target), &cdb[6..10]),
         // INQUIRY, where there is no disk
         (0x12, None) => return answer(standard_inquiry(0x7f), &cdb[3..5]),
         (_, unit) => &**unit.ok_or(NO_SUCH_UNIT)?,
@@ -85,12 +86,12 @@ pub(super) fn decode(
             answer(parts.concat(), &cdb[10..14])
         }
         0x9e => Err(INVALID_FIELD),
-        _ => transfer(cdb, lun, unit),
+        _ => transfer(cdb, index, unit),
     }
 }
 
 /// READ, WRITE and VERIFY, in their lengths of 6, 10, 12 and 16 bytes.
-fn transfer(cdb: &[u8], lun: usize, unit: &dyn LogicalUnit) -> Result<ScsiRequest, Sense> {
+fn transfer(cdb: &[u8], index: usize, unit: &dyn LogicalUnit) -> Result<ScsiRequest, Sense> {
     let (first, count) = match cdb[0] {
         0x08 | 0x0a => (number(&cdb[1..4]) & 0x1f_ffff, u64::from(cdb[4].wrapping_sub(1)) + 1),
         0x28 | 0x2a | 0x2f => (number(&cdb[2..6]), number(&cdb[7..9])),
@@ -111,14 +112,18 @@ fn transfer(cdb: &[u8], lun: usize, unit: &dyn LogicalUnit) -> Result<ScsiReques
     match cdb[0] & 0x0f {
         _ if verifies || len == 0 => Ok(ScsiRequest::Answer(Vec::new())),
         _ if len as u64 > MAX_TRANSFER_BYTES => Err(INVALID_FIELD),
-        0x08 => Ok(ScsiRequest::Read { lun, offset, len }),
-        _ => Ok(ScsiRequest::Write { lun, offset, len }),
+        0x08 => Ok(ScsiRequest::Read { index, offset, len }),
+        _ => Ok(ScsiRequest::Write { index, offset, len }),
     }
 }
 
-fn luns(count: usize) -> Vec<u8> {
+fn luns(target: &IscsiTarget) -> Vec<u8> {
+    let count = target.units.len();
     let header = [(count as u32 * 8).to_be_bytes(), [0; 4]].concat();
-    header.into_iter().chain((0..count as u64).flat_map(|lun| (lun << 48).to_be_bytes())).collect()
+    header
+        .into_iter()
+        .chain((target.first_lun as u64..).take(count).flat_map(|lun| (lun << 48).to_be_bytes()))
+        .collect()
 }
 
 fn standard_inquiry(kind: u8) -> Vec<u8> {

@@ -30,7 +30,7 @@ enum Transferred {
 struct PendingWrite {
     /// The command, with the data so far.
     command: Pdu,
-    lun: usize,
+    index: usize,
     offset: u64,
     len: usize,
     /// How many bytes were asked for, and in how many messages.
@@ -155,8 +155,8 @@ impl Session<'_> {
         let expected = command.number(at::TRANSFER) as usize;
         let result = match scsi::decode(self.target, &command.header[8..16], &command.header[32..])
         {
-            Ok(ScsiRequest::Read { lun, offset, len }) => {
-                let unit = self.target.units[lun].clone();
+            Ok(ScsiRequest::Read { index, offset, len }) => {
+                let unit = self.target.units[index].clone();
                 self.running.spawn_blocking(move || {
                     let mut bytes = vec![0; len];
                     let read = unit.read(offset, &mut bytes).map(|()| Transferred::In(bytes));
@@ -164,10 +164,10 @@ impl Session<'_> {
                 });
                 return Ok(());
             }
-            Ok(ScsiRequest::Write { lun, offset, len }) if len == expected => {
+            Ok(ScsiRequest::Write { index, offset, len }) if len == expected => {
                 let asked = command.data.len();
                 return self
-                    .write(PendingWrite { command, lun, offset, len, asked, messages: 0 })
+                    .write(PendingWrite { command, index, offset, len, asked, messages: 0 })
                     .await;
             }
             Ok(ScsiRequest::Write { .. }) => Err(scsi::INVALID_FIELD),
@@ -194,7 +194,7 @@ impl Session<'_> {
             return Err(io::Error::other("more data arrived than was asked for"));
         }
         if have == write.len {
-            let unit = self.target.units[write.lun].clone();
+            let unit = self.target.units[write.index].clone();
             self.running.spawn_blocking(move || {
                 let written = unit.write(write.offset, &write.command.data);
                 let written = written.map_err(|error| failed(&error, scsi::WRITE_FAILED));
@@ -268,6 +268,6 @@ impl Session<'_> {
 }
 
 fn failed(error: &outrider_disk::DiskError, sense: Sense) -> Sense {
-    tracing::error!(%error, "a VM that runs from its recovery point gets an I/O error");
+    tracing::error!(%error, "I/O error on an iSCSI disk");
     sense
 }

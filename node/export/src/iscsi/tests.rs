@@ -1,7 +1,6 @@
 //! The target against the initiator and the conformance tests of libiscsi, and against QEMU.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use tokio::process::Command;
 
 use super::*;
@@ -12,7 +11,7 @@ struct Memory(Mutex<Vec<u8>>);
 
 impl LogicalUnit for Memory {
     fn size(&self) -> u64 {
-        self.0.lock().expect("a lock").len() as u64
+        self.0.lock().len() as u64
     }
 
     fn sectors(&self) -> (u32, u32) {
@@ -20,12 +19,12 @@ impl LogicalUnit for Memory {
     }
 
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        buf.copy_from_slice(&self.0.lock().expect("a lock")[offset as usize..][..buf.len()]);
+        buf.copy_from_slice(&self.0.lock()[offset as usize..][..buf.len()]);
         Ok(())
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.0.lock().expect("a lock")[offset as usize..][..bytes.len()].copy_from_slice(bytes);
+        self.0.lock()[offset as usize..][..bytes.len()].copy_from_slice(bytes);
         Ok(())
     }
 }
@@ -34,12 +33,16 @@ struct Served {
     id: uuid::Uuid,
     address: SocketAddr,
     disks: [Arc<Memory>; 2],
-    _server: IscsiServer,
+    server: IscsiServer,
 }
 
 impl Served {
     /// `None` if the test is skipped.
     async fn new() -> Option<Self> {
+        Self::with(true).await
+    }
+
+    async fn with(exclusive: bool) -> Option<Self> {
         if !outrider_prerequisites::have(&["iscsi-ls", "iscsi-test-cu"]) {
             return None;
         }
@@ -47,8 +50,11 @@ impl Served {
         let (id, address) = (uuid::Uuid::new_v4(), listener.local_addr().expect("an address"));
         let disks = [8, 12].map(|mib| Arc::new(Memory(Mutex::new(vec![0; mib << 20]))));
         let units = disks.iter().map(|disk| disk.clone() as _).collect();
-        let _server = serve(listener, IscsiTarget { id, secret: SECRET.into(), units });
-        Some(Self { id, address, disks, _server })
+        let server = serve(
+            listener,
+            IscsiTarget { id, secret: SECRET.into(), units, first_lun: 0, exclusive },
+        );
+        Some(Self { id, address, disks, server })
     }
 
     fn url(&self, login: &str, lun: usize) -> String {
@@ -95,8 +101,8 @@ async fn qemu_writes_and_reads_a_disk_with_many_commands_at_once() {
     let (file, disk) = (file.path().to_str().expect("Unicode"), served.disk(1));
     let convert = ["convert", "-n", "-W", "-m", "16", "-f", "raw", "-O", "raw", file, &disk];
     run("qemu-img", &convert).await.expect("written");
-    assert!(*served.disks[1].0.lock().expect("a lock") == bytes);
-    assert!(served.disks[0].0.lock().expect("a lock").iter().all(|byte| *byte == 0));
+    assert!(*served.disks[1].0.lock() == bytes);
+    assert!(served.disks[0].0.lock().iter().all(|byte| *byte == 0));
     run("qemu-img", &["compare", "-f", "raw", "-F", "raw", file, &disk]).await.expect("the same");
 }
 
@@ -113,4 +119,46 @@ async fn the_conformance_tests_of_libiscsi_pass() {
         failed.extend(run("iscsi-test-cu", &args).await.err());
     }
     assert!(failed.is_empty(), "{}", failed.concat());
+}
+
+/// Logs in with this ISID, and returns the connection.
+async fn session(served: &Served, isid: u8) -> TcpStream {
+    async fn exchange(stream: &mut TcpStream, isid: u8, flags: u8, text: String) -> Pdu {
+        let mut header = [0; 48];
+        (header[0], header[1], header[13]) = (0x43, flags, isid);
+        Pdu { header, data: text.into_bytes() }.write(stream).await.expect("sent");
+        Pdu::read(stream).await.expect("answered")
+    }
+    let mut stream = TcpStream::connect(served.address).await.expect("it listens");
+    let hello =
+        format!("InitiatorName=iqn.test\0TargetName={}\0AuthMethod=CHAP\0", name(served.id));
+    exchange(&mut stream, isid, 0, hello).await;
+    let challenge = exchange(&mut stream, isid, 0, "CHAP_A=5\0".into()).await;
+    let chap: HashMap<_, _> = challenge.pairs().collect();
+    let (id, bytes) = (chap["CHAP_I"].parse().expect("a byte"), hex::decode(&chap["CHAP_C"][2..]));
+    let digest = md5::compute([&[id], SECRET.as_bytes(), &bytes.expect("hexadecimal")].concat());
+    exchange(&mut stream, isid, 0x83, format!("CHAP_N={CHAP_USER}\0CHAP_R=0x{digest:x}\0")).await;
+    assert!(answers_ping(&mut stream).await, "logged in");
+    stream
+}
+
+async fn answers_ping(stream: &mut TcpStream) -> bool {
+    let mut header = [0; 48];
+    (header[0], header[1]) = (0x40, 0x80);
+    Pdu { header, data: Vec::new() }.write(stream).await.is_ok() && Pdu::read(stream).await.is_ok()
+}
+
+#[tokio::test]
+async fn a_login_ends_the_session_that_it_reinstates_and_on_an_exclusive_target_any() {
+    for exclusive in [false, true] {
+        let Some(served) = Served::with(exclusive).await else { return };
+        let (mut first, mut other) = (session(&served, 1).await, session(&served, 2).await);
+        assert_eq!(answers_ping(&mut first).await, !exclusive);
+        let again = session(&served, 1).await;
+        assert!(!answers_ping(&mut first).await);
+        assert_eq!(answers_ping(&mut other).await, !exclusive);
+        assert!(futures::FutureExt::now_or_never(served.server.idle()).is_none());
+        drop((again, other));
+        served.server.idle().await;
+    }
 }

@@ -21,7 +21,7 @@ const CLIENT_FLAGS: u32 = 3;
 pub(super) const MAX_REPLY_BYTES: u32 = 64 << 10;
 /// Maximum number of extents in one answer.
 const MAX_EXTENTS: u32 = 1 << 20;
-/// How long the server may be silent. A disk that takes longer is considered lost.
+/// How long the server may take to respond. A disk that takes longer is considered lost.
 const IO_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum length of one read or write request, in bytes.
 pub const MAX_IO_BYTES: usize = 32 << 20;
@@ -56,8 +56,8 @@ pub struct NbdClient {
     /// Id of the requested meta context.
     context: Option<u32>,
     handle: u64,
-    /// How long the server may be silent.
-    timeout: Duration,
+    /// How long the server may take to respond.
+    timeout: Option<Duration>,
 }
 
 impl NbdClient {
@@ -70,16 +70,24 @@ impl NbdClient {
         socket: &Path,
         export: &str,
         context: Option<&str>,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<Self> {
         let stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
-        let mut nbd = Self { stream, size: 0, context: None, handle: 0, timeout: patience };
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        let mut nbd = Self { stream, size: 0, context: None, handle: 0, timeout: Some(timeout) };
         nbd.negotiate(export, context).map_err(|e| {
             io::Error::new(e.kind(), format!("NBD export {export:?} at {}: {e}", socket.display()))
         })?;
         Ok(nbd)
+    }
+
+    /// Lets requests wait for as long as the server is connected.
+    pub fn without_timeout(mut self) -> io::Result<Self> {
+        self.stream.set_read_timeout(None)?;
+        self.stream.set_write_timeout(None)?;
+        self.timeout = None;
+        Ok(self)
     }
 
     /// Size of the export in bytes.
@@ -114,7 +122,7 @@ impl NbdClient {
                     let len = (chunk.length as usize)
                         .checked_sub(8)
                         .filter(|len| *len <= buf.len() - start)
-                        .ok_or_else(|| odd("a data chunk goes beyond the request"))?;
+                        .ok_or_else(|| protocol_error("a data chunk goes beyond the request"))?;
                     self.stream.read_exact(&mut buf[start..start + len])?;
                     filled += len;
                 }
@@ -122,13 +130,13 @@ impl NbdClient {
                     let start = self.offset_within(offset, buf.len())?;
                     let len = self.u32()? as usize;
                     if chunk.length != 12 || len > buf.len() - start {
-                        return Err(odd("a hole goes beyond the request"));
+                        return Err(protocol_error("a hole goes beyond the request"));
                     }
                     buf[start..start + len].fill(0);
                     filled += len;
                 }
                 kind if kind & ReplyChunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
-                kind => return Err(odd(&format!("a reply of unknown type {kind}"))),
+                kind => return Err(protocol_error(&format!("a reply of unknown type {kind}"))),
             }
             if chunk.done {
                 break;
@@ -137,14 +145,14 @@ impl NbdClient {
         match failure {
             Some(failure) => Err(failure),
             None if filled == buf.len() => Ok(()),
-            None => Err(odd("the reply does not cover the request")),
+            None => Err(protocol_error("the reply does not cover the request")),
         }
     }
 
     /// Extents from `offset` on, as (length, flags). There is at least one, but they may cover less
     /// than `len`.
     pub fn block_status(&mut self, offset: u64, len: u64) -> io::Result<Vec<(u64, u32)>> {
-        let wanted = self.context.ok_or_else(|| odd("no meta context was chosen"))?;
+        let wanted = self.context.ok_or_else(|| protocol_error("no meta context was chosen"))?;
         let asked = u32::try_from(len).unwrap_or(!0xffff);
         self.request(command::BLOCK_STATUS, offset, asked)?;
         let mut extents = Vec::new();
@@ -156,7 +164,7 @@ impl NbdClient {
                 ReplyChunk::STATUS => {
                     let count = chunk.length.saturating_sub(4) / 8;
                     if chunk.length % 8 != 4 || count > MAX_EXTENTS {
-                        return Err(odd("a block status of an odd length"));
+                        return Err(protocol_error("a block status of an invalid length"));
                     }
                     let context = self.u32()?;
                     for _ in 0..count {
@@ -167,7 +175,7 @@ impl NbdClient {
                     }
                 }
                 kind if kind & ReplyChunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
-                kind => return Err(odd(&format!("a reply of unknown type {kind}"))),
+                kind => return Err(protocol_error(&format!("a reply of unknown type {kind}"))),
             }
             if chunk.done {
                 break;
@@ -176,7 +184,7 @@ impl NbdClient {
         match failure {
             Some(failure) => Err(failure),
             None if extents.iter().any(|(len, _)| *len > 0) => Ok(extents),
-            None => Err(odd("the block status is empty")),
+            None => Err(protocol_error("the block status is empty")),
         }
     }
 
@@ -198,7 +206,7 @@ impl NbdClient {
         self.request(command::FLUSH, 0, 0)?;
         self.stream.set_read_timeout(None)?;
         let flushed = self.acknowledged();
-        self.stream.set_read_timeout(Some(self.timeout))?;
+        self.stream.set_read_timeout(self.timeout)?;
         flushed
     }
 
@@ -214,7 +222,7 @@ impl NbdClient {
             match chunk.kind {
                 ReplyChunk::SIMPLE | ReplyChunk::NONE => {}
                 kind if kind & ReplyChunk::ERROR != 0 => failure = Some(self.error(chunk.length)?),
-                kind => return Err(odd(&format!("a reply of unknown type {kind}"))),
+                kind => return Err(protocol_error(&format!("a reply of unknown type {kind}"))),
             }
             if chunk.done {
                 return failure.map_or(Ok(()), Err);
@@ -250,14 +258,18 @@ impl NbdClient {
                 self.check_handle()?;
                 ReplyChunk { kind, length: self.u32()?, done: flags & 1 != 0 }
             }
-            _ => return Err(odd(&format!("a reply that begins with {magic:#x}"))),
+            _ => return Err(protocol_error(&format!("a reply that begins with {magic:#x}"))),
         };
         Ok(chunk)
     }
 
     fn check_handle(&mut self) -> io::Result<()> {
         let handle = self.u64()?;
-        if handle == self.handle { Ok(()) } else { Err(odd("an answer to another request")) }
+        if handle == self.handle {
+            Ok(())
+        } else {
+            Err(protocol_error("an answer to another request"))
+        }
     }
 
     /// Reads a chunk's offset and makes it relative to the request.
@@ -267,12 +279,12 @@ impl NbdClient {
             .checked_sub(base)
             .and_then(|o| usize::try_from(o).ok())
             .filter(|o| *o <= len)
-            .ok_or_else(|| odd("a chunk outside of the request"))
+            .ok_or_else(|| protocol_error("a chunk outside of the request"))
     }
 
     fn error(&mut self, length: u32) -> io::Result<io::Error> {
         if !(6..=MAX_REPLY_BYTES).contains(&length) {
-            return Err(odd("an error of an odd length"));
+            return Err(protocol_error("an error of an invalid length"));
         }
         let (code, text_len) = (self.u32()?, u32::from(self.u16()?));
         let rest = self.bytes(length - 6)?;
@@ -282,11 +294,11 @@ impl NbdClient {
 
     fn negotiate(&mut self, export: &str, context: Option<&str>) -> io::Result<()> {
         if self.u64()? != MAGIC || self.u64()? != OPTION {
-            return Err(odd("it is not a newstyle NBD server"));
+            return Err(protocol_error("it is not a newstyle NBD server"));
         }
         let flags = self.u16()?;
         if flags & 1 == 0 {
-            return Err(odd("it does not speak fixed newstyle"));
+            return Err(protocol_error("it does not speak fixed newstyle"));
         }
         // Without the second bit, the server would pad its answer; QEMU always sets it.
         let ours = CLIENT_FLAGS & u32::from(flags);
@@ -304,7 +316,7 @@ impl NbdClient {
                 Ok(())
             })?;
             if found.is_none() {
-                return Err(odd(&format!("it has no meta context {context:?}")));
+                return Err(protocol_error(&format!("it has no meta context {context:?}")));
             }
             self.context = found;
         }
@@ -320,7 +332,7 @@ impl NbdClient {
             }
             Ok(())
         })?;
-        self.size = size.ok_or_else(|| odd("it does not report the export's size"))?;
+        self.size = size.ok_or_else(|| protocol_error("it does not report the export's size"))?;
         Ok(())
     }
 
@@ -338,11 +350,11 @@ impl NbdClient {
         self.stream.write_all(&bytes)?;
         loop {
             if self.u64()? != OPTION_REPLY || self.u32()? != option {
-                return Err(odd("an answer to another option"));
+                return Err(protocol_error("an answer to another option"));
             }
             let (kind, length) = (self.u32()?, self.u32()?);
             if length > MAX_REPLY_BYTES {
-                return Err(odd("an answer that is too long"));
+                return Err(protocol_error("an answer that is too long"));
             }
             let data = self.bytes(length)?;
             match kind {
@@ -350,7 +362,9 @@ impl NbdClient {
                 _ if kind & 0x8000_0000 != 0 => {
                     let text = String::from_utf8_lossy(&data).into_owned();
                     let code = kind & 0x7fff_ffff;
-                    return Err(odd(&format!("option {option} was refused ({code}) {text}")));
+                    return Err(protocol_error(&format!(
+                        "option {option} was refused ({code}) {text}"
+                    )));
                 }
                 _ => take(kind, &data)?,
             }
@@ -407,10 +421,10 @@ fn named(text: &str) -> Vec<u8> {
 }
 
 fn length(len: usize) -> io::Result<u32> {
-    u32::try_from(len).map_err(|_| odd("a request that is too long"))
+    u32::try_from(len).map_err(|_| protocol_error("a request that is too long"))
 }
 
-fn odd(what: &str) -> io::Error {
+fn protocol_error(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
@@ -478,10 +492,10 @@ mod tests {
         let socket = dir.path().join("s");
         let (go, may_go) = mpsc::sync_channel(1);
         slow(&socket, may_go);
-        let patience = Duration::from_millis(50);
-        let mut nbd = NbdClient::connect_with(&socket, "", None, patience).expect("connected");
+        let timeout = Duration::from_millis(50);
+        let mut nbd = NbdClient::connect_with(&socket, "", None, timeout).expect("connected");
         let answering = std::thread::spawn(move || {
-            std::thread::sleep(10 * patience);
+            std::thread::sleep(10 * timeout);
             go.send(()).expect("it waits");
             go
         });
