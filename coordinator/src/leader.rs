@@ -317,11 +317,24 @@ impl Leader {
             let Some(changes) = changes.flatten().filter(|changes| !changes.is_empty()) else {
                 continue;
             };
+            let migrations = self.member.replica().read(|state| {
+                let is_migration = |change: &&Change| match change {
+                    Change::VmPlaced { vm, host } => state
+                        .vms
+                        .get(vm)
+                        .and_then(|vm| vm.host.as_ref())
+                        .is_some_and(|old| old != host),
+                    _ => false,
+                };
+                changes.iter().filter(is_migration).count() as u64
+            });
             tokio::select! {
                 () = token.cancelled() => return,
                 result = self.propose(Change::Many(changes)) => if let Err(error) = result {
                     // Nothing is lost: agents attach to the next leader with a full inventory.
                     tracing::warn!(%error, "what agents reported was not recorded");
+                } else {
+                    self.metrics.migrations.inc_by(migrations);
                 },
             }
         }

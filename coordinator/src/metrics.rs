@@ -2,7 +2,8 @@
 
 use std::sync::atomic::AtomicU64;
 
-use prometheus_client::encoding::EncodeLabelSet;
+use outrider_process::telemetry::metrics::label_value;
+use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -27,9 +28,15 @@ pub(crate) struct InCondition {
 }
 
 /// Label with the name of a protection group.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct InGroup {
     pub(crate) group: String,
+}
+
+impl EncodeLabelSet for InGroup {
+    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
+        [("group", label_value(&self.group))].encode(encoder)
+    }
 }
 
 /// Counters and gauges; clones share them.
@@ -44,6 +51,7 @@ pub(crate) struct Metrics {
     pub(crate) leases: Counter,
     pub(crate) leases_lost: Counter,
     pub(crate) renewals: Counter,
+    pub(crate) migrations: Counter,
     pub(crate) agents: Gauge,
     pub(crate) storage_nodes: Gauge,
     pub(crate) moving_groups: Gauge,
@@ -81,6 +89,7 @@ impl Metrics {
             m.leases_lost.clone(),
         );
         registry.register("renewals", "Lease renewals sent", m.renewals.clone());
+        registry.register("migrations", "VMs that changed their host", m.migrations.clone());
         registry.register("agents", "Node agents attached to this leader", m.agents.clone());
         registry.register(
             "storage_nodes",

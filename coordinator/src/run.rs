@@ -221,6 +221,7 @@ async fn run_once(
     let member = Member::start(store, setup).await?;
     let mut process_metrics = ProcessMetrics::new("coordinator", &config.name);
     let metrics = Metrics::register(process_metrics.of("coordinator"));
+    let process_metrics = process_metrics.publish(config.fabric, &group);
     let (leader, queue) =
         Leader::new(member.clone(), settings(config, &identity, enrolment), metrics, board);
     if let Some(keys) = opened {
@@ -326,8 +327,7 @@ async fn run_once(
     }
     if let Some(address) = config.observability {
         let readiness = watch_readiness(&leader, &group.spawner());
-        let bound =
-            observability::serve(address, Arc::new(process_metrics), readiness, &group).await;
+        let bound = observability::serve(address, process_metrics, readiness, &group).await;
         match bound {
             Ok(bound) => announced = announced.with("metrics", bound),
             Err(error) => {

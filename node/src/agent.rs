@@ -99,6 +99,7 @@ pub async fn run(
     let tasks = TaskGroup::new("node");
     let mut registry = Metrics::new("node", &config.name);
     let metrics = NodeMetrics::register(&mut registry);
+    let registry = registry.publish(fabric, &tasks);
     let (readiness, ready_now) = watch::channel(Readiness::starting());
     if let Some(path) = &config.status_file {
         let (path, name) = (path.clone(), config.name.clone());
@@ -108,7 +109,7 @@ pub async fn run(
     let mut bound = Bound::default();
     if let Some(address) = config.observability {
         bound.observability =
-            Some(observability::serve(address, Arc::new(registry), ready_now, &tasks).await?);
+            Some(observability::serve(address, registry, ready_now, &tasks).await?);
     }
     let hypervisor = tokio::select! {
         connected = backends.connect(&config, fabric, &tasks) => connected?,

@@ -27,7 +27,7 @@
 //! | [`restores`] | restore requests and their results |
 //! | [`sabotage`] | power cuts and bit rot in a storage node's files |
 //! | [`small_disk`] | a file system that a test can fill |
-//! | [`traces`] | an OTLP receiver |
+//! | [`otlp`] | an OTLP receiver |
 //! | [`wait`] | waits for states instead of fixed times |
 
 pub mod binary;
@@ -44,6 +44,7 @@ pub mod judge;
 pub mod lost;
 pub mod operator;
 pub mod oracle;
+pub mod otlp;
 #[cfg(target_os = "linux")]
 pub mod power;
 pub mod process;
@@ -53,7 +54,7 @@ pub mod real;
 pub mod restores;
 pub mod sabotage;
 pub mod small_disk;
-pub mod traces;
+
 pub mod wait;
 
 pub use fabric::{Fabric, Plan};

@@ -1,14 +1,17 @@
-//! Logs and distributed traces.
+//! Logs, distributed traces and metrics.
 //!
-//! Every process calls [`init`] once. Spans of Outrider's own crates are sent to an OTLP receiver
-//! if one is configured. Spans of libraries are not, because the exporter's own calls would then be
-//! traced endlessly. Traces are passed between processes as a W3C `traceparent` ([`propagate`]).
+//! Every process calls [`init`] once. Spans and log events of Outrider's own crates are sent to an
+//! OTLP receiver if one is configured. Those of libraries are not, because the exporter's own calls
+//! would then be exported endlessly. Traces are passed between processes as a W3C `traceparent` ([`propagate`]).
 
 #[cfg(windows)]
 pub mod event_log;
 pub mod host_events;
+mod log_format;
 pub mod metrics;
 pub mod observability;
+mod otlp;
+mod otlp_metrics;
 pub mod propagate;
 
 use std::fs::OpenOptions;
@@ -16,20 +19,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_otlp::WithExportConfig;
-use opentelemetry_sdk::Resource;
+use opentelemetry_appender_tracing::layer::OpenTelemetryTracingBridge;
+use opentelemetry_otlp::{LogExporter, SpanExporter};
+use opentelemetry_sdk::logs::SdkLoggerProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 pub use propagate::{current_traceparent, set_parent};
 use serde::Deserialize;
 use tracing::Dispatch;
+use tracing_subscriber::filter::FilterExt;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, filter};
 
-/// Time limit for exporting the last spans during a shutdown.
-const FLUSH: Duration = Duration::from_secs(3);
+use self::log_format::WithTraceId;
+pub use self::otlp::OtlpError;
+use self::otlp::{LogTimestamps, OtlpTarget, Signal};
+
+/// Time limit for the last export during a shutdown.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Telemetry settings of a process.
 #[derive(Debug, Clone)]
@@ -38,8 +46,7 @@ pub struct TelemetryConfig {
     pub role: String,
     /// Its name in the fabric.
     pub name: String,
-    /// The OTLP receiver, such as `http://127.0.0.1:4317` (unencrypted gRPC: keep it on this
-    /// machine or inside the cluster); none: traces are not exported.
+    /// The OTLP receiver (gRPC), unless `OTEL_*` variables name another one.
     pub otlp_endpoint: Option<String>,
     /// Settings of the log.
     pub log: LogConfig,
@@ -51,7 +58,8 @@ pub struct TelemetryConfig {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TraceConfig {
-    /// The OTLP receiver (gRPC), such as `http://127.0.0.1:4317`; absent: traces are not exported.
+    /// The OTLP receiver (gRPC), such as `http://127.0.0.1:4317`; absent: only `OTEL_*` variables
+    /// start an export.
     pub otlp_endpoint: Option<String>,
 }
 
@@ -104,64 +112,75 @@ pub enum TelemetryError {
         /// The operating system's error.
         source: std::io::Error,
     },
-    /// The exporter cannot use its endpoint.
-    #[error("cannot export traces to {endpoint}; write for example http://127.0.0.1:4317")]
-    Exporter {
-        /// The configured endpoint.
-        endpoint: String,
-        /// The underlying error.
-        source: opentelemetry_otlp::ExporterBuildError,
-    },
+    /// The configured receiver cannot be used.
+    #[error(transparent)]
+    Otlp(#[from] OtlpError),
     /// [`init`] was called twice.
     #[error("telemetry was started twice in one process; this is a bug, please report it")]
     Twice,
 }
 
-/// Keeps telemetry running. Dropping it exports the remaining spans.
-#[must_use = "dropping the guard ends the export of traces"]
-#[derive(Debug)]
+/// Keeps telemetry running. Dropping it exports the remaining spans and log events.
+#[must_use = "dropping the guard ends the export"]
+#[derive(Debug, Default)]
 pub struct TelemetryGuard {
-    provider: Option<SdkTracerProvider>,
+    traces: Option<SdkTracerProvider>,
+    logs: Option<SdkLoggerProvider>,
+    metrics: Option<OtlpTarget>,
 }
 
 impl TelemetryGuard {
-    /// Exports all finished spans.
+    /// Exports what remains and stops the exporters.
     ///
-    /// The exporter needs the runtime to make progress, so this waits on a separate thread.
-    pub async fn flush(&self) {
-        if let Some(provider) = self.provider.clone() {
-            let flushed = tokio::task::spawn_blocking(move || provider.force_flush()).await;
-            if !matches!(flushed, Ok(Ok(()))) {
-                tracing::debug!("traces were not exported in time");
-            }
-        }
+    /// They need the runtime to make progress, so this waits on a separate thread.
+    pub async fn shutdown(self) {
+        let _ = tokio::task::spawn_blocking(move || drop(self)).await;
     }
 
-    /// Exports all finished spans and stops the exporter.
-    pub async fn shutdown(mut self) {
-        if let Some(provider) = self.provider.take() {
-            // An unreachable receiver must not make the process fail while it shuts down.
-            let _ =
-                tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH)).await;
+    fn start(config: &TelemetryConfig) -> Result<Self, OtlpError> {
+        let configured = config.otlp_endpoint.as_deref();
+        let target = |signal| OtlpTarget::resolve(signal, configured, |v| std::env::var(v).ok());
+        let resource = || otlp::resource(&config.role, &config.name);
+        let mut guard = Self::default();
+        guard.metrics = target(Signal::Metrics)?;
+        if let Some(target) = target(Signal::Traces)? {
+            let exporter = target.exporter(SpanExporter::builder().with_tonic(), |b| b.build())?;
+            let provider = SdkTracerProvider::builder().with_batch_exporter(exporter);
+            guard.traces = Some(provider.with_resource(resource()).build());
         }
+        if let Some(target) = target(Signal::Logs)? {
+            let exporter = target.exporter(LogExporter::builder().with_tonic(), |b| b.build())?;
+            let provider = SdkLoggerProvider::builder()
+                .with_log_processor(LogTimestamps)
+                .with_batch_exporter(exporter);
+            guard.logs = Some(provider.with_resource(resource()).build());
+        }
+        Ok(guard)
     }
 }
 
 impl Drop for TelemetryGuard {
     fn drop(&mut self) {
-        if let Some(provider) = self.provider.take() {
-            let _ = provider.shutdown_with_timeout(FLUSH);
+        // An unreachable receiver must not make the process fail while it shuts down.
+        if let Some(provider) = self.traces.take() {
+            let _ = provider.shutdown_with_timeout(FLUSH_TIMEOUT);
+        }
+        if let Some(provider) = self.logs.take() {
+            let _ = provider.shutdown_with_timeout(FLUSH_TIMEOUT);
         }
     }
 }
 
-/// Starts logs and traces for this process. Call it once, inside the tokio runtime.
+/// Starts telemetry for this process. Call it once, inside the tokio runtime.
 ///
 /// # Errors
 /// [`TelemetryError`].
 pub fn init(config: &TelemetryConfig) -> Result<TelemetryGuard, TelemetryError> {
     let (dispatch, guard) = build(config)?;
     tracing::dispatcher::set_global_default(dispatch).map_err(|_| TelemetryError::Twice)?;
+    if let Some(target) = &guard.metrics {
+        otlp_metrics::TARGET.get_or_init(|| target.clone());
+    }
     Ok(guard)
 }
 
@@ -170,9 +189,18 @@ pub fn init(config: &TelemetryConfig) -> Result<TelemetryGuard, TelemetryError> 
 /// # Errors
 /// [`TelemetryError`].
 pub fn build(config: &TelemetryConfig) -> Result<(Dispatch, TelemetryGuard), TelemetryError> {
-    let provider =
-        config.otlp_endpoint.as_deref().map(|endpoint| exporter(config, endpoint)).transpose()?;
-    let traces = provider.as_ref().map(|provider| {
+    let (guard, ignored) = match TelemetryGuard::start(config) {
+        Ok(guard) => (guard, None),
+        // Variables that were set for the whole machine must not keep backups from running.
+        Err(error) if config.otlp_endpoint.is_none() => (TelemetryGuard::default(), Some(error)),
+        Err(error) => return Err(error.into()),
+    };
+    let exported_events = log_filter(&config.log)?.and(filter::filter_fn(is_own));
+    let logs = guard
+        .logs
+        .as_ref()
+        .map(|provider| OpenTelemetryTracingBridge::new(provider).with_filter(exported_events));
+    let traces = guard.traces.as_ref().map(|provider| {
         tracing_opentelemetry::layer()
             .with_tracer(provider.tracer("outrider"))
             .with_filter(filter::filter_fn(is_traced))
@@ -182,38 +210,40 @@ pub fn build(config: &TelemetryConfig) -> Result<(Dispatch, TelemetryGuard), Tel
     // On other systems, the journal records the process's output.
     #[cfg(not(windows))]
     let host: Option<filter::LevelFilter> = None;
-    let subscriber = Registry::default().with(log_layer(&config.log)?).with(traces).with(host);
-    Ok((Dispatch::new(subscriber), TelemetryGuard { provider }))
+    let subscriber =
+        Registry::default().with(log_layer(&config.log)?).with(traces).with(logs).with(host);
+    let dispatch = Dispatch::new(subscriber);
+    if let Some(error) = ignored {
+        tracing::dispatcher::with_default(&dispatch, || report_not_exported(&error));
+    }
+    Ok((dispatch, guard))
+}
+
+fn report_not_exported(error: &OtlpError) {
+    tracing::error!(error = crate::causes::with_causes(error), "telemetry is not exported");
 }
 
 /// Selects Outrider's own spans of level INFO and above. The spans of long-lived tasks are DEBUG:
 /// as parents, they would create one endless trace of everything that a process does.
 fn is_traced(metadata: &tracing::Metadata<'_>) -> bool {
-    *metadata.level() <= tracing::Level::INFO && metadata.target().starts_with("outrider")
+    *metadata.level() <= tracing::Level::INFO && is_own(metadata)
 }
 
-fn exporter(config: &TelemetryConfig, endpoint: &str) -> Result<SdkTracerProvider, TelemetryError> {
-    let exporter = opentelemetry_otlp::SpanExporter::builder()
-        .with_tonic()
-        .with_endpoint(endpoint)
-        .with_timeout(FLUSH)
-        .build()
-        .map_err(|source| TelemetryError::Exporter { endpoint: endpoint.to_owned(), source })?;
-    let resource = Resource::builder()
-        .with_service_name(format!("outrider-{}", config.role))
-        .with_attribute(KeyValue::new("service.instance.id", config.name.clone()))
-        .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
-        .build();
-    Ok(SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build())
+fn is_own(metadata: &tracing::Metadata<'_>) -> bool {
+    metadata.target().starts_with("outrider")
+}
+
+fn log_filter(config: &LogConfig) -> Result<EnvFilter, TelemetryError> {
+    let directives = std::env::var("OUTRIDER_LOG").unwrap_or_else(|_| config.filter.clone());
+    EnvFilter::try_new(&directives)
+        .map_err(|source| TelemetryError::Filter { filter: directives, source })
 }
 
 fn log_layer<S>(config: &LogConfig) -> Result<Box<dyn Layer<S> + Send + Sync>, TelemetryError>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
 {
-    let directives = std::env::var("OUTRIDER_LOG").unwrap_or_else(|_| config.filter.clone());
-    let filter = EnvFilter::try_new(&directives)
-        .map_err(|source| TelemetryError::Filter { filter: directives, source })?;
+    let filter = log_filter(config)?;
     let layer = match &config.file {
         Some(path) => {
             let file = OpenOptions::new()
@@ -235,8 +265,11 @@ where
 {
     let layer = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
     match format {
-        LogFormat::Text => layer.boxed(),
-        LogFormat::Json => layer.json().flatten_event(true).boxed(),
+        LogFormat::Text => layer.map_event_format(|inner| WithTraceId { inner, format }).boxed(),
+        LogFormat::Json => {
+            let layer = layer.json().flatten_event(true);
+            layer.map_event_format(|inner| WithTraceId { inner, format }).boxed()
+        }
     }
 }
 

@@ -103,9 +103,9 @@ async fn serve(
     config.listen.set_port(server.address.port());
     let mut reported = Ready::this_process("storage", &config.name).with("chunks", server.address);
     let (readiness, readiness_view) = watch::channel(Readiness::starting());
+    let metrics = metrics.publish(config.fabric, &tasks);
     if let Some(address) = config.observability {
-        let bound =
-            observability::serve(address, Arc::new(metrics), readiness_view, &tasks).await?;
+        let bound = observability::serve(address, metrics, readiness_view, &tasks).await?;
         reported = reported.with("observability", bound);
         config.observability = Some(bound);
     }

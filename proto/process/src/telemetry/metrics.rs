@@ -8,18 +8,25 @@
 mod process;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
+use outrider_proto::ids::FabricId;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 pub use self::process::cpu_seconds;
+use super::otlp_metrics;
+use crate::runtime::tasks::TaskGroup;
 
 /// The metrics of one process.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
+    role: String,
+    name: String,
+    build_info: Family<Vec<(&'static str, String)>, Gauge>,
 }
 
 impl Metrics {
@@ -27,21 +34,37 @@ impl Metrics {
     pub fn new(role: &str, name: &str) -> Self {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(process::ProcessCollector));
-        let build = vec![
-            ("version", env!("CARGO_PKG_VERSION").to_owned()),
-            ("role", role.to_owned()),
-            ("name", name.to_owned()),
-        ];
         // A gauge, because tools that read the older text format do not know OpenMetrics' info
         // type.
-        let info = Family::<Vec<(&'static str, String)>, Gauge>::default();
-        info.get_or_create(&build).set(1);
+        let build_info = Family::default();
         registry.sub_registry_with_prefix("outrider").register(
             "build_info",
-            "Release, role and name of this process; always 1",
-            info,
+            "Release, role, name and fabric of this process; always 1",
+            build_info.clone(),
         );
-        Self { registry }
+        let metrics = Self { registry, role: role.to_owned(), name: name.to_owned(), build_info };
+        metrics.set_build_info(String::new());
+        metrics
+    }
+
+    /// Ends the registration. Labels the process with its fabric, and exports the metrics over OTLP
+    /// until the group stops, if a receiver is configured.
+    pub fn publish(self, fabric: FabricId, tasks: &TaskGroup) -> Arc<Self> {
+        self.set_build_info(fabric.to_string());
+        let metrics = Arc::new(self);
+        otlp_metrics::export(&metrics, &metrics.role, &metrics.name, tasks);
+        metrics
+    }
+
+    fn set_build_info(&self, fabric: String) {
+        let labels = vec![
+            ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("role", self.role.clone()),
+            ("name", label_value(&self.name)),
+            ("fabric", fabric),
+        ];
+        self.build_info.clear();
+        self.build_info.get_or_create(&labels).set(1);
     }
 
     /// The registry of one crate. Names in it start with `outrider_<part>_`.
@@ -85,6 +108,11 @@ impl Metrics {
         }
         classic
     }
+}
+
+/// Escapes a user's text for a label. The registry writes label values as they are.
+pub fn label_value(text: &str) -> String {
+    text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 #[cfg(test)]
