@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command};
 
-use outrider_lab::{DiskSource, Fault, FaultKind};
+use outrider_lab::{DiskSource, Fault, FaultKind, MigrationKind};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{BackupKind, Policy};
 use outrider_tests::fabric::MIB;
@@ -13,7 +13,11 @@ use outrider_tests::{Fabric, Plan, eventually, http};
 use serde_json::{Value, json};
 
 use crate::console::http::{console, logged_in, user};
-use crate::install::chart::{panel_queries, queries};
+use crate::install::chart::panel_queries;
+
+const NO_DATA: &str = "no data";
+/// A name that must be escaped in a label.
+const GROUP: &str = r#"daily "A""#;
 
 struct Prometheus {
     process: Child,
@@ -21,17 +25,21 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Scrapes every process of the fabric, and evaluates the chart's rules.
-    async fn start(fabric: &mut Fabric) -> Self {
-        let mut targets = Vec::new();
-        let Fabric { coordinators, storage, agents, .. } = fabric;
-        for process in coordinators.iter_mut().chain(storage).chain(agents) {
-            targets.push(process.observability().await.to_string());
+    /// Scrapes every process of both fabrics, and evaluates the chart's rules.
+    async fn start(fabric: &mut Fabric, neighbour: &mut Fabric) -> Self {
+        let mut groups = Vec::new();
+        for (service, fabric) in [("watched", &mut *fabric), ("neighbour", neighbour)] {
+            let mut targets = Vec::new();
+            let Fabric { coordinators, storage, agents, .. } = fabric;
+            for process in coordinators.iter_mut().chain(storage).chain(agents) {
+                targets.push(process.observability().await.to_string());
+            }
+            groups.push(json!({ "targets": targets, "labels": { "service": service } }));
         }
         let config = json!({
             "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
             "rule_files": [Path::new(env!("CARGO_MANIFEST_DIR")).join("charts/outrider/rules/outrider.yaml")],
-            "scrape_configs": [{ "job_name": "outrider", "static_configs": [{ "targets": targets }] }],
+            "scrape_configs": [{ "job_name": "outrider", "static_configs": groups }],
         });
         std::fs::write(fabric.dir().join("prometheus.yml"), config.to_string()).expect("written");
         let log = fabric.dir().join("prometheus.log");
@@ -54,6 +62,21 @@ impl Prometheus {
         });
         started.address = Some(address.await);
         started
+    }
+
+    /// Waits until every single figure of the dashboards shows what is expected for its title.
+    async fn shows(&self, panels: &[(Value, String)], expected: impl Fn(&str) -> &'static str) {
+        for (panel, query) in panels.iter().filter(|(panel, _)| panel["type"] == "stat") {
+            let title = panel["title"].as_str().expect("a title");
+            assert_eq!(panel["targets"][0]["instant"], true, "{title} shows an old value");
+            let missing = &panel["fieldConfig"]["defaults"]["mappings"][0]["options"];
+            assert_eq!(missing["result"], json!({ "text": NO_DATA, "color": "red" }), "{title}");
+            self.finds(&match expected(title) {
+                NO_DATA => format!("absent({query})"),
+                comparison => format!("({query}) {comparison}"),
+            })
+            .await;
+        }
     }
 
     /// Waits until a query has a result.
@@ -85,7 +108,17 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
         return;
     }
     let mut fabric = Fabric::start(Plan::default()).await;
-    let prometheus = Prometheus::start(&mut fabric).await;
+    // Its figures must neither be added to those of the watched fabric, nor stand in for them.
+    let mut neighbour = Fabric::start(Plan::default()).await;
+    neighbour.vm("vm-next-door", "alpha", 4 * MIB).await;
+    let prometheus = Prometheus::start(&mut fabric, &mut neighbour).await;
+    let info = prometheus.finds("outrider_build_info{service='watched'}").await;
+    let id = info[0]["metric"]["fabric"].as_str().expect("a label");
+    let panels = panel_queries().into_iter();
+    let panels: Vec<_> =
+        panels.map(|(panel, query)| (panel, query.replace("$fabric", id))).collect();
+    prometheus.shows(&panels, |title| expected(title).0).await;
+
     let vms = ["vm-good", "vm-denied", "vm-writers", "vm-raw"];
     for vm in &vms[..3] {
         fabric.vm(vm, "alpha", 4 * MIB).await;
@@ -93,11 +126,11 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     let disk = DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 };
     fabric.vm_with("vm-raw", "alpha", vec![disk, DiskSource::PassThrough]).await;
     let daily = Policy { every_ms: 86_400_000, ..Policy::default() };
-    fabric.operator.group("daily", &vms, daily.clone()).await;
+    fabric.operator.group(GROUP, &vms, daily.clone()).await;
     futures::future::join_all(vms.map(|vm| fabric.operator.backed_up(vm, BackupKind::Full))).await;
     prometheus
         .finds(
-            "sum(up) == 4 unless sum(outrider_coordinator_alarms{code!='backup-incomplete'}) > 0",
+            "sum(up) == 8 unless sum(outrider_coordinator_alarms{service='watched',code!='backup-incomplete'}) > 0",
         )
         .await;
     prometheus.finds("outrider_coordinator_vm_protection{condition='protected'} == 3").await;
@@ -111,19 +144,28 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     ] {
         fabric.lab.set_fault(Fault::new(fault).on_vm(vm)).await.expect("in force");
     }
-    fabric.operator.edit_group("daily", Policy { require_all_disks: true, ..daily }).await;
+    fabric.operator.edit_group(GROUP, Policy { require_all_disks: true, ..daily }).await;
     for vm in &vms[1..] {
         fabric.operator.backup(vm, BackupKind::Incremental).await;
     }
     prometheus.finds("outrider_coordinator_alarms{code='backup-failing'} == 3").await;
     prometheus.finds("outrider_coordinator_vm_protection{condition='protected'} == 1").await;
 
-    for query in queries() {
-        // These may be empty, but must not fail: they select trouble, or need days of history.
-        let optional =
-            ["> 0", ">= 0", "== 0", "< 1", "proof_age"].iter().any(|part| query.contains(part));
-        prometheus.finds(&if optional { format!("({query}) or vector(0)") } else { query }).await;
+    fabric.lab.migrate("vm-good", "beta", MigrationKind::Live).await.expect("moves");
+    for (panel, query) in panels.iter().filter(|(panel, _)| panel["type"] != "stat") {
+        // Without a bandwidth limit and without test restores, these have no line.
+        let is_empty = query.contains("_limit_bytes") || query.contains("proof_age");
+        let lines = prometheus
+            .finds(&if is_empty { format!("absent({query})") } else { query.clone() })
+            .await;
+        assert!(
+            !lines.to_string().contains("instance"),
+            "{}: a line for each address",
+            panel["title"]
+        );
     }
+    let age = prometheus.finds("outrider_coordinator_newest_point_age_seconds").await;
+    assert_eq!(age[0]["metric"]["group"], GROUP);
     // The number of series grows with neither VMs nor jobs.
     let series = prometheus.finds("{__name__=~'outrider_.*'}").await.to_string();
     let point = fabric.operator.points("vm-good").await.remove(0);
@@ -150,28 +192,47 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     ] {
         prometheus.finds(&format!("ALERTS{{{labels}}}")).await;
     }
-    let panels = panel_queries();
-    let stats: Vec<_> = panels.iter().filter(|(panel, _)| panel["type"] == "stat").collect();
-    for (title, value) in [("Agents without a leader", 1), ("Storage nodes attached", 0)] {
-        let (_, query) = stats.iter().find(|(panel, _)| panel["title"] == title).expect(title);
-        prometheus.finds(&format!("({query}) == {value}")).await;
-    }
+    prometheus.shows(&panels, |title| expected(title).1).await;
     assert_eq!(unreadable(), true, "the first screen does not promise a restore");
     let status = fabric.operator.cli(&["status"]).stdout;
     assert!(status.contains("0 protected, 3 failing, 1 unavailable"), "{status}");
     fabric.coordinators[0].kill();
-    prometheus.finds("ALERTS{alertname='OutriderWithoutLeader'}").await;
+    prometheus.finds("ALERTS{alertname='OutriderWithoutLeader', service='watched'}").await;
 
     // A fabric that is gone leaves no figure that looks healthy.
     fabric.agent("alpha").kill();
-    for (panel, query) in stats.into_iter().filter(|(_, query)| !query.contains("[24h]")) {
-        let title = panel["title"].as_str().expect("a title");
-        assert_eq!(panel["targets"][0]["instant"], true, "{title} shows an old value");
-        let expected = match title {
-            "Leaders" | "Answering" | "Attached" => format!("({query}) == 0"),
-            "Agents without a leader" => format!("({query}) == 2"),
-            _ => format!("absent({query})"),
-        };
-        prometheus.finds(&expected).await;
+    prometheus.shows(&panels, |title| expected(title).2).await;
+    for (_, query) in panels.iter().filter(|(panel, _)| panel["type"] != "stat") {
+        prometheus.finds(&format!("absent({query})")).await;
+    }
+}
+
+/// What a figure shows in the healthy, the degraded and the dead fabric: a comparison, or "no data".
+fn expected(title: &str) -> (&'static str, &'static str, &'static str) {
+    match title {
+        "Leaders" | "Reachable" | "Attached" => ("== 1", "== 1", "== 0"),
+        "Agents without a leader" => ("== 0", "== 1", "== 2"),
+        "Agents attached" => ("== 2", "== 1", NO_DATA),
+        "Storage nodes attached" => ("== 1", "== 0", NO_DATA),
+        "Storage nodes offline" => ("== 0", "== 1", NO_DATA),
+        "Migrations in 24 h" => ("== 0", "== 1", NO_DATA),
+        "Alarms" => ("== 0", ">= 6", NO_DATA),
+        "VMs without a recent point" | "Recovery points" | "VMs" => ("== 0", "== 4", NO_DATA),
+        "VMs on this host" => ("== 0", "== 3", NO_DATA),
+        "Failed attempts in 24 h" => ("== 0", ">= 3", NO_DATA),
+        "Stored" => (">= 0", NO_DATA, NO_DATA),
+        "First node full in" => ("== -1", NO_DATA, NO_DATA),
+        "Damaged records" | "Lost records" => ("== 0", NO_DATA, NO_DATA),
+        "Agent's memory" | "Agent's uptime" => ("> 0", "> 0", NO_DATA),
+        "Elections in 24 h" | "Jobs running" | "Jobs waiting" | "Open cleanup tasks" => {
+            ("<= 1", ">= 0", NO_DATA)
+        }
+        "Protected VMs"
+        | "VMs in no group"
+        | "Overdue cleanup"
+        | "Leases lost in 24 h"
+        | "Placement groups moving"
+        | "Replication lag" => ("== 0", "== 0", NO_DATA),
+        other => panic!("add the panel {other} here"),
     }
 }

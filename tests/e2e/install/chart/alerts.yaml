@@ -64,3 +64,19 @@ tests:
               summary: "Outrider: storage s1 does not answer"
               description: "Its process or its machine is down, or the network to its metrics is. Start it; its log says why it stopped."
               runbook: "docs/operations/observability.md"
+  - name: a healthy release does not hide one whose coordinators are gone
+    interval: 1m
+    input_series:
+      - series: outrider_coordinator_leader{instance="a1",namespace="backup",service="a"}
+        values: 1x10
+      - series: outrider_coordinator_leader{instance="b1",namespace="backup",service="b"}
+        values: 1 1 stale
+    alert_rule_test:
+      - alertname: OutriderWithoutLeader
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: backup, service: b}
+            exp_annotations:
+              summary: "Outrider: no coordinator leads"
+              description: "No backup starts and none is completed. Start the coordinators that are down, and check the network between them."
+              runbook: "docs/operations/alarms.md, row no-majority"
