@@ -19,7 +19,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
  && install -d -m 750 -o 10001 -g 10001 /out/data
 
 FROM debian:bookworm-slim
-# No certificates are needed: a fabric trusts its own authority only.
+# No trust store is needed: a fabric has its own CA, and the program carries the public ones.
 COPY --from=build /out/outrider /usr/local/bin/outrider
 COPY --from=build --chown=10001:10001 /out/data /var/lib/outrider
 USER 10001:10001

@@ -17,19 +17,20 @@ clusterDomain: cluster.local
 coordinator:
   # Members of the Raft group: 1, 3 or 5. One member survives nothing, three survive one, five two.
   replicas: 3
-  # An upgrade that changes `replicas` is refused unless this repeats the new number: members join and leave only by
-  # `outrider coordinator add` and `remove`.
+  # Only without a reconciler (`fabric` is set, storage.scaling.operatorSecret is not): an upgrade that changes `replicas` is
+  # refused unless this repeats the new number.
   confirmReplicas: 0
   # Each member's identity is a Secret with the files ca.pem, cert.pem, key.pem and sign.pk8; a coordinator's holds enrol.pem and enrol.key, too, if machines are to join by tokens, and renew.pem and renew.key, by which it renews itself.
   # Its name is this prefix and the ordinal; empty: the pods' own names (RELEASE-outrider-coordinator-0).
   identitySecretPrefix: ""
-  # The fabric's key-encryption key. A second release in one namespace needs another name.
+  # The fabric's key-encryption key.
   kekSecret:
-    name: outrider-kek
+    # Empty: RELEASE-outrider-kek, or outrider-kek if `fabric` is set.
+    name: ""
     key: kek
   # How agents outside this Kubernetes cluster reach each member: ClusterIP, NodePort or
-  # LoadBalancer, as storage.expose says. The members know each other by the same addresses, since
-  # an agent that asked a follower is sent to the leader's; so they must be reachable from here, too.
+  # LoadBalancer, as storage.expose says. A follower redirects every client to the leader's address,
+  # so pods must reach these addresses, too.
   expose:
     type: ClusterIP
     host: ""
@@ -56,11 +57,14 @@ coordinator:
 storage:
   # Storage nodes. At least layout.replicas; more nodes hold more.
   replicas: 3
-  # An upgrade that changes `replicas` first drains the pods that go, or gives new ones their share.
   scaling:
+    # The reconciler drains pods before they are removed, and adds new ones to the layout.
     enabled: true
-    # A Secret with an operator's identity; empty: the one that the chart has made.
+    # A Secret with an operator's identity for the reconciler; empty: the one that the chart has made.
     operatorSecret: ""
+    # How far `kubectl scale` can go: so many pods get a configuration file and a Service in advance.
+    # 0: `replicas` rounded up to a multiple of eight; with LoadBalancer, `replicas`.
+    maxReplicas: 0
   identitySecretPrefix: ""
   # How agents outside this Kubernetes cluster reach each storage node. QUIC needs every pod to
   # have an address of its own, so each pod gets a Service of its own.
@@ -86,7 +90,7 @@ storage:
     size: 1Ti
     storageClass: ""
   resources:
-    requests: {cpu: "1", memory: 1Gi}
+    requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 2Gi}
   antiAffinity: required
   nodeSelector: {}
@@ -125,7 +129,8 @@ layout:
   pgCount: 64
 
 observability:
-  # OTLP receiver (gRPC, plain text, inside the cluster), such as http://otel-collector:4317.
+  # OTLP receiver (gRPC) for traces, metrics and logs, such as http://otel-collector:4317. Headers and certificates are
+  # OTEL_* variables in `extraEnv`.
   otlpEndpoint: ""
   # For the Prometheus operator. metrics.serviceMonitor, as other charts call it, is accepted too.
   serviceMonitor:
@@ -141,6 +146,16 @@ observability:
     enabled: true
     labels:
       grafana_dashboard: "1"
+
+# Refuses every lower number of pods that does not come from the reconciler. It needs Kubernetes 1.30, and the right to create
+# cluster-wide objects.
+admissionPolicy:
+  enabled: true
+
+# For the loss of all coordinators: docs/operations/kubernetes-recovery.md.
+recovery:
+  # A Secret with the file recovery-kit.txt. While it is set, a Job runs in place of the coordinators.
+  kitSecret: ""
 
 podDisruptionBudget:
   enabled: true

@@ -137,6 +137,12 @@ pub(crate) async fn force_new(args: ForceNew, json: bool) -> Done {
 
 /// Prints the next steps for the operator.
 fn next(config: &Path, members: usize) {
+    if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+        eprintln!(
+            "\nnext: clear the chart's value recovery.kitSecret, as in docs/operations/kubernetes-recovery.md"
+        );
+        return;
+    }
     eprintln!("\nnext:");
     if std::path::absolute(config)
         .is_ok_and(|file| file == config::ProcessRole::Coordinator.packaged())

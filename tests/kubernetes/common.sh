@@ -2,7 +2,8 @@
 # The addresses of the test cluster, and what its scripts share.
 
 KUBE_TOOLS=${OUTRIDER_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/outrider-tools}/kubernetes
-PATH=$KUBE_TOOLS/conda/bin:$KUBE_TOOLS/debian/usr/bin:$KUBE_TOOLS/debian/usr/sbin:$PATH:/usr/sbin:/sbin
+PATH=${OUTRIDER_HELM_DIR:+$OUTRIDER_HELM_DIR:}$KUBE_TOOLS/conda/bin:$KUBE_TOOLS/debian/usr/bin:$KUBE_TOOLS/debian/usr/sbin:$PATH:/usr/sbin:/sbin
+VERSION=$(sed -n 's/^appVersion: "\(.*\)"/\1/p' "$(dirname "${BASH_SOURCE[0]}")/../../charts/outrider/Chart.yaml")
 NODES=(1 2 3)
 LAN=10.88.0.1
 SERVICES=10.96.0.0/16

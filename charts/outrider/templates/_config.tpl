@@ -15,6 +15,12 @@
 {{- printf "%s-%d.%s.%s.svc.%s:%s" $set (int (index . 2)) $set $root.Release.Namespace $root.Values.clusterDomain (include "outrider.port" (index . 1)) -}}
 {{- end -}}
 
+{{/* Address of a coordinator for Raft. Its own Service keeps one IP address, so no DNS cache delays a restarted pod. Takes (list $ ordinal). */}}
+{{- define "outrider.peer" -}}
+{{- $root := index . 0 -}}
+{{- printf "%s-%d.%s.svc.%s:%s" (include "outrider.set" (list $root "coordinator")) (int (index . 1)) $root.Release.Namespace $root.Values.clusterDomain (include "outrider.port" "coordinator") -}}
+{{- end -}}
+
 {{/* Address of a pod for agents outside the cluster. Takes (list $ role ordinal). */}}
 {{- define "outrider.advertised" -}}
 {{- $expose := (index (index . 0).Values (index . 1)).expose -}}
@@ -62,13 +68,13 @@
 {{- end }}
 {{- end -}}
 
-{{/* What both roles say. Takes (list $ role ordinal). */}}
+{{/* The keys that both roles have. Takes (list $ role ordinal). */}}
 {{- define "outrider.config.shared" -}}
 {{- $root := index . 0 -}}
 name = "{{ include "outrider.set" . }}-{{ index . 2 }}"
 fabric = {{ default "${OUTRIDER_FABRIC}" $root.Values.fabric | quote }}
 identity_dir = "/etc/outrider/identity"
-data_dir = "/var/lib/outrider"
+data_dir = "/var/lib/outrider{{ if eq (index . 1) "coordinator" }}{{ printf "${OUTRIDER_MEMBER_%d_SUBDIR}" (int (index . 2)) }}{{ end }}"
 listen = "0.0.0.0:{{ include "outrider.port" (index . 1) }}"
 observability = "0.0.0.0:{{ include "outrider.port" "observability" }}"
 {{- end -}}
@@ -92,17 +98,17 @@ observability = "0.0.0.0:{{ include "outrider.port" "observability" }}"
 {{- include "outrider.toml" (mergeOverwrite $sections (deepCopy (index $root.Values (index . 1)).config)) -}}
 {{- end -}}
 
-{{/* coordinator.toml of one member. Takes (list $ "coordinator" ordinal). */}}
+{{/* coordinator.toml of one member. Raft records the addresses in `members`, so they are those that no exposure changes. Takes (list $ "coordinator" ordinal). */}}
 {{- define "outrider.config.coordinator" -}}
 {{- $root := index . 0 -}}
 {{- $ordinal := int (index . 2) -}}
-id = {{ add $ordinal 1 }}
+id = {{ printf "${OUTRIDER_MEMBER_%d_ID}" $ordinal }}
 {{ include "outrider.config.shared" . }}
 kek_file = "/etc/outrider/kek/kek"
 advertise = "{{ include "outrider.advertised" . }}"
 members = [
 {{- range $i := until (int $root.Values.coordinator.replicas) }}
-  { id = {{ add $i 1 }}, address = "{{ include "outrider.advertised" (list $root "coordinator" $i) }}" },
+  { id = {{ printf "${OUTRIDER_MEMBER_%d_ID}" $i }}, address = "{{ include "outrider.peer" (list $root $i) }}" },
 {{- end }}
 ]
 {{- include "outrider.config.sections" . }}

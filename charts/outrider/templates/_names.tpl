@@ -48,3 +48,18 @@ helm.sh/chart: {{ printf "%s-%s" (index . 0).Chart.Name (index . 0).Chart.Versio
 {{- define "outrider.operatorSecret" -}}
 {{- printf "%s-operator" (include "outrider.fullname" .) -}}
 {{- end -}}
+
+{{/* Name of the Secret with the key-encryption key. */}}
+{{- define "outrider.kekSecret" -}}
+{{- .Values.coordinator.kekSecret.name | default (ternary (printf "%s-kek" (include "outrider.fullname" .)) "outrider-kek" (empty .Values.fabric)) -}}
+{{- end -}}
+
+{{/* Name of the reconciler's Deployment and account. */}}
+{{- define "outrider.reconciler" -}}
+{{- printf "%s-reconciler" (include "outrider.fullname" .) -}}
+{{- end -}}
+
+{{/* Name of the ConfigMap in which the reconciler replaces the ids of removed coordinators. */}}
+{{- define "outrider.membersConfigMap" -}}
+{{- printf "%s-members" (include "outrider.fullname" .) -}}
+{{- end -}}

@@ -1,4 +1,4 @@
-{{- /* What a schema cannot say. */ -}}
+{{- /* Checks that a schema cannot express. */ -}}
 {{- if gt (int .Values.layout.replicas) (int .Values.storage.replicas) -}}
 {{- fail (printf "layout.replicas is %d, but there are only %d storage nodes: raise storage.replicas or lower layout.replicas" (int .Values.layout.replicas) (int .Values.storage.replicas)) -}}
 {{- end -}}
@@ -28,8 +28,12 @@
 {{- $values := index $.Values $role -}}
 {{- $set := include "outrider.set" (list $ $role) -}}
 {{- with (lookup "apps/v1" "StatefulSet" $.Release.Namespace $set).spec -}}
-{{- if and (eq $role "coordinator") (not (has (int .replicas) (list 0 (int $values.replicas)))) (ne (int $values.confirmReplicas) (int $values.replicas)) -}}
-{{- fail (printf "coordinator.replicas would change from %d to %d, but pods do not join or leave Raft by themselves, and the fabric could lose its quorum; nothing was changed. Follow \"Changing the number of coordinators\" in docs/operations/kubernetes.md" (int .replicas) (int $values.replicas)) -}}
+{{- $managed := has $role (include "outrider.reconciler.roles" $ | fromJsonArray) -}}
+{{- if and (eq $role "storage") (not $managed) (dig "scaling" "enabled" true $values) (lt (int $values.replicas) (int .replicas)) -}}
+{{- fail "fewer storage pods need a drain: name an operator's identity in storage.scaling.operatorSecret, or run `outrider storage scale in` and set storage.scaling.enabled=false" -}}
+{{- end -}}
+{{- if and (eq $role "coordinator") (not $managed) (not (has (int .replicas) (list 0 (int $values.replicas)))) (ne (int $values.confirmReplicas) (int $values.replicas)) -}}
+{{- fail (printf "coordinator.replicas would change from %d to %d, but without storage.scaling.operatorSecret no reconciler changes the members of Raft, and the fabric could lose its quorum; nothing was changed. Set that value, or follow \"With Secrets of your own\" in docs/operations/kubernetes.md" (int .replicas) (int $values.replicas)) -}}
 {{- end -}}
 {{- $size := (index .volumeClaimTemplates 0).spec.resources.requests.storage | toString -}}
 {{- if ne (include "outrider.bytes" $size) (include "outrider.bytes" $values.persistence.size) -}}

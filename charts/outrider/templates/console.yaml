@@ -13,7 +13,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.console.type }}
-  # A coordinator without a majority still shows what it knew last.
+  # A coordinator without a quorum still shows its last state.
   publishNotReadyAddresses: true
   selector:
     {{- include "outrider.selector" (list . "coordinator") | nindent 4 }}

@@ -1,7 +1,7 @@
 {{- if .Values.podDisruptionBudget.enabled }}
 {{- range $role := list "coordinator" "storage" }}
 ---
-# A drain may take one at a time: the Raft majority and min_durable survive that.
+# A drain may take one at a time: the Raft quorum and min_durable survive that.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,72 +1,52 @@
-{{- /* Drains storage pods before an upgrade or a rollback removes them, and gives added ones their share. */}}
-{{- /* `--reuse-values` brings no defaults for keys that the installed release lacks. */}}
-{{- $scaling := default (dict "enabled" true) .Values.storage.scaling }}
-{{- if $scaling.enabled }}
-{{- $set := include "outrider.set" (list . "storage") }}
-{{- $to := int .Values.storage.replicas }}
-{{- /* 0 if the StatefulSet cannot be seen; both Jobs run then. */}}
-{{- $from := int (dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $set)) }}
-{{- $secret := default (ternary (include "outrider.operatorSecret" .) "" (empty .Values.fabric)) $scaling.operatorSecret }}
-{{- if and (lt $to $from) (not $secret) }}
-{{- fail "fewer storage pods need a drain: name an operator's identity in storage.scaling.operatorSecret, or run `outrider storage scale in` and set storage.scaling.enabled=false" }}
-{{- end }}
+{{- /* Before an upgrade or a rollback lowers a number of pods, a Job asks the reconciler to remove them, and waits. */}}
+{{- $roles := include "outrider.reconciler.roles" . | fromJsonArray }}
+{{- if $roles }}
 {{- /* A rollback runs the hooks of the revision that it returns to, so every revision has one. */}}
-{{- $hooks := dict "in" "pre-rollback" }}
-{{- if and .Release.IsUpgrade (or (eq $from 0) (lt $to $from)) }}
-{{- $_ := set $hooks "in" "pre-rollback,pre-upgrade" }}
+{{- $hook := "pre-rollback" }}
+{{- range $role := $roles }}
+{{- $installed := lookup "apps/v1" "StatefulSet" $.Release.Namespace (include "outrider.set" (list $ $role)) }}
+{{- if lt (int (index $.Values $role).replicas) (int (dig "spec" "replicas" 0 $installed)) }}
+{{- if not (lookup "apps/v1" "Deployment" $.Release.Namespace (include "outrider.reconciler" $)) }}
+{{- fail (printf "the installed release has no reconciler to remove %s pods safely; nothing was changed. Upgrade with the present %s.replicas first, then lower it" $role $role) }}
 {{- end }}
-{{- if and .Release.IsUpgrade (gt $to $from) }}
-{{- $_ := set $hooks "out" "post-upgrade" }}
+{{- $hook = "pre-rollback,pre-upgrade" }}
 {{- end }}
-{{- range $way, $hook := $hooks }}
-{{- if $secret }}
+{{- end }}
+{{- $name := printf "%s-scale-in" (include "outrider.fullname" .) }}
+{{- include "outrider.account" (dict "root" . "name" $name "component" "scale" "rules" (include "outrider.sets.rule" .) "hook" $hook) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "outrider.fullname" $ }}-scale-{{ $way }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "outrider.labels" (list $ "scale") | nindent 4 }}
+    {{- include "outrider.labels" (list . "scale") | nindent 4 }}
   annotations:
     helm.sh/hook: {{ $hook }}
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
-  backoffLimit: 2
+  backoffLimit: 0
   template:
     metadata:
       labels:
-        {{- include "outrider.labels" (list $ "scale") | nindent 8 }}
+        {{- include "outrider.labels" (list . "scale") | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
-      {{- include "outrider.job.pod" $ | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: true
+      restartPolicy: Never
+      {{- include "outrider.job.pod" . | nindent 6 }}
+      {{- include "outrider.placement" .Values.coordinator | nindent 6 }}
       containers:
         - name: scale
-          {{- include "outrider.job.container" $ | nindent 10 }}
+          {{- include "outrider.job.container" . | nindent 10 }}
           args:
-            - storage
-            - scale
-            - {{ $way }}
-            - {{ $set }}
-            - --to={{ $to }}
-            {{- if eq $way "out" }}
-            - --from={{ $from }}
+            - fabric
+            - kubernetes-scale-in
+            {{- /* Storage first: only its request can be refused for good. */}}
+            {{- range $role := reverse $roles }}
+            - {{ include "outrider.set" (list $ $role) }}={{ (index $.Values $role).replicas }}
             {{- end }}
-            - --patience=2m
-            - --identity=/etc/outrider/operator
-            {{- range $i := until (int $.Values.coordinator.replicas) }}
-            - --coordinators={{ include "outrider.inside" (list $ "coordinator" $i) }}
-            {{- end }}
-          volumeMounts:
-            - name: operator
-              mountPath: /etc/outrider/operator
-              readOnly: true
-      volumes:
-        - name: operator
-          secret:
-            secretName: {{ $secret }}
-            defaultMode: 0440
-{{- end }}
-{{- end }}
 {{- end }}

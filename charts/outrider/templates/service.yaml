@@ -20,10 +20,10 @@ spec:
   ports:
     - {name: fabric, port: {{ $port }}, targetPort: fabric, protocol: {{ $protocol }}}
     - {name: observability, port: {{ include "outrider.port" "observability" }}, targetPort: observability, protocol: TCP}
-{{- if has $values.expose.type (list "NodePort" "LoadBalancer") }}
-{{- range $i := until (int $values.replicas) }}
+{{- if or (eq $role "coordinator") (has $values.expose.type (list "NodePort" "LoadBalancer")) }}
+{{- range $i := until (int (include "outrider.slots" (list $ $role))) }}
 ---
-# One pod, reachable from outside under an address of its own.
+# One pod under an address of its own.
 apiVersion: v1
 kind: Service
 metadata:
@@ -39,8 +39,10 @@ metadata:
   {{- end }}
 spec:
   type: {{ $values.expose.type }}
+  {{- if ne $values.expose.type "ClusterIP" }}
   # The sender's address stays visible, and no hop is added.
   externalTrafficPolicy: {{ ternary "Local" "Cluster" (eq $values.expose.type "LoadBalancer") }}
+  {{- end }}
   publishNotReadyAddresses: true
   selector:
     {{- include "outrider.selector" (list $ $role) | nindent 4 }}

@@ -1,6 +1,7 @@
 {{- range $role := list "coordinator" "storage" }}
 {{- $values := index $.Values $role }}
 {{- $set := include "outrider.set" (list $ $role) }}
+{{- if not (and (eq $role "coordinator") (include "outrider.recoveryKit" $)) }}
 {{- $certificate := and (eq $role "coordinator") $.Values.console.enabled $.Values.console.tlsSecret }}
 ---
 apiVersion: apps/v1
@@ -68,14 +69,7 @@ spec:
                     {{- include "outrider.selector" (list $ $role) | nindent 20 }}
           {{- end }}
       {{- end }}
-      {{- with $values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with $values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "outrider.placement" $values | nindent 6 }}
       # All members share one template, but each is to see its own identity only. A mount with subPath would never
       # show a Secret that comes late, and would lose its files when the Secret of another pod is added.
       initContainers:
@@ -102,27 +96,7 @@ spec:
             - {{ $role }}
             - --config
             - /etc/outrider/config/$(OUTRIDER_NAME).toml
-          env:
-            - name: OUTRIDER_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            {{- if not $.Values.fabric }}
-            - name: OUTRIDER_FABRIC
-              valueFrom:
-                secretKeyRef:
-                  name: {{ include "outrider.fabricSecret" $ }}
-                  key: fabric-id
-            {{- end }}
-            {{- if eq $values.expose.type "HostPort" }}
-            - name: OUTRIDER_HOST_IP
-              valueFrom:
-                fieldRef:
-                  fieldPath: status.hostIP
-            {{- end }}
-            {{- with $values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          {{- include "outrider.environment" (list $ $role) | nindent 10 }}
           ports:
             - name: fabric
               containerPort: {{ include "outrider.port" $role }}
@@ -194,7 +168,7 @@ spec:
             defaultMode: 0440
             sources:
               {{- /* In steps of eight, so that a new pod restarts no other. */}}
-              {{- range $i := until (int (mul 8 (div (add (int $values.replicas) 7) 8))) }}
+              {{- range $i := until (int (mul 8 (div (add (include "outrider.slots" (list $ $role)) 7) 8))) }}
               - secret:
                   name: {{ include "outrider.identitySecret" (list $ $role $i) }}
                   # A member that is not there yet must not keep the others from starting.
@@ -212,7 +186,7 @@ spec:
         {{- if eq $role "coordinator" }}
         - name: kek
           secret:
-            secretName: {{ $values.kekSecret.name }}
+            secretName: {{ include "outrider.kekSecret" $ }}
             defaultMode: 0440
             items:
               - {key: {{ $values.kekSecret.key }}, path: kek}
@@ -245,4 +219,5 @@ spec:
         resources:
           requests:
             storage: {{ $values.persistence.size }}
+{{- end }}
 {{- end }}

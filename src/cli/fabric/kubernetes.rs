@@ -6,6 +6,11 @@
 //! and a later run adds the identities of new pods. No run replaces a Secret.
 
 mod api;
+pub(super) mod reconcile;
+mod refresh;
+pub(super) mod scale_in;
+mod scaling;
+mod stateful_set;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,19 +18,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use jiff::Timestamp;
 use outrider_process::io::fs;
 use outrider_proto::role::Role;
 use outrider_setup::fabric::{ENROLMENT, FabricDir, KIT_FILE, MemberAddresses, MemberSettings};
 use outrider_setup::member::{MemberSpec, member};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use self::api::{Api, Files};
+use self::api::{ApiClient, ApiOptions, ObjectKind, SecretFiles};
 use crate::cli::Done;
 use crate::output;
 use crate::report::Failure;
 
 /// Validity of the identities. Members renew them.
-const VALID: Duration = Duration::from_secs(365 * 24 * 3600);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Name in the operator's certificate.
 const OPERATOR: &str = "admin";
 const KEK: &str = "kek";
@@ -33,15 +39,15 @@ const KEK: &str = "kek";
 const VOLUME: &str = "data";
 
 /// Secrets that exist already, by name.
-type Held<'a> = BTreeMap<&'a str, Files>;
+type ExistingSecrets<'a> = BTreeMap<&'a str, SecretFiles>;
 
-#[derive(Debug, Args)]
-pub(crate) struct Kubernetes {
+#[derive(Debug, Clone, Args)]
+pub(crate) struct FabricSecrets {
     /// The Secret that holds the fabric. Without it, a new fabric is made
     #[arg(long, value_name = "NAME")]
     secret: String,
     /// The Secret with the key-encryption key for the coordinators, and the name of the key in it
-    #[arg(long, value_name = "NAME/KEY", value_parser = kek_place)]
+    #[arg(long, value_name = "NAME/KEY", value_parser = parse_kek_location)]
     kek: (String, String),
     /// The Secret with the identity of an operator
     #[arg(long, value_name = "NAME")]
@@ -53,29 +59,18 @@ pub(crate) struct Kubernetes {
     /// A storage node's pod, in the same way; the address may be left out
     #[arg(long = "storage", value_name = "NAME[=ADDRESS]", value_parser = member)]
     storage: Vec<MemberSpec>,
-    /// Address of the Kubernetes API, such as http://127.0.0.1:8001 of `kubectl proxy`; inside a pod it is known
-    #[arg(long, value_name = "URL")]
-    api: Option<String>,
-    /// The namespace; inside a pod it is the pod's
-    #[arg(long, value_name = "NAME")]
-    namespace: Option<String>,
-    /// Folder with the token of a service account
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = "/var/run/secrets/kubernetes.io/serviceaccount"
-    )]
-    account: PathBuf,
+    #[command(flatten)]
+    api: ApiOptions,
 }
 
-fn kek_place(text: &str) -> Result<(String, String), String> {
-    let place = text.split_once('/').filter(|(name, key)| !name.is_empty() && !key.is_empty());
-    let (name, key) = place.ok_or("expected NAME/KEY, for example outrider-kek/kek")?;
+fn parse_kek_location(text: &str) -> Result<(String, String), String> {
+    let location = text.split_once('/').filter(|(name, key)| !name.is_empty() && !key.is_empty());
+    let (name, key) = location.ok_or("expected NAME/KEY, for example outrider-kek/kek")?;
     Ok((name.to_owned(), key.to_owned()))
 }
 
-/// Files of the fabric's Secret, and their places in a fabric's folder.
-fn places_of_files() -> [(&'static str, PathBuf); 9] {
+/// Files of the fabric's Secret, and their paths in a fabric's folder.
+fn secret_file_paths() -> [(&'static str, PathBuf); 9] {
     let (ca, enrolment) = (Path::new("ca"), Path::new(ENROLMENT));
     [
         ("fabric-id", "fabric-id".into()),
@@ -92,42 +87,93 @@ fn places_of_files() -> [(&'static str, PathBuf); 9] {
 
 /// What a Secret is for.
 #[derive(Debug, Clone, Copy)]
-enum Content<'a> {
+enum SecretContent<'a> {
     Kek(&'a str),
     Identity(Role, &'a str),
 }
 
-impl Content<'_> {
+impl SecretContent<'_> {
     fn is_operator(self) -> bool {
         matches!(self, Self::Identity(Role::Operator, _))
     }
 }
 
-impl Kubernetes {
+impl FabricSecrets {
+    /// Creates the Secrets that are missing, returns their names, and leaves the fabric's folder in
+    /// `dir`. Volume claims that were created since `new_since` are taken to be empty.
+    async fn create_missing(
+        &self,
+        api: &ApiClient,
+        dir: &Path,
+        new_since: Option<Timestamp>,
+    ) -> Result<Vec<&str>, Failure> {
+        let mut existing = ExistingSecrets::new();
+        for (name, _) in self.derived_secrets() {
+            if let Some(files) = api.secret(name).await? {
+                existing.insert(name, files);
+            }
+        }
+        let mut made = Vec::new();
+        match api.secret(&self.secret).await? {
+            Some(files) => unpack(&files, dir)?,
+            None => {
+                self.check_no_earlier_fabric(api, &existing, new_since).await?;
+                self.create(dir)?;
+                api.create_secret(&self.secret, &pack(dir)?).await?;
+                made.push(self.secret.as_str());
+            }
+        }
+        for (name, content) in self.derived_secrets() {
+            match existing.get(name) {
+                Some(files) if belongs(dir, content, files) => {}
+                Some(_) => {
+                    return Err(Failure::refused(format!(
+                    "Secret {name} belongs to another fabric than Secret {}; it was not replaced",
+                    self.secret
+                ))
+                .hint("Install under another name, or set coordinator.kekSecret.name if it is that one."));
+                }
+                // An operator who took the CA's key out of the cluster has an operator's identity, too.
+                None if content.is_operator() && !dir.join("ca").join("ca.key").exists() => {}
+                None => {
+                    api.create_secret(name, &self.make(dir, name, content)?).await?;
+                    made.push(name);
+                }
+            }
+        }
+        Ok(made)
+    }
+
     /// The Secrets that follow from the fabric's, by name.
-    fn parts(&self) -> Vec<(&str, Content<'_>)> {
+    fn derived_secrets(&self) -> Vec<(&str, SecretContent<'_>)> {
         let coordinators = self.coordinators.iter().map(|pod| (Role::Coordinator, &pod.name));
         let storage = self.storage.iter().map(|pod| (Role::Storage, &pod.name));
         let pods = coordinators
             .chain(storage)
-            .map(|(role, name)| (name.as_str(), Content::Identity(role, name)));
-        let kek = (self.kek.0.as_str(), Content::Kek(&self.kek.1));
-        let operator = (self.operator.as_str(), Content::Identity(Role::Operator, OPERATOR));
+            .map(|(role, name)| (name.as_str(), SecretContent::Identity(role, name)));
+        let kek = (self.kek.0.as_str(), SecretContent::Kek(&self.kek.1));
+        let operator = (self.operator.as_str(), SecretContent::Identity(Role::Operator, OPERATOR));
         [kek, operator].into_iter().chain(pods).collect()
     }
 
     /// Refuses to make new keys beside what may belong to an earlier fabric.
-    async fn refuse_leftovers(&self, api: &Api, held: &Held<'_>) -> Result<(), Failure> {
-        if let Some(name) = held.keys().next() {
+    async fn check_no_earlier_fabric(
+        &self,
+        api: &ApiClient,
+        existing: &ExistingSecrets<'_>,
+        new_since: Option<Timestamp>,
+    ) -> Result<(), Failure> {
+        if let Some(name) = existing.keys().next() {
             return Err(Failure::refused(format!(
                 "Secret {name} exists, but Secret {} with the keys of its fabric does not; nothing was made",
                 self.secret
             ))
-            .hint("If these Secrets are your own, set the chart's value `fabric` to the id of their fabric. If they belong to another release, give this one its own name and its own `coordinator.kekSecret.name`."));
+            .hint("If these Secrets are your own, set the chart's value `fabric` to the id of their fabric. If they belong to another release, give this one another name or `coordinator.kekSecret.name`."));
         }
         for pod in self.coordinators.iter().chain(&self.storage) {
             let claim = format!("{VOLUME}-{}", pod.name);
-            if api.has_claim(&claim).await? {
+            let found = api.get(ObjectKind::PersistentVolumeClaim, &claim).await?;
+            if found.is_some_and(|found| new_since.is_none() || created(&found) < new_since) {
                 return Err(Failure::refused(format!(
                     "volume claim {claim} may hold a fabric, and Secret {} with its keys does not exist; nothing was made",
                     self.secret
@@ -141,21 +187,26 @@ impl Kubernetes {
     /// Makes a fabric in a folder.
     fn create(&self, dir: &Path) -> Result<(), Failure> {
         let addressed = self.storage.iter().filter(|pod| pod.host.is_some());
-        let mut places = MemberAddresses::default();
+        let mut addresses = MemberAddresses::default();
         for pod in addressed {
-            places.add(Role::Storage, pod);
+            addresses.add(Role::Storage, pod);
         }
-        FabricDir::create(dir)?.write_kit(places.storage(), None)?;
+        FabricDir::create(dir)?.write_kit(addresses.storage(), None)?;
         Ok(())
     }
 
     /// Makes the files of a Secret that follows from the fabric in a folder.
-    fn make(&self, dir: &Path, name: &str, content: Content<'_>) -> Result<Files, Failure> {
+    fn make(
+        &self,
+        dir: &Path,
+        name: &str,
+        content: SecretContent<'_>,
+    ) -> Result<SecretFiles, Failure> {
         let (role, member) = match content {
-            Content::Kek(key) => {
-                return Ok(Files::from([(key.to_owned(), std::fs::read(dir.join(KEK))?)]));
+            SecretContent::Kek(key) => {
+                return Ok(SecretFiles::from([(key.to_owned(), std::fs::read(dir.join(KEK))?)]));
             }
-            Content::Identity(role, member) => (role, member),
+            SecretContent::Identity(role, member) => (role, member),
         };
         if !dir.join("ca").join("ca.key").exists() {
             return Err(Failure::refused(format!(
@@ -165,17 +216,11 @@ impl Kubernetes {
             .hint(format!("Run `outrider fabric issue` where you keep the fabric's folder, and make Secret {name} of the new identity.")));
         }
         let fabric = FabricDir::open(dir)?;
-        let identity = fabric.issue(role, member, VALID)?;
+        let identity = fabric.issue(role, member, CERTIFICATE_VALIDITY)?;
         if role == Role::Operator {
-            let mut places = MemberAddresses::default();
-            for pod in &self.coordinators {
-                places.add(Role::Coordinator, pod);
-            }
-            let own =
-                MemberSettings { role, name: member, id: 0, listen: "", realm: None, more: &[] };
-            fabric.write_config(&places, &own, &identity)?;
+            self.write_operator_config(&fabric, &identity)?;
         }
-        let mut files = Files::new();
+        let mut files = SecretFiles::new();
         for entry in std::fs::read_dir(&identity)? {
             let entry = entry?;
             files.insert(
@@ -185,31 +230,46 @@ impl Kubernetes {
         }
         Ok(files)
     }
+
+    fn write_operator_config(&self, fabric: &FabricDir, dir: &Path) -> Result<PathBuf, Failure> {
+        let mut addresses = MemberAddresses::default();
+        for pod in &self.coordinators {
+            addresses.add(Role::Coordinator, pod);
+        }
+        let (role, name) = (Role::Operator, OPERATOR);
+        let settings = MemberSettings { role, name, id: 0, listen: "", realm: None, more: &[] };
+        Ok(fabric.write_config(&addresses, &settings, dir)?)
+    }
+}
+
+fn created(object: &Value) -> Option<Timestamp> {
+    object["metadata"]["creationTimestamp"].as_str()?.parse().ok()
 }
 
 /// Whether an existing Secret belongs to the fabric in `dir`.
-fn belongs(dir: &Path, content: Content<'_>, files: &Files) -> bool {
+fn belongs(dir: &Path, content: SecretContent<'_>, files: &SecretFiles) -> bool {
     let (file, path) = match content {
-        Content::Kek(key) => (key, dir.join(KEK)),
-        Content::Identity(..) => ("ca.pem", dir.join("ca").join("ca.pem")),
+        SecretContent::Kek(key) => (key, dir.join(KEK)),
+        SecretContent::Identity(..) => ("ca.pem", dir.join("ca").join("ca.pem")),
     };
     // An operator may have taken the key-encryption key out of the fabric's Secret.
-    let Ok(ours) = std::fs::read(path) else { return true };
-    files.get(file).is_some_and(|theirs| theirs.trim_ascii() == ours.trim_ascii())
+    let Ok(expected) = std::fs::read(path) else { return true };
+    files.get(file).is_some_and(|found| found.trim_ascii() == expected.trim_ascii())
 }
 
 /// Reads the files of a fabric's folder that belong into its Secret.
-fn pack(dir: &Path) -> Result<Files, Failure> {
-    let read =
-        |(name, place): (&str, PathBuf)| Ok((name.to_owned(), std::fs::read(dir.join(place))?));
-    places_of_files().into_iter().map(read).collect()
+fn pack(dir: &Path) -> Result<SecretFiles, Failure> {
+    let read = |(name, relative): (&str, PathBuf)| {
+        Ok((name.to_owned(), std::fs::read(dir.join(relative))?))
+    };
+    secret_file_paths().into_iter().map(read).collect()
 }
 
 /// Writes the files of a fabric's Secret into a folder. Those that were taken out of it are missing
 /// there, too.
-fn unpack(files: &Files, dir: &Path) -> Result<(), Failure> {
-    for (name, place) in places_of_files() {
-        let path = dir.join(place);
+fn unpack(files: &SecretFiles, dir: &Path) -> Result<(), Failure> {
+    for (name, relative) in secret_file_paths() {
+        let path = dir.join(relative);
         fs::create_dir_durable(path.parent().unwrap_or(dir))?;
         if let Some(bytes) = files.get(name) {
             fs::write_private(&path, bytes)?;
@@ -218,64 +278,16 @@ fn unpack(files: &Files, dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The API server's address, as each container finds it in its environment.
-fn api_of_pod() -> Result<String, Failure> {
-    let variable = |name: &str| {
-        std::env::var(name).map_err(|_| {
-            Failure::usage(format!("{name} is not set: this is not a pod of Kubernetes")).hint(
-                "Name the API with --api, for example http://127.0.0.1:8001 of `kubectl proxy`.",
-            )
-        })
-    };
-    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    Ok(format!("https://{host}:{port}"))
-}
-
-pub(super) async fn run(options: Kubernetes, json: bool) -> Done {
+pub(super) async fn run(options: FabricSecrets, json: bool) -> Done {
     if let Some(pod) = options.coordinators.iter().find(|pod| pod.host.is_none()) {
         return Err(Failure::usage(format!("coordinator {} has no address", pod.name))
             .hint("Add the address that other members reach it under: NAME=HOST:PORT."));
     }
-    let url = options.api.clone().map_or_else(api_of_pod, Ok)?;
-    let api = Api::new(&url, &options.account, options.namespace.clone())?;
+    let api = options.api.connect()?;
     let folder = tempfile::tempdir()?;
     let dir = folder.path().join("fabric");
 
-    let mut held = Held::new();
-    for (name, _) in options.parts() {
-        if let Some(files) = api.secret(name).await? {
-            held.insert(name, files);
-        }
-    }
-    let mut made = Vec::new();
-    match api.secret(&options.secret).await? {
-        Some(files) => unpack(&files, &dir)?,
-        None => {
-            options.refuse_leftovers(&api, &held).await?;
-            options.create(&dir)?;
-            api.create_secret(&options.secret, &pack(&dir)?).await?;
-            made.push(options.secret.as_str());
-        }
-    }
-    for (name, content) in options.parts() {
-        match held.get(name) {
-            Some(files) if belongs(&dir, content, files) => {}
-            Some(_) => {
-                return Err(Failure::refused(format!(
-                    "Secret {name} belongs to another fabric than Secret {}; it was not replaced",
-                    options.secret
-                ))
-                .hint("Install under another name, or set coordinator.kekSecret.name if it is that one."));
-            }
-            // An operator who took the authority's key out of the cluster has an operator's identity, too.
-            None if content.is_operator() && !dir.join("ca").join("ca.key").exists() => {}
-            None => {
-                api.create_secret(name, &options.make(&dir, name, content)?).await?;
-                made.push(name);
-            }
-        }
-    }
+    let made = options.create_missing(&api, &dir, None).await?;
     let fabric = std::fs::read_to_string(dir.join("fabric-id"))?.trim().to_owned();
     if json {
         output::json(&json!({ "ok": true, "fabric": fabric, "made": made }));

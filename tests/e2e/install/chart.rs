@@ -157,6 +157,14 @@ impl Pod {
         let files = &object(objects, "ConfigMap", &self.set())["data"];
         let text = files[format!("{}.toml", self.name)].as_str().expect("a file for the pod");
 
+        let defaults = &object(objects, "ConfigMap", "fab-outrider-members-defaults")["data"];
+        let text = defaults.as_object().expect("variables").iter().fold(
+            text.to_owned(),
+            |text, (name, value)| {
+                text.replace(&format!("${{{name}}}"), value.as_str().expect("text"))
+            },
+        );
+
         let here = dir.join(&self.name);
         let mut text = text
             .replace("0.0.0.0:9880", "127.0.0.1:0")
@@ -264,14 +272,16 @@ fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready_and_scale() {
     let dir = tempfile::tempdir().expect("a directory");
     let of = |role| (0..3).map(move |ordinal| Pod::new(role, ordinal));
     let mut pods: Vec<Pod> = of(Role::Coordinator).chain(of(Role::Storage)).collect();
-    let addresses: Vec<_> = pods.iter().map(|pod| (pod.inside(), pod.fabric)).collect();
+    let service = |pod: &Pod| format!("{}.backup.svc.cluster.local:9800", pod.name);
+    let names = |pod: &Pod| [(pod.inside(), pod.fabric), (service(pod), pod.fabric)];
+    let addresses: Vec<_> = pods.iter().flat_map(names).collect();
     for pod in &mut pods {
         pod.unpack(&objects, dir.path(), &addresses);
         assert!(!pod.init(&objects, dir.path()), "it waits for its Secret");
         api.mount(&pod.name, &pod.volume(dir.path(), "etc/outrider/identities").join(&pod.name));
         assert!(pod.init(&objects, dir.path()));
         if pod.role == Role::Coordinator {
-            api.mount("outrider-kek", &pod.volume(dir.path(), "etc/outrider/kek"));
+            api.mount("fab-outrider-kek", &pod.volume(dir.path(), "etc/outrider/kek"));
         }
     }
 
@@ -303,35 +313,26 @@ fn a_chart_without_values_makes_a_fabric_whose_pods_become_ready_and_scale() {
     let status = operate(&["status"]);
     assert!(status.contains("fab-outrider-storage-2"), "{status}");
 
-    let scale = |way: &str, set: &[&str]| {
-        let (_, objects) = render(&tools, &values, set);
-        let job = object(&objects, "Job", &format!("fab-outrider-scale-{way}"));
-        let args =
-            job["spec"]["template"]["spec"]["containers"][0]["args"].as_array().expect("args");
-        let here = |arg: &Value| {
-            let arg = arg
-                .as_str()
-                .expect("text")
-                .replace("/etc/outrider/operator", &admin.to_string_lossy());
-            addresses
-                .iter()
-                .fold(arg, |arg, (inside, port)| arg.replace(inside, &format!("127.0.0.1:{port}")))
-        };
-        let ran =
-            Command::new(binary).args(args.iter().map(here)).arg("--json").output().expect("run");
+    let scale = |way: &str, to: &str| {
+        let mut scale = Command::new(binary);
+        scale.args(["storage", "scale", way, "fab-outrider-storage", "--to", to, "--json"]);
+        scale.args(["--coordinators", &coordinator, "--identity"]).arg(&admin);
+        let ran = scale.output().expect("run");
         (ran.status.code(), serde_json::from_slice::<Value>(&ran.stdout).expect("JSON"))
     };
-    let two = ["storage.replicas=2", "layout.replicas=2"];
-    let (code, said) = scale("in", &two);
-    assert!(code == Some(3) && said.to_string().contains("would remain for 3 copies"), "{said}");
+    let (code, answer) = scale("in", "2");
+    assert!(
+        code == Some(3) && answer.to_string().contains("would remain for 3 copies"),
+        "{answer}"
+    );
     operate(&["storage", "layout", "apply", "--copies", "2", "--wait"]);
-    let (code, said) = scale("in", &two);
-    assert!(code == Some(0) && said["nodes"][2]["standing"] == "drained", "{said}");
+    let (code, answer) = scale("in", "2");
+    assert!(code == Some(0) && answer["nodes"][2]["standing"] == "drained", "{answer}");
     processes.pop();
     // The pod returns with its old volume and identity.
     processes.push(start(&pods[5]));
-    let (code, said) = scale("out", &[]);
-    assert!(code == Some(0) && said["nodes"][2]["standing"] == "keeps copies", "{said}");
+    let (code, answer) = scale("out", "3");
+    assert!(code == Some(0) && answer["nodes"][2]["standing"] == "keeps copies", "{answer}");
 }
 
 #[test]
@@ -341,8 +342,8 @@ fn the_chart_makes_no_new_keys_beside_an_earlier_fabric() {
     let refused = |api: &ApiServer, why: &str| {
         let before = api.secrets();
         let run = make_fabric(&objects, api);
-        let said = String::from_utf8_lossy(&run.stderr);
-        assert!(run.status.code() == Some(3) && said.contains(why), "{:?}: {said}", run.status);
+        let answer = String::from_utf8_lossy(&run.stderr);
+        assert!(run.status.code() == Some(3) && answer.contains(why), "{:?}: {answer}", run.status);
         assert_eq!(api.secrets(), before);
     };
     let api = ApiServer::start();
@@ -351,15 +352,15 @@ fn the_chart_makes_no_new_keys_beside_an_earlier_fabric() {
 
     let api = ApiServer::start();
     assert!(make_fabric(&objects, &api).status.success());
-    let key = api.remove("outrider-kek");
+    let key = api.remove("fab-outrider-kek");
     assert!(make_fabric(&objects, &api).status.success(), "a part that is missing is made again");
-    assert_eq!(api.remove("outrider-kek"), key);
+    assert_eq!(api.remove("fab-outrider-kek"), key);
     api.remove("fab-outrider-fabric");
     refused(&api, "exists, but Secret fab-outrider-fabric with the keys of its fabric does not");
 }
 
 /// Every query of the dashboards, with Grafana's variables filled in, and of the alert rules.
-pub(crate) fn queries() -> Vec<String> {
+fn queries() -> Vec<String> {
     let rules = std::fs::read_to_string(root().join(RULES)).expect("the rules");
     let rules = rules.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
     panel_queries().into_iter().map(|(_, query)| query).chain(rules.map(str::to_owned)).collect()

@@ -1,113 +1,221 @@
 //! The chart on a real Kubernetes, with a QEMU host outside of it. `tests/kubernetes/cluster` starts
-//! the cluster and runs these tests on its LAN, one test to a cluster.
+//! the cluster and runs these tests on its LAN, one test to a cluster. They run the commands of the
+//! guide as it prints them.
+
+mod site;
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
-use outrider_tests::idle_vm::IdleVm;
-use outrider_tests::process::Process;
-use outrider_tests::wait::within;
-use tempfile::TempDir;
-
+use self::site::{DEADLINE, Site, guide};
 use crate::install::chart::output;
-use crate::install::first_hour::{Shell, assert_restored, content};
 use crate::offsite::folder_copies::text;
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/charts/outrider");
-/// Addresses of `tests/kubernetes/common.sh`.
-const NODE_PORTS: &str = "coordinator.expose.type=NodePort,coordinator.expose.host=10.88.0.11,\
-                          storage.expose.type=NodePort,storage.expose.host=10.88.0.12";
+/// The tests' own address, as in `tests/kubernetes/common.sh`.
 const LAN: &str = "10.88.0.1";
-/// Lets more than three pods of a role share the three small nodes.
-const CROWDED: &str = "coordinator.antiAffinity=none,coordinator.resources.requests.cpu=10m,\
-                       storage.antiAffinity=none,storage.resources.requests.cpu=10m";
-/// Long enough for a pod's new address to reach every DNS cache.
-const DEADLINE: Duration = Duration::from_secs(240);
+const UPGRADE: &str =
+    "helm upgrade fab charts/outrider -n backup --reuse-values --wait --timeout 20m";
+const SCALE: &str = "kubectl -n backup scale statefulset";
+const ROLLED_OUT: &str = "kubectl -n backup rollout status statefulsets --timeout=20m";
+const OFFLINE_POINTS: &str = "outrider point list --offline --kit fabric/recovery-kit.txt";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a cluster; .ci/kubernetes runs it"]
-async fn the_chart_without_values_backs_up_and_restores_a_vm_outside_the_cluster() {
-    let site = Site::install(&[]).await;
-    site.back_up_and_restore("web-copy");
+async fn the_chart_without_values_backs_up_a_vm_and_keeps_the_pods_that_it_needs() {
+    let mut site = Site::new();
+    let notes = site.run("helm install fab charts/outrider -n backup --create-namespace --wait");
+    let lines = notes.lines().map(str::trim).skip_while(|line| !line.starts_with("mkdir"));
+    let commands = lines.take_while(|line| !line.starts_with("Watch"));
+    site.run(&commands.filter(|line| !line.ends_with(':')).collect::<Vec<_>>().join("\n"));
+    site.join_host().await;
+    site.back_up();
+    site.restore("web-copy");
     let restarts =
         kubectl(&["get", "pods", "-o", "jsonpath={..containerStatuses[*].restartCount}"]);
-    assert_eq!(restarts, "0 0 0 0 0 0");
+    assert_eq!(restarts, "0 0 0 0 0 0 0");
+
+    site.refused(&format!("{SCALE} fab-outrider-storage --replicas=2"), "outrider.io/scale-to=2");
+    site.refused(&format!("{SCALE} fab-outrider-coordinator --replicas=1"), "must leave Raft");
+    site.refused(&format!("{SCALE} fab-outrider-coordinator --replicas=5"), "coordinator.replicas");
+    site.refused(&format!("{UPGRADE} --set storage.persistence.size=2Ti"), "--cascade=orphan");
+    site.refused(&format!("{UPGRADE} --set storage.replicas=2,layout.replicas=2"), "scale-in");
+    site.shows("kubectl -n backup logs job/fab-outrider-scale-in", "would remain for 3").await;
+
+    // There is no fourth node.
+    site.run(&format!("{SCALE} fab-outrider-storage --replicas=4"));
+    site.shows(&guide("The reconciler")[0], "needs its own Kubernetes node").await;
+    site.run(&guide("Fewer pods")[1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a cluster, and minutes; .ci/full runs it"]
-async fn recovery_points_outlast_deleted_pods_and_a_new_installation() {
-    let site = Site::install(&["--set", NODE_PORTS]).await;
-    site.back_up_and_restore("first");
+async fn a_fabric_grows_rolls_back_and_grows_again() {
+    let site = Site::install().await;
+    site.back_up();
+    let [share_nodes, grow] = &guide("More pods")[..] else { panic!("two scripts") };
+    site.run(share_nodes);
+    site.run(grow);
+    site.has_storage_nodes(5).await;
+    assert_eq!(site.voters(), [1, 2, 3, 4, 5]);
+    site.back_up();
 
-    for ordinal in 0..3 {
-        let pods = ["coordinator", "storage"].map(|role| format!("fab-outrider-{role}-{ordinal}"));
-        kubectl(&["delete", "pod", &pods[0], &pods[1]]);
-        site.settled().await;
-        site.back_up_and_restore(&format!("without-{ordinal}"));
-    }
+    site.run(&guide("Fewer pods")[0]);
+    site.has_storage_nodes(3).await;
+    assert_eq!(site.voters(), [1, 2, 3]);
+    site.restore("after-rollback");
 
-    output(helm().args(["uninstall", "fab", "--wait"]));
-    kubectl(&["wait", "--for=delete", "pod", "--all", "--timeout=2m"]);
-    helm_install(&["--set", NODE_PORTS]);
-    site.settled().await;
-    let points = site.shell.good(&["point", "list", "--vm", "web"]);
-    assert_eq!(points["points"].as_array().map(Vec::len), Some(4), "{points}");
-    site.shell.good(&["restore", "--vm", "web", "--name", "again", "--wait"]);
-    assert_restored(&site.sockets(), "again", &site.vm.disk);
+    site.run(grow);
+    site.has_storage_nodes(5).await;
+    assert_eq!(site.voters(), [1, 2, 3, 14, 15]);
+    site.back_up();
+    site.restore("after-growth");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a cluster, and minutes; .ci/full runs it"]
-async fn changing_the_number_or_size_of_pods_is_safe_or_refused() {
-    let site = Site::install(&["--set", CROWDED]).await;
-    site.back_up_and_restore("first");
-    let revision = || {
-        kubectl(&["get", "sts", "fab-outrider-coordinator", "-o=jsonpath={.status.updateRevision}"])
-    };
-    let standing = |name: &str| {
-        let list = site.shell.good(&["storage", "list"]);
-        let mut nodes = list["nodes"].as_array().expect("nodes").iter();
-        nodes.find(|node| node["name"] == name).map(|node| node["standing"].clone())
-    };
+async fn no_backup_fails_during_a_rolling_update_and_a_node_drain() {
+    let site = Site::install().await;
+    site.run_during_backups(&format!("{UPGRADE} --set podAnnotations.restart=now\n{ROLLED_OUT}"));
+    let leader = "outrider coordinator list | awk '/ leader / { print $2 }'";
+    let node = format!("kubectl -n backup get pod $({leader}) -o jsonpath={{.spec.nodeName}}");
+    let drain = &guide("Drain a Kubernetes node")[0];
+    let two_more_points = "count() { outrider point list | wc -l; }; before=$(count)
+        until [ $(count) -ge $((before + 2)) ] || [ $SECONDS -gt 300 ]; do sleep 2; done
+        [ $(count) -ge $((before + 2)) ]";
+    let drain = drain.replace("# ... maintenance ...", two_more_points);
+    site.run_during_backups(&format!("NODE=$({node})\n{drain}\n{ROLLED_OUT}"));
+    assert!(site.points() >= 10, "backups kept running");
+    site.restore("copy");
+}
 
-    let before = revision();
-    output(&mut helm_upgrade("storage.replicas=4"));
-    site.shell.good(&["storage", "layout", "apply", "--wait"]);
-    assert_eq!(standing("fab-outrider-storage-3"), Some("keeps copies".into()));
-    assert_eq!(revision(), before, "more storage restarts no coordinator");
-    output(helm().args(["rollback", "fab", "1"]));
-    assert_eq!(standing("fab-outrider-storage-3"), Some("drained".into()));
-
-    for (setting, advice) in [
-        ("coordinator.replicas=1", "could lose its quorum"),
-        ("coordinator.replicas=5", "could lose its quorum"),
-        ("storage.persistence.size=2Ti", "--cascade=orphan"),
-    ] {
-        let refused = helm_upgrade(setting).output().expect("helm runs");
-        assert!(String::from_utf8_lossy(&refused.stderr).contains(advice), "{refused:?}");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn recovery_points_outlast_lost_volumes_and_all_coordinators() {
+    let site = Site::install().await;
+    site.back_up();
+    for pod in ["storage-1", "coordinator-2"] {
+        site.run(&format!("POD=fab-outrider-{pod}\n{}", guide("One volume")[0]));
     }
-    kubectl(&["delete", "statefulset", "fab-outrider-storage", "--cascade=orphan"]);
-    output(&mut helm_upgrade("storage.persistence.size=2Ti"));
+    site.has_storage_nodes(3).await;
+    site.back_up();
 
-    output(&mut helm_upgrade("coordinator.replicas=5,coordinator.confirmReplicas=5"));
-    for ordinal in [3, 4] {
-        let address = format!(
-            "fab-outrider-coordinator-{ordinal}.fab-outrider-coordinator.backup.svc.cluster.local:9800"
-        );
-        within(DEADLINE, "the new coordinator is a member", async || {
-            let added =
-                site.shell.run(&["coordinator", "add", &(ordinal + 1).to_string(), &address]);
-            if added.code == Some(0) { Ok(()) } else { Err(format!("{added:?}")) }
-        })
+    site.refused(&format!("{UPGRADE} --set recovery.kitSecret=kit"), "still exists");
+    for step in guide("All coordinators") {
+        site.run(&step);
+    }
+    site.shows(&guide("The reconciler")[0], "coordinator   3 pods have joined").await;
+    assert_eq!((site.voters(), site.points()), (vec![1, 2, 3], 2));
+    site.has_storage_nodes(3).await;
+    site.restore("recovered");
+    site.back_up();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn recovery_points_outlast_an_uninstall_a_deleted_namespace_and_larger_volumes() {
+    let site = Site::install().await;
+    site.back_up();
+    let reinstall = async |name: &str| {
+        site.run(&guide("Install")[0]);
+        site.has_storage_nodes(3).await;
+        site.restore(name);
+        site.back_up();
+    };
+    site.run("helm uninstall fab -n backup --wait; kubectl -n backup wait --for=delete pod --all");
+    reinstall("reinstalled").await;
+    site.run("kubectl delete namespace backup");
+    site.run(&guide("The namespace")[0]);
+    reinstall("new-namespace").await;
+    assert_eq!(site.points(), 3);
+
+    site.run(&guide("Larger volumes")[0]);
+    site.shows("outrider storage list | grep -c '1.8 TiB'", "3").await;
+    site.restore("larger");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn rendered_manifests_and_kubectl_scale_drain_pods_or_are_refused() {
+    let mut site = Site::new();
+    let values = "storage: {antiAffinity: none, expose: {type: NodePort, host: k8s.example.com}}";
+    std::fs::write(site.dir().join("values.yaml"), values).expect("written");
+    let install = &guide("Without Helm's hooks")[0];
+    site.run(&format!("{install}\n{ROLLED_OUT}"));
+    site.join_host().await;
+    site.back_up();
+    let apply = install.lines().last().expect("a command");
+
+    site.run(&format!("{SCALE} fab-outrider-storage --replicas=5"));
+    site.has_storage_nodes(5).await;
+    site.refused(apply, "storage pods must be drained");
+    site.run(&guide("Fewer pods")[1]);
+    site.run(apply);
+    site.has_storage_nodes(3).await;
+    site.restore("drained");
+
+    // Without the policy, pods that the fabric needs come back and are drained.
+    site.run(&format!("{SCALE} fab-outrider-storage --replicas=4"));
+    site.has_storage_nodes(4).await;
+    site.run("kubectl delete validatingadmissionpolicybindings --all");
+    site.shows(&format!("{SCALE} fab-outrider-storage --replicas=3"), "scaled").await;
+    site.shows("kubectl -n backup logs deployment/fab-outrider-reconciler", "still needs 4").await;
+    site.has_storage_nodes(3).await;
+    site.restore("drained-again");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn earlier_values_a_new_exposure_and_a_second_release_leave_working_addresses() {
+    let mut site = Site::new();
+    let root = env!("CARGO_MANIFEST_DIR");
+    site.run(&format!("git -C {root} show 3a40f23:charts/outrider/values.yaml >earlier.yaml"));
+    site.run(
+        "helm install fab charts/outrider -n backup --create-namespace --wait -f earlier.yaml",
+    );
+    site.join_host().await;
+    site.back_up();
+
+    let exposure = "coordinator.expose.type=NodePort,coordinator.expose.host=k8s.example.com";
+    site.run(&format!("{UPGRADE} --set {exposure},storage.expose.type=HostPort\n{ROLLED_OUT}"));
+    let kit = format!("{}\ncat fabric/recovery-kit.txt", guide("Install")[1]);
+    site.shows(&format!("({kit}) | grep -o '10.88.0.1[123]:9811' | sort -u | wc -l"), "3").await;
+    site.shows("cat admin/operator.toml", "k8s.example.com:30802").await;
+    site.shows(OFFLINE_POINTS, "web").await;
+    site.back_up();
+    site.restore("host-port");
+
+    let small = "coordinator.resources.requests.cpu=10m,storage.resources.requests.cpu=10m";
+    site.run(&format!("helm install two charts/outrider -n backup --wait --set {small}"));
+    site.shows(&format!("{} | grep -c '3 pods have'", guide("The reconciler")[0].trim()), "4")
         .await;
-    }
-    for role in ["coordinator", "storage"] {
-        kubectl(&["rollout", "status", &format!("sts/fab-outrider-{role}"), "--timeout=8m"]);
-    }
-    site.back_up_and_restore("second");
+    site.back_up();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn secrets_of_your_own_make_a_fabric_that_the_reconciler_serves() {
+    let site = Site::new();
+    site.run(&guide("With Secrets of your own")[0]);
+    site.shows(&format!("{} | grep -c '3 pods have'", guide("The reconciler")[0].trim()), "2")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a cluster, and minutes; .ci/full runs it"]
+async fn certificates_in_secrets_are_renewed_before_a_new_volume_needs_them() {
+    let site = Site::install().await;
+    let pod = "fab-outrider-storage-0";
+    site.run(&format!(
+        "outrider fabric issue --dir fabric storage {pod} --valid 1s
+        kubectl -n backup create secret generic {pod} --from-file=fabric/storage/{pod} \\
+            --dry-run=client -o yaml | kubectl replace -f -"
+    ));
+    let certificate =
+        format!("kubectl -n backup get secret {pod} -o jsonpath='{{.data.cert\\.pem}}'");
+    let lasts = format!("{certificate} | base64 -d | openssl x509 -noout -checkend 30000000");
+    site.shows(&lasts, "will not expire").await;
+    site.run(&format!("POD={pod}\n{}", guide("One volume")[0]));
+    site.has_storage_nodes(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,17 +258,17 @@ async fn receivers_of_alarms_and_the_console_take_their_settings_from_secrets() 
         text(&key),
     ]);
 
-    let values = format!("{CHART}/ci/alerts-values.yaml");
     // Nothing listens there; the example's names are never asked for.
     let local = "coordinator.config.alerts.mail.server=127.0.0.1:1,\
                  coordinator.config.console.openid.issuer=https://127.0.0.1:1";
-    let _site = Site::install(&["--values", &values, "--set", local]).await;
+    let install = "helm install fab charts/outrider -n backup --wait";
+    Site::new().run(&format!("{install} -f charts/outrider/ci/alerts-values.yaml --set {local}"));
     let config = "/etc/outrider/config/fab-outrider-coordinator-0.toml";
     let mut exec = Command::new("kubectl");
     exec.args(["exec", "--namespace=backup", "fab-outrider-coordinator-0", "--", "outrider"]);
     let tested = exec.args(["coordinator", "test-alerts", "--config", config]).output();
-    let said = String::from_utf8_lossy(&tested.as_ref().expect("kubectl runs").stdout);
-    assert!(said.contains(": sent") && said.contains("NOT SENT"), "{tested:?}");
+    let printed = String::from_utf8_lossy(&tested.as_ref().expect("kubectl runs").stdout);
+    assert!(printed.contains(": sent") && printed.contains("NOT SENT"), "{tested:?}");
     let line = request.recv_timeout(DEADLINE).expect("the webhook is called");
     assert_eq!(line.expect("a line").expect("text"), "POST /hook HTTP/1.1");
 
@@ -170,106 +278,6 @@ async fn receivers_of_alarms_and_the_console_take_their_settings_from_secrets() 
     output(
         curl.arg(format!("backup.example.com:9880:{pod}")).arg("https://backup.example.com:9880/"),
     );
-}
-
-/// A release of the chart, its operator, and a host with one VM.
-struct Site {
-    shell: Shell,
-    vm: IdleVm,
-    _agent: Process,
-    dir: TempDir,
-}
-
-impl Site {
-    async fn install(values: &[&str]) -> Self {
-        assert!(std::env::var_os("KUBE_STATE").is_some(), "run this by tests/kubernetes/cluster");
-        let dir = tempfile::tempdir().expect("a folder");
-        let notes = helm_install(values);
-        let script = commands_of(&notes);
-        assert!(script.contains("recovery-kit.txt") && script.contains("operator.toml"), "{notes}");
-        output(Command::new("bash").args(["-euc", &script]).current_dir(dir.path()));
-        let shell = Shell(dir.path().join("admin/operator.toml"));
-        storage_is_online(&shell).await;
-
-        let token = shell.run(&["fabric", "token", "create", "--role", "node"]);
-        assert_eq!(token.code, Some(0), "{token:?}");
-        let at = |name: &str| dir.path().join(name).display().to_string();
-        let (token, identity) = (token.stdout.trim(), at("kvm1"));
-        let joined = shell.good(&["fabric", "join", token, "--dir", &identity, "--name", "kvm1"]);
-        let config = format!(
-            "name = 'kvm1'\nrealm = 'kvm1'\nfabric = {}\ncoordinators = {}\nidentity_dir = {identity:?}\n\
-             scratch_dir = {:?}\n[qemu]\nsockets = {:?}\nimages = [{:?}]\n",
-            joined["fabric"],
-            joined["coordinators"],
-            at("scratch"),
-            at("vms"),
-            at("")
-        );
-        std::fs::write(at("node.toml"), config).expect("written");
-        let vm = IdleVm::start(dir.path(), &dir.path().join("vms"), "web", &content());
-        let mut agent =
-            Process::with_arguments(dir.path(), "agent", &["node", "--config", &at("node.toml")]);
-        agent.ready().await;
-        shell.knows("web").await;
-        Self { shell, vm: vm.expect("QEMU is installed"), _agent: agent, dir }
-    }
-
-    fn sockets(&self) -> PathBuf {
-        self.dir.path().join("vms")
-    }
-
-    fn back_up_and_restore(&self, copy: &str) {
-        self.shell.back_up_and_restore("web", copy);
-        assert_restored(&self.sockets(), copy, &self.vm.disk);
-    }
-
-    /// Waits until all pods are ready and connected.
-    async fn settled(&self) {
-        within(DEADLINE, "all pods are ready", async || {
-            let ready = kubectl(&["get", "pods", "-o", "jsonpath={..containerStatuses[*].ready}"]);
-            if ready == ["true"; 6].join(" ") { Ok(()) } else { Err(ready) }
-        })
-        .await;
-        storage_is_online(&self.shell).await;
-    }
-}
-
-async fn storage_is_online(shell: &Shell) {
-    within(DEADLINE, "three storage nodes are online", async || {
-        let status = shell.run(&["status", "--json"]);
-        let compact: String = status.stdout.split_whitespace().collect();
-        if compact.matches("\"online\":true").count() == 3 {
-            Ok(())
-        } else {
-            Err(format!("{status:?}"))
-        }
-    })
-    .await;
-}
-
-/// Installs the chart as its guide says, waits for its pods, and returns its notes.
-fn helm_install(values: &[&str]) -> String {
-    let options = ["--create-namespace", "--wait", "--timeout", "5m"];
-    output(helm().args(["install", "fab", CHART]).args(options).args(values))
-}
-
-fn helm_upgrade(settings: &str) -> Command {
-    let mut helm = helm();
-    helm.args(["upgrade", "fab", CHART, "--reuse-values", "--set", settings]);
-    helm
-}
-
-fn helm() -> Command {
-    let mut helm = Command::new("helm");
-    helm.args(["--namespace", "backup"]);
-    helm
-}
-
-/// The commands of the notes that fetch the keys and the operator's identity.
-fn commands_of(notes: &str) -> String {
-    let lines = notes.lines().map(str::trim).skip_while(|line| !line.starts_with("mkdir"));
-    let commands = lines.take_while(|line| !line.starts_with("export"));
-    commands.filter(|line| !line.ends_with(':')).collect::<Vec<_>>().join("\n")
 }
 
 fn kubectl(args: &[&str]) -> String {

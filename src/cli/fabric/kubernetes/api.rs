@@ -1,225 +1,249 @@
-//! A client of the Kubernetes API, for the Secrets and volume claims of one namespace.
+//! A client of the Kubernetes API, for single objects of one namespace.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::future::poll_fn;
-use std::path::Path;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
-use hyper::{Request, Response, StatusCode, Uri, header};
-use hyper_util::rt::TokioIo;
+use clap::Args;
+use outrider_process::net::http::{self, HttpError};
+use reqwest::{Client, Method, StatusCode, Url, header};
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use crate::report::Failure;
 
-/// Time limit for one request.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Maximum size of an answer, bytes. A Secret has at most one mebibyte.
-const LONGEST: usize = 4 << 20;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A Secret has at most one mebibyte.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+/// The name under which Kubernetes records who set a field.
+pub(super) const FIELD_MANAGER: &str = "outrider";
 
 /// The files of a Secret, by name.
-pub(super) type Files = BTreeMap<String, Vec<u8>>;
+pub(super) type SecretFiles = BTreeMap<String, Vec<u8>>;
 
-/// The API server, as this process may use it.
-pub(super) struct Api {
-    host: String,
-    port: u16,
-    /// `None`: without encryption, as `kubectl proxy` serves it.
-    tls: Option<TlsConnector>,
-    token: Option<String>,
+/// How to reach the API server.
+#[derive(Debug, Clone, Args)]
+pub(super) struct ApiOptions {
+    /// Address of the Kubernetes API, such as http://127.0.0.1:8001 of `kubectl proxy`; inside a pod it is known
+    #[arg(long, value_name = "URL")]
+    api: Option<String>,
+    /// The namespace; inside a pod it is the pod's
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Folder with the token of a service account
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "/var/run/secrets/kubernetes.io/serviceaccount"
+    )]
+    account: PathBuf,
+}
+
+/// The kinds of objects that Outrider uses.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ObjectKind {
+    ConfigMap,
+    PersistentVolumeClaim,
+    Pod,
+    Secret,
+    StatefulSet,
+}
+
+/// A client of the API server.
+pub(super) struct ApiClient {
+    client: Client,
+    url: Url,
+    /// Read for each request, because Kubernetes rotates it. `None` without TLS, as `kubectl proxy`
+    /// serves.
+    token_file: Option<PathBuf>,
     namespace: String,
 }
 
-impl Api {
-    /// Prepares requests. With `https`, the folder `account` has the certificate of the server's
-    /// authority and a token.
-    pub(super) fn new(
-        url: &str,
-        account: &Path,
-        namespace: Option<String>,
-    ) -> Result<Self, Failure> {
-        let read = |file: &str| {
-            let path = account.join(file);
-            std::fs::read_to_string(&path).map(|text| text.trim().to_owned()).map_err(|error| {
-                Failure::new(format!("cannot read {}", path.display())).because(error.to_string())
-            })
-        };
-        let uri: Uri = url.parse().map_err(|_| wrong_url(url))?;
-        let host = uri.host().ok_or_else(|| wrong_url(url))?.trim_matches(['[', ']']).to_owned();
-        let encrypted = match uri.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err(wrong_url(url)),
-        };
-        let (tls, token) = match encrypted {
-            true => (Some(connector(&read("ca.crt")?)?), Some(read("token")?)),
-            false => (None, None),
-        };
-        let namespace = namespace.map_or_else(|| read("namespace"), Ok)?;
-        let port = uri.port_u16().unwrap_or(if encrypted { 443 } else { 80 });
-        Ok(Self { host, port, tls, token, namespace })
+impl ApiOptions {
+    /// Creates the client. Nothing is sent yet.
+    pub(super) fn connect(&self) -> Result<ApiClient, Failure> {
+        let address = self.api.clone().map_or_else(address_in_pod, Ok)?;
+        let url = Url::parse(&address).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+        let url = url.ok_or_else(|| {
+            Failure::usage(format!("{address:?} is not an address of the Kubernetes API")).hint(
+                "Begin with https:// or http://, as in http://127.0.0.1:8001 of `kubectl proxy`.",
+            )
+        })?;
+        let token_file = (url.scheme() == "https").then(|| self.account.join("token"));
+        let mut roots = RootCertStore::empty();
+        if token_file.is_some() {
+            let ca = read_trimmed(&self.account.join("ca.crt"))?;
+            for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
+                roots.add(certificate?)?;
+            }
+        }
+        let client = http::builder(http::trusting(roots)).timeout(REQUEST_TIMEOUT).build()?;
+        let own_namespace = || read_trimmed(&self.account.join("namespace"));
+        let namespace = self.namespace.clone().map_or_else(own_namespace, Ok)?;
+        Ok(ApiClient { client, url, token_file, namespace })
     }
+}
 
+impl ApiClient {
     /// The files of a Secret; `None` if there is no Secret of that name.
-    pub(super) async fn secret(&self, name: &str) -> Result<Option<Files>, Failure> {
-        let Some(secret) = self.get("secrets", name).await? else { return Ok(None) };
+    pub(super) async fn secret(&self, name: &str) -> Result<Option<SecretFiles>, Failure> {
+        let Some(secret) = self.get(ObjectKind::Secret, name).await? else { return Ok(None) };
         let data = secret["data"].as_object().into_iter().flatten();
         let decode = |(file, text): (&String, &Value)| {
             let bytes = text.as_str().and_then(|text| STANDARD.decode(text).ok());
-            let wrong = || Failure::new(format!("{file} of Secret {name} is not in Base64"));
-            Ok((file.clone(), bytes.ok_or_else(wrong)?))
+            let invalid = || Failure::new(format!("{file} of Secret {name} is not in Base64"));
+            Ok((file.clone(), bytes.ok_or_else(invalid)?))
         };
         data.map(decode).collect::<Result<_, _>>().map(Some)
     }
 
     /// Creates a Secret. It never replaces one.
-    pub(super) async fn create_secret(&self, name: &str, files: &Files) -> Result<(), Failure> {
+    pub(super) async fn create_secret(
+        &self,
+        name: &str,
+        files: &SecretFiles,
+    ) -> Result<(), Failure> {
         let data: BTreeMap<_, _> =
             files.iter().map(|(file, bytes)| (file, STANDARD.encode(bytes))).collect();
-        let secret = json!({
+        self.create(ObjectKind::Secret, name, &json!(data)).await
+    }
+
+    /// Replaces one file of a Secret.
+    pub(super) async fn set_file(
+        &self,
+        name: &str,
+        file: &str,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
+        let patch = json!({ "data": { file: STANDARD.encode(bytes) } });
+        self.patch(ObjectKind::Secret, name, &patch).await
+    }
+
+    /// An object; `None` if there is none of that name.
+    pub(super) async fn get(&self, kind: ObjectKind, name: &str) -> Result<Option<Value>, Failure> {
+        match self.request(Method::GET, kind, Some(name), None).await? {
+            (StatusCode::NOT_FOUND, _) => Ok(None),
+            response => successful("read", kind, name, response).map(Some),
+        }
+    }
+
+    /// Creates a Secret or a ConfigMap.
+    pub(super) async fn create(
+        &self,
+        kind: ObjectKind,
+        name: &str,
+        data: &Value,
+    ) -> Result<(), Failure> {
+        let object = json!({
             "apiVersion": "v1",
-            "kind": "Secret",
+            "kind": format!("{kind:?}"),
             "metadata": { "name": name, "labels": { "app.kubernetes.io/name": "outrider" } },
-            "type": "Opaque",
             "data": data,
         });
-        let request = Request::post(self.path("secrets", ""));
-        let (status, answer) = self.ask(request, secret.to_string()).await?;
-        if status == StatusCode::CREATED {
-            return Ok(());
-        }
-        Err(refused(&format!("cannot make Secret {name}"), status, &answer))
+        let response = self.request(Method::POST, kind, None, Some(&object)).await?;
+        successful("create", kind, name, response).map(drop)
     }
 
-    /// Whether there is a volume claim of this name.
-    pub(super) async fn has_claim(&self, name: &str) -> Result<bool, Failure> {
-        Ok(self.get("persistentvolumeclaims", name).await?.is_some())
-    }
-
-    async fn get(&self, kind: &str, name: &str) -> Result<Option<Value>, Failure> {
-        let request = Request::get(self.path(kind, name));
-        match self.ask(request, String::new()).await? {
-            (StatusCode::OK, object) => Ok(Some(object)),
-            (StatusCode::NOT_FOUND, _) => Ok(None),
-            (status, answer) => {
-                Err(refused(&format!("cannot read {kind}/{name}"), status, &answer))
-            }
-        }
-    }
-
-    fn path(&self, kind: &str, name: &str) -> String {
-        let path = format!("/api/v1/namespaces/{}/{kind}/{name}", self.namespace);
-        path.trim_end_matches('/').to_owned()
-    }
-
-    async fn ask(
+    /// Applies a JSON merge patch. With `metadata.resourceVersion` in it, the patch is refused if
+    /// the object has changed since that version.
+    pub(super) async fn patch(
         &self,
-        request: hyper::http::request::Builder,
-        body: String,
+        kind: ObjectKind,
+        name: &str,
+        patch: &Value,
+    ) -> Result<(), Failure> {
+        let response = self.request(Method::PATCH, kind, Some(name), Some(patch)).await?;
+        successful("change", kind, name, response).map(drop)
+    }
+
+    async fn request(
+        &self,
+        method: Method,
+        kind: ObjectKind,
+        name: Option<&str>,
+        body: Option<&Value>,
     ) -> Result<(StatusCode, Value), Failure> {
-        let mut request = request
-            .header(header::HOST, format!("{}:{}", self.host, self.port))
-            .header(header::ACCEPT, "application/json")
-            .header(header::CONTENT_TYPE, "application/json");
-        if let Some(token) = &self.token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        let group = if matches!(kind, ObjectKind::StatefulSet) { "apis/apps/v1" } else { "api/v1" };
+        let resource = format!("{kind:?}s").to_lowercase();
+        let mut url = self.url.clone();
+        url.set_path(group);
+        let mut path = url.path_segments_mut().expect("HTTP URLs have a path");
+        path.extend(["namespaces", &self.namespace, &resource]).extend(name);
+        drop(path);
+        let is_patch = method == Method::PATCH;
+        if is_patch {
+            url.query_pairs_mut().append_pair("fieldManager", FIELD_MANAGER);
+        }
+        let mut request = self.client.request(method, url);
+        if let Some(body) = body {
+            let format = if is_patch { "application/merge-patch+json" } else { "application/json" };
+            request = request.header(header::CONTENT_TYPE, format).body(body.to_string());
+        }
+        if let Some(path) = &self.token_file {
+            request = request.bearer_auth(read_trimmed(path)?);
         }
         let exchange = async {
-            let request = request.body(body).map_err(text)?;
-            let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(text)?;
-            match &self.tls {
-                Some(tls) => {
-                    let name = ServerName::try_from(self.host.clone()).map_err(text)?;
-                    send(tls.connect(name, stream).await.map_err(text)?, request).await
-                }
-                None => send(stream, request).await,
-            }
+            let response = request.send().await?;
+            let status = response.status();
+            let body = http::read_body(response, MAX_RESPONSE_BYTES).await?;
+            Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
         };
-        let answer = tokio::time::timeout(PATIENCE, exchange).await;
-        let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}")));
-        answer.map_err(|why| {
-            let at = format!("{}:{}", self.host, self.port);
-            Failure::new(format!("the Kubernetes API at {at} does not answer")).because(why)
+        exchange.await.map_err(|error: HttpError| {
+            Failure::new(format!("the Kubernetes API at {} is unreachable", self.url))
+                .because(error.to_string())
         })
     }
 }
 
-fn wrong_url(url: &str) -> Failure {
-    Failure::usage(format!("{url:?} is not an address of the Kubernetes API"))
-        .hint("Begin with https:// or http://, as in http://127.0.0.1:8001 of `kubectl proxy`.")
-}
-
-fn refused(what: &str, status: StatusCode, answer: &Value) -> Failure {
-    let why = answer["message"].as_str().unwrap_or("without a reason");
-    Failure::refused(what).because(format!("the Kubernetes API answered {status}: {why}"))
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
-}
-
-fn connector(authority: &str) -> Result<TlsConnector, Failure> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authority.as_bytes()) {
-        roots.add(certificate?)?;
+fn successful(
+    verb: &str,
+    kind: ObjectKind,
+    name: &str,
+    (status, body): (StatusCode, Value),
+) -> Result<Value, Failure> {
+    if status.is_success() {
+        return Ok(body);
     }
-    let provider = Arc::new(outrider_process::identity::ring_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+    let reason = body["message"].as_str().unwrap_or("without a reason");
+    Err(Failure::refused(format!("cannot {verb} {kind:?} {name}"))
+        .because(format!("the Kubernetes API answered {status}: {reason}")))
 }
 
-async fn send<S>(stream: S, request: Request<String>) -> Result<(StatusCode, Value), String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send,
-{
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-    // The future owns the sender, because the connection ends when the sender is dropped.
-    let answer = async move {
-        let answer = sender.send_request(request).await.map_err(text)?;
-        let status = answer.status();
-        Ok((status, serde_json::from_slice(&read(answer).await?).unwrap_or_default()))
+/// The API server's address, as each container finds it in its environment.
+fn address_in_pod() -> Result<String, Failure> {
+    let variable = |name: &str| {
+        std::env::var(name).map_err(|_| {
+            Failure::usage(format!("{name} is not set: this is not a pod of Kubernetes")).hint(
+                "Name the API with --api, for example http://127.0.0.1:8001 of `kubectl proxy`.",
+            )
+        })
     };
-    let (answer, _) = tokio::join!(answer, connection);
-    answer
+    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    Ok(format!("https://{host}:{port}"))
 }
 
-async fn read(answer: Response<Incoming>) -> Result<Vec<u8>, String> {
-    let (mut body, mut bytes) = (answer.into_body(), Vec::new());
-    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        if let Ok(data) = frame.map_err(text)?.into_data() {
-            bytes.extend_from_slice(&data);
-        }
-        if bytes.len() > LONGEST {
-            return Err("the answer is too long".to_owned());
-        }
-    }
-    Ok(bytes)
+fn read_trimmed(path: &Path) -> Result<String, Failure> {
+    std::fs::read_to_string(path).map(|text| text.trim().to_owned()).map_err(|error| {
+        Failure::new(format!("cannot read {}", path.display())).because(error.to_string())
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;
 
     #[tokio::test]
-    async fn a_pod_proves_itself_to_the_server_that_its_account_names() {
+    async fn the_token_is_sent_only_to_the_server_that_the_account_trusts() {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("made");
         let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("made");
         let key = rustls::pki_types::PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
@@ -252,11 +276,13 @@ mod tests {
             for (file, text) in files {
                 std::fs::write(account.path().join(file), text).expect("written");
             }
-            Api::new(&url, account.path(), None).expect("the account")
+            let account = account.path().to_owned();
+            let options = ApiOptions { api: Some(url.clone()), namespace: None, account };
+            options.connect().expect("the account")
         };
         open(&other.cert.pem()).secret("keys").await.expect_err("another server");
         let files = open(&own.cert.pem()).secret("keys").await.expect("read").expect("there");
-        assert_eq!(files, Files::from([("kek".to_owned(), vec![0, 1, 2])]));
+        assert_eq!(files, SecretFiles::from([("kek".to_owned(), vec![0, 1, 2])]));
         let request = serving.await.expect("served");
         assert!(request.starts_with("GET /api/v1/namespaces/backup/secrets/keys "), "{request}");
         assert!(request.contains("authorization: Bearer t0ken\r\n"), "{request}");
