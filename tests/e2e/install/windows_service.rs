@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use outrider_tests::idle_vm::IdleVm;
 use outrider_tests::install::InstallLine;
 use outrider_tests::operator::{Outcome, run};
-use outrider_tests::running::Running;
+use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually};
 
 use super::first_hour::{Shell, assert_restored, content};
