@@ -11,9 +11,10 @@ mod disk;
 #[cfg(test)]
 mod docs;
 mod doctor;
-mod export;
+pub(crate) mod export;
 mod fabric;
 pub(crate) mod files;
+mod folder;
 mod group;
 mod history;
 mod host;

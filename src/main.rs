@@ -5,14 +5,12 @@
 //! | --- | --- |
 //! | [`cli`] | the command line, noun then verb |
 //! | [`roles`] | starts a process from a configuration file |
-//! | [`portable`] | recovery points in a folder, such as one on a removable disk |
 //! | [`report`] | codes and remedies for the errors of libraries |
 
 #[macro_use]
 extern crate outrider_terminal;
 
 mod cli;
-mod portable;
 mod report;
 mod roles;
 

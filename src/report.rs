@@ -4,6 +4,7 @@ use std::error::Error;
 
 use outrider_client::ApiError;
 use outrider_disk::DiskError;
+use outrider_folder::FolderError;
 use outrider_install::InstallError;
 use outrider_node::restore::RestoreError;
 use outrider_process::identity::join::JoinError;
@@ -24,6 +25,9 @@ pub(crate) fn help() -> String {
 pub(crate) fn classify(report: Failure, error: &(dyn Error + 'static)) -> Failure {
     if let Some(code) = error.downcast_ref::<DiskError>().and_then(code_of_disk) {
         return report.with_code(code.code);
+    }
+    if let Some(hint) = error.downcast_ref::<FolderError>().and_then(FolderError::precondition) {
+        return Failure::refused(report.sentence()).hint(hint);
     }
     if error.downcast_ref::<RestoreError>().is_some_and(RestoreError::lacks_data) {
         return report.with_bare_code(error_code::CHUNK_LOST.code);

@@ -4,10 +4,7 @@
 //! Each role's work is in the `run` function of its crate. This module holds only what the
 //! operating system sees.
 
-mod export;
-mod guest_files;
 mod parent;
-pub(crate) mod presence;
 #[cfg(windows)]
 pub(crate) mod service;
 pub(crate) mod up;
@@ -17,8 +14,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Args;
-pub(crate) use export::{Reading, What, export_disks, export_from};
-pub(crate) use guest_files::{OfConsole, point_disks, with_volumes};
 use outrider_console::ConsoleFrontend;
 use outrider_process::net::ports::Ready;
 use outrider_process::runtime::signals;
@@ -27,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::Done;
+use crate::cli::files::console::ConsoleFiles;
 use crate::report::Failure;
 use outrider_setup::config::{ProcessRole, load};
 
@@ -102,7 +98,7 @@ pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Done 
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
         log: config.log.clone(),
     };
-    let console = Some(ConsoleFrontend::boxed(Arc::new(OfConsole)));
+    let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles)));
     let run = |ready, token| outrider_coordinator::run(config, console, ready, token);
     Box::pin(serve(args, who, service, run, |_, ready: Ready| ready)).await
 }

@@ -17,9 +17,10 @@ use outrider_proto::rpc::{
     WindowClaim,
 };
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
+use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
 
 use crate::coordinator_client::{Coordinator, CoordinatorError};
-use crate::store::{BarrierError, ChunkStore, Named, StoreError};
+use crate::store::{ChunkStore, Named};
 
 const PGS: usize = 16;
 
@@ -126,15 +127,38 @@ impl MemoryStore {
 }
 
 #[async_trait]
-impl ChunkStore for MemoryStore {
-    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, StoreError> {
+impl ReadBackend for MemoryStore {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         let kept = locked(&self.inner);
         let has = |id| kept.durable.contains_key(id) && !kept.doubted.contains(id);
         let answer = |id| if has(id) { Presence::Yes } else { Presence::No };
         Ok(ids.iter().map(answer).collect())
     }
 
-    async fn put(&self, record: Record) -> Result<(), StoreError> {
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        let mut kept = locked(&self.inner);
+        kept.reads += ids.len();
+        if let (Some(left), Some(id)) = (kept.restarting.checked_sub(1), ids.first()) {
+            kept.restarting = left;
+            return Err(BackendError::Unsure { id: *id, reason: "s2 restarts".to_owned() });
+        }
+        if ids.iter().any(|id| kept.withheld.contains(id)) {
+            return Err(BackendError::Unavailable { reason: "s1 is down".to_owned() });
+        }
+        let find = |id: &ChunkId| {
+            kept.durable
+                .get(id)
+                .or_else(|| kept.pending.get(id))
+                .cloned()
+                .ok_or(BackendError::Missing { id: *id })
+        };
+        ids.iter().map(find).collect()
+    }
+}
+
+#[async_trait]
+impl WriteBackend for MemoryStore {
+    async fn put(&self, record: Record) -> Result<(), BackendError> {
         let mut kept = locked(&self.inner);
         kept.puts += 1;
         kept.put_bytes += record.bytes().len() as u64;
@@ -157,27 +181,10 @@ impl ChunkStore for MemoryStore {
         }
         if lost.is_empty() { Ok(()) } else { Err(BarrierError::Lost { ids: lost }) }
     }
+}
 
-    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
-        let mut kept = locked(&self.inner);
-        kept.reads += ids.len();
-        if let (Some(left), Some(id)) = (kept.restarting.checked_sub(1), ids.first()) {
-            kept.restarting = left;
-            return Err(StoreError::Unsure { id: *id, reason: "s2 restarts".to_owned() });
-        }
-        if ids.iter().any(|id| kept.withheld.contains(id)) {
-            return Err(StoreError::Unavailable { reason: "s1 is down".to_owned() });
-        }
-        let find = |id: &ChunkId| {
-            kept.durable
-                .get(id)
-                .or_else(|| kept.pending.get(id))
-                .cloned()
-                .ok_or(StoreError::Missing { id: *id })
-        };
-        ids.iter().map(find).collect()
-    }
-
+#[async_trait]
+impl ChunkStore for MemoryStore {
     fn claims(&self) -> Vec<WindowClaim> {
         Vec::new()
     }
@@ -198,11 +205,11 @@ impl ChunkStore for MemoryStore {
         key: Vec<u8>,
         fence: u64,
         record: Record,
-    ) -> Result<Vec<Bytes>, StoreError> {
+    ) -> Result<Vec<Bytes>, BackendError> {
         let mut kept = locked(&self.inner);
         let fenced = kept.fences.entry(key[..key.len().min(16)].to_vec()).or_default();
         if *fenced > fence {
-            return Err(StoreError::Fenced {
+            return Err(BackendError::Fenced {
                 reason: format!("fence {fenced} stands before {fence}"),
             });
         }
@@ -211,7 +218,7 @@ impl ChunkStore for MemoryStore {
         Ok(vec![Bytes::from_static(b"receipt")])
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, StoreError> {
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
         let kept = locked(&self.inner);
         let found =
             kept.named.iter().filter(|((s, key), _)| *s == space as u8 && key.starts_with(prefix));

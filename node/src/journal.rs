@@ -13,7 +13,8 @@ use outrider_proto::ids::{CheckpointId, ChunkId, JobId, LeaseEpoch};
 use outrider_proto::journal::{JournalClear, JournalEntry, JournalLayer, JournalStart};
 use outrider_proto::seal::Sealer;
 
-use crate::store::{ChunkStore, StoreError};
+use crate::store::ChunkStore;
+use outrider_repository::BackendError;
 
 /// Maximum number of leaves in one entry, which keeps records small.
 const LEAVES_PER_ENTRY: usize = 4096;
@@ -23,7 +24,7 @@ const LEAVES_PER_ENTRY: usize = 4096;
 pub enum JournalError {
     /// Storage did not answer, or lacks a record.
     #[error("the job's journal cannot be used: {0}")]
-    Store(#[from] StoreError),
+    Store(#[from] BackendError),
     /// An entry cannot be encrypted.
     #[error("an entry of the job's journal cannot be sealed: {0}")]
     Seal(#[from] outrider_proto::journal::JournalError),
@@ -173,7 +174,7 @@ impl JournalWriter {
     /// Appends an entry. It is durable when this returns.
     ///
     /// # Errors
-    /// [`JournalError`]; [`StoreError::Fenced`] in it means that a newer lease has written.
+    /// [`JournalError`]; [`BackendError::Fenced`] in it means that a newer lease has written.
     pub async fn append(&mut self, entry: &JournalEntry) -> Result<(), JournalError> {
         let clear = JournalClear {
             sequence: self.next,

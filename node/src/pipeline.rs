@@ -61,7 +61,8 @@ pub(crate) use tree_reader::fetch_page;
 use outrider_hypervisor::lease::{Lease, LeaseLost};
 
 use crate::journal::{JournalError, JournalWriter};
-use crate::store::{ChunkStore, StoreError};
+use crate::store::ChunkStore;
+use outrider_repository::BackendError;
 
 /// An error that stopped a pipeline.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +72,7 @@ pub enum PipelineError {
     Source(#[from] DiskError),
     /// Storage did not answer, or lacks a record.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BackendError),
     /// Encrypting or decrypting a record failed.
     #[error(transparent)]
     Seal(#[from] SealError),

@@ -51,6 +51,7 @@ use outrider_proto::manifest::Manifest;
 use outrider_proto::model::parse;
 use outrider_proto::rpc;
 use outrider_proto::seal::Sealer;
+use outrider_repository::{ReadBackend, get_one};
 
 pub use error::RestoreError;
 pub use export::{TreeFile, export_disk, export_disks, export_tree};
@@ -59,7 +60,6 @@ pub use outrider_hypervisor::ImageKind;
 
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::{Pool, PoolError, Stats};
-use crate::store::ChunkStore;
 
 /// Folders of a restored VM.
 const DISKS: &str = "Virtual Hard Disks";
@@ -70,7 +70,7 @@ const CHECKPOINTS: &str = "Snapshots";
 #[derive(Clone)]
 pub struct Reader {
     /// Client of the storage tier, with a ticket that permits reading data.
-    pub store: Arc<dyn ChunkStore>,
+    pub store: Arc<dyn ReadBackend>,
     /// Decrypts records with the keys of the dedup domain.
     pub sealer: Sealer,
     /// Worker threads and the budget of bytes in flight.
@@ -95,8 +95,7 @@ impl Reader {
 /// # Errors
 /// [`RestoreError`].
 pub async fn fetch_manifest(reader: &Reader, id: ChunkId) -> Result<Manifest, RestoreError> {
-    let record =
-        reader.store.get(&[id]).await?.pop().ok_or(crate::store::StoreError::Missing { id })?;
+    let record = get_one(&*reader.store, id).await?;
     Ok(Manifest::open(&reader.sealer, &record)?)
 }
 

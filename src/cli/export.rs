@@ -1,5 +1,7 @@
 //! `outrider export`: restores to files on this machine, directly from the storage nodes.
 
+pub(crate) mod local;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -10,8 +12,8 @@ use serde_json::json;
 use super::Done;
 use super::connect::Connection;
 use super::without_coordinators::Offline;
+use crate::cli::export::local::{ExportScope, export_disks, export_from};
 use crate::output;
-use crate::roles::{What, export_disks, export_from};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
@@ -63,9 +65,9 @@ impl From<Format> for ImageKind {
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let kind = args.format.map_or(ImageKind::Original, ImageKind::from);
     let what = match &args.checkpoint {
-        Some(checkpoint) => What::Checkpoint(checkpoint, kind),
-        None if args.with_checkpoints => What::Tree,
-        None => What::Point(kind),
+        Some(checkpoint) => ExportScope::Checkpoint(checkpoint, kind),
+        None if args.with_checkpoints => ExportScope::Tree,
+        None => ExportScope::Point(kind),
     };
     let files = match args.offline.open().await? {
         Some(fabric) => {

@@ -1,6 +1,7 @@
 //! `outrider files`: reads files of a VM's guest from a recovery point, without restoring its
 //! disks.
 
+pub(crate) mod console;
 mod get;
 mod list;
 mod remote;

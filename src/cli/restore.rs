@@ -18,10 +18,10 @@ use super::connect::Connection;
 use super::which::Which;
 use super::without_coordinators::Offline;
 use super::{Done, job, view};
+use crate::cli::export::local::{ExportScope, export_from};
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
 use crate::output;
 use crate::report::{Failure, announce};
-use crate::roles::{What as Part, export_from};
 
 /// Restores VMs: their disks are rebuilt sparse, the VMs are defined and, if asked, started.
 #[derive(Debug, ClapArgs)]
@@ -217,16 +217,16 @@ async fn to_dir(args: Args, json: bool) -> Done {
         ));
     }
     let what = match &args.checkpoint {
-        Some(checkpoint) => Part::Checkpoint(checkpoint, ImageKind::Original),
-        None if args.with_checkpoints => Part::Tree,
-        None => Part::Point(ImageKind::Original),
+        Some(checkpoint) => ExportScope::Checkpoint(checkpoint, ImageKind::Original),
+        None if args.with_checkpoints => ExportScope::Tree,
+        None => ExportScope::Point(ImageKind::Original),
     };
     let Some(fabric) = args.offline.open().await? else {
         return Err(Failure::usage("--offline needs --kit FILE"));
     };
     let (point, vm) = args.which.first();
     let reading = fabric.read(&point, &vm)?;
-    let point = reading.point.clone();
+    let point = reading.id.to_string();
     let files = Box::pin(export_from(reading, what, to)).await?;
     if json {
         output::json(&json!({ "ok": true, "point_id": point, "files": files }));

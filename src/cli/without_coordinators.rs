@@ -5,15 +5,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use outrider_coordinator::recovery::Found;
+use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
 
 use super::fabric::address;
 use super::recover::{Guest, search};
-use crate::portable::Portable;
+use crate::cli::folder::IndexedFolder;
 use crate::report::{Failure, announce};
-use crate::roles::Reading;
+use outrider_repository::OpenPoint;
 
 /// Name in the certificate that such a command presents to storage nodes.
 const NAME: &str = "offline";
@@ -42,7 +43,7 @@ pub(super) enum Fabric {
     /// On the storage nodes, which also hold a copy of the fabric's state.
     Nodes { found: Box<Found>, guest: Guest },
     /// In a folder.
-    Folder { folder: Portable, kit: RecoveryKit },
+    Folder { folder: IndexedFolder, kit: RecoveryKit },
 }
 
 impl Offline {
@@ -51,7 +52,10 @@ impl Offline {
         let Some(kit) = self.kit.as_ref().filter(|_| self.offline) else { return Ok(None) };
         let kit = RecoveryKit::load(kit)?;
         if let Some(from) = &self.from {
-            return Ok(Some(Fabric::Folder { folder: Portable::read(from, kit.fabric)?, kit }));
+            return Ok(Some(Fabric::Folder {
+                folder: IndexedFolder::open(from, OpenMode::Read(Some(kit.fabric)))?,
+                kit,
+            }));
         }
         let reader = Guest::new(&kit, Role::Coordinator, NAME)?;
         let found = Box::new(Box::pin(search(&kit, &self.storage, &reader.identity)).await?);
@@ -67,19 +71,19 @@ impl Fabric {
     pub(super) fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Failure> {
         match self {
             Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
-            Self::Folder { folder, .. } => Ok(folder.points(vm)),
+            Self::Folder { folder, .. } => Ok(folder.index.list(vm)),
         }
     }
 
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
-    pub(super) fn read(&self, point: &str, vm: &str) -> Result<Reading, Failure> {
+    pub(super) fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, Failure> {
         match self {
             Self::Nodes { found, guest } => {
                 let access = found.read_access(point, vm, NAME)?;
                 announce(access.point.as_ref());
-                Reading::new(&access, &guest.identity)
+                Ok(OpenPoint::in_cluster(&access, &guest.identity)?)
             }
-            Self::Folder { folder, kit } => Reading::in_folder(folder, point, vm, kit),
+            Self::Folder { folder, kit } => folder.read(point, vm, kit),
         }
     }
 }

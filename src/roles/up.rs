@@ -24,8 +24,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::Done;
+use crate::cli::files::console::ConsoleFiles;
 use crate::report::Failure;
-use crate::roles::{OfConsole, RoleArgs, ServiceHandle, Who, serve};
+use crate::roles::{RoleArgs, ServiceHandle, Who, serve};
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -174,7 +175,7 @@ impl MemberConfigs {
             members.push(start(run, started, move |ready| listed(&name, ready)));
         }
         if let Some(config) = self.coordinator {
-            let console = Some(ConsoleFrontend::boxed(Arc::new(OfConsole)));
+            let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles)));
             let run = |ready, stop| outrider_coordinator::run(config, console, ready, stop);
             members.push(start(run, started, |ready| listed("coordinator", ready)));
         }

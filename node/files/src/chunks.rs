@@ -6,29 +6,23 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_proto::tree;
+use outrider_repository::ReadBackend;
+use tokio::runtime::Handle;
 
 use crate::cache::{ChunkCache, SharedBytes};
-use crate::error::{Cause, ReadError};
-
-/// Reads records from storage.
-pub trait RecordSource: Send + Sync {
-    /// Reads records, in the order of `ids`. Blocks.
-    ///
-    /// # Errors
-    /// The error of the storage client.
-    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause>;
-}
+use crate::error::ReadError;
 
 pub(crate) struct ChunkReader {
-    source: Arc<dyn RecordSource>,
+    backend: Arc<dyn ReadBackend>,
+    runtime: Handle,
     sealer: Sealer,
     cache: ChunkCache,
 }
 
 impl ChunkReader {
     /// `memory` is the cache size in bytes.
-    pub(crate) fn new(source: Arc<dyn RecordSource>, sealer: Sealer, memory: usize) -> Self {
-        Self { source, sealer, cache: ChunkCache::new(memory) }
+    pub(crate) fn new(backend: Arc<dyn ReadBackend>, sealer: Sealer, memory: usize) -> Self {
+        Self { backend, runtime: Handle::current(), sealer, cache: ChunkCache::new(memory) }
     }
 
     /// Reads data chunks, in the order of `ids`.
@@ -60,6 +54,6 @@ impl ChunkReader {
     }
 
     fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ReadError> {
-        self.source.records(ids).map_err(ReadError::Store)
+        Ok(self.runtime.block_on(self.backend.get(ids))?)
     }
 }

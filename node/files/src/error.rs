@@ -4,25 +4,19 @@ use std::io;
 
 use outrider_disk::guest::GuestError;
 use outrider_proto::ids::ChunkId;
-use outrider_proto::manifest::ManifestError;
 use outrider_proto::seal::SealError;
 use outrider_proto::tree::PageError;
-
-/// The error of a storage client.
-pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+use outrider_repository::BackendError;
 
 /// Why the bytes of a recovery point could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Storage did not respond, or does not have a record.
-    #[error("{0}")]
-    Store(Cause),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
     /// A record could not be decrypted with the domain's keys.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// The manifest is invalid.
-    #[error(transparent)]
-    Manifest(#[from] ManifestError),
     /// A page is invalid.
     #[error(transparent)]
     Page(#[from] PageError),

@@ -2,7 +2,7 @@
 //! contacting an agent.
 //!
 //! ```text
-//! storage nodes -> point (disks through a chunk cache) -> volumes -> place (a path) -> content, list, transfer
+//! backend -> point (disks through a chunk cache) -> volumes -> place (a path) -> content, list, transfer
 //! ```
 //!
 //! | module | idea |
@@ -16,7 +16,7 @@
 //! | [`folder`], [`archive`] | the targets: a local folder; a tar or zip stream |
 //! | [`names`] | maps a guest's file names to names that the target allows |
 //!
-//! Everything except [`point::open`] blocks on storage. Call it from a thread that may block, such
+//! Reading blocks on storage. Do it in a thread that may block, such
 //! as one of `tokio::task::spawn_blocking`, never from an async task. A guest's disk is hostile
 //! input: none of its content can make a restore write outside the target folder.
 
@@ -42,11 +42,10 @@ pub mod transfer;
 pub mod volumes;
 pub mod walk;
 
-pub use chunks::RecordSource;
 pub use content::Content;
-pub use error::{Cause, ContentError, FilesError, ReadError};
+pub use error::{ContentError, FilesError, ReadError};
 pub use listing::list;
-pub use point::{GuestSource, disks, open, sources};
+pub use point::{GuestSource, disks, sources};
 pub use point_disk::PointDisk;
 pub use transfer::{TransferReport, transfer};
 pub use volumes::{GuestFile, Volume, VolumeSelector, Volumes};

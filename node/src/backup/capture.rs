@@ -20,6 +20,7 @@ use outrider_proto::manifest::{ConfigFile, Machine, Manifest};
 use outrider_proto::model::{Binding, parse};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
+use outrider_repository::get_one;
 
 use super::config::ConfigSets;
 use super::exclude;
@@ -270,8 +271,7 @@ pub(super) async fn fetch_manifest(
     context: &JobContext,
     id: ChunkId,
 ) -> Result<Manifest, JobError> {
-    let record: Record =
-        context.store.get(&[id]).await?.pop().ok_or(crate::store::StoreError::Missing { id })?;
+    let record: Record = get_one(&*context.store, id).await?;
     Ok(Manifest::open(&context.sealer, &record)?)
 }
 

@@ -15,7 +15,7 @@ use crate::journal::JournalError;
 use crate::pipeline::{PipelineError, PoolError};
 use crate::precheck::Obstacle;
 use crate::restore::RestoreError;
-use crate::store::StoreError;
+use outrider_repository::BackendError;
 
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum JobError {
     Pipeline(#[from] PipelineError),
     /// Storage did not answer, or lacks a record.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BackendError),
     /// A call to the coordinator failed.
     #[error(transparent)]
     Coordinator(#[from] CoordinatorError),
@@ -187,12 +187,12 @@ impl JobError {
             Self::Lease(_) | Self::Superseded { .. } => true,
             Self::Hypervisor(e) => matches!(e, HypervisorError::Lease(_)),
             Self::Coordinator(e) => matches!(e, CoordinatorError::Superseded { .. }),
-            Self::Store(e) => matches!(e, StoreError::Fenced { .. }),
-            Self::Journal(JournalError::Store(e)) => matches!(e, StoreError::Fenced { .. }),
+            Self::Store(e) => matches!(e, BackendError::Fenced { .. }),
+            Self::Journal(JournalError::Store(e)) => matches!(e, BackendError::Fenced { .. }),
             Self::Pipeline(e) => match e {
                 PipelineError::Lease(_) => true,
                 PipelineError::Store(e) | PipelineError::Journal(JournalError::Store(e)) => {
-                    matches!(e, StoreError::Fenced { .. })
+                    matches!(e, BackendError::Fenced { .. })
                 }
                 _ => false,
             },
@@ -203,14 +203,16 @@ impl JobError {
     /// The stable error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
-        let of_store = |e: &StoreError| match e {
-            StoreError::Unavailable { .. } | StoreError::Unsure { .. } => {
+        let of_store = |e: &BackendError| match e {
+            BackendError::Unavailable { .. } | BackendError::Unsure { .. } => {
                 error_code::STORAGE_UNREACHABLE
             }
-            StoreError::Full { .. } => error_code::STORAGE_FULL,
-            StoreError::Fenced { .. } => error_code::SUPERSEDED,
-            StoreError::Missing { .. } => error_code::CHUNK_LOST,
-            StoreError::Refused { .. } => error_code::DENIED,
+            BackendError::Full { .. } => error_code::STORAGE_FULL,
+            BackendError::Fenced { .. } => error_code::SUPERSEDED,
+            BackendError::Missing { .. } | BackendError::MissingInCopy { .. } => {
+                error_code::CHUNK_LOST
+            }
+            BackendError::Refused { .. } => error_code::DENIED,
         };
         let of_disk = |e: &DiskError| match e {
             DiskError::ParentMissing { .. } | DiskError::ParentMismatch { .. } => {

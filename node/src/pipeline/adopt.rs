@@ -10,7 +10,7 @@ use outrider_proto::tree::open_page;
 use super::stats::Stats;
 use super::tree_reader::fetch_page;
 use super::{LeafKey, Pipeline, PipelineError};
-use crate::store::StoreError;
+use outrider_repository::BackendError;
 
 /// Leaf pages per request.
 const BATCH: usize = 64;
@@ -52,7 +52,7 @@ impl Pipeline {
         let records = match self.store.get(&ids).await {
             Ok(records) => records,
             // One of the pages is damaged, so these leaves are captured again.
-            Err(StoreError::Missing { .. }) => return Ok(()),
+            Err(BackendError::Missing { .. }) => return Ok(()),
             Err(e) => return Err(e.into()),
         };
         let mut children: HashMap<ChunkId, Vec<ChunkId>> = HashMap::new();

@@ -8,7 +8,7 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::tree::open_page;
 
 use super::{LeafKey, Pipeline, PipelineError};
-use crate::store::StoreError;
+use outrider_repository::BackendError;
 
 /// Leaves per batch.
 const BATCH: usize = 64;
@@ -72,7 +72,7 @@ impl Pipeline {
         for (key, page) in part {
             let record = match self.store.get(&[*page]).await {
                 Ok(records) => records.into_iter().next(),
-                Err(StoreError::Missing { .. }) => None,
+                Err(BackendError::Missing { .. }) => None,
                 Err(e) => return Err(e.into()),
             };
             let Some(record) = record else {

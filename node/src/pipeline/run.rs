@@ -14,7 +14,7 @@ use super::stats::Stats;
 use super::tree::TreeRoot;
 use super::uploads::Upload;
 use super::{LeafDone, LeafKey, Pipeline, PipelineError};
-use crate::store::BarrierError;
+use outrider_repository::BarrierError;
 
 /// Minimum number of leaf pages in progress: one is read while the other is sent. More are begun
 /// only until they fill the budget of bytes in flight, because after a move the next host reads

@@ -10,7 +10,7 @@ use outrider_proto::page::FANOUT;
 use super::stats::Stats;
 use super::tree_reader::fetch_page;
 use super::{LeafKey, Pipeline, PipelineError};
-use crate::store::StoreError;
+use outrider_repository::BackendError;
 
 /// Ids per request.
 const BATCH: usize = 4096;
@@ -133,7 +133,7 @@ type Place = (usize, u8, u64);
 pub(super) fn readable<T>(found: Result<T, PipelineError>) -> Result<Option<T>, PipelineError> {
     match found {
         Ok(found) => Ok(Some(found)),
-        Err(PipelineError::Store(StoreError::Missing { .. })) => Ok(None),
+        Err(PipelineError::Store(BackendError::Missing { .. })) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::seal::Sealer;
 use outrider_proto::tree;
+use outrider_repository::{ReadBackend, get_one};
 
 use super::PipelineError;
-use crate::store::ChunkStore;
 
 /// A cursor over a tree in storage.
 pub struct TreeReader {
-    store: Arc<dyn ChunkStore>,
+    store: Arc<dyn ReadBackend>,
     sealer: Sealer,
     root: ChunkId,
     root_level: u8,
@@ -23,7 +23,7 @@ pub struct TreeReader {
 impl TreeReader {
     /// Opens the tree below `root`; a hole is a tree of zeros.
     #[must_use]
-    pub fn new(store: Arc<dyn ChunkStore>, sealer: Sealer, root: ChunkId, root_level: u8) -> Self {
+    pub fn new(store: Arc<dyn ReadBackend>, sealer: Sealer, root: ChunkId, root_level: u8) -> Self {
         Self { store, sealer, root, root_level, path: vec![None; usize::from(root_level) + 1] }
     }
 
@@ -77,11 +77,11 @@ impl TreeReader {
 
 /// Fetches one page and authenticates it.
 pub(crate) async fn fetch_page(
-    store: &dyn ChunkStore,
+    store: &dyn ReadBackend,
     sealer: &Sealer,
     id: ChunkId,
     level: u8,
 ) -> Result<Vec<ChunkId>, PipelineError> {
-    let record = store.get(&[id]).await?.pop().ok_or(crate::store::StoreError::Missing { id })?;
+    let record = get_one(store, id).await?;
     Ok(tree::open_page(sealer, &record, id, level)?)
 }

@@ -15,7 +15,7 @@ use outrider_proto::ids::ChunkId;
 use tokio_util::sync::CancellationToken;
 
 use super::Pipeline;
-use crate::store::{BarrierError, StoreError};
+use outrider_repository::{BackendError, BarrierError};
 
 /// The chunks that the jobs of a host are sending.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Pipeline {
     /// Waits for the uploads of all skipped chunks, and returns those that storage lacks. The others
     /// get their receipts at the next barrier. The job must have no upload of its own, or two jobs
     /// could wait for each other.
-    pub(super) async fn settle_skipped(&self) -> Result<Vec<ChunkId>, StoreError> {
+    pub(super) async fn settle_skipped(&self) -> Result<Vec<ChunkId>, BackendError> {
         let others: Vec<_> = self.state().skipped.iter().map(|(_, p)| Arc::clone(p)).collect();
         for upload in &others {
             upload.awaited.store(true, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl Pipeline {
         Ok(std::mem::take(&mut self.state().not_uploaded))
     }
 
-    async fn confirm_skipped(&self, is_due: fn(&Progress) -> bool) -> Result<(), StoreError> {
+    async fn confirm_skipped(&self, is_due: fn(&Progress) -> bool) -> Result<(), BackendError> {
         let ids: Vec<ChunkId> =
             self.state().skipped.extract_if(.., |(_, p)| is_due(p)).map(|(id, _)| id).collect();
         if !ids.is_empty() {

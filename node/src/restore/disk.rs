@@ -16,13 +16,13 @@ use outrider_hypervisor::NewDisk;
 use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::seal::SealError;
+use outrider_repository::get_one;
 use tokio::sync::{mpsc, watch};
 use writer::{Piece, write_all};
 
 use super::at_hand::{AtHand, Wanted};
 use super::{Reader, RestoreError, remove_file};
 use crate::pipeline::{DiskPlan, Downloads, PipelineError, PoolError, Stats, TreeReader};
-use crate::store::StoreError;
 
 /// Leaf pages in flight.
 const LEAVES: usize = 3;
@@ -33,7 +33,7 @@ const WAITING: usize = 1;
 
 /// Fetches and decrypts one chunk.
 pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, RestoreError> {
-    let record = reader.store.get(&[id]).await?.pop().ok_or(StoreError::Missing { id })?;
+    let record = get_one(&*reader.store, id).await?;
     if record.id() != id {
         return Err(SealError::WrongContent { id }.into());
     }

@@ -6,14 +6,14 @@ use outrider_proto::manifest::ManifestError;
 use outrider_proto::seal::SealError;
 
 use crate::pipeline::{PipelineError, PoolError};
-use crate::store::StoreError;
+use outrider_repository::BackendError;
 
 /// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// Storage did not answer, or lacks a record.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BackendError),
     /// A page of the tree is invalid or cannot be read.
     #[error(transparent)]
     Tree(#[from] PipelineError),
@@ -57,9 +57,8 @@ impl RestoreError {
     /// Whether no storage node has a record that the recovery point needs.
     #[must_use]
     pub fn lacks_data(&self) -> bool {
-        let missing = |error: &StoreError| matches!(error, StoreError::Missing { .. });
         match self {
-            Self::Store(error) | Self::Tree(PipelineError::Store(error)) => missing(error),
+            Self::Store(error) | Self::Tree(PipelineError::Store(error)) => error.is_lost(),
             _ => false,
         }
     }

@@ -6,21 +6,23 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use async_trait::async_trait;
 use into_vm::IntoVm;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
-use outrider_files::{Cause, RecordSource, TransferReport, VolumeSelector, Volumes, transfer};
+use outrider_files::{TransferReport, VolumeSelector, Volumes, transfer};
+use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::model::parse;
 use outrider_proto::record::Record;
 use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
+use outrider_repository::{BackendError, ReadBackend};
 use tokio::runtime::Handle;
 
 use super::private_folder::make_private;
 use super::{Reader, blocking, fetch_manifest};
 use crate::job::{JobContext, JobError, Outcome};
 use crate::pipeline::Stats;
-use crate::store::StoreError;
 
 /// Memory for chunks that were read lately, in bytes.
 const MEMORY: usize = 64 << 20;
@@ -89,7 +91,7 @@ struct Attempt {
     stats: Arc<Stats>,
     runtime: Handle,
     /// Set when storage has failed as a whole, so that not every further file waits for it.
-    failure: Mutex<Option<StoreError>>,
+    failure: Mutex<Option<BackendError>>,
 }
 
 impl Attempt {
@@ -168,19 +170,25 @@ impl Attempt {
     }
 }
 
-impl RecordSource for Attempt {
-    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause> {
-        self.context.lease.check()?;
+#[async_trait]
+impl ReadBackend for Attempt {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+        self.context.store.have(ids).await
+    }
+
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        self.context
+            .lease
+            .check()
+            .map_err(|error| BackendError::Fenced { reason: error.to_string() })?;
         let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(failure) = &*failure() {
-            return Err(failure.to_string().into());
+        if let Some(failure) = failure().clone() {
+            return Err(failure);
         }
-        self.runtime.block_on(self.context.store.get(ids)).map_err(|error| {
-            let cause = error.to_string().into();
-            if !matches!(error, StoreError::Missing { .. }) {
-                *failure() = Some(error);
+        self.context.store.get(ids).await.inspect_err(|error| {
+            if !error.is_lost() {
+                *failure() = Some(error.clone());
             }
-            cause
         })
     }
 }

@@ -4,21 +4,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_files::{Cause, RecordSource};
+use async_trait::async_trait;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportedDisk, Hypervisor, HypervisorError, InstantRecovery};
+use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::manifest::Manifest;
 use outrider_proto::model::RUNS_FROM_POINT;
 use outrider_proto::record::Record;
 use outrider_proto::rpc::RestoreWork;
-use tokio::runtime::Handle;
+use outrider_repository::{BackendError, ReadBackend};
 
 use super::steps::Restore;
 use super::{blocking, files, remove_file};
 use crate::job::JobError;
 use crate::pipeline::Stats;
-use crate::store::{ChunkStore, StoreError};
 
 /// Memory for chunks that were read lately, in bytes.
 const MEMORY: usize = 64 << 20;
@@ -54,11 +54,7 @@ impl Restore<'_> {
     pub(super) async fn export(&mut self) -> Result<(), JobError> {
         let (context, reader) = (self.context, self.reader);
         context.lease.wait_to_mutate().await?;
-        let source = Arc::new(Lender {
-            store: reader.store.clone(),
-            runtime: Handle::current(),
-            lease: context.lease.clone(),
-        });
+        let source = Arc::new(Lender { store: reader.store.clone(), lease: context.lease.clone() });
         let disks = outrider_files::disks(source, reader.sealer.clone(), self.manifest, MEMORY);
         let names: Vec<String> = self.files.iter().map(|file| file.name.clone()).collect();
         let lent: Vec<ExportedDisk> = self
@@ -208,20 +204,24 @@ impl Restore<'_> {
 
 /// Reads chunks for disks that are in use.
 struct Lender {
-    store: Arc<dyn ChunkStore>,
-    runtime: Handle,
+    store: Arc<dyn ReadBackend>,
     lease: Lease,
 }
 
-impl RecordSource for Lender {
-    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause> {
+#[async_trait]
+impl ReadBackend for Lender {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+        self.store.have(ids).await
+    }
+
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
         loop {
-            match self.runtime.block_on(self.store.get(ids)) {
+            match self.store.get(ids).await {
                 // A guest that waits loses nothing; one that gets an error may.
-                Err(StoreError::Unavailable { .. }) if !self.lease.was_ended() => {
-                    self.runtime.block_on(tokio::time::sleep(SHORT));
+                Err(BackendError::Unavailable { .. }) if !self.lease.was_ended() => {
+                    tokio::time::sleep(SHORT).await;
                 }
-                done => return Ok(done?),
+                done => return done,
             }
         }
     }

@@ -10,8 +10,9 @@ use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::rpc;
+use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
 
-use super::{BarrierError, ChunkStore, Named, StoreError};
+use super::{ChunkStore, Named};
 use crate::bandwidth::Bandwidth;
 
 /// Bytes of an id in a question to storage.
@@ -52,31 +53,13 @@ fn size<'a>(records: impl IntoIterator<Item = &'a Record>) -> usize {
 }
 
 #[async_trait]
-impl ChunkStore for LimitedStore {
-    async fn resumed(&self) -> bool {
-        self.bandwidth.backups.resumed(&self.lease).await
-    }
-
-    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, StoreError> {
+impl ReadBackend for LimitedStore {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         self.bandwidth.backups.count((ids.len() * ID) as f64);
         self.inner.have(ids).await
     }
 
-    async fn put(&self, record: Record) -> Result<(), StoreError> {
-        let bytes = record.bytes().len() as u64;
-        if record.header().kind == Kind::Data {
-            self.bandwidth.backups.pass(bytes, &self.lease).await;
-        } else {
-            self.bandwidth.backups.count(bytes as f64);
-        }
-        self.inner.put(record).await
-    }
-
-    async fn barrier(&self) -> Result<(), BarrierError> {
-        self.inner.barrier().await
-    }
-
-    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
         let link = &self.bandwidth.restores;
         if !self.restores {
             let records = self.inner.get(ids).await?;
@@ -92,6 +75,30 @@ impl ChunkStore for LimitedStore {
             self.record_size.store(average as u64, Ordering::Relaxed);
         }
         Ok(records)
+    }
+}
+
+#[async_trait]
+impl WriteBackend for LimitedStore {
+    async fn put(&self, record: Record) -> Result<(), BackendError> {
+        let bytes = record.bytes().len() as u64;
+        if record.header().kind == Kind::Data {
+            self.bandwidth.backups.pass(bytes, &self.lease).await;
+        } else {
+            self.bandwidth.backups.count(bytes as f64);
+        }
+        self.inner.put(record).await
+    }
+
+    async fn barrier(&self) -> Result<(), BarrierError> {
+        self.inner.barrier().await
+    }
+}
+
+#[async_trait]
+impl ChunkStore for LimitedStore {
+    async fn resumed(&self) -> bool {
+        self.bandwidth.backups.resumed(&self.lease).await
     }
 
     fn claims(&self) -> Vec<rpc::WindowClaim> {
@@ -116,7 +123,7 @@ impl ChunkStore for LimitedStore {
         key: Vec<u8>,
         fence: u64,
         record: Record,
-    ) -> Result<Vec<Bytes>, StoreError> {
+    ) -> Result<Vec<Bytes>, BackendError> {
         let bytes = record.bytes().len();
         let receipts = self.inner.put_named(space, key, fence, record).await?;
         // Every node that gave a receipt was sent a copy.
@@ -124,7 +131,7 @@ impl ChunkStore for LimitedStore {
         Ok(receipts)
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, StoreError> {
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
         let found = self.inner.list_named(space, prefix).await?;
         self.bandwidth.restores.count(size(found.iter().map(|named| &named.record)) as f64);
         Ok(found)

@@ -11,9 +11,10 @@ use outrider_proto::frame::{Presence, Space};
 use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
+use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
 use tokio::time::Instant;
 
-use super::{BarrierError, ChunkStore, Named, StoreError};
+use super::{ChunkStore, Named};
 
 /// First and longest pause.
 const FIRST: Duration = Duration::from_millis(100);
@@ -23,7 +24,7 @@ const RESTART: Duration = Duration::from_secs(20);
 /// After a node did not come back, it is not waited for again for this long.
 const GONE: Duration = Duration::from_secs(300);
 
-/// Retries requests that fail with [`StoreError::Unavailable`] or [`StoreError::Full`], until they
+/// Retries requests that fail with [`BackendError::Unavailable`] or [`BackendError::Full`], until they
 /// succeed or `patience` has passed.
 pub struct RetryingStore {
     inner: Arc<dyn ChunkStore>,
@@ -45,17 +46,17 @@ impl RetryingStore {
         self.gone_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn again<T, F, Fut>(&self, call: F) -> Result<T, StoreError>
+    async fn again<T, F, Fut>(&self, call: F) -> Result<T, BackendError>
     where
         F: Fn() -> Fut,
-        Fut: Future<Output = Result<T, StoreError>>,
+        Fut: Future<Output = Result<T, BackendError>>,
     {
         let until = Instant::now() + self.patience;
         let mut backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
         let mut waited = false;
         loop {
             let failure = match call().await {
-                Err(failure @ (StoreError::Unavailable { .. } | StoreError::Full { .. })) => {
+                Err(failure @ (BackendError::Unavailable { .. } | BackendError::Full { .. })) => {
                     failure
                 }
                 done => {
@@ -77,9 +78,9 @@ impl RetryingStore {
     }
 }
 
-fn remedy(failure: &StoreError) -> &'static str {
+fn remedy(failure: &BackendError) -> &'static str {
     match failure {
-        StoreError::Full { .. } => {
+        BackendError::Full { .. } => {
             "give that node more disk space or a larger `quota`, or delete recovery points; the job then continues by itself"
         }
         _ => {
@@ -89,12 +90,39 @@ fn remedy(failure: &StoreError) -> &'static str {
 }
 
 #[async_trait]
-impl ChunkStore for RetryingStore {
-    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, StoreError> {
+impl ReadBackend for RetryingStore {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         self.again(|| self.inner.have(ids)).await
     }
 
-    async fn put(&self, record: Record) -> Result<(), StoreError> {
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        let until = Instant::now() + self.restart;
+        loop {
+            let (id, reason) = match self.again(|| self.inner.get(ids)).await {
+                Err(BackendError::Unsure { id, reason }) => (id, reason),
+                done => return done,
+            };
+            let now = Instant::now();
+            let gone = self.gone_until().is_some_and(|until| now < until);
+            if gone || now >= until {
+                if !gone {
+                    *self.gone_until() = Some(now + GONE);
+                }
+                tracing::warn!(?id, reason, "a chunk is on none of the storage nodes that answer");
+                return Err(BackendError::Missing { id });
+            }
+            self.lease.report_wait(&format!(
+                "a storage node may have a chunk that others lack: {reason}"
+            ));
+            tokio::time::sleep(FIRST).await;
+            self.lease.report_wait("");
+        }
+    }
+}
+
+#[async_trait]
+impl WriteBackend for RetryingStore {
+    async fn put(&self, record: Record) -> Result<(), BackendError> {
         self.again(|| self.inner.put(record.clone())).await
     }
 
@@ -106,7 +134,7 @@ impl ChunkStore for RetryingStore {
                     // An empty list of lost ids is invalid, and never counts as a successful
                     // barrier.
                     Err(BarrierError::Lost { ids }) if ids.is_empty() => {
-                        Err(StoreError::Unavailable {
+                        Err(BackendError::Unavailable {
                             reason: "a barrier was not confirmed".to_owned(),
                         })
                     }
@@ -117,31 +145,10 @@ impl ChunkStore for RetryingStore {
             .await?;
         if lost.is_empty() { Ok(()) } else { Err(BarrierError::Lost { ids: lost }) }
     }
+}
 
-    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, StoreError> {
-        let until = Instant::now() + self.restart;
-        loop {
-            let (id, reason) = match self.again(|| self.inner.get(ids)).await {
-                Err(StoreError::Unsure { id, reason }) => (id, reason),
-                done => return done,
-            };
-            let now = Instant::now();
-            let gone = self.gone_until().is_some_and(|until| now < until);
-            if gone || now >= until {
-                if !gone {
-                    *self.gone_until() = Some(now + GONE);
-                }
-                tracing::warn!(?id, reason, "a chunk is on none of the storage nodes that answer");
-                return Err(StoreError::Missing { id });
-            }
-            self.lease.report_wait(&format!(
-                "a storage node may have a chunk that others lack: {reason}"
-            ));
-            tokio::time::sleep(FIRST).await;
-            self.lease.report_wait("");
-        }
-    }
-
+#[async_trait]
+impl ChunkStore for RetryingStore {
     fn claims(&self) -> Vec<rpc::WindowClaim> {
         self.inner.claims()
     }
@@ -164,11 +171,11 @@ impl ChunkStore for RetryingStore {
         key: Vec<u8>,
         fence: u64,
         record: Record,
-    ) -> Result<Vec<Bytes>, StoreError> {
+    ) -> Result<Vec<Bytes>, BackendError> {
         self.again(|| self.inner.put_named(space, key.clone(), fence, record.clone())).await
     }
 
-    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, StoreError> {
+    async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
         self.again(|| self.inner.list_named(space, prefix)).await
     }
 }
@@ -189,7 +196,7 @@ mod tests {
         let mut store = RetryingStore::new(inner.clone(), hour, lease);
         let id = ChunkId([7; 32]);
         let missing =
-            |result| matches!(result, Err(StoreError::Missing { id: found }) if found == id);
+            |result| matches!(result, Err(BackendError::Missing { id: found }) if found == id);
 
         store.restart = hour;
         inner.restart_a_replica(3);

@@ -8,7 +8,7 @@ use outrider_proto::shell::quote;
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
 use crate::report::{Failure, announce};
-use crate::roles::{Reading, with_volumes};
+use outrider_repository::OpenPoint;
 
 /// Cache size for disk content, in bytes.
 const MEMORY: usize = 128 << 20;
@@ -44,7 +44,7 @@ pub(super) struct Which {
 pub(super) struct Opened {
     pub(super) volumes: Volumes,
     pub(super) choice: VolumeSelector,
-    reading: Reading,
+    reading: OpenPoint,
 }
 
 impl Source {
@@ -63,7 +63,7 @@ impl Source {
         Box::pin(worked).await
     }
 
-    async fn reading(&self) -> Result<Reading, Failure> {
+    async fn reading(&self) -> Result<OpenPoint, Failure> {
         let point = self.which.point.as_deref().unwrap_or_default();
         let vm = self.which.vm.as_deref().unwrap_or_default();
         if let Some(fabric) = self.offline.open().await? {
@@ -87,24 +87,48 @@ impl Source {
         }
         let access = operator.read_access(point).await?;
         announce(access.point.as_ref());
-        Reading::new(&access, operator.identity())
+        Ok(OpenPoint::in_cluster(&access, operator.identity())?)
     }
 }
 
 impl Opened {
-    pub(super) fn point(&self) -> &str {
-        &self.reading.point
+    pub(super) fn point(&self) -> String {
+        self.reading.id.to_string()
     }
 
     /// Bytes received from storage so far.
     pub(super) fn fetched(&self) -> u64 {
-        self.reading.fetched()
+        self.reading.fetched_bytes()
     }
 
     /// The file at a path. With `follow`, a link at the end of the path is resolved.
     pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, Failure> {
         self.volumes.locate(&self.choice, path, follow).map_err(failure)
     }
+}
+
+/// Runs `work` on the volumes of a recovery point, in a thread that may block on storage. It returns
+/// the point, whose connections are closed afterwards.
+pub(super) async fn with_volumes<T: Send + 'static>(
+    point: OpenPoint,
+    memory: usize,
+    work: impl FnOnce(Volumes, OpenPoint) -> (Result<T, Failure>, OpenPoint) + Send + 'static,
+) -> Result<T, Failure> {
+    let disks = match point.manifest().await {
+        Ok(manifest) => {
+            outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, memory)
+        }
+        Err(error) => {
+            let failure =
+                Failure::from(error).during(format!("recovery point {} cannot be read", point.id));
+            point.close().await;
+            return Err(failure);
+        }
+    };
+    let (result, point) =
+        tokio::task::spawn_blocking(move || work(Volumes::open(disks), point)).await?;
+    point.close().await;
+    result
 }
 
 /// Warns where the guest's own driver might show something different.

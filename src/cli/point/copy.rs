@@ -2,20 +2,20 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::Ordering;
 
 use clap::Args as ClapArgs;
+use outrider_folder::{FolderRepository, OpenMode};
 use outrider_proto::{model, rpc};
+use outrider_repository::{CopyStats, OpenPoint};
 use serde_json::json;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
+use crate::cli::folder::IndexedFolder;
 use crate::cli::which::Which;
 use crate::operator::Operator;
 use crate::output::{self, bytes};
-use crate::portable::{Copied, Portable};
 use crate::report::{Failure, warn_of};
-use crate::roles::Reading;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
@@ -41,10 +41,8 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         eprintln!("{} has no recovery point to copy", output::plain(vm));
     }
     let fabric = operator.identity().peer().fabric.parse()?;
-    let folder = match args.existing {
-        true => Portable::open_existing(&args.to, fabric)?,
-        false => Portable::open(&args.to, fabric)?,
-    };
+    let mode = if args.existing { OpenMode::Extend(fabric) } else { OpenMode::Create(fabric) };
+    let folder = IndexedFolder::open(&args.to, mode)?.repository;
     if folder.is_new() {
         eprintln!(
             "warning: {} held no recovery points, so this copy begins a new folder. If you expected earlier copies there, check that the disk is mounted; --existing refuses a new folder",
@@ -61,21 +59,18 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     }
     let (mut done, mut failed) = (Vec::new(), missing.len());
     for id in wanted {
-        let copied = Copied::default();
-        let result = copy(&operator, &folder, &id, args.check, &copied).await;
-        let (new, known) =
-            (copied.copied.load(Ordering::Relaxed), copied.known.load(Ordering::Relaxed));
-        let point = match result {
-            Ok(point) => point,
-            // The other VMs are copied all the same.
-            Err(failure) => {
-                failed += 1;
-                let failure = failure.during(format!("recovery point {id} was not copied"));
-                eprintln!("{}", failure.sentence());
-                done.push(json!({ "point_id": id, "ok": false, "error": failure.sentence() }));
-                continue;
-            }
-        };
+        let (point, CopyStats { copied_bytes: new, known_records: known }) =
+            match copy(&operator, &folder, &id, args.check).await {
+                Ok(copied) => copied,
+                // The other VMs are copied all the same.
+                Err(failure) => {
+                    failed += 1;
+                    let failure = failure.during(format!("recovery point {id} was not copied"));
+                    eprintln!("{}", failure.sentence());
+                    done.push(json!({ "point_id": id, "ok": false, "error": failure.sentence() }));
+                    continue;
+                }
+            };
         if !json {
             println!(
                 "{}: the recovery point of {} is complete, {} were copied",
@@ -98,17 +93,16 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 
 async fn copy(
     operator: &Operator,
-    folder: &Portable,
+    folder: &FolderRepository,
     id: &str,
     check: bool,
-    copied: &Copied,
-) -> Result<rpc::Point, Failure> {
+) -> Result<(rpc::Point, CopyStats), Failure> {
     let access = operator.read_access(id).await?;
     warn_of(access.point.as_ref());
     let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;
     folder.refresh(&operator.points(&vm.to_string()).await?)?;
-    let reading = Reading::new(&access, operator.identity())?;
-    let result = folder.copy(&access, &*reading.store(), &reading.sealer, check, copied).await;
+    let reading = OpenPoint::in_cluster(&access, operator.identity())?;
+    let result = folder.add(&access, &reading, check).await;
     reading.close().await;
-    result.map(|()| access.point.unwrap_or_default())
+    Ok((access.point.unwrap_or_default(), result?))
 }

@@ -3,15 +3,23 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use async_trait::async_trait;
 use clap::Args as ClapArgs;
+use indicatif::ProgressBar;
+use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
+use outrider_repository::import::{
+    ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
+};
 use serde_json::json;
+use tonic::Status;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
+use crate::cli::folder::IndexedFolder;
+use crate::operator::Operator;
 use crate::output::{self, bytes};
-use crate::portable::{Importer, Portable};
 use crate::report::Failure;
 
 #[derive(Debug, ClapArgs)]
@@ -35,18 +43,18 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let operator = args.connection.open()?;
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
-    let folder = match &kit {
-        Some(kit) => Portable::read(&args.from, kit.fabric)?,
-        None => Portable::read_any(&args.from)?,
-    };
-    let mut importer = Importer::new(&operator, &folder, kit.as_ref());
+    let folder =
+        IndexedFolder::open(&args.from, OpenMode::Read(kit.as_ref().map(|kit| kit.fabric)))?;
+    let (backend, catalogue) = (folder.repository.backend(), Coordinators(&operator));
+    let mut importer = Importer::new(&*backend, &catalogue, operator.identity());
     // A point whose entry cannot be read is missing from an import of all points.
     let is_narrowed = args.point.is_some() || args.vm.is_some();
-    let (mut done, mut ok) = (Vec::new(), is_narrowed || folder.unreadable_points().is_empty());
+    let (mut done, mut ok) =
+        (Vec::new(), is_narrowed || folder.repository.unreadable_points().is_empty());
     for source in chosen(&folder, &args)? {
-        let before = importer.sent_bytes;
-        let result = importer.import(&source).await;
-        let sent = importer.sent_bytes - before;
+        let before = importer.sent_bytes();
+        let result = import(&mut importer, &folder, &source, kit.as_ref()).await;
+        let sent = importer.sent_bytes() - before;
         let (name, taken) = (output::plain(&source.vm_name), output::time(source.taken_unix_ms));
         let mut entry = json!({
             "source_point_id": source.point_id, "vm_name": source.vm_name, "ok": result.is_ok(), "sent_bytes": sent,
@@ -81,12 +89,53 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 }
 
 /// The points to import. The newest come first, because they are usually needed first.
-fn chosen(folder: &Portable, args: &Args) -> Result<Vec<rpc::Point>, Failure> {
+fn chosen(folder: &IndexedFolder, args: &Args) -> Result<Vec<rpc::Point>, Failure> {
     let vm = args.vm.as_deref().unwrap_or_default();
-    let mut points = folder.points(vm);
+    let mut points = folder.index.list(vm);
     if args.point.is_some() || points.is_empty() {
-        return Ok(vec![folder.point(args.point.as_deref().unwrap_or_default(), vm)?.clone()]);
+        return Ok(vec![folder.find(args.point.as_deref().unwrap_or_default(), vm)?.clone()]);
     }
     points.reverse();
     Ok(points)
+}
+
+/// Imports one point, and shows the progress on a terminal.
+async fn import(
+    importer: &mut Importer<'_>,
+    folder: &IndexedFolder,
+    point: &rpc::Point,
+    kit: Option<&RecoveryKit>,
+) -> Result<ImportedPoint, Failure> {
+    let keys = kit.map(|kit| folder.keys(point, kit)).transpose()?;
+    let spinner = ProgressBar::new_spinner();
+    let show = |event: ImportEvent<'_>| match event {
+        ImportEvent::Progress { checked_records, sent_bytes } => {
+            spinner.set_message(format!(
+                "{checked_records} records checked, {} sent",
+                bytes(sent_bytes)
+            ));
+        }
+        ImportEvent::Retrying(error) => {
+            spinner.suspend(|| eprintln!("note: trying again: {error}"))
+        }
+    };
+    let imported = importer.import(point, keys.as_ref(), &show).await;
+    spinner.finish_and_clear();
+    imported.map_err(|error| match error {
+        ImportError::Coordinator(status) => status.into(),
+        error => error.remedy().into_iter().fold(Failure::from(error), Failure::hint),
+    })
+}
+
+struct Coordinators<'a>(&'a Operator);
+
+#[async_trait]
+impl ImportCatalogue for Coordinators<'_> {
+    async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status> {
+        self.0.begin_import(request).await
+    }
+
+    async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status> {
+        self.0.commit_import(request).await
+    }
 }

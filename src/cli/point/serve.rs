@@ -21,7 +21,7 @@ use crate::cli::without_coordinators::Offline;
 use crate::operator::Operator;
 use crate::output;
 use crate::report::{Failure, announce};
-use crate::roles::{Reading, point_disks};
+use outrider_repository::OpenPoint;
 
 /// Cache size for disk content, bytes.
 const MEMORY: usize = 256 << 20;
@@ -52,11 +52,12 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
             let operator = args.connection.open()?;
             let access = operator.read_access(&args.point).await?;
             announce(access.point.as_ref());
-            (Reading::new(&access, operator.identity())?, Some(operator))
+            (OpenPoint::in_cluster(&access, operator.identity())?, Some(operator))
         }
     };
-    let point = &reading.point;
-    let disks = point_disks(&reading, MEMORY).await?;
+    let point = &reading.id.to_string();
+    let manifest = reading.manifest().await?;
+    let disks = outrider_files::disks(reading.backend(), reading.sealer.clone(), &manifest, MEMORY);
     let sectors: Vec<u32> = disks.iter().map(|disk| disk.info().logical_sector).collect();
     let gateway = Gateway::start(&args.overlay, point, disks).await.map_err(|error| {
         let dir = args.overlay.display();

@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use outrider_proto::model::{required, vm_key};
 use outrider_proto::rpc;
+use outrider_repository::{OpenPoint, missing_records};
 
 use super::{Finding, Points, millis_since};
 use crate::cli::storage::verify::read_all;
 use crate::cli::which::Which;
 use crate::operator::Operator;
 use crate::report::Failure;
-use crate::roles::{Reading, presence};
 
 pub(super) async fn run(
     points: Points,
@@ -98,8 +98,8 @@ async fn read_copies(
 
 /// Describes what the storage nodes lack of a point. Empty if they have everything.
 async fn absent(operator: &Operator, access: &rpc::ReadAccessReply) -> Result<String, Failure> {
-    let reading = Reading::new(access, operator.identity())?;
-    let missing = presence::missing(&*reading.store(), reading.manifest).await;
+    let reading = OpenPoint::in_cluster(access, operator.identity())?;
+    let missing = missing_records(&*reading.backend(), reading.manifest_id).await;
     reading.close().await;
     Ok(match missing? {
         0 => String::new(),

@@ -42,8 +42,19 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-coordinator",
         ],
     ),
+    ("outrider-repository", &["outrider-proto", "outrider-process", "outrider-storage-client"]),
+    (
+        "outrider-folder",
+        &[
+            "outrider-proto",
+            "outrider-process",
+            "outrider-format",
+            "outrider-storage",
+            "outrider-repository",
+        ],
+    ),
     ("outrider-disk", &[]),
-    ("outrider-files", &["outrider-proto", "outrider-storage-client", "outrider-disk"]),
+    ("outrider-files", &["outrider-proto", "outrider-repository", "outrider-disk"]),
     ("outrider-wmi", &[]),
     (
         "outrider-hypervisor",
@@ -90,6 +101,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-node",
         &[
+            "outrider-repository",
             "outrider-proto",
             "outrider-process",
             "outrider-format",

@@ -9,22 +9,19 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use outrider_disk::vhdx::VhdxWriter;
 use outrider_disk::{DiskInfo, RangeSet, ReadDisk, compare, open_disk};
-use outrider_files::{Cause, PointDisk, RecordSource};
+use outrider_files::PointDisk;
 use outrider_node::pipeline::{DiskPlan, Pool, TreeRoot};
 use outrider_node::restore::{Reader, export_disk};
 use outrider_process::identity::Identity;
 use outrider_proto::ids::{
-    CheckpointId, ChunkId, DiskId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
+    CheckpointId, DiskId, JobId, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
 use outrider_proto::manifest::{
     CheckpointTree, DiskManifest, ImageFormat, Layer, Machine, Manifest,
 };
-use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
-use outrider_storage_client::JobStore;
 use serde_json::json;
-use tokio::runtime::Handle;
 
 use super::measure::{self, Measure};
 use super::sample::{CHUNK, fill, synthesize};
@@ -238,7 +235,7 @@ impl World {
     /// The time of the first read from a recovery point, and the rate of reading through it.
     async fn read_as_a_vm(&self, disk: &DiskManifest) -> Result<(Duration, f64), CommandError> {
         let opened = self.tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
-        let source = Arc::new(Stored(opened.store.clone(), Handle::current()));
+        let source = Arc::new(opened.store.clone());
         let (sealer, manifest) = (self.sealer.clone(), of_one(disk.clone()));
         let reading = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
@@ -285,15 +282,6 @@ fn read_through(disk: &PointDisk) -> Result<u64, CommandError> {
         });
         all.sum()
     })
-}
-
-/// Reads chunks for a disk from threads that may block.
-struct Stored(JobStore, Handle);
-
-impl RecordSource for Stored {
-    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause> {
-        Ok(self.1.block_on(self.0.get(ids))?)
-    }
 }
 
 fn rated(name: &'static str, rate: f64, facts: serde_json::Value) -> Measure {

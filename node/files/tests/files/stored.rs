@@ -148,14 +148,12 @@ async fn listing_a_terabyte_moves_kilobytes() {
         let image = make(kind, dir.path());
         let writer = client.open_job(access());
         let layer = store_disk(&writer, &image).await;
-        let record = manifest(layer).seal(&sealer()).expect("sealed");
-        let id = record.id();
-        writer.put(record).await.expect("taken");
+        let manifest = manifest(layer);
         writer.barrier().await.expect("durable");
 
         let reader = client.open_job(access());
         let (store, begun) = (reader.clone(), Instant::now());
-        let disks = outrider_files::open(store, sealer(), id, 64 << 20).await.expect("opens");
+        let disks = outrider_files::sources(Arc::new(store), sealer(), &manifest, 64 << 20);
         let worked = tokio::task::spawn_blocking(move || {
             let volumes = Volumes::open(disks);
             let fetched = || reader.stats().got_bytes;

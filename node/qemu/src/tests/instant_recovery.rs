@@ -5,20 +5,16 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_files::{Cause, RecordSource};
 use outrider_hypervisor::{
     ExportedDisk, HostInventory, HypervisorError, InstantRecovery, NewVm, PowerState,
     RestoreTarget, VmOperation,
 };
-use outrider_node::fakes::{MemoryStore, sealer};
+use outrider_node::fakes::sealer;
 use outrider_node::pipeline::TreeReader;
-use outrider_node::store::ChunkStore;
 use outrider_proto::ids::{ChunkId, JobId, VmGuid};
 use outrider_proto::manifest::Manifest;
-use outrider_proto::record::Record;
 use outrider_proto::rpc::{RestoreWork, job_lease::Work};
 use serde_json::Value;
-use tokio::runtime::Handle;
 
 use super::jobs::{World, convert};
 use super::real::{Host, Vm, lease, qemu_is_missing, seen, until};
@@ -203,15 +199,6 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-/// Reads from the storage of a test.
-struct Reads(MemoryStore, Handle);
-
-impl RecordSource for Reads {
-    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause> {
-        Ok(self.1.block_on(self.0.get(ids))?)
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go() {
     if qemu_is_missing() {
@@ -221,7 +208,7 @@ async fn disks_of_a_vm_that_is_off_are_completed_and_those_of_a_removed_one_go()
     let (world, agent, lease) = (&stored.world, &stored.agent, lease());
     let images = stored.images();
     std::fs::create_dir_all(images[0].parent().expect("a folder")).expect("made");
-    let source = Arc::new(Reads(world.store.clone(), Handle::current()));
+    let source = Arc::new(world.store.clone());
     let disks = outrider_files::disks(source, sealer(), &stored.manifest, 1 << 20);
     let lent = images.iter().zip(disks).map(|(image, disk)| ExportedDisk {
         image: image.clone(),

@@ -12,7 +12,7 @@ use super::find::{TreeDisk, TreeLayer};
 use super::{Begun, Layers};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{DiskPlan, PipelineError, Stats, TreeReader, sample};
-use crate::store::StoreError;
+use outrider_repository::BackendError;
 
 impl Layers {
     pub(super) fn journalled(&self, disk: &TreeDisk, layer: &TreeLayer) -> JournalLayer {
@@ -52,7 +52,7 @@ impl Layers {
         let found = match compared.await {
             Ok(found) => found,
             // Storage has lost its pages, so the layer is read.
-            Err(PipelineError::Store(StoreError::Missing { .. })) => return Ok(None),
+            Err(PipelineError::Store(BackendError::Missing { .. })) => return Ok(None),
             Err(e) => return Err(e.into()),
         };
         layer.source.close();

@@ -1,4 +1,4 @@
-//! Sends the trees of a recovery point from a folder to the storage nodes. Each record is decrypted and
+//! Sends the trees of a recovery point from a backend to the storage nodes. Each record is decrypted and
 //! checked against its id before it is sent.
 //!
 //! Ids are keyed hashes. Under other keys every chunk gets another id, so the pages are built anew from
@@ -16,23 +16,22 @@ use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree;
 use outrider_storage_client::JobStore;
 
-use super::Portable;
-use super::importing::Setback;
-use crate::report::Failure;
+use super::ImportError;
+use crate::backend::{ReadBackend, get_one};
 
 /// Number of chunks between two barriers.
-const WINDOW: usize = 1024;
+const CHUNKS_PER_BARRIER: usize = 1024;
 /// Size of the chunks that are in memory together, bytes.
-const BATCH: usize = 32 << 20;
+const BATCH_BYTES: usize = 32 << 20;
 
-/// For pages of the folder whose trees were sent into a domain, their ids there. Points of a VM share
+/// For pages of the source whose trees were sent into a domain, their ids there. Points of a VM share
 /// most of them. This only saves work: a commit asks for every record again.
 pub(super) type SentPages = HashMap<(DomainId, ChunkId), ChunkId>;
 
-pub(super) struct Sender<'a> {
-    pub(super) folder: &'a Portable,
+pub(super) struct TreeSender<'a> {
+    pub(super) source: &'a dyn ReadBackend,
     pub(super) store: &'a JobStore,
-    /// The keys in the folder.
+    /// The keys in the source.
     pub(super) from: &'a Sealer,
     /// The keys in the fabric.
     pub(super) to: &'a Sealer,
@@ -41,15 +40,19 @@ pub(super) struct Sender<'a> {
     pub(super) unsynced: usize,
 }
 
-impl Sender<'_> {
+impl TreeSender<'_> {
     /// Sends everything below a manifest, and replaces its links with the ids in the fabric.
-    pub(super) async fn trees(&mut self, manifest: &mut Manifest) -> Result<(), Setback> {
-        let batch = (BATCH / manifest.chunk_size as usize).min(FANOUT);
+    pub(super) async fn trees(&mut self, manifest: &mut Manifest) -> Result<(), ImportError> {
+        let batch = (BATCH_BYTES / manifest.chunk_size as usize).min(FANOUT);
         let links = manifest.links_mut().collect();
         self.links(links, batch).await
     }
 
-    async fn links(&mut self, links: Vec<(u8, &mut ChunkId)>, batch: usize) -> Result<(), Setback> {
+    async fn links(
+        &mut self,
+        links: Vec<(u8, &mut ChunkId)>,
+        batch: usize,
+    ) -> Result<(), ImportError> {
         let mut chunks = Vec::new();
         for (level, id) in links.into_iter().filter(|(_, id)| !id.is_hole()) {
             match level {
@@ -61,22 +64,21 @@ impl Sender<'_> {
             let ids = self.chunks(part.iter().map(|id| **id).collect()).await?;
             part.iter_mut().zip(ids).for_each(|(old, new)| **old = new);
             self.unsynced += part.len();
-            if self.unsynced >= WINDOW {
+            if self.unsynced >= CHUNKS_PER_BARRIER {
                 self.sync().await?;
             }
         }
         Ok(())
     }
 
-    async fn page(&mut self, id: ChunkId, level: u8, batch: usize) -> Result<ChunkId, Setback> {
+    async fn page(&mut self, id: ChunkId, level: u8, batch: usize) -> Result<ChunkId, ImportError> {
         if let Some(sent) = self.pages.get(&(self.to.domain(), id)) {
             return Ok(*sent);
         }
-        let record = self.folder.record(id).await?;
-        let plain = self.from.open(&record)?;
-        let Ok(mut children) = tree::page_slots(&record, level) else {
-            return Err(self.folder.damaged(id).into());
-        };
+        let record = get_one(self.source, id).await.map_err(ImportError::Source)?;
+        let plain =
+            self.from.open(&record).map_err(|source| ImportError::Corrupt { id, source })?;
+        let mut children = tree::page_slots(&record, level)?;
         self.links(children.iter_mut().map(|id| (level - 1, id)).collect(), batch).await?;
         let clear = Links::Page { level, children }.encode();
         let new = self.to.id_of(Kind::Page, &clear, &plain);
@@ -86,7 +88,7 @@ impl Sender<'_> {
     }
 
     /// Sends chunks, and returns their ids in the fabric.
-    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Vec<ChunkId>, Setback> {
+    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Vec<ChunkId>, ImportError> {
         if self.from.domain() != self.to.domain() {
             let records = try_join_all(ids.iter().map(|id| self.chunk(*id))).await?;
             let ids = records.iter().map(Record::id).collect();
@@ -94,17 +96,17 @@ impl Sender<'_> {
             return Ok(ids);
         }
         // The ids stay, so what storage has is not even read.
-        let answers = self.store.have(&ids).await.map_err(Setback::retry)?;
+        let answers = self.store.have(&ids).await?;
         let lacking = ids.iter().zip(answers).filter(|(_, answer)| *answer != Presence::Yes);
         for record in try_join_all(lacking.map(|(id, _)| self.chunk(*id))).await? {
-            self.store.put(record).await.map_err(Setback::retry)?;
+            self.store.put(record).await?;
         }
         Ok(ids)
     }
 
     /// Reads and checks a chunk, and returns it under the keys of the fabric.
-    async fn chunk(&self, id: ChunkId) -> Result<Record, Failure> {
-        let record = self.folder.record(id).await?;
+    async fn chunk(&self, id: ChunkId) -> Result<Record, ImportError> {
+        let record = get_one(self.source, id).await.map_err(ImportError::Source)?;
         let (from, to) = (self.from.clone(), self.to.clone());
         let sealed = tokio::task::spawn_blocking(move || -> Result<Record, SealError> {
             let plain = from.open(&record)?;
@@ -113,41 +115,28 @@ impl Sender<'_> {
             }
             to.seal(Kind::Data, to.chunk_id(&plain), &[], &plain)
         });
-        sealed.await?.map_err(|error| self.folder.damaged(id).because(error.to_string()))
+        sealed.await?.map_err(|source| ImportError::Corrupt { id, source })
     }
 
     /// Sends those of the records that storage lacks.
-    pub(super) async fn offer(&self, records: Vec<Record>) -> Result<(), Setback> {
+    pub(super) async fn offer(&self, records: Vec<Record>) -> Result<(), ImportError> {
         let ids: Vec<ChunkId> = records.iter().map(Record::id).collect();
-        let answers = self.store.have(&ids).await.map_err(Setback::retry)?;
+        let answers = self.store.have(&ids).await?;
         for (record, answer) in records.into_iter().zip(answers) {
             if answer != Presence::Yes {
-                self.store.put(record).await.map_err(Setback::retry)?;
+                self.store.put(record).await?;
             }
         }
         Ok(())
     }
 
     /// Makes durable what was sent. The receipts are dropped, because the commit gets its own.
-    pub(super) async fn sync(&mut self) -> Result<(), Setback> {
-        self.store.barrier().await.map_err(Setback::retry)?;
+    pub(super) async fn sync(&mut self) -> Result<(), ImportError> {
+        self.store.barrier().await?;
         let pgs = self.store.claims().into_iter().flat_map(|claim| claim.pg);
         let pgs: Vec<PgId> = pgs.filter_map(|pg| u16::try_from(pg).ok().map(PgId)).collect();
         self.store.drop_claims(&pgs);
         self.unsynced = 0;
         Ok(())
-    }
-}
-
-impl Portable {
-    pub(super) async fn record(&self, id: ChunkId) -> Result<Record, Failure> {
-        self.store.get(id).await?.ok_or_else(|| self.damaged(id))
-    }
-
-    fn damaged(&self, id: ChunkId) -> Failure {
-        let dir = self.dir.display();
-        Failure::new(format!("record {} in {dir} is missing or damaged", id.short())).hint(
-            "Import from another copy, or repair this one with `outrider point copy --check`.",
-        )
     }
 }

@@ -1,8 +1,6 @@
-//! Reads files of guests from recovery points: for `outrider files`, and for the console of the
-//! coordinators.
+//! Reads files of guests from recovery points for the console of the coordinators.
 
 use std::io::{BufWriter, Write};
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
@@ -13,17 +11,11 @@ use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
 use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{
-    Cause, GuestSource, PointDisk, RecordSource, VolumeSelector, Volumes, transfer,
-};
-use outrider_node::store::{ChunkStore, StoreError};
-use outrider_proto::ids::ChunkId;
-use outrider_proto::manifest::Manifest;
-use outrider_proto::record::Record;
+use outrider_files::{VolumeSelector, Volumes, transfer};
+use outrider_repository::OpenPoint;
 use serde_json::{Value, json};
-use tokio::runtime::Handle;
 
-use super::Reading;
+use super::source::with_volumes;
 use crate::cli::files::failure;
 use crate::cli::files::shown::{entries_json, found_json, volume_json};
 use crate::report::Failure;
@@ -35,64 +27,10 @@ const BUFFER: usize = 256 << 10;
 /// Name of the file in a zip archive that lists what could not be read.
 const PROBLEMS: &str = "_files that could not be read.txt";
 
-/// Runs `work` on the volumes of a recovery point, in a thread that may block on storage. It returns
-/// the reading, whose connections are closed afterwards.
-pub(crate) async fn with_volumes<T: Send + 'static>(
-    reading: Reading,
-    memory: usize,
-    work: impl FnOnce(Volumes, Reading) -> (Result<T, Failure>, Reading) + Send + 'static,
-) -> Result<T, Failure> {
-    let disks = match Box::pin(disks(&reading, memory)).await {
-        Ok(disks) => disks,
-        Err(error) => {
-            let point = reading.point.clone();
-            reading.close().await;
-            return Err(error.during(format!("recovery point {point} cannot be read")));
-        }
-    };
-    let worked = tokio::task::spawn_blocking(move || work(Volumes::open(disks), reading));
-    let (result, reading) = worked.await?;
-    reading.close().await;
-    result
-}
-
-async fn disks(reading: &Reading, memory: usize) -> Result<Vec<GuestSource>, Failure> {
-    let (source, manifest) = opened(reading).await?;
-    Ok(outrider_files::sources(source, reading.sealer.clone(), &manifest, memory))
-}
-
-/// The disks of a point in the order of their slots, with a cache of `memory` bytes.
-pub(crate) async fn point_disks(
-    reading: &Reading,
-    memory: usize,
-) -> Result<Vec<PointDisk>, Failure> {
-    let (source, manifest) = opened(reading).await?;
-    Ok(outrider_files::disks(source, reading.sealer.clone(), &manifest, memory))
-}
-
-async fn opened(reading: &Reading) -> Result<(Arc<Records>, Manifest), Failure> {
-    let (store, id) = (reading.store(), reading.manifest);
-    let record = store.get(&[id]).await?.pop().ok_or(StoreError::Missing { id })?;
-    let manifest = Manifest::open(&reading.sealer, &record)?;
-    Ok((Arc::new(Records { store, runtime: Handle::current() }), manifest))
-}
-
-/// Reads records from threads that may block.
-struct Records {
-    store: Arc<dyn ChunkStore>,
-    runtime: Handle,
-}
-
-impl RecordSource for Records {
-    fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, Cause> {
-        Ok(self.runtime.block_on(self.store.get(ids))?)
-    }
-}
-
 /// Serves the console.
-pub(crate) struct OfConsole;
+pub(crate) struct ConsoleFiles;
 
-impl GuestFiles for OfConsole {
+impl GuestFiles for ConsoleFiles {
     fn look(
         &self,
         access: PointAccess,
@@ -123,7 +61,8 @@ async fn read<T: Send + 'static>(
     work: impl FnOnce(&Volumes) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, GuestFilesError> {
     let reported = |failure: Failure| GuestFilesError(failure.sentence());
-    let reading = Reading::new(&access.reply, &access.identity).map_err(reported)?;
+    let reading = OpenPoint::in_cluster(&access.reply, &access.identity)
+        .map_err(|error| reported(error.into()))?;
     let work = move |volumes: Volumes, reading| (work(&volumes), reading);
     with_volumes(reading, MEMORY, work).await.map_err(reported)
 }

@@ -1,0 +1,116 @@
+//! The two traits behind which records are stored.
+
+use async_trait::async_trait;
+use outrider_proto::frame::Presence;
+use outrider_proto::ids::ChunkId;
+use outrider_proto::record::Record;
+
+/// A place from which sealed chunks, pages and manifests are read by their ids. It needs no key.
+/// All methods may be called concurrently.
+#[async_trait]
+pub trait ReadBackend: Send + Sync + 'static {
+    /// Whether these records are durable here, in the order of `ids`. It may rely on an index.
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError>;
+
+    /// Reads records in the order of `ids`, each checked against its checksum. One that is absent
+    /// or corrupt fails the call with an error that [`BackendError::is_lost`], and can be put again.
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError>;
+}
+
+/// A place that also accepts records. Deleting is not a part of it.
+#[async_trait]
+pub trait WriteBackend: ReadBackend {
+    /// Accepts a record; a second one with the same id changes nothing. Waits while too many bytes
+    /// are in flight. The record is durable only after [`WriteBackend::barrier`].
+    async fn put(&self, record: Record) -> Result<(), BackendError>;
+
+    /// Makes every record durable whose put has returned.
+    async fn barrier(&self) -> Result<(), BarrierError>;
+}
+
+/// Reads one record.
+///
+/// # Errors
+/// As [`ReadBackend::get`].
+pub async fn get_one(backend: &dyn ReadBackend, id: ChunkId) -> Result<Record, BackendError> {
+    backend.get(&[id]).await?.pop().ok_or(BackendError::Missing { id })
+}
+
+/// A failed request to a backend, by what the caller can do about it.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum BackendError {
+    /// A retry may succeed.
+    #[error("storage cannot be used right now: {reason}")]
+    Unavailable {
+        /// The backend's message.
+        reason: String,
+    },
+    /// A retry may succeed when space is free again.
+    #[error("storage is full: {reason}")]
+    Full {
+        /// The backend's message.
+        reason: String,
+    },
+    /// A newer lease of this job has written since, so this one is superseded.
+    #[error("superseded at storage: {reason}")]
+    Fenced {
+        /// The backend's message.
+        reason: String,
+    },
+    /// No replica has a readable copy.
+    #[error(
+        "chunk {id:?} is on none of its storage nodes: start the nodes that are down. If none has it, back the \
+         VM up: that stores again what its disks still have; or use another recovery point"
+    )]
+    Missing {
+        /// Id of the chunk.
+        id: ChunkId,
+    },
+    /// A copy outside the fabric lacks the record.
+    #[error(
+        "record {} in {location} is missing or damaged: use another copy, or repair this one with `outrider point copy --check`",
+        id.short()
+    )]
+    MissingInCopy {
+        /// Id of the record.
+        id: ChunkId,
+        /// The copy, as the operator named it.
+        location: String,
+    },
+    /// No replica that answers has a readable copy, but replicas that do not answer may have one.
+    #[error("no storage node that answers has chunk {id:?}, and others do not answer: {reason}")]
+    Unsure {
+        /// Id of the chunk.
+        id: ChunkId,
+        /// The error of the last node that could not be reached.
+        reason: String,
+    },
+    /// A retry would fail again.
+    #[error("storage refused: {reason}")]
+    Refused {
+        /// The backend's message.
+        reason: String,
+    },
+}
+
+impl BackendError {
+    /// Whether the backend certainly has no intact copy of a record.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Missing { .. } | Self::MissingInCopy { .. })
+    }
+}
+
+/// Why a barrier did not make everything durable.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum BarrierError {
+    /// These records have to be put again, for example because a storage node restarted.
+    #[error("{} ids sent since the last barrier are not durable and have to be sent again", ids.len())]
+    Lost {
+        /// Their ids.
+        ids: Vec<ChunkId>,
+    },
+    /// Anything else.
+    #[error(transparent)]
+    Store(#[from] BackendError),
+}

@@ -1,0 +1,244 @@
+//! Takes a recovery point from any backend into a fabric.
+//!
+//! An attempt sends the trees, asks the storage nodes for every record to get their receipts, writes
+//! the root record, and commits. If garbage collection has superseded it, the next attempt only asks
+//! again.
+
+mod error;
+mod sender;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use outrider_process::identity::Identity;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_proto::frame::Space;
+use outrider_proto::ids::{JobId, LeaseEpoch};
+use outrider_proto::manifest::Manifest;
+use outrider_proto::model::parse;
+use outrider_proto::record::Record;
+use outrider_proto::root::Root;
+use outrider_proto::rpc::{self, CommitOutcome};
+use outrider_proto::seal::{DomainKeys, Sealer};
+use outrider_storage_client::{JobAccess, JobStore, Limits};
+use tonic::Status;
+
+pub use self::error::ImportError;
+use self::sender::{SentPages, TreeSender};
+use crate::backend::{ReadBackend, get_one};
+use crate::cluster::{self, CLOSE_TIMEOUT};
+use crate::point::missing_records;
+
+const MAX_ATTEMPTS: u32 = 8;
+/// Pauses between attempts. Together they outlast the restart of a storage node.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The calls of an import to the coordinators.
+#[async_trait]
+pub trait ImportCatalogue: Sync {
+    /// Begins an attempt, and supersedes earlier ones.
+    async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status>;
+
+    /// Lists the point if the receipts suffice.
+    async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status>;
+}
+
+/// What happens during an import.
+#[derive(Debug)]
+pub enum ImportEvent<'a> {
+    /// The totals of the current attempt.
+    Progress {
+        /// Number of records that the storage nodes were asked for.
+        checked_records: u64,
+        /// Size of the sealed records that were sent.
+        sent_bytes: u64,
+    },
+    /// An attempt has failed, and another one follows.
+    Retrying(&'a ImportError),
+}
+
+/// A recovery point in the fabric.
+#[derive(Debug)]
+pub struct ImportedPoint {
+    /// Its id there.
+    pub point_id: String,
+    /// False if the catalogue had the point before.
+    pub new: bool,
+}
+
+/// Imports points of one backend.
+pub struct Importer<'a> {
+    source: &'a dyn ReadBackend,
+    catalogue: &'a dyn ImportCatalogue,
+    identity: &'a Identity,
+    pages: SentPages,
+    sent_bytes: u64,
+}
+
+impl<'a> Importer<'a> {
+    /// `identity` is an operator's of the fabric that receives the points.
+    #[must_use]
+    pub fn new(
+        source: &'a dyn ReadBackend,
+        catalogue: &'a dyn ImportCatalogue,
+        identity: &'a Identity,
+    ) -> Self {
+        Self { source, catalogue, identity, pages: SentPages::new(), sent_bytes: 0 }
+    }
+
+    /// Size of the sealed records that were sent for all points so far.
+    #[must_use]
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent_bytes
+    }
+
+    /// Imports a point. If the fabric lists it already, sends only what the storage nodes have lost.
+    /// `keys` open the point in the source; without them, the fabric must have them.
+    ///
+    /// # Errors
+    /// [`ImportError`]; one that [is transient](ImportError::is_transient) only after several attempts.
+    pub async fn import(
+        &mut self,
+        point: &rpc::Point,
+        keys: Option<&Arc<DomainKeys>>,
+        report: &(dyn Fn(ImportEvent<'_>) + Sync),
+    ) -> Result<ImportedPoint, ImportError> {
+        let mut pauses = Backoff::new(FIRST_PAUSE, MAX_PAUSE, Backoff::any_seed());
+        for _ in 1..MAX_ATTEMPTS {
+            match Box::pin(self.attempt(point, keys, report)).await {
+                Err(error) if error.is_transient() => report(ImportEvent::Retrying(&error)),
+                done => return done,
+            }
+            tokio::time::sleep(pauses.next_wait()).await;
+        }
+        Box::pin(self.attempt(point, keys, report)).await
+    }
+
+    async fn attempt(
+        &mut self,
+        point: &rpc::Point,
+        keys: Option<&Arc<DomainKeys>>,
+        report: &(dyn Fn(ImportEvent<'_>) + Sync),
+    ) -> Result<ImportedPoint, ImportError> {
+        let manifest_id = parse("Point", "manifest_id", &point.manifest_id)?;
+        let record = get_one(self.source, manifest_id).await.map_err(ImportError::Source)?;
+        let request = rpc::BeginImportRequest {
+            source: Some(point.clone()),
+            domain: record.header().domain.to_string(),
+            has_keys: keys.is_some(),
+        };
+        let access = self.catalogue.begin(request).await?;
+        let keys = keys.cloned().map_or_else(|| cluster::keys(access.source_keys.as_ref()), Ok)?;
+        let from = cluster::sealer(self.identity, keys)?;
+        let to = cluster::sealer(self.identity, cluster::keys(access.keys.as_ref())?)?;
+        let manifest = Manifest::open(&from, &record)?;
+        if manifest.point.to_string() != point.point_id {
+            return Err(ImportError::OtherPoint { found: manifest.point });
+        }
+        let client = cluster::client(self.identity, access.layout.as_ref(), Limits::default())?;
+        let store = client.open_job(JobAccess {
+            job: parse("ImportAccess", "job_id", &access.job_id)?,
+            ticket: access.ticket.clone().into(),
+            lease_epoch: LeaseEpoch(access.lease_epoch),
+        });
+        let (source, pages) = (self.source, &mut self.pages);
+        let sender = TreeSender { source, store: &store, from: &from, to: &to, pages, unsynced: 0 };
+        let stored = tokio::select! {
+            stored = Box::pin(store_point(sender, &access, manifest)) => stored,
+            never = report_progress(&store, report) => match never {},
+        };
+        self.sent_bytes += store.stats().put_bytes;
+        drop(store);
+        client.shutdown(CLOSE_TIMEOUT).await;
+        // After a failure, trees that count as sent may be incomplete.
+        let Some(commit) = stored.inspect_err(|_| self.pages.clear())? else {
+            return Ok(ImportedPoint { point_id: access.point_id, new: false });
+        };
+        let commit = rpc::CommitImportRequest { source: Some(point.clone()), ..commit };
+        let reply = self.catalogue.commit(commit).await?;
+        match reply.outcome() {
+            CommitOutcome::Committed => Ok(ImportedPoint { point_id: reply.point_id, new: true }),
+            _ => Err(ImportError::NotCommitted { reason: reply.reason }),
+        }
+    }
+}
+
+/// Stores a point. Returns its commit, unless the point is listed already.
+async fn store_point(
+    mut sender: TreeSender<'_>,
+    access: &rpc::ImportAccess,
+    mut manifest: Manifest,
+) -> Result<Option<rpc::CommitImportRequest>, ImportError> {
+    let sent = sender.trees(&mut manifest).await;
+    // Also after a failure, so that the next import finds what this one has sent.
+    sent.and(sender.sync().await)?;
+    if let Some(listed) = &access.listed {
+        let id = parse("Point", "manifest_id", &listed.manifest_id)?;
+        if let Ok(record) = get_one(sender.source, id).await {
+            sender.to.open(&record)?;
+            sender.offer(vec![record]).await?;
+            sender.sync().await?;
+        }
+        return Ok(None);
+    }
+    manifest.point = parse("ImportAccess", "point_id", &access.point_id)?;
+    // Each attempt has its own manifest. A GC run walks a manifest once, and may have walked that of
+    // an earlier attempt while its tree was incomplete.
+    manifest.job = JobId::random();
+    let record = manifest.seal(sender.to)?;
+    sender.offer(vec![record.clone()]).await?;
+    sender.sync().await?;
+    confirm(sender.store, sender.to, &manifest, &record).await.map(Some)
+}
+
+/// Gets receipts for all records of the point, then writes its root record.
+async fn confirm(
+    store: &JobStore,
+    sealer: &Sealer,
+    manifest: &Manifest,
+    record: &Record,
+) -> Result<rpc::CommitImportRequest, ImportError> {
+    let missing = missing_records(store, record.id()).await.map_err(ImportError::Unconfirmed)?;
+    if missing > 0 {
+        return Err(ImportError::Incomplete { missing });
+    }
+    store.barrier().await?;
+    let JobAccess { job, lease_epoch, .. } = *store.access();
+    let root = Root {
+        point: manifest.point,
+        job,
+        vm_hash: Root::vm_hash(&manifest.vm),
+        vm_guid: manifest.vm.guid,
+        incarnation: manifest.incarnation,
+        manifest: record.id(),
+        taken_unix_ms: manifest.taken_unix_ms,
+        lock_until_unix_ms: 0,
+        lease_epoch,
+    };
+    let (key, root) = (manifest.point.to_bytes().to_vec(), root.seal(sealer)?);
+    let receipts = store.put_named(Space::Root, key, lease_epoch.0, root.clone()).await?;
+    Ok(rpc::CommitImportRequest {
+        source: None,
+        point_id: manifest.point.to_string(),
+        lease_epoch: lease_epoch.0,
+        root: root.bytes().to_vec(),
+        manifest: record.bytes().to_vec(),
+        windows: store.claims(),
+        root_receipts: receipts.into_iter().map(Vec::from).collect(),
+    })
+}
+
+async fn report_progress(
+    store: &JobStore,
+    report: &(dyn Fn(ImportEvent<'_>) + Sync),
+) -> Infallible {
+    loop {
+        let stats = store.stats();
+        report(ImportEvent::Progress { checked_records: stats.asked, sent_bytes: stats.put_bytes });
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}

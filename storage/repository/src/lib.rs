@@ -1,0 +1,22 @@
+//! Opens, reads, copies and imports recovery points, wherever their records are stored.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `backend` | [`ReadBackend`] and [`WriteBackend`]: all that a place for records has to offer |
+//! | `cluster` | the storage nodes of a fabric as a backend |
+//! | `point` | [`OpenPoint`]: one recovery point with its keys |
+//! | `copy` | [`copy_point`]: copies a point's records, unchanged, from one backend to another |
+//! | [`import`] | takes a point from any backend into a fabric, under other keys if necessary |
+//!
+//! Other backends are crates below this folder, so that agents do not link their libraries.
+
+mod backend;
+mod cluster;
+mod copy;
+pub mod import;
+mod point;
+
+pub use backend::{BackendError, BarrierError, ReadBackend, WriteBackend, get_one};
+pub use cluster::AccessError;
+pub use copy::{CopyError, CopyStats, copy_point};
+pub use point::{OpenPoint, PointError, missing_records};

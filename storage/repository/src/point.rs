@@ -1,0 +1,175 @@
+//! Read access to one recovery point.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use async_trait::async_trait;
+use outrider_process::identity::Identity;
+use outrider_proto::frame::Presence;
+use outrider_proto::ids::{ChunkId, LeaseEpoch, PointId};
+use outrider_proto::manifest::{Manifest, ManifestError};
+use outrider_proto::model::{parse, required};
+use outrider_proto::record::Record;
+use outrider_proto::seal::Sealer;
+use outrider_proto::tree::{PageError, TreeWalk};
+use outrider_proto::{rpc, ticket};
+use outrider_storage_client::{JobAccess, Limits, StoreClient};
+
+use crate::backend::{BackendError, ReadBackend, get_one};
+use crate::cluster::{self, AccessError, CLOSE_TIMEOUT};
+
+/// Maximum size of the records on their way from storage nodes, bytes.
+const MAX_IN_FLIGHT: usize = 32 << 20;
+/// Number of pages that are read together. Their chunks are asked for in one request.
+const PAGE_BATCH: usize = 64;
+
+/// Why a recovery point cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum PointError {
+    /// A record cannot be read.
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    /// The manifest is invalid.
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    /// A page is invalid.
+    #[error(transparent)]
+    Page(#[from] PageError),
+    /// Storage nodes that could have a record are unreachable.
+    #[error("some storage nodes do not answer; see `outrider status`, and try again when they run")]
+    PresenceUnknown,
+}
+
+/// A recovery point with its keys, and the backend that has its records.
+pub struct OpenPoint {
+    /// Id of the point.
+    pub id: PointId,
+    /// Id of its manifest.
+    pub manifest_id: ChunkId,
+    /// The keys of its dedup domain.
+    pub sealer: Sealer,
+    backend: Arc<MeteredBackend>,
+    client: Option<Box<StoreClient>>,
+}
+
+impl OpenPoint {
+    /// Opens a listed point in any backend. Reads nothing yet.
+    ///
+    /// # Errors
+    /// [`AccessError::Field`].
+    pub fn new(
+        point: &rpc::Point,
+        backend: Arc<dyn ReadBackend>,
+        sealer: Sealer,
+    ) -> Result<Self, AccessError> {
+        Ok(Self {
+            id: parse("Point", "point_id", &point.point_id)?,
+            manifest_id: parse("Point", "manifest_id", &point.manifest_id)?,
+            sealer,
+            backend: Arc::new(MeteredBackend { inner: backend, bytes: AtomicU64::new(0) }),
+            client: None,
+        })
+    }
+
+    /// Opens a point on the storage nodes, with the keys and the ticket that the coordinators
+    /// granted. Sends nothing yet.
+    ///
+    /// # Errors
+    /// [`AccessError`].
+    pub fn in_cluster(
+        access: &rpc::ReadAccessReply,
+        identity: &Identity,
+    ) -> Result<Self, AccessError> {
+        let point = required("ReadAccessReply", "point", access.point.as_ref())?;
+        let sealer = cluster::sealer(identity, cluster::keys(access.keys.as_ref())?)?;
+        let limits = Limits { in_flight: MAX_IN_FLIGHT, ..Limits::default() };
+        let client = cluster::client(identity, access.layout.as_ref(), limits)?;
+        let store = client.open_job(JobAccess {
+            // Storage nodes answer questions about presence only for the job of the ticket.
+            job: ticket::job_of(&access.ticket).ok_or(AccessError::Ticket)?,
+            ticket: access.ticket.clone().into(),
+            lease_epoch: LeaseEpoch(0),
+        });
+        let opened = Self::new(point, Arc::new(store.with_keys(sealer.clone())), sealer)?;
+        Ok(Self { client: Some(Box::new(client)), ..opened })
+    }
+
+    /// The backend with the point's records.
+    #[must_use]
+    pub fn backend(&self) -> Arc<dyn ReadBackend> {
+        self.backend.clone()
+    }
+
+    /// Reads and decrypts the manifest.
+    ///
+    /// # Errors
+    /// [`PointError`].
+    pub async fn manifest(&self) -> Result<Manifest, PointError> {
+        Ok(Manifest::open(&self.sealer, &get_one(&*self.backend, self.manifest_id).await?)?)
+    }
+
+    /// Size of the sealed records that were read so far.
+    #[must_use]
+    pub fn fetched_bytes(&self) -> u64 {
+        self.backend.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Closes the connections to storage nodes, if there are any.
+    pub async fn close(self) {
+        drop(self.backend);
+        if let Some(client) = self.client {
+            client.shutdown(CLOSE_TIMEOUT).await;
+        }
+    }
+}
+
+/// Counts the records below a manifest, itself included, that are not durable in a backend. Nothing
+/// below a missing page is counted. Reads pages only.
+///
+/// # Errors
+/// [`PointError`].
+pub async fn missing_records(
+    backend: &dyn ReadBackend,
+    manifest: ChunkId,
+) -> Result<usize, PointError> {
+    let (mut walk, mut missing) = (TreeWalk::new([manifest]), 0);
+    while let Some(pages) = walk.next_pages(PAGE_BATCH) {
+        let readable = present(backend, &pages).await?;
+        let mut chunks = Vec::new();
+        for record in backend.get(&readable).await? {
+            chunks.extend(walk.visit(&record)?);
+        }
+        missing += pages.len() - readable.len();
+        missing += chunks.len() - present(backend, &chunks).await?.len();
+    }
+    Ok(missing)
+}
+
+async fn present(backend: &dyn ReadBackend, ids: &[ChunkId]) -> Result<Vec<ChunkId>, PointError> {
+    let answers = backend.have(ids).await?;
+    if answers.contains(&Presence::Unknown) {
+        return Err(PointError::PresenceUnknown);
+    }
+    let present = ids.iter().zip(answers).filter(|(_, answer)| *answer == Presence::Yes);
+    Ok(present.map(|(id, _)| *id).collect())
+}
+
+/// Counts the bytes that are read.
+struct MeteredBackend {
+    inner: Arc<dyn ReadBackend>,
+    bytes: AtomicU64,
+}
+
+#[async_trait]
+impl ReadBackend for MeteredBackend {
+    async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
+        self.inner.have(ids).await
+    }
+
+    async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
+        let records = self.inner.get(ids).await?;
+        let bytes = records.iter().map(|record| record.bytes().len() as u64).sum();
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(records)
+    }
+}
