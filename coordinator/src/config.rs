@@ -368,7 +368,8 @@ impl Config {
             return Err(ConfigConflict::Alerts { fault: fault.to_owned() });
         }
         if let Some(url) = self.proxy.url.as_deref().filter(|url| !url.is_empty()) {
-            Proxy::parse(url).map_err(|fault| ConfigConflict::Proxy { fault })?;
+            Proxy::parse(url)
+                .map_err(|error| ConfigConflict::Proxy { fault: error.to_string() })?;
         }
         if let Some(fault) = self.console.openid.as_ref().and_then(OpenIdConfig::fault) {
             return Err(ConfigConflict::OpenId { fault });

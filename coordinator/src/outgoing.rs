@@ -1,25 +1,22 @@
 //! Connections to other servers: webhooks, mail servers, token endpoints and the identity provider.
 
+mod error;
 mod proxy;
 mod stream;
 mod trust;
 
-use std::fmt::Display;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
-use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use percent_encoding::percent_decode_str;
+use axum::http::{HeaderMap, Request, Response, StatusCode, header};
+use outrider_process::net::http::{self, HttpError};
+use rustls::RootCertStore;
 use tokio::net::TcpStream;
-use url::{Position, Url};
+use url::Url;
 
 use crate::config::ProxyConfig;
+pub use error::OutgoingError;
 pub use proxy::Proxy;
 pub use stream::Stream;
 pub use trust::Trust;
@@ -29,14 +26,10 @@ const MAX_RESPONSE: usize = 1 << 20;
 /// Longest pause that a server can ask for. An alarm must not wait for days because of a wrong clock.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-fn text(error: impl Display) -> String {
-    error.to_string()
-}
-
 /// Reads a password or key from a file that the configuration names, without trailing white space.
-pub fn read_secret(path: &Path) -> Result<String, String> {
+pub fn read_secret(path: &Path) -> Result<String, OutgoingError> {
     let secret = outrider_process::io::text::read(path);
-    let secret = secret.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+    let secret = secret.map_err(|error| OutgoingError::File { path: path.to_owned(), error })?;
     Ok(secret.trim_ascii_end().to_owned())
 }
 
@@ -54,81 +47,65 @@ pub fn is_confidential(url: &Url) -> bool {
     url.scheme() == "https" || url.scheme() == "http" && is_loopback(host_of(url))
 }
 
-/// Basic authentication with the user of a URL, if it has one. `password` replaces the URL's.
-fn basic_auth(url: &Url, password: Option<&str>) -> Option<HeaderValue> {
-    if url.username().is_empty() && url.password().is_none() {
-        return None;
-    }
-    let decoded = |part: &str| percent_decode_str(part).collect::<Vec<u8>>();
-    let password = password.map_or_else(|| decoded(url.password().unwrap_or_default()), Vec::from);
-    let pair = [decoded(url.username()), password].join(&b':');
-    HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(pair))).ok()
-}
-
-pub async fn connect(host: &str, port: u16) -> Result<Stream, String> {
-    Ok(Stream::new(TcpStream::connect((host, port)).await.map_err(text)?))
-}
-
-/// Sends a request to the server that its URI names. Redirects are not followed. The caller limits
-/// the time.
+/// Opens a plain TCP connection.
 ///
 /// # Errors
-/// A clause that says why there is no response.
+/// [`OutgoingError::Io`].
+pub async fn connect(host: &str, port: u16) -> Result<Stream, OutgoingError> {
+    Ok(Stream::new(TcpStream::connect((host, port)).await?))
+}
+
+/// Sends a request to the server that its URI names, with the user and password in it, if any.
+/// Redirects are not followed. The caller limits the time.
+///
+/// # Errors
+/// [`OutgoingError`].
 pub async fn call(
     request: Request<Vec<u8>>,
     trust: Trust<'_>,
     proxy: &ProxyConfig,
-) -> Result<Response<Vec<u8>>, String> {
+) -> Result<Response<Vec<u8>>, OutgoingError> {
     let url = Url::parse(&request.uri().to_string()).ok();
-    let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
-    let url = url.ok_or("its url begins with neither https:// nor http://")?;
+    let url =
+        url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(OutgoingError::Url)?;
     let (host, port) = (host_of(&url), url.port_or_known_default().unwrap_or_default());
     let encrypted = url.scheme() == "https";
     let proxy = Proxy::select(proxy, encrypted, host, port)?;
-
-    let (mut parts, body) = request.into_parts();
-    let authority = &url[Position::BeforeHost..Position::AfterPort];
-    let mut target = parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-    let headers = &mut parts.headers;
-    headers.insert(header::HOST, HeaderValue::from_str(authority).map_err(text)?);
-    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
-    let agent = concat!("outrider/", env!("CARGO_PKG_VERSION"));
-    headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
-    if let Some(credentials) = basic_auth(&url, None) {
-        headers.entry(header::AUTHORIZATION).or_insert(credentials);
-    }
-    let stream = match &proxy {
-        None => connect(host, port).await?,
-        Some(proxy) if encrypted => proxy.tunnel(host, port).await?,
-        // Proxies commonly allow tunnels to port 443 only.
-        Some(proxy) => {
-            target = format!("http://{authority}{target}");
-            proxy.authorize(headers);
-            proxy.connect().await?
+    let tls = match (encrypted, proxy.as_ref().and_then(Proxy::tls_host)) {
+        (true, proxy_host) => {
+            trust.client_config(proxy_host.filter(|proxy| *proxy != host)).await?
         }
+        (false, Some(_)) => Trust::System(None).client_config(None).await?,
+        (false, None) => http::trusting(RootCertStore::empty()),
     };
-    let stream = if encrypted { trust.encrypt(stream, host).await? } else { stream };
-    parts.uri = target.parse().map_err(text)?;
-    let response = exchange(stream, Request::from_parts(parts, Body::from(body))).await?;
-    match proxy {
-        Some(proxy) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
-            Err(proxy.refusal(response.status()))
+    let exchange = async {
+        let route = proxy.as_ref().map(Proxy::route).transpose()?;
+        let client =
+            route.into_iter().fold(http::builder(tls), reqwest::ClientBuilder::proxy).build()?;
+        let (parts, body) = request.into_parts();
+        let request = client.request(parts.method, url.clone()).headers(parts.headers).body(body);
+        let received = request.send().await?;
+        let mut response = Response::new(Vec::new());
+        *response.status_mut() = received.status();
+        response.headers_mut().clone_from(received.headers());
+        *response.body_mut() = http::read_body(received, MAX_RESPONSE).await?;
+        Ok::<_, HttpError>(response)
+    };
+    match (exchange.await, proxy) {
+        (Ok(response), Some(proxy))
+            if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED =>
+        {
+            Err(proxy.refusal(Some(response.status())))
         }
-        _ => Ok(response),
+        (Ok(response), _) => Ok(response),
+        (Err(error), Some(proxy)) if Proxy::has_caused(&error, encrypted) => {
+            Err(proxy.failure(error))
+        }
+        (Err(error), _) => {
+            let untrusted = error.causes().find_map(|cause| trust::untrusted(cause, host));
+            Err(untrusted.unwrap_or(error.into()))
+        }
     }
-}
-
-async fn exchange(stream: Stream, request: Request<Body>) -> Result<Response<Vec<u8>>, String> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-    // The future owns the sender, because the connection ends when the sender is dropped.
-    let response = async move {
-        let (parts, body) = sender.send_request(request).await.map_err(text)?.into_parts();
-        let body = to_bytes(Body::new(body), MAX_RESPONSE).await;
-        let body = body.map_err(|error| format!("its answer cannot be read: {error}"))?;
-        Ok(Response::from_parts(parts, body.to_vec()))
-    };
-    let (response, _) = tokio::join!(response, connection);
-    response
 }
 
 /// The pause that a response asks for in `Retry-After`, as seconds or as a date.
@@ -147,6 +124,8 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderValue;
+
     use super::*;
 
     #[test]

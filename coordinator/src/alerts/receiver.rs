@@ -11,7 +11,7 @@ use super::mail::Mailer;
 use super::news::Message;
 use super::webhook;
 use crate::config::{AlertsConfig, ProxyConfig, WebhookConfig};
-use crate::outgoing::retry_after;
+use crate::outgoing::{OutgoingError, retry_after};
 
 /// Time limit for sending a notification. It is retried later.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -48,6 +48,12 @@ impl NotSent {
 impl From<String> for NotSent {
     fn from(reason: String) -> Self {
         Self { reason, retry_after: None }
+    }
+}
+
+impl From<OutgoingError> for NotSent {
+    fn from(error: OutgoingError) -> Self {
+        error.to_string().into()
     }
 }
 

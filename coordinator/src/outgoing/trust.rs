@@ -1,8 +1,10 @@
 //! Decides which servers' certificates are trusted, and encrypts connections.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use outrider_process::net::http;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
@@ -12,7 +14,7 @@ use rustls::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Stream, text};
+use super::{OutgoingError, Stream};
 
 /// The certificates that may sign a server's certificate.
 #[derive(Debug, Clone, Copy)]
@@ -28,32 +30,55 @@ impl<'p> Trust<'p> {
         ca_file.map_or(Self::System(None), Self::File)
     }
 
-    /// Starts TLS. The certificates are read anew each time, so a change needs no restart.
-    pub(crate) async fn encrypt(self, stream: Stream, host: &str) -> Result<Stream, String> {
+    /// Starts TLS on a connection.
+    ///
+    /// # Errors
+    /// [`OutgoingError`].
+    pub async fn encrypt(self, stream: Stream, host: &str) -> Result<Stream, OutgoingError> {
+        let connector = TlsConnector::from(Arc::new(self.client_config(None).await?));
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        connector.connect(name, stream).await.map(Stream::new).map_err(|error| {
+            error.get_ref().and_then(|cause| untrusted(cause, host)).unwrap_or(error.into())
+        })
+    }
+
+    /// The certificates are read each time, so a change needs no restart. An HTTP client uses one
+    /// configuration for the server and the proxy, so `proxy_host` is verified by the system's CAs.
+    pub(super) async fn client_config(
+        self,
+        proxy_host: Option<&str>,
+    ) -> Result<ClientConfig, OutgoingError> {
         let (file, system) = match self {
             Self::System(file) => (file.map(Path::to_owned), true),
             Self::File(file) => (Some(file.to_owned()), false),
         };
-        let config = tokio::task::spawn_blocking(move || client_config(file, system)).await;
-        let connector = TlsConnector::from(Arc::new(config.map_err(text)??));
-        let name = ServerName::try_from(host.to_owned()).map_err(text)?;
-        let error = match connector.connect(name, stream).await {
-            Ok(stream) => return Ok(Stream::new(stream)),
-            Err(error) => error,
+        let proxy_host = proxy_host.map(str::to_owned);
+        let load = move || -> Result<Verifier, OutgoingError> {
+            let proxy =
+                proxy_host.map(|host| verifier(None, true).map(|system| Box::new((host, system))));
+            Ok(Verifier { proxy: proxy.transpose()?, ..verifier(file, system)? })
         };
-        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(Error::InvalidCertificate(
-                CertificateError::UnknownIssuer | CertificateError::Other(_),
-            )) => Err(format!(
-                "the certificate of {host} is not trusted ({error}): name its CA as `ca_file`, or, \
-                 without `ca_file`, add the CA to the system's trust store"
-            )),
-            _ => Err(text(error)),
-        }
+        let verifier = tokio::task::spawn_blocking(load).await??;
+        let mut config = http::trusting(RootCertStore::empty());
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        Ok(config)
     }
 }
 
-fn client_config(file: Option<PathBuf>, system: bool) -> Result<ClientConfig, String> {
+/// The error with its remedy, if `cause` means that no trusted CA has signed the certificate.
+pub(super) fn untrusted(
+    cause: &(dyn std::error::Error + 'static),
+    host: &str,
+) -> Option<OutgoingError> {
+    let error: &Error = cause.downcast_ref()?;
+    matches!(
+        error,
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_))
+    )
+    .then(|| OutgoingError::Untrusted { host: host.to_owned(), error: error.clone() })
+}
+
+fn verifier(file: Option<PathBuf>, system: bool) -> Result<Verifier, OutgoingError> {
     let mut trusted = file.map(|path| certificates(&path)).transpose()?.unwrap_or_default();
     let mut roots = RootCertStore::empty();
     if system {
@@ -67,36 +92,32 @@ fn client_config(file: Option<PathBuf>, system: bool) -> Result<ClientConfig, St
     }
     roots.add_parsable_certificates(trusted.iter().cloned());
     let provider = Arc::new(outrider_process::identity::ring_provider());
-    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
-    let verifier = Verifier { chains: chains.build().map_err(text)?, trusted };
-    Ok(ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(text)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth())
+    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build()?;
+    Ok(Verifier { chains, trusted, proxy: None })
 }
 
 /// The certificates in a file: PEM in any text encoding, or one in DER, as Windows exports it.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, OutgoingError> {
     let bytes = outrider_process::io::text::read_bytes(path);
-    let bytes = bytes.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+    let bytes = bytes.map_err(|error| OutgoingError::File { path: path.to_owned(), error })?;
     let pem = outrider_process::io::text::decode(bytes.clone()).unwrap_or_default();
     let mut found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
     found.push(bytes.into());
     found.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
     if found.is_empty() {
-        return Err(format!("{} holds no certificate in PEM or DER", path.display()));
+        return Err(OutgoingError::NoCertificate(path.to_owned()));
     }
     Ok(found)
 }
 
 /// Verifies as usual, and also accepts a server that presents a trusted CA certificate as its own.
-/// `openssl req -x509` makes such certificates, and whoever has their key could issue any other.
+/// `openssl req -x509` makes such certificates, and their key could issue any other.
 #[derive(Debug)]
 struct Verifier {
     chains: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
+    /// The host of a proxy, and the verifier for it.
+    proxy: Option<Box<(String, Self)>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -108,6 +129,11 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if let Some((host, verifier)) = self.proxy.as_deref()
+            && *host == name.to_str()
+        {
+            return verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now);
+        }
         let verified = self.chains.verify_server_cert(end_entity, intermediates, name, ocsp, now);
         // webpki checks the validity period first, so an expired certificate has another error.
         if let Err(Error::InvalidCertificate(CertificateError::Other(cause))) = &verified

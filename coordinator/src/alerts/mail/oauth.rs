@@ -48,7 +48,7 @@ impl TokenCache {
         let host = request.uri().host().unwrap_or_default().to_owned();
         let failed = |why: &str| format!("{host} issued no access token: {why}");
         let response = outgoing::call(request, Trust::System(ca_file), proxy).await;
-        let response = response.map_err(|why| failed(&why))?;
+        let response = response.map_err(|error| failed(&error.to_string()))?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let token = body["access_token"].as_str().filter(|_| response.status().is_success());
         let Some(token) = token else {
