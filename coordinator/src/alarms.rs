@@ -5,7 +5,8 @@
 //! `outrider status` shows both, the metric `outrider_coordinator_alarms` counts them by code, and
 //! the log has a line when an alarm begins and when it ends.
 
-pub(crate) mod members;
+pub mod notify;
+pub(crate) mod rules;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

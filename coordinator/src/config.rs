@@ -12,7 +12,7 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
 use serde::Deserialize;
 
-use crate::alerts::Pace;
+use crate::alarms::notify::Pace;
 use crate::outgoing::Proxy;
 
 mod alerts;

@@ -62,10 +62,10 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::progress::{Outlook, Progress};
 use crate::acting::{describe, out_of_scope, with_audit_entry};
 use crate::alarms::Board;
-use crate::copies::Copies;
 use crate::keys::KeyRing;
 use crate::lease::Holds;
 use crate::metrics::{Metrics, gauge};
+use crate::state_backups::Copies;
 
 /// Events of agents that wait for a decision. When the queue is full, the agents' streams are not
 /// read.

@@ -27,11 +27,9 @@
 
 pub mod acting;
 pub mod alarms;
-pub mod alerts;
 pub mod api;
 mod commit;
 pub mod config;
-mod copies;
 pub mod doctor;
 mod enrolment;
 mod folder;
@@ -48,6 +46,7 @@ mod replica_count;
 mod run;
 pub mod scope;
 pub mod sizing;
+mod state_backups;
 
 pub use api::operator::points::index::{Ambiguous, PointIndex, latest_point};
 pub use config::Config;

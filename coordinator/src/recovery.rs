@@ -3,11 +3,9 @@
 
 mod bare;
 pub(crate) mod history;
-pub(crate) mod nodes;
 pub(crate) mod points;
 mod rebuild;
 mod returning;
-pub(crate) mod seal;
 mod search;
 
 pub use crate::keys::open_keys;

@@ -30,7 +30,7 @@ use tonic::transport::Server;
 
 use crate::acting::ByCertificate;
 use crate::alarms::Board;
-use crate::alerts::Alerts;
+use crate::alarms::notify::Alerts;
 use crate::api::agent::AgentService;
 use crate::api::enrolment::{CertificatesService, EnrolmentService};
 use crate::api::guard::guard;
@@ -38,7 +38,6 @@ use crate::api::operator::OperatorService;
 use crate::api::operator::access::users::PeopleService;
 use crate::api::storage::StorageService;
 use crate::config::{Config, ConfigConflict};
-use crate::copies::{Copier, StorageAccess};
 use crate::enrolment::Enroller;
 use crate::folder::{self, FolderError, Owner};
 use crate::frontend::{Frontend, FrontendContext, FrontendError, RunningFrontend};
@@ -47,7 +46,8 @@ use crate::leader::{Leader, Settings};
 use crate::listeners;
 use crate::metrics::Metrics;
 use crate::recovery::Returning;
-use crate::recovery::seal::CopySealer;
+use crate::state_backups::seal::CopySealer;
+use crate::state_backups::{Copier, StorageAccess};
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use outrider_setup::config::ProcessRole;
 use serde_json::json;
 
 use super::Done;
@@ -13,7 +14,6 @@ use super::doctor::{self, Doctor};
 use super::recover::{self, ForceNew, Recover};
 use crate::output;
 use crate::report::Failure;
-use outrider_setup::config::ProcessRole;
 
 /// Polling interval while a new coordinator catches up.
 const LOOK: Duration = Duration::from_millis(500);
@@ -184,7 +184,7 @@ async fn add(args: Add, json: bool) -> Done {
 
 async fn test_alerts(args: &TestAlerts, json: bool) -> Done {
     let config: outrider_coordinator::Config = outrider_process::config::load(&args.config)?;
-    let results = outrider_coordinator::alerts::test(
+    let results = outrider_coordinator::alarms::notify::test(
         &config.alerts,
         &config.proxy,
         &config.fabric.to_string(),

@@ -11,7 +11,7 @@ use outrider_proto::layout::StorageNode;
 use outrider_state::State;
 
 use super::{AttachError, Leader};
-use crate::recovery::nodes::Nodes;
+use crate::state_backups::nodes::Nodes;
 
 const RECOVER: &str = "stop the coordinators, move their data_dir away, and run `outrider coordinator recover --kit FILE --config \
                        coordinator.toml` on one of them";

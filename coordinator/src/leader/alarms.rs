@@ -7,7 +7,8 @@ use outrider_control::alarm_rules::{backups, damage, fabric, test_restores};
 use tokio_util::sync::CancellationToken;
 
 use super::Leader;
-use crate::alarms::{Changes, members};
+use crate::alarms::Changes;
+use crate::alarms::rules::members;
 use crate::metrics::{AlarmCode, gauge};
 
 /// Interval between two checks.

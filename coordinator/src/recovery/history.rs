@@ -6,7 +6,7 @@ use outrider_proto::state_backup::StateBackupName;
 use outrider_state::State;
 use outrider_state::coordinators::state_backups::Position;
 
-use super::seal::{Head, keys_digest};
+use crate::state_backups::seal::{Head, keys_digest};
 
 /// How a state backup relates to a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

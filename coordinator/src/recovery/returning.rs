@@ -25,10 +25,10 @@ use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::nodes::{Nodes, Roots};
 use super::points::{RootKeys, from_root};
 use crate::keys::KeyRing;
 use crate::leader::Leader;
+use crate::state_backups::nodes::{Nodes, Roots};
 
 /// Interval between two comparisons under one leader.
 const EVERY: Duration = Duration::from_secs(3600);

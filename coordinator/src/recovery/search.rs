@@ -25,10 +25,10 @@ use tokio::sync::watch;
 
 use super::bare;
 use super::history::{Verdict, includes, judge, rank};
-use super::nodes::{Holdings, Nodes, Roots, nameless};
 use super::points::{NotAPoint, RootKeys, from_root};
-use super::seal::CopySealer;
 use crate::keys::{KeyRing, KeysError};
+use crate::state_backups::nodes::{Holdings, Nodes, Roots, nameless};
+use crate::state_backups::seal::CopySealer;
 
 /// How long connections may take to close.
 const GRACE: std::time::Duration = std::time::Duration::from_secs(2);

@@ -95,7 +95,7 @@ fn the_protobuf_schema_keeps_its_names_numbers_and_types() {
 fn no_key_of_a_json_literal_disappears_from_the_source() {
     let mut keys = BTreeSet::new();
     let places =
-        "src proto/src/json.rs coordinator/src/api coordinator/console/src coordinator/src/alerts";
+        "src proto/src/json.rs coordinator/src/api coordinator/console/src coordinator/src/alarms/notify";
     for place in places.split(' ') {
         collect_keys(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut keys);
     }

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::api::operator::OperatorService;
 use crate::api::refused;
-use crate::recovery::nodes::Nodes;
+use crate::state_backups::nodes::Nodes;
 
 /// How long a removal waits for audits that are under way.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);

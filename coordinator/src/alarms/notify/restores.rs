@@ -2,7 +2,7 @@
 
 use outrider_proto::{json, rpc};
 use outrider_state::State;
-use outrider_state::jobs::{Stage};
+use outrider_state::jobs::Stage;
 use serde_json::json;
 
 use super::news::{Message, NAMED};

@@ -6,7 +6,9 @@
 //! the newest one, on request, and at intervals ([`writer`]). Backups of VMs are leased only while
 //! their keys are on enough nodes. This file holds what the rest of the leader knows of that.
 
+pub(crate) mod nodes;
 mod reconcile;
+pub(crate) mod seal;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +25,7 @@ pub(crate) use writer::Copier;
 
 use crate::leader::Leader;
 use crate::leader::admission::Objection;
-use crate::recovery::seal::{CopySealer, keys_digest};
+use crate::state_backups::seal::{CopySealer, keys_digest};
 
 /// Regular backups take at most this fraction of the time (one in `SHARE`).
 const SHARE: u32 = 20;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::alerts::receiver::NotSent;
+use crate::alarms::notify::receiver::NotSent;
 use crate::config::{OAuthConfig, ProxyConfig};
 use crate::outgoing::{self, Trust, read_secret};
 

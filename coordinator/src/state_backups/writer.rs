@@ -24,8 +24,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Content, Copy, StorageAccess, TermFacts};
 use crate::leader::Leader;
 use crate::leader::admission::Objection;
-use crate::recovery::nodes::{Holdings, Nodes, ReadError};
-use crate::recovery::seal::keys_digest;
+use crate::state_backups::nodes::{Holdings, Nodes, ReadError};
+use crate::state_backups::seal::keys_digest;
 
 /// Storage nodes with an older protocol never remove a backup. They get one at changes, and
 /// otherwise only once in this time.

@@ -20,8 +20,8 @@ use outrider_state::testing::{World, attempt, backed_up, test_restore};
 use outrider_state::{Change, Outcome};
 
 use crate::alarms;
-use crate::alerts::news::Standing;
-use crate::alerts::{LOOK, Pace};
+use crate::alarms::notify::news::Standing;
+use crate::alarms::notify::{LOOK, Pace};
 use crate::config::AlertsConfig;
 use crate::leader::Offset;
 
@@ -108,7 +108,7 @@ impl Scene {
         let (state, now) = (&self.w.state, self.w.now);
         let overview = self.overview();
         [
-            alarms::members::seen(&self.members, 1, LEVEL, true, |free| free == 0),
+            alarms::rules::members::seen(&self.members, 1, LEVEL, true, |free| free == 0),
             alarm_rules::fabric::seen(state, &self.live, &self.storage, true),
             alarm_rules::backups::seen(state, &overview),
             alarm_rules::test_restores::seen(state, &overview, now),

@@ -14,7 +14,7 @@ use super::writer::BackupError;
 use crate::leader::Leader;
 use crate::leader::admission::Objection;
 use crate::recovery::history::{Verdict, includes, judge};
-use crate::recovery::nodes::{Holdings, Nodes, ReadError};
+use crate::state_backups::nodes::{Holdings, Nodes, ReadError};
 
 impl Leader {
     /// The backups that the state is not known to include, oldest first.

@@ -1,0 +1,3 @@
+//! The alarms about coordinators.
+
+pub(crate) mod members;
