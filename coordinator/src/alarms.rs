@@ -1,92 +1,47 @@
-//! Alarms: conditions that an operator must act on now.
+//! Collects the alarms of this member, and reports them.
 //!
-//! Each part of this member reports its alarms under its own name ([`Board::set`]). Alarms that
-//! follow from the replicated state and from the attached members are derived in `outrider_control::alarm_rules`.
-//! `outrider status` shows both, the metric `outrider_coordinator_alarms` counts them by code, and
-//! the log has a line when an alarm begins and when it ends.
+//! `outrider_control` derives the alarms about the fabric, [`rules`] those about coordinators, and
+//! other tasks post theirs on the leader's board. `outrider status` shows all of them; [`monitor`]
+//! logs and counts them, and [`notify`] sends them.
 
+pub(crate) mod monitor;
 pub mod notify;
-pub(crate) mod rules;
+mod rules;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use outrider_control::alarm::Alarm;
+use outrider_control::alarm_rules;
 
-use outrider_control::alarm::{Alarm, Code};
+use crate::leader::Leader;
 
-/// Collects the alarms that parts of this member report. Clones share the same board.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Board(Arc<Mutex<BTreeMap<&'static str, Vec<Alarm>>>>);
-
-impl Board {
-    /// Replaces everything that this part reported before. An empty list clears its alarms.
-    pub(crate) fn set(&self, part: &'static str, alarms: Vec<Alarm>) {
-        self.lock().insert(part, alarms);
-    }
-
-    /// All current alarms, of all parts.
-    pub(crate) fn standing(&self) -> Vec<Alarm> {
-        self.lock().values().flatten().cloned().collect()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<&'static str, Vec<Alarm>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// All active alarms. A member that does not lead knows only its own.
+pub fn active(leader: &Leader) -> Vec<Alarm> {
+    let mut alarms = own(leader);
+    let Some(settled) = leader.ask(|c, cx| Some(c.is_settled(cx))) else { return alarms };
+    alarms.extend(of_members(leader, settled));
+    let (overview, now_ms) = (leader.protection(), leader.now().unix_ms);
+    let of_vms =
+        leader.member().replica().read(|state| alarm_rules::of_vms(state, &overview, now_ms));
+    alarms.extend(leader.ask(|controllers, cx| controllers.alarms(of_vms, cx)));
+    alarms
 }
 
-/// Tracks which alarms began and ended between two checks. The wording may change while an alarm
-/// lasts.
-#[derive(Debug, Default)]
-pub(crate) struct Changes(BTreeMap<(Code, String), Alarm>);
-
-impl Changes {
-    /// Records the current alarms and logs the difference.
-    pub(crate) fn log(&mut self, standing: Vec<Alarm>) {
-        let (began, ended) = self.take(standing);
-        for alarm in began {
-            let Alarm { code, object, what, next } = alarm;
-            tracing::warn!(alarm = code.as_str(), object, what, next, "alarm");
-        }
-        for alarm in ended {
-            tracing::info!(alarm = alarm.code.as_str(), object = alarm.object, "alarm ended");
-        }
+/// The alarms of this member itself, whether it leads or not.
+pub(crate) fn own(leader: &Leader) -> Vec<Alarm> {
+    let member = leader.member();
+    let mut alarms = leader.board.active();
+    let (facts, now) = (member.facts(), leader.now());
+    alarms.extend(member.replica().read(|state| rules::own::certificates(&facts, state, now)));
+    alarms.extend(rules::own::disk_space(member.space(), facts.id));
+    if !leader.has_leader() {
+        // Without a leader, unreachable members are what must be fixed first.
+        alarms.extend(of_members(leader, true));
     }
-
-    fn take(&mut self, standing: Vec<Alarm>) -> (Vec<Alarm>, Vec<Alarm>) {
-        let now: BTreeMap<_, _> =
-            standing.into_iter().map(|a| ((a.code, a.object.clone()), a)).collect();
-        let before = std::mem::replace(&mut self.0, now);
-        let began = self.0.iter().filter(|(key, _)| !before.contains_key(*key));
-        let began = began.map(|(_, alarm)| alarm.clone()).collect();
-        let ended = before.into_iter().filter(|(key, _)| !self.0.contains_key(key));
-        (began, ended.map(|(_, alarm)| alarm).collect())
-    }
+    alarms
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn alarm(code: Code, object: &str, what: &str) -> Alarm {
-        Alarm::new(code, object, what, "look")
-    }
-
-    #[test]
-    fn a_part_replaces_its_own_alarms_only() {
-        let board = Board::default();
-        let (one, two) = (alarm(Code::HostDown, "a", "x"), alarm(Code::StorageOffline, "b", "y"));
-        board.set("hosts", vec![one]);
-        board.clone().set("storage", vec![two.clone()]);
-        board.set("hosts", vec![]);
-        assert_eq!(board.standing(), [two]);
-    }
-
-    #[test]
-    fn an_alarm_begins_once_and_ends_once_whatever_its_wording() {
-        let mut changes = Changes::default();
-        let first = alarm(Code::HostDown, "host/a", "down for 1 s");
-        let later = alarm(Code::HostDown, "host/a", "down for 2 s");
-        assert_eq!(changes.take(vec![first.clone()]), (vec![first], vec![]));
-        assert_eq!(changes.take(vec![later.clone()]), (vec![], vec![]));
-        assert_eq!(changes.take(vec![]), (vec![], vec![later]));
-    }
+fn of_members(leader: &Leader, settled: bool) -> Vec<Alarm> {
+    let member = leader.member();
+    let level = member.replica().read(|state| state.members.level);
+    let is_low = |free| member.space().is_low(free);
+    rules::members::seen(&member.views(), leader.settings().id, level, settled, is_low)
 }

@@ -4,6 +4,7 @@
 //! address.
 
 pub(crate) mod agent;
+mod attach;
 mod departures;
 pub(crate) mod enrolment;
 pub(crate) mod guard;
@@ -16,7 +17,7 @@ use outrider_raft::ProposeError;
 use outrider_state::Refusal;
 use tonic::Status;
 
-use crate::leader::{AttachError, Leader};
+use crate::leader::Leader;
 
 /// Largest request, bytes. The commit of a long job carries the receipts of all its windows.
 const MAX_MESSAGE: usize = 64 << 20;
@@ -37,7 +38,7 @@ pub(crate) fn proposal(leader: &Leader, error: ProposeError) -> Status {
         }
         ProposeError::NoMajority => status::status(
             &error_code::NO_LEADER,
-            "no majority of the coordinators confirmed this in time; ask again, and start the coordinators that are down",
+            "no quorum of the coordinators confirmed this in time; ask again, and start the coordinators that are down",
         ),
         // Clients retry at another member.
         outside @ ProposeError::Outside(_) => {
@@ -50,21 +51,6 @@ pub(crate) fn proposal(leader: &Leader, error: ProposeError) -> Status {
             &error_code::INTERNAL,
             format!("Raft has stopped on this coordinator ({fatal}); restart it"),
         ),
-    }
-}
-
-fn attach(leader: &Leader, error: AttachError) -> Status {
-    match error {
-        AttachError::Propose(error) => proposal(leader, error),
-        AttachError::NoKeys => status::status(
-            &error_code::NO_LEADER,
-            "the coordinators have just begun to lead and have no keys yet; try again",
-        ),
-        AttachError::Refused(refusal) => refused(&refusal),
-        error @ AttachError::TakingOver => {
-            status::status(&error_code::NO_LEADER, error.to_string())
-        }
-        AttachError::Withheld(why) => status::status(&error_code::DENIED, why),
     }
 }
 

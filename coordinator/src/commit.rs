@@ -60,7 +60,7 @@ pub(crate) async fn commit(
         rpc::CommitOutcome::ReceiptsLacking => "receipts lacking",
         rpc::CommitOutcome::Unspecified => "unspecified",
     };
-    leader.metrics().commits.get_or_create(&Word { outcome }).inc();
+    leader.metrics.commits.get_or_create(&Word { outcome }).inc();
     tracing::info!(job_id = %job, lease_epoch = epoch.0, outcome, reason = reply.reason, "commit");
     Ok(reply)
 }

@@ -3,13 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use outrider_control::FabricKeys;
+use outrider_control::settings::Settings;
 use outrider_process::identity::SigningKey;
 use outrider_process::secret::Secret;
 use outrider_process::secret::kek::{KekError, KeyEncryptionKey};
+use outrider_proto::ids::WriterId;
 use outrider_proto::ids::{DomainId, FabricId, KeyEpoch};
 use outrider_proto::receipt::FoldedReceipt;
+use outrider_proto::removal::Removal;
+use outrider_proto::rpc;
+use outrider_proto::seal::Sealer;
 use outrider_proto::seal::{DomainKeys, Key32};
 use outrider_proto::ticket::Ticket;
+use outrider_state::State;
 use outrider_state::access::keys::{Domain, Keys};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
@@ -190,6 +197,35 @@ impl KeyRing {
     /// Signs a folded receipt. Any leader of the fabric can verify it.
     pub(crate) fn sign_folded(&self, receipt: &FoldedReceipt) -> Vec<u8> {
         receipt.sign(&self.ticket)
+    }
+}
+
+impl FabricKeys for KeyRing {
+    fn ticket_key(&self) -> Vec<u8> {
+        self.ticket_public()
+    }
+
+    fn first_domain(&self) -> DomainId {
+        self.first.keys.domain
+    }
+
+    fn sign_ticket(&self, ticket: &Ticket) -> Vec<u8> {
+        self.sign(ticket)
+    }
+
+    fn job_keys(&self, state: &State, id: Option<DomainId>) -> Option<(rpc::DomainKeys, u32)> {
+        let domain = self.domain(state.keys.as_ref(), id);
+        let domain =
+            domain.inspect_err(|error| tracing::error!(%error, "a dedup domain does not open"));
+        domain.ok().map(|domain| (domain.keys.as_ref().into(), domain.chunk_size))
+    }
+
+    fn seal_removal(&self, removal: Removal, settings: &Settings) -> Option<Vec<u8>> {
+        let writer = WriterId::of(self.fabric, &format!("coordinator-{}", settings.id));
+        let record = removal.seal(&Sealer::new(Arc::clone(&self.first.keys), writer));
+        let record =
+            record.inspect_err(|error| tracing::error!(%error, "cannot seal a removal record"));
+        record.ok().map(|record| record.bytes().to_vec())
     }
 }
 

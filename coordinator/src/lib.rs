@@ -36,7 +36,6 @@ mod folder;
 pub mod frontend;
 mod keys;
 pub mod leader;
-mod lease;
 mod listeners;
 mod metrics;
 pub mod outgoing;

@@ -2,7 +2,6 @@
 //! without any coordinator.
 
 mod bare;
-pub(crate) mod history;
 pub(crate) mod points;
 mod rebuild;
 mod returning;

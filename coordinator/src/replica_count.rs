@@ -53,12 +53,10 @@ pub(crate) async fn now(
     leader: &Leader,
     manifest: ChunkId,
 ) -> Result<rpc::CountCopiesReply, Status> {
-    let transport = leader.transport.get();
-    let transport = transport.ok_or_else(|| Status::unavailable("the coordinator is starting"))?;
     let layout = leader.layout();
     let wanted = layout.replicas.into();
     let (_layout, seen) = watch::channel(layout);
-    let client = StoreClient::over(Arc::clone(transport), seen, Limits::default());
+    let client = StoreClient::over(Arc::clone(&leader.transport), seen, Limits::default());
     let store = client.open_job(JobAccess {
         job: JobId::random(),
         ticket: JobTicket::default(),

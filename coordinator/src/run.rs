@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::schedule::Limits;
+use outrider_control::settings::Limits;
 use outrider_process::config::ByteSize;
 use outrider_process::identity::enrolment::{EnrolmentError, SealedEnrolment};
 use outrider_process::identity::renewal::keep_fresh_by;
@@ -21,7 +21,6 @@ use outrider_raft::{Member, RaftService, RaftTimes, Setup, StartError, Store, St
 use outrider_state::Change;
 use outrider_state::access::enrolment::Authority;
 use outrider_storage_client::quic::QuicTransport;
-use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{ClientRole, Limits as ClientLimits, TransportError};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -29,7 +28,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::acting::ByCertificate;
-use crate::alarms::Board;
+use crate::alarms::monitor;
 use crate::alarms::notify::Alerts;
 use crate::api::agent::AgentService;
 use crate::api::enrolment::{CertificatesService, EnrolmentService};
@@ -42,12 +41,13 @@ use crate::enrolment::Enroller;
 use crate::folder::{self, FolderError, Owner};
 use crate::frontend::{Frontend, FrontendContext, FrontendError, RunningFrontend};
 use crate::keys::{self, KeyRing, KeysError};
-use crate::leader::{Leader, Settings};
+use crate::leader::Leader;
 use crate::listeners;
 use crate::metrics::Metrics;
 use crate::recovery::Returning;
 use crate::state_backups::seal::CopySealer;
-use crate::state_backups::{Copier, StorageAccess};
+use crate::state_backups::writer::StateBackupWriter;
+use outrider_control::settings::Settings;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.
@@ -167,7 +167,6 @@ async fn run_once(
     token: CancellationToken,
 ) -> Result<(), CoordinatorError> {
     config.validate()?;
-    let board = Board::default();
     let kek = load_kek(&config.kek_file)?;
     let enroller = Arc::new(Enroller::new(
         config.fabric.to_string(),
@@ -203,6 +202,10 @@ async fn run_once(
         None => None,
     };
 
+    let limits = ClientLimits::default();
+    let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Coordinator, &limits)?;
+    let sealer = CopySealer::new(config.fabric, &kek, &config.name);
+
     let group = TaskGroup::new(format!("coordinator {}", config.name));
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let times = RaftTimes {
@@ -222,8 +225,12 @@ async fn run_once(
     let mut process_metrics = ProcessMetrics::new("coordinator", &config.name);
     let metrics = Metrics::register(process_metrics.of("coordinator"));
     let process_metrics = process_metrics.publish(config.fabric, &group);
-    let (leader, queue) =
-        Leader::new(member.clone(), settings(config, &identity, enrolment), metrics, board);
+    let (leader, runner) = Leader::new(
+        member.clone(),
+        settings(config, &identity, enrolment),
+        metrics,
+        Arc::new(transport),
+    );
     if let Some(keys) = opened {
         leader.set_keys(keys);
     }
@@ -233,7 +240,8 @@ async fn run_once(
         FrontendContext { config, leader: &leader, identity: &identity, kek: &kek, tasks: &group };
     let RunningFrontend { routes, address: console } =
         frontend.map(|frontend| frontend.start(context)).transpose()?.unwrap_or_default();
-    let served = serve(&leader, &enroller, &identity, routes, listener, &group, failed.clone())?;
+    let served =
+        serve(&leader, (&enroller, &sealer), &identity, routes, listener, &group, failed.clone())?;
     let (start_error, mut start_failed) = oneshot::channel();
     {
         let (member, identity, stop) = (member.clone(), Arc::clone(&identity), group.token());
@@ -250,21 +258,12 @@ async fn run_once(
         let (space, stop) = (space.clone(), group.token());
         group.spawn_critical("space", async move { space.watch(stop).await });
     }
+    runner.spawn(&group);
     {
         let (leader, stop) = (Arc::clone(&leader), group.token());
-        group.spawn_critical("lead", async move { leader.lead(stop).await });
-    }
-    {
-        let (leader, stop) = (Arc::clone(&leader), group.token());
-        group.spawn_critical("doubt", async move { leader.doubt(stop).await });
-    }
-    {
-        let (leader, stop) = (Arc::clone(&leader), group.token());
-        group.spawn_critical("follow", async move { leader.follow(queue, stop).await });
-    }
-    {
-        let (leader, stop) = (Arc::clone(&leader), group.token());
-        group.spawn_critical("alarms", async move { leader.watch_alarms(stop).await });
+        group.spawn_critical("alarms", async move {
+            stop.run_until_cancelled(monitor::run(&leader)).await;
+        });
     }
     {
         let (identity, enroller) = (Arc::clone(&identity), Arc::clone(&enroller));
@@ -273,22 +272,13 @@ async fn run_once(
         group.spawn("renewal", keep_fresh_by(identity, renew, group.token()));
     }
     {
-        let transport = QuicTransport::new(
-            &identity,
-            config.fabric,
-            ClientRole::Coordinator,
-            &ClientLimits::default(),
-        )?;
-        let transport: Arc<dyn ChunkTransport> = Arc::new(transport);
-        leader.transport.get_or_init(|| Arc::clone(&transport));
-        let access = StorageAccess {
-            transport: Arc::clone(&transport),
-            sealer: CopySealer::new(config.fabric, &kek, &config.name),
-        };
-        let copier = Copier::new(Arc::clone(&leader), access, config.copies.every);
-        group.spawn_critical("copies", copier.run(group.token()));
+        let (writer, stop) =
+            (StateBackupWriter { leader: Arc::clone(&leader), sealer }, group.token());
+        group.spawn_critical("state backups", async move {
+            stop.run_until_cancelled(writer.run()).await;
+        });
         if !config.copies.every.is_zero() {
-            let returning = Returning { leader: Arc::clone(&leader), transport };
+            let returning = Returning { leader: Arc::clone(&leader) };
             group.spawn_critical("returning points", returning.run(group.token()));
         }
     }
@@ -299,14 +289,6 @@ async fn run_once(
             proxy: config.proxy.clone(),
         };
         group.spawn_critical("alerts", alerts.run(group.token()));
-    }
-    {
-        let (leader, stop) = (Arc::clone(&leader), group.token());
-        group.spawn_critical("pruning", async move { leader.prune(stop).await });
-    }
-    {
-        let (leader, stop) = (Arc::clone(&leader), group.token());
-        group.spawn_critical("recovery points", async move { leader.keep_points(stop).await });
     }
     let (key_error, mut keys_failed) = oneshot::channel();
     {
@@ -417,8 +399,9 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
             keep_jobs_ms: u64::from(config.limits.keep_jobs_days) * DAY_MS,
         },
         retention: config.retention.clone(),
-        look_every: config.leftovers.every,
-        bearable: outrider_control::orphans::Bounds {
+        state_backup_interval: config.copies.every,
+        survey_interval: config.leftovers.every,
+        orphan_bounds: outrider_control::settings::Bounds {
             checkpoint_ms: millis(config.leftovers.checkpoint_age),
             merge_ms: millis(config.leftovers.merge),
         },
@@ -432,7 +415,7 @@ type Served = oneshot::Receiver<Result<(), tonic::transport::Error>>;
 
 fn serve(
     leader: &Arc<Leader>,
-    enroller: &Arc<Enroller>,
+    (enroller, sealer): (&Arc<Enroller>, &CopySealer),
     identity: &Identity,
     frontend: Routes,
     listener: tokio::net::TcpListener,
@@ -453,7 +436,7 @@ fn serve(
         .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)))
         .add_service(RaftService::server(leader.member().clone()))
         .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
-        .add_service(StorageService::server(Arc::clone(leader), tasks.clone()))
+        .add_service(StorageService::server(Arc::clone(leader), sealer.clone(), tasks.clone()))
         .add_service(ByCertificate(PeopleService::server(Arc::clone(leader))))
         .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
         .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
@@ -515,7 +498,8 @@ async fn hold_keys(
             }
             break;
         }
-        if leader.may_begin(look) && leader.member().prove().await.is_ok() {
+        if leader.ask(|c, cx| c.may_create_keys(look, cx)) && leader.member().prove().await.is_ok()
+        {
             let keys = keys::create(fabric, kek)?;
             if let Err(error) = leader.propose(Change::CreateKeys(Box::new(keys))).await {
                 tracing::debug!(%error, "another leader makes the keys");

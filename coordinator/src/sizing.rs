@@ -6,7 +6,10 @@
 use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
-use outrider_control::schedule::{Decision, Limits, Live, Planner};
+use outrider_control::schedule::Decision;
+use outrider_control::schedule::Live;
+use outrider_control::schedule::Planner;
+use outrider_control::settings::Limits;
 use outrider_control::settings::RetentionConfig;
 use outrider_proto::ids::{
     ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
@@ -19,7 +22,7 @@ use outrider_state::retention::policy::{Candidate, Rule, Verdict, judge};
 use outrider_state::{Change, Command, State};
 
 use crate::leader::backup;
-use crate::leader::collecting::interval;
+use outrider_control::gc::interval;
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -7,60 +7,20 @@
 
 mod absence;
 mod clones;
+pub(crate) mod controller;
+pub(crate) mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::events::{Event, Instance, Searched};
 use absence::Absence;
-pub use absence::{MOST_SOUGHT, Searched};
+use absence::MOST_SOUGHT;
 use clones::Clones;
-pub use clones::Hints;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_state::inventory::images::Images;
 use outrider_state::inventory::vms::{Sighting, Traits, Vm, is_placed, is_primary};
 use outrider_state::{Change, State, levels};
-
-/// A VM instance as one agent reports it.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Instance {
-    pub facts: Sighting,
-    /// False for a planned VM, which never claims its placement.
-    pub realized: bool,
-    /// The owner that the cluster database names, as read by this agent.
-    pub owner: Option<String>,
-    pub hints: Hints,
-}
-
-/// What an agent reports.
-#[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "most events are of the largest kind")]
-pub enum Event {
-    /// All VMs on the host, and the cluster's list of nodes that are up and down.
-    Inventory {
-        host: String,
-        realm: String,
-        vms: Vec<Instance>,
-        up: Vec<String>,
-        down: Vec<String>,
-    },
-    /// A VM appeared or changed.
-    Seen { host: String, instance: Instance },
-    /// The host no longer has the VM.
-    Gone { host: String, vm: VmKey },
-    /// The cluster database names an owner.
-    Owner { vm: VmKey, owner: String },
-    /// The cluster database reports a host as up or down.
-    Host { realm: String, host: String, up: bool },
-    /// This leader has not heard the host's agent for longer than any lease lives, or hears it
-    /// again.
-    Silent { host: String, silent: bool },
-    /// The host was removed from the fabric.
-    Forgotten { host: String },
-    /// A host's answer to a search for VMs that no host reports.
-    Searched(Searched),
-    /// The state has changed which instances are clones.
-    Review,
-}
 
 /// What agents reported to this leader.
 #[derive(Debug, Default)]

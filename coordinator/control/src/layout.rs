@@ -5,8 +5,10 @@
 //! The leader computes each layout and proposes the result, because floating-point results may
 //! differ between machines.
 
+pub(crate) mod controller;
 pub mod guard;
 mod placement;
+pub(crate) mod repair;
 pub mod steps;
 
 use outrider_state::storage::{NewLayout, Slots, Storage};

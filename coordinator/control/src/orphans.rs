@@ -2,6 +2,7 @@
 //! child files that no duty and no base explains, and determines their likely owner and a remedy.
 //! Pure; it changes nothing on hosts.
 
+pub mod controller;
 mod message;
 mod since;
 mod watch;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 pub use message::from_message;
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
-pub use watch::{Bounds, Watch};
+pub use watch::Watch;
 
 /// What a host reports about one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 
 pub mod backup_window;
 pub mod churn;
+pub(crate) mod controller;
 pub mod crash_check;
 mod futile;
 mod load;
@@ -14,6 +15,7 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::settings::Limits;
 use backup_window::{Closed, Gates};
 use futile::Futile;
 use load::Load;
@@ -24,42 +26,6 @@ use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, RestoreKind, Stage, Work};
 use queue::{Passed, Queue};
 use runs::Runs;
-
-/// Limits on concurrent jobs, retries, and history.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Number of jobs that one host runs at a time.
-    pub per_host: usize,
-    /// Number of jobs that the fabric runs at a time.
-    pub fabric: usize,
-    /// Number of backups that read from one volume at a time.
-    pub per_volume: Option<usize>,
-    /// Number of jobs that one storage node serves at a time.
-    pub per_storage_node: Option<usize>,
-    /// Number of attempts that may fail before the job fails.
-    pub runs: u32,
-    /// Delay before the first retry, milliseconds. It doubles with each further retry.
-    pub back_off_ms: u64,
-    /// Longest delay between retries, milliseconds.
-    pub back_off_max_ms: u64,
-    /// How long ended jobs are kept, milliseconds; 0: forever.
-    pub keep_jobs_ms: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            per_host: 4,
-            fabric: 64,
-            per_volume: None,
-            per_storage_node: None,
-            runs: 3,
-            back_off_ms: 5_000,
-            back_off_max_ms: 300_000,
-            keep_jobs_ms: 0,
-        }
-    }
-}
 
 /// What only the leader knows.
 #[derive(Debug, Clone, Default)]

@@ -3,7 +3,78 @@
 use std::time::Duration;
 
 use outrider_process::config::{ByteSize, time};
+use outrider_proto::ids::FabricId;
+use outrider_state::access::enrolment::Authority;
 use serde::Deserialize;
+
+/// Settings that do not change while the process runs.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub fabric: FabricId,
+    /// This member's number, and the address where others reach it.
+    pub id: u64,
+    pub address: String,
+    pub lease: LeaseConfig,
+    pub storage: StorageConfig,
+    pub limits: Limits,
+    pub retention: RetentionConfig,
+    /// Interval between two state backups. Zero disables them.
+    pub state_backup_interval: Duration,
+    /// Interval between two checks of a host for what backups left there.
+    pub survey_interval: Duration,
+    pub orphan_bounds: Bounds,
+    /// Time between the two checks of all hosts that prove that a VM no longer exists.
+    pub absent_after: Duration,
+    /// Certificate of the fabric's CA, PEM.
+    pub ca_pem: String,
+    /// The enrolment CA beside this member's certificate.
+    pub enrolment: Option<Authority>,
+}
+
+/// Limits on concurrent jobs, retries, and history.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Number of jobs that one host runs at a time.
+    pub per_host: usize,
+    /// Number of jobs that the fabric runs at a time.
+    pub fabric: usize,
+    /// Number of backups that read from one volume at a time.
+    pub per_volume: Option<usize>,
+    /// Number of jobs that one storage node serves at a time.
+    pub per_storage_node: Option<usize>,
+    /// Number of attempts that may fail before the job fails.
+    pub runs: u32,
+    /// Delay before the first retry, milliseconds. It doubles with each further retry.
+    pub back_off_ms: u64,
+    /// Longest delay between retries, milliseconds.
+    pub back_off_max_ms: u64,
+    /// How long ended jobs are kept, milliseconds; 0: forever.
+    pub keep_jobs_ms: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            per_host: 4,
+            fabric: 64,
+            per_volume: None,
+            per_storage_node: None,
+            runs: 3,
+            back_off_ms: 5_000,
+            back_off_max_ms: 300_000,
+            keep_jobs_ms: 0,
+        }
+    }
+}
+
+/// Limits above which a condition raises an alarm, milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// Age of a backup's checkpoint.
+    pub checkpoint_ms: u64,
+    /// How long a VM may merge, or write to child files that no checkpoint explains.
+    pub merge_ms: u64,
+}
 
 /// `[lease]`.
 #[derive(Debug, Clone, Deserialize)]

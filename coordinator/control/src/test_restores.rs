@@ -1,3 +1,81 @@
-//! Test restores show that VMs can be restored.
+//! Starts the test restores that show that VMs can be restored.
 
 pub mod due;
+
+use std::time::Duration;
+
+use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+
+use self::due::Due;
+use crate::action::Action;
+use crate::context::Context;
+use crate::ids::IdSource;
+use crate::protection::Overview;
+use crate::schedule::Live;
+use outrider_state::Change;
+use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use outrider_state::levels;
+use outrider_state::points::test_restores::{TestRestore, test_vm_name};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a VM may take to boot. The result is not urgent, and the host may be busy.
+const BOOT_TIMEOUT_MS: u64 = 10 * 60 * 1000;
+
+#[derive(Debug, Default)]
+pub(crate) struct TestRestoreController {
+    last_check: Option<Duration>,
+}
+
+impl TestRestoreController {
+    /// Asks for the protection of all VMs at intervals, if some group has test restores.
+    pub(crate) fn check(&mut self, cx: &Context<'_>) -> Vec<Action> {
+        if self.last_check.is_some_and(|last| cx.now.since(last) < CHECK_INTERVAL) {
+            return Vec::new();
+        }
+        self.last_check = Some(cx.now.monotonic);
+        let is_enabled = cx.state.members.level >= levels::PROOFS
+            && cx.state.groups.values().any(|group| group.policy.proof.is_some());
+        Vec::from_iter(is_enabled.then_some(Action::JudgeProtection))
+    }
+}
+
+/// Creates the jobs of the test restores that are due.
+pub(crate) fn start(overview: &Overview, live: &Live, cx: &Context<'_>) -> Vec<Action> {
+    let start = |Due { vm, group, point, manifest, host, folder, boot }| {
+        tracing::info!(%vm, %point, host, "test restore started");
+        let request = TestRestoreRequest { point, manifest, host, folder, boot };
+        Action::propose(Change::CreateJob(Box::new(request.job(vm, Some(group), cx.ids))))
+    };
+    due::due(cx.state, overview, live, cx.now.unix_ms).into_iter().map(start).collect()
+}
+
+/// The recovery point of a test restore, and the place where the VM is made.
+#[derive(Debug)]
+pub struct TestRestoreRequest {
+    pub point: PointId,
+    pub manifest: ChunkId,
+    pub host: String,
+    /// Empty: the host chooses a volume.
+    pub folder: String,
+    /// Whether the VM has to boot. Otherwise it is not started.
+    pub boot: bool,
+}
+
+impl TestRestoreRequest {
+    pub fn job(self, vm: VmKey, group: Option<GroupId>, ids: &dyn IdSource) -> NewJob {
+        let check = BootCheck { patience_ms: BOOT_TIMEOUT_MS, ..BootCheck::default() };
+        ids.new_job(vm, group, |id| {
+            Work::Restore(Box::new(Restore {
+                folder: self.folder,
+                kind: RestoreKind::Test(TestRestore::default()),
+                options: RestoreOptions {
+                    disconnect: true,
+                    discard_saved_state: true,
+                    boot_check: self.boot.then_some(check),
+                    ..RestoreOptions::default()
+                },
+                ..Restore::copy(self.point, self.manifest, self.host, test_vm_name(id))
+            }))
+        })
+    }
+}

@@ -92,10 +92,13 @@ impl Alerts {
             }
             if self.leader.member().leads().is_none() {
                 standing = Standing::new(self.config.after);
-                self.leader.board().set("alerts", Vec::new());
+                self.leader.board.set("alerts", Vec::new());
                 continue;
             }
-            standing.look(self.leader.alarms(), self.leader.member().clock().monotonic());
+            standing.look(
+                crate::alarms::active(&self.leader),
+                self.leader.member().clock().monotonic(),
+            );
             // Receivers are served at the same time, so that one that hangs does not delay the others.
             let rounds: Vec<_> =
                 lines.iter_mut().map(|line| self.serve(line, &standing, &pace, began_ms)).collect();
@@ -104,7 +107,7 @@ impl Alerts {
                 _ = futures::future::join_all(rounds) => {}
             }
             let failures = lines.iter().filter_map(|line| line.failure.clone()).collect();
-            self.leader.board().set("alerts", failures);
+            self.leader.board.set("alerts", failures);
         }
     }
 
@@ -127,7 +130,7 @@ impl Alerts {
         let overview = self.leader.protection();
         let vms = self.leader.member().replica().read(|state| Coverage::of(state, &overview));
         let fabric = self.leader.settings().fabric.to_string();
-        let message = Message::report(&self.leader.alarms(), &vms, &fabric);
+        let message = Message::report(&crate::alarms::active(&self.leader), &vms, &fabric);
         self.deliver(line, &message, until(record, now_ms)).await;
     }
 

@@ -1,3 +1,4 @@
-//! The alarms about coordinators.
+//! The alarms about coordinators. They need what Raft knows, so they are not in `outrider_control`.
 
-pub(crate) mod members;
+pub(super) mod members;
+pub(super) mod own;

@@ -1,27 +1,24 @@
 //! The gRPC service for agents: one stream each, and the calls that fence their work.
 
+mod stream;
+
 use std::future::Future;
 use std::sync::Arc;
 
-use outrider_control::follow::Event;
 use outrider_control::{schedule, wire};
-use outrider_process::identity::{PeerName, Validity};
+use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::telemetry::propagate;
 use outrider_proto::ids::{ChunkId, DutyId, JobId, VmKey};
-use outrider_proto::model::{self, FieldError, parse, required};
+use outrider_proto::model::{self, parse, required};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_server::{Agent, AgentServer};
-use outrider_proto::rpc::agent_up::What;
-use outrider_proto::rpc::vm_change;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
-use outrider_state::inventory::hosts::Attached;
 use outrider_state::jobs::cleanup::{DutyStep, NewDuty};
 use outrider_state::jobs::takeover::Offer;
 use outrider_state::jobs::{Job, Report, Work};
-use outrider_state::points::test_restores::is_test_vm;
 use outrider_state::{Change, Outcome, State, levels};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -30,7 +27,9 @@ use tracing::Instrument;
 
 use super::departures;
 use crate::commit;
-use crate::leader::{AgentSession, Leader, Progress, refusal, taken_ms};
+use crate::leader::Leader;
+use outrider_control::clocks::taken_ms;
+use outrider_control::verification::sample_point_of;
 
 pub(crate) struct AgentService {
     leader: Arc<Leader>,
@@ -104,66 +103,7 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<rpc::AgentUp>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let peer = caller::require(&request, Role::Node)?;
-        let key = caller::key_of(&request).unwrap_or_default();
-        let life = certificate_life(&request);
-        let address = request
-            .remote_addr()
-            .map_or_else(|| "an unknown address".to_owned(), |a| a.to_string());
-        let mut up = request.into_inner();
-        let hello = match up.message().await?.and_then(|m| m.what) {
-            Some(What::Hello(hello)) => hello,
-            _ => return Err(Status::invalid_argument("the first message must be Hello")),
-        };
-        caller::same_name(&peer, &hello.host)?;
-        if hello.realm.is_empty() || hello.realm.contains('/') {
-            return Err(Status::invalid_argument(format!(
-                "realm {:?} is empty or holds a slash; set `realm` of the agent to the name of its cluster",
-                hello.realm
-            )));
-        }
-        let renews_tickets = hello.renews_tickets;
-        let attached = Attached {
-            host: hello.host,
-            realm: hello.realm,
-            version: hello.version,
-            hypervisor: hello.hypervisor,
-            capabilities: hello.capabilities.map(Into::into),
-            boot_id: hello.boot_id,
-            started_ms: hello.host_started_unix_ms,
-            key,
-        };
-        if let Some(holder) = self.leader.rival_of_agent(&attached, &address).await {
-            return Err(refusal(&peer, &holder));
-        }
-        let (session, down) = self
-            .leader
-            .attach_agent(attached, address, renews_tickets)
-            .await
-            .map_err(|error| super::attach(&self.leader, error))?;
-        self.leader.certificate_of(&peer, life);
-        let leader = Arc::clone(&self.leader);
-        let stop = self.tasks.token();
-        self.tasks.spawn("agent session", async move {
-            loop {
-                let message = tokio::select! {
-                    () = stop.cancelled() => break,
-                    () = session.over.cancelled() => break,
-                    message = up.message() => message,
-                };
-                let what = match message {
-                    Ok(Some(message)) => message.what,
-                    Ok(None) | Err(_) => break,
-                };
-                if let Some(what) = what
-                    && let Err(error) = heard(&leader, &session, what).await
-                {
-                    tracing::warn!(host = session.host, %error, "ignoring an invalid message from the agent");
-                }
-            }
-            leader.detach_agent(&session);
-        });
-        Ok(Response::new(ReceiverStream::new(down)))
+        Ok(Response::new(ReceiverStream::new(self.open_stream(request).await?)))
     }
 
     async fn record_duty(
@@ -246,10 +186,11 @@ impl Agent for AgentService {
             let now = self.leader.member().clock().unix_millis();
             let created = self.read(|state| state.jobs.get(job).map_or(0, |job| job.created_ms));
             r.taken_unix_ms = taken_ms(r.taken_unix_ms, created, now);
-            commit::commit(&self.leader, job, epoch, r)
-                .await
-                .inspect(|_| self.leader.sample_point_of(job))
-                .map_err(|error| commit_status(&self.leader, error))
+            let reply = commit::commit(&self.leader, job, epoch, r).await;
+            let reply = reply.map_err(|error| commit_status(&self.leader, error))?;
+            // Samples propose nothing, so they cannot fail.
+            let _ = self.leader.act(|_, cx| sample_point_of(job, cx.state)).await;
+            Ok(reply)
         })
         .await
     }
@@ -450,99 +391,6 @@ impl AgentService {
         let duty = self.read(|state| state.duties.get(&id).map(wire::duty));
         rpc::DutyReply { duty: Some(duty.unwrap_or_else(|| wire::done_duty(id, job))) }
     }
-}
-
-/// Validity of the caller's certificate.
-pub(super) fn certificate_life<T>(request: &Request<T>) -> Option<Validity> {
-    request.peer_certs()?.first().and_then(Validity::of)
-}
-
-/// Handles one message of an agent's stream.
-async fn heard(leader: &Leader, session: &AgentSession, what: What) -> Result<(), FieldError> {
-    match what {
-        What::Hello(_) => {}
-        What::Heartbeat(beat) => leader.heartbeat(session, beat.beat).await,
-        What::Clock(answer) => leader.agent_clock(session, &answer),
-        What::Inventory(inventory) => {
-            let vms = inventory
-                .vms
-                .into_iter()
-                .map(wire::to_instance)
-                .collect::<Result<Vec<_>, _>>()?
-                .into_iter()
-                .filter(|instance| own_realm(session, &instance.facts.vm))
-                .filter(|instance| !is_test_vm(&instance.facts.name))
-                .collect();
-            let event = Event::Inventory {
-                host: session.host.clone(),
-                realm: session.realm.clone(),
-                vms,
-                up: inventory.nodes_up,
-                down: inventory.nodes_down,
-            };
-            leader.report(session.term, event).await;
-        }
-        What::Change(change) => {
-            if let Some(event) = changed(session, change)? {
-                leader.report(session.term, event).await;
-            }
-        }
-        What::Progress(p) => {
-            let (job, epoch) = wire::held("JobProgress", &p.job_id, p.lease_epoch)?;
-            let progress = Progress {
-                runs_from_point: p.is_running_from_point(),
-                phase: p.phase,
-                stats: wire::to_stats(p.stats),
-                total_bytes: p.total_bytes,
-                waits: p.waits,
-                runs_since_ms: None,
-            };
-            leader.progressed(session, job, epoch, progress);
-        }
-        What::Survey(survey) => leader.surveyed(session, survey).await,
-        What::Room(answer) => leader.room_answered(session, answer),
-        What::Closed(closed) => {
-            let (job, epoch) = wire::held("SourcesClosed", &closed.job_id, closed.lease_epoch)?;
-            if let Err(error) = leader.closed(session, job, epoch).await {
-                // The lease expires by the leader's clock instead.
-                tracing::debug!(%error, host = session.host, "closing was not recorded");
-            }
-        }
-    }
-    Ok(())
-}
-
-fn changed(session: &AgentSession, change: rpc::VmChange) -> Result<Option<Event>, FieldError> {
-    let host = session.host.clone();
-    let event = match required("VmChange", "what", change.what)? {
-        vm_change::What::Seen(facts) => {
-            let instance = wire::to_instance(facts)?;
-            let counts =
-                own_realm(session, &instance.facts.vm) && !is_test_vm(&instance.facts.name);
-            counts.then_some(Event::Seen { host, instance })
-        }
-        vm_change::What::Gone(vm) => {
-            let vm = VmKey::try_from(&vm)?;
-            own_realm(session, &vm).then_some(Event::Gone { host, vm })
-        }
-        vm_change::What::Owner(change) => {
-            let vm = model::vm_key("OwnerChange", change.vm.as_ref())?;
-            own_realm(session, &vm).then_some(Event::Owner { vm, owner: change.owner })
-        }
-        vm_change::What::Host(state) => {
-            Some(Event::Host { realm: session.realm.clone(), host: state.host, up: state.up })
-        }
-    };
-    Ok(event)
-}
-
-/// Whether the VM is in the agent's realm. Agents may report only on their own.
-fn own_realm(session: &AgentSession, vm: &VmKey) -> bool {
-    let own = vm.realm == session.realm;
-    if !own {
-        tracing::warn!(host = session.host, vm = %vm, "a VM of another realm was left out");
-    }
-    own
 }
 
 fn answer(

@@ -142,7 +142,7 @@ impl Certificates for CertificatesService {
             ));
         }
         let issued = issue(leader, &self.enroller, &signing, peer.role, &peer.name, life)?;
-        leader.certificate_of(&peer, life_of(&issued.chain_pem));
+        super::attach::record_certificate(leader, &peer, life_of(&issued.chain_pem));
         tracing::info!(%peer, "a certificate was renewed");
         Ok(Response::new(issued))
     }

@@ -163,7 +163,7 @@ impl Operator for OperatorService {
         request: Request<rpc::ListHostsRequest>,
     ) -> Result<Response<rpc::ListHostsReply>, Status> {
         self.enter(&request).await?;
-        let (live, heard) = (self.leader.live(), self.leader.heard());
+        let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let hosts = self.read_copy(|state| view::hosts(state, &live, &heard));
         Ok(Response::new(rpc::ListHostsReply { hosts }))
     }

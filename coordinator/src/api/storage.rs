@@ -2,28 +2,72 @@
 
 use std::sync::Arc;
 
+use outrider_control::sessions::Claimant;
+use outrider_control::state_backups::Objection;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::model::required;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_proto::rpc::storage_registry_server::{StorageRegistry, StorageRegistryServer};
 use outrider_proto::rpc::storage_up::What;
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
+use outrider_state::{Change, Outcome, Refusal};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::agent::certificate_life;
-use crate::leader::{Leader, refusal};
+use super::{attach, proposal, refused};
+use crate::leader::Leader;
+use crate::state_backups::admission::admit;
+use crate::state_backups::object;
+use crate::state_backups::seal::CopySealer;
 
 pub(crate) struct StorageService {
     leader: Arc<Leader>,
+    sealer: CopySealer,
     tasks: TaskSpawner,
 }
 
 impl StorageService {
-    pub(crate) fn server(leader: Arc<Leader>, tasks: TaskSpawner) -> StorageRegistryServer<Self> {
-        StorageRegistryServer::new(Self { leader, tasks })
+    pub(crate) fn server(
+        leader: Arc<Leader>,
+        sealer: CopySealer,
+        tasks: TaskSpawner,
+    ) -> StorageRegistryServer<Self> {
+        StorageRegistryServer::new(Self { leader, sealer, tasks })
+    }
+
+    /// Records a node in the state, and checks that the state includes all that the node holds.
+    async fn register(&self, node: &StorageNode, hello: &rpc::StorageHello) -> Result<(), Status> {
+        let leader = &self.leader;
+        let (generation, is_known) = leader.member().replica().read(|state| {
+            let known = state.storage.nodes.get(&node.name);
+            let known = known.map(|known| StorageNode { online: node.online, ..known.clone() });
+            let has_layout = !state.storage.layout.pgs.is_empty();
+            (has_layout.then_some(state.generation), known.as_ref() == Some(node))
+        });
+        if let Some(found) = generation.filter(|own| *own < hello.generation) {
+            let refusal = Refusal::Recovered { current: hello.generation, found };
+            tracing::error!(storage = node.name, %refusal, "this coordinator dates from before a recovery");
+            object(leader, &node.name, Objection::Recovered);
+            return Err(refused(&refusal));
+        }
+        if !is_known {
+            let seen = leader.propose(Change::StorageSeen(Box::new(node.clone()))).await;
+            if let Outcome::Refused(refusal) = seen.map_err(|error| proposal(leader, error))? {
+                return Err(refused(&refusal));
+            }
+        }
+        admit(leader, &self.sealer, node, hello.holds_data).await.map_err(|objection| {
+            if objection == Objection::Ahead {
+                let why =
+                    "the coordinators are taking over the state backup on this node; try again";
+                return status(&error_code::NO_LEADER, why);
+            }
+            let (what, next) = objection.describe(&node.name);
+            status(&error_code::DENIED, format!("{what}; {next}"))
+        })
     }
 }
 
@@ -36,45 +80,33 @@ impl StorageRegistry for StorageService {
         request: Request<Streaming<rpc::StorageUp>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
         let peer = caller::require(&request, Role::Storage)?;
-        let life = certificate_life(&request);
+        let life = attach::certificate_life(&request);
         let mut up = request.into_inner();
-        let hello = match up.message().await?.and_then(|m| m.what) {
-            Some(What::Hello(hello)) => hello,
-            _ => return Err(Status::invalid_argument("the first message must be StorageHello")),
+        let Some(What::Hello(hello)) = up.message().await?.and_then(|m| m.what) else {
+            return Err(Status::invalid_argument("the first message must be StorageHello"));
         };
         let node = required("StorageHello", "node", hello.node.as_ref())?;
-        let mut node = StorageNode::try_from(node)?;
+        let node = StorageNode { online: false, ..StorageNode::try_from(node)? };
         caller::same_name(&peer, &node.name)?;
-        node.online = false;
-        if let Some(holder) = self.leader.rival_of_storage(&node).await {
-            return Err(refusal(&peer, &holder));
-        }
-        let (session, down) = self
-            .leader
-            .attach_storage(node, &hello)
-            .await
-            .map_err(|error| super::attach(&self.leader, error))?;
-        self.leader.certificate_of(&peer, life);
-        let leader = Arc::clone(&self.leader);
-        let stop = self.tasks.token();
+        let leader = &self.leader;
+        let term = attach::check(leader, &peer, Claimant::Storage(&node)).await?;
+        self.register(&node, &hello).await?;
+        let (session, downlink) =
+            leader.attach_storage(term, &node, &hello).ok_or_else(|| attach::not_leader(leader))?;
+        attach::record_certificate(leader, &peer, life);
+        let (leader, stop) = (Arc::clone(leader), self.tasks.token());
         self.tasks.spawn("storage session", async move {
             loop {
                 let message = tokio::select! {
                     () = stop.cancelled() => break,
-                    () = session.over.cancelled() => break,
+                    () = session.closed.cancelled() => break,
                     message = up.message() => message,
                 };
-                match message.map(|m| m.and_then(|m| m.what)) {
-                    Ok(Some(What::Status(status))) => leader.storage_status(&session, status),
-                    Ok(Some(What::Clock(answer))) => leader.storage_clock(&session, &answer),
-                    Ok(Some(What::Removed(removed))) => leader.roots_removed(&session, &removed),
-                    Ok(Some(What::Locks(report))) => leader.locks_reported(&session, &report),
-                    Ok(Some(What::Hello(_))) => {}
-                    Ok(None) | Err(_) => break,
-                }
+                let Ok(Some(rpc::StorageUp { what: Some(message) })) = message else { break };
+                leader.storage_message(&session, message);
             }
-            leader.detach_storage(&session);
+            leader.detach(&session);
         });
-        Ok(Response::new(ReceiverStream::new(down)))
+        Ok(Response::new(ReceiverStream::new(downlink)))
     }
 }

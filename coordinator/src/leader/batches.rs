@@ -1,14 +1,14 @@
 //! Groups reports of agents, so that one change covers many. Each change waits for the disks of a
-//! majority, and a cluster that drains a host moves hundreds of VMs in a minute.
+//! quorum, and a cluster that drains a host moves hundreds of VMs in a minute.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use outrider_control::follow::Event;
+use outrider_control::events::Event;
 use outrider_proto::ids::VmGuid;
 use tokio::sync::mpsc;
 
 /// Maximum number of reports in one batch.
-const MOST: usize = 128;
+const MAX_BATCH: usize = 128;
 
 /// Queued reports, each with the term of the leader that received it.
 pub(super) struct Batches {
@@ -44,7 +44,7 @@ impl Batches {
         };
         let mut vms: BTreeSet<VmGuid> = about(&first).into_iter().collect();
         let (mut events, mut later) = (vec![first], VecDeque::new());
-        while !vms.is_empty() && events.len() + later.len() < MOST {
+        while !vms.is_empty() && events.len() + later.len() < MAX_BATCH {
             let next = self.waiting.pop_front().or_else(|| self.queue.try_recv().ok());
             let Some((of, event)) = next else { break };
             match about(&event).filter(|_| of == term) {

@@ -44,7 +44,11 @@ impl Leader {
         match self.member.propose(Change::RaiseLevel { level: levels::LEVEL }).await {
             Ok(_) => {
                 // Agents attach again and report what the state did not take in below this level.
-                self.with_term(|term| term.agents.clear());
+                self.with_term(|term, _| {
+                    for host in term.agents.keys().cloned().collect::<Vec<_>>() {
+                        term.close_agent(&host);
+                    }
+                });
                 Ok(())
             }
             Err(ProposeError::Behind(_)) => Ok(()),

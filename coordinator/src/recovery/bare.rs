@@ -8,7 +8,8 @@ use outrider_proto::layout::StorageNode;
 use outrider_state::State;
 use outrider_state::storage::Slots;
 
-use crate::state_backups::nodes::{Holdings, Nodes};
+use crate::state_backups::nodes::Nodes;
+use outrider_control::state_backups::holdings::Holdings;
 
 /// A state with the keys and the nodes that answer, and a layout for reading. `None` if there is no
 /// key record.

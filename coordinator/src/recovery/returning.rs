@@ -20,7 +20,6 @@ use outrider_state::Change;
 use outrider_state::access::keys::Keys;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::retention::{KeepingChange, moment};
-use outrider_storage_client::transport::ChunkTransport;
 use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +41,6 @@ const GRACE: Duration = Duration::from_secs(2);
 /// The task that compares the catalogue while this member leads.
 pub(crate) struct Returning {
     pub(crate) leader: Arc<Leader>,
-    pub(crate) transport: Arc<dyn ChunkTransport>,
 }
 
 impl Returning {
@@ -57,15 +55,15 @@ impl Returning {
                 let (member, now) =
                     (self.leader.member(), self.leader.member().clock().monotonic());
                 let leads = member.leads();
-                if self.leader.take_unlisted_locks() {
+                if self.leader.tell(|c, _| c.take_unlisted_locks()) {
                     due = now;
                 }
                 if leads.is_none() {
-                    self.leader.board().set(ALARMS, Vec::new());
+                    self.leader.board.set(ALARMS, Vec::new());
                 }
                 // Each of these may make further root records or their data readable.
                 let view = leads.map(|term| {
-                    let attachments = self.leader.copies().attachments();
+                    let attachments = self.leader.state_backups(|backups, _| backups.attachments());
                     member.replica().read(|state| {
                         (term, attachments, state.storage.layout.epoch, state.backups.taken_over_ms)
                     })
@@ -94,7 +92,7 @@ impl Returning {
     fn is_ready(&self) -> bool {
         let layout = self.leader.layout();
         self.leader.keys().is_some()
-            && !self.leader.is_contested()
+            && !self.leader.ask(|_, cx| outrider_control::admission::is_contested(cx))
             && !layout.pgs.is_empty()
             && layout.nodes.iter().any(|node| node.online)
     }
@@ -105,7 +103,7 @@ impl Returning {
         let Some(keys) = self.leader.keys().cloned() else { return Ok(false) };
         let nodes: Vec<StorageNode> =
             replica.read(|state| state.storage.nodes.values().cloned().collect());
-        let mut nodes = Nodes::connect(&*self.transport, &nodes).await;
+        let mut nodes = Nodes::connect(&*self.leader.transport, &nodes).await;
         let mut whole = nodes.silent.is_empty();
         let listed = |id: &PointId| replica.read(|state| state.points.contains_key(id));
         let known = |id: &PointId| {
@@ -141,7 +139,7 @@ impl Returning {
             roots.into_iter().partition(|(_, record)| decrypts(&keys, stored.as_ref(), record));
         // A node that does not answer may be the one that holds such records.
         if whole || !keyless.is_empty() {
-            self.leader.board().set(ALARMS, keys_missing(&keyless).into_iter().collect());
+            self.leader.board.set(ALARMS, keys_missing(&keyless).into_iter().collect());
         }
         if roots.is_empty() {
             return Ok(whole);
@@ -150,7 +148,7 @@ impl Returning {
         let writer = WriterId::of(settings.fabric, &format!("coordinator-{}", settings.id));
         let keys = RootKeys::new(&keys, stored, writer);
         let (_layout, seen) = watch::channel(self.leader.layout());
-        let client = StoreClient::over(Arc::clone(&self.transport), seen, Limits::default());
+        let client = StoreClient::over(Arc::clone(&self.leader.transport), seen, Limits::default());
         let store = client.open_job(JobAccess {
             job: JobId::random(),
             ticket: JobTicket::default(),
@@ -164,7 +162,7 @@ impl Returning {
                 replica.read(|state| state.may_be_of(root.job, id, root.taken_unix_ms))
             };
             let Some(root) = Root::decode(record.clear()).ok().filter(may_be) else { continue };
-            self.leader.protect_unlisted(root);
+            self.leader.tell(|c, _| c.protect_unlisted(root));
             match Box::pin(from_root(&store, &keys, &record)).await {
                 Ok(point) => {
                     tracing::warn!(point_id = %id, vm = %point.vm, "a recovery point that the catalogue lacked came back from storage");

@@ -24,11 +24,17 @@ use outrider_storage_client::{
 use tokio::sync::watch;
 
 use super::bare;
-use super::history::{Verdict, includes, judge, rank};
 use super::points::{NotAPoint, RootKeys, from_root};
 use crate::keys::{KeyRing, KeysError};
-use crate::state_backups::nodes::{Holdings, Nodes, Roots, nameless};
+use crate::state_backups::nodes::Nodes;
+use crate::state_backups::nodes::Roots;
+use crate::state_backups::nodes::nameless;
 use crate::state_backups::seal::CopySealer;
+use outrider_control::state_backups::history::Verdict;
+use outrider_control::state_backups::history::includes;
+use outrider_control::state_backups::history::judge;
+use outrider_control::state_backups::history::rank;
+use outrider_control::state_backups::holdings::Holdings;
 
 /// How long connections may take to close.
 const GRACE: std::time::Duration = std::time::Duration::from_secs(2);

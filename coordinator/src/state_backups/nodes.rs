@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join};
+use outrider_control::state_backups::holdings::{Head, Holdings};
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
-use outrider_proto::ids::{DomainId, LayoutEpoch, NodeIncarnation, PointId, SessionId};
+use outrider_proto::ids::{LayoutEpoch, NodeIncarnation, PointId, SessionId};
 use outrider_proto::layout::{Layout, StorageNode};
 use outrider_proto::record::Record;
 use outrider_proto::removal::REMOVAL_FENCE;
 use outrider_proto::state_backup::{HEAD_PREFIX, KEY_RECORDS, StateBackupName, StateBackupPiece};
 use outrider_state::State;
-use outrider_state::access::keys::{Domain, Keys};
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 
-use super::seal::{CopySealer, Head};
+use super::seal::CopySealer;
 
 /// Open sessions with storage nodes.
 pub(crate) struct Nodes {
@@ -27,45 +27,6 @@ pub(crate) struct Nodes {
     found_at: BTreeMap<String, String>,
     /// Errors of the nodes that do not answer.
     pub(crate) silent: Vec<TransportError>,
-}
-
-/// The state backups and key records on some storage nodes.
-#[derive(Default)]
-pub(crate) struct Holdings {
-    /// Complete state backups, with the names of the nodes that hold each.
-    pub(crate) backups: BTreeMap<StateBackupName, (Head, BTreeSet<String>)>,
-    /// Heads that cannot be opened, with the node and the reason.
-    pub(crate) unreadable: Vec<(StateBackupName, String, String)>,
-    /// Key records by name, with the names of the nodes that hold each.
-    pub(crate) keys: BTreeMap<Vec<u8>, (Keys, BTreeSet<String>)>,
-}
-
-impl Holdings {
-    /// The nodes whose newest state backup cannot be opened, with the reason.
-    pub(crate) fn sealed_otherwise(&self) -> impl Iterator<Item = (&String, &String)> {
-        let newest = self.unreadable.iter().filter(|(name, node, _)| {
-            !self.backups.range(*name..).any(|(_, (_, holders))| holders.contains(node))
-        });
-        newest.map(|(_, node, why)| (node, why))
-    }
-
-    /// The keys in the key records that `state` lacks.
-    pub(crate) fn unknown_keys(&self, state: &State) -> BTreeMap<DomainId, Domain> {
-        let all = self.keys.values().flat_map(|(keys, _)| &keys.domains);
-        let unknown = all.filter(|(id, _)| !state.has_domain(id));
-        unknown.map(|(id, domain)| (*id, domain.clone())).collect()
-    }
-
-    /// Disregards what these nodes hold.
-    pub(crate) fn without(&mut self, nodes: &BTreeSet<String>) {
-        let remains = |holders: &mut BTreeSet<String>| {
-            holders.retain(|holder| !nodes.contains(holder));
-            !holders.is_empty()
-        };
-        self.backups.retain(|_, (_, holders)| remains(holders));
-        self.keys.retain(|_, (_, holders)| remains(holders));
-        self.unreadable.retain(|(_, node, _)| !nodes.contains(node));
-    }
 }
 
 /// Why a state backup cannot be read.

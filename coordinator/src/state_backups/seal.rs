@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use outrider_control::state_backups::holdings::{Head, keys_digest};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::{Kind, Record};
@@ -12,38 +13,12 @@ use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer};
 use outrider_proto::state_backup::{StateBackupName, StateBackupPiece, key_record_name};
 use outrider_state::State;
 use outrider_state::access::keys::{Domain, Keys};
-use outrider_state::coordinators::state_backups::Stamp;
-use serde::{Deserialize, Serialize};
 
 /// Plain bytes of a part: small compared to the largest record, large compared to the cost of an
 /// fsync.
 const PART: usize = 2 << 20;
 /// Version of the head's format. New fields need defaults.
 const FORMAT: u32 = 1;
-
-/// The head of a copy.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Head {
-    format: u32,
-    pub(crate) fabric: FabricId,
-    pub(crate) generation: u64,
-    pub(crate) term: u64,
-    pub(crate) index: u64,
-    pub(crate) at_ms: u64,
-    /// Ids of the parts, in order.
-    parts: Vec<ChunkId>,
-    /// Digest of the keys in the copy: see [`keys_digest`].
-    pub(crate) keys: String,
-    /// Epoch of the layout in the copy.
-    pub(crate) layout: u64,
-    /// The authority's certificate, in the exact form that members know, PEM.
-    pub(crate) ca_pem: String,
-    /// Number of recovery points in the copy.
-    pub(crate) points: u64,
-    /// Identifies the backup in the history of the state. Older releases write none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) stamp: Option<Stamp>,
-}
 
 /// Why a record of a copy cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -176,18 +151,6 @@ impl CopySealer {
         let record = self.seal(&key, &plain).map_err(io::Error::other)?;
         if (cutter.take)(key, record) { Ok(()) } else { Err(given_up()) }
     }
-}
-
-impl Head {
-    pub(crate) fn parts(&self) -> u32 {
-        u32::try_from(self.parts.len()).unwrap_or(u32::MAX)
-    }
-}
-
-/// Identifies a set of keys. A copy with another digest cannot open what is written today.
-pub(crate) fn keys_digest(keys: &Keys) -> String {
-    let text = serde_json::to_vec(keys).expect("keys have text keys only and serialise always");
-    hex::encode(ring::digest::digest(&ring::digest::SHA256, &text))
 }
 
 /// Seals the text of the state while it is written.

@@ -46,10 +46,7 @@ async fn a_fabric_without_a_majority_says_so_first_and_recovers_without_alarms()
     let outcome = fabric.operator.cli(&["status"]);
     assert_eq!(outcome.code, Some(0), "scripts of older releases rest on it: {outcome:?}");
     let first = outcome.stdout.lines().next().unwrap_or_default();
-    assert!(
-        first.contains("no majority") && first.contains("start the coordinators"),
-        "{outcome:?}"
-    );
+    assert!(first.contains("no quorum") && first.contains("start the coordinators"), "{outcome:?}");
     let status = fabric.operator.cli(&["status", "--json"]).json();
     assert_eq!(status["status"]["stale"], true, "{status}");
     assert_eq!(status["status"]["alarm_list"][0]["code"], "no-majority", "{status}");

@@ -96,7 +96,10 @@ impl Console {
     fn look(&self, seen: &mut Seen) -> News {
         let old = std::mem::replace(&mut seen.state, self.read(State::clone));
         let mut news = News { jobs: self.changed_jobs(seen), ..News::default() };
-        let alarms: Vec<_> = self.leader.alarms().into_iter().map(|a| (a.code, a.object)).collect();
+        let alarms: Vec<_> = outrider_coordinator::alarms::active(&self.leader)
+            .into_iter()
+            .map(|a| (a.code, a.object))
+            .collect();
         let conditions = self.leader.protection().counts();
         let new = &seen.state;
         let ended = new.jobs.ended_since(&old.jobs);

@@ -12,22 +12,10 @@ use std::time::Duration;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_state::State;
 
-/// Maximum number of VMs in one search.
-pub const MOST_SOUGHT: usize = 64;
+use crate::events::Searched;
 
-/// A host's answer to a search: which of the VMs it knows in any form, or finds in the cluster
-/// database.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Searched {
-    pub host: String,
-    pub realm: String,
-    /// When the search was sent, by the leader's monotonic clock. The host looked later than this.
-    pub asked: Duration,
-    pub sought: Vec<VmGuid>,
-    pub found: Vec<VmGuid>,
-    /// Members of the host's cluster, in any state. Empty for a stand-alone host.
-    pub cluster: Vec<String>,
-}
+/// Maximum number of VMs in one search.
+pub(super) const MOST_SOUGHT: usize = 64;
 
 /// The answers that this leader received.
 #[derive(Debug, Default)]

@@ -14,18 +14,7 @@ use outrider_state::inventory::images::{Image, Images};
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
 
-use super::{Event, Instance};
-
-/// What may explain why an instance has other images than its VM had.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Hints {
-    /// The process received the VM by migration.
-    pub arrived: bool,
-    /// The process is migrating the VM away, or has done so.
-    pub leaving: bool,
-    /// The images that the VM's last backup on this host read no longer exist.
-    pub previous_missing: bool,
-}
+use crate::events::{Event, Instance};
 
 /// The realized instances with images, as their agents reported them to this leader.
 #[derive(Debug, Default)]

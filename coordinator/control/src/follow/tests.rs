@@ -4,6 +4,7 @@ use outrider_proto::ids::VmRole;
 use outrider_state::testing::{World, key, sighting};
 
 use super::*;
+use crate::events::Hints;
 
 mod absence;
 mod clones;

@@ -11,15 +11,7 @@ use outrider_state::inventory::stuck::Lasting;
 use super::since::{children, looked_at};
 use super::{Kind, Known, Owner, VmLeftovers, orphans};
 use crate::alarm::{Alarm, Code};
-
-/// Limits above which a condition raises an alarm, milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
-    /// Age of a backup's checkpoint.
-    pub checkpoint_ms: u64,
-    /// How long a VM may merge, or write to child files that no checkpoint explains.
-    pub merge_ms: u64,
-}
+use crate::settings::Bounds;
 
 /// The last report about one VM.
 #[derive(Debug, Clone)]

@@ -123,8 +123,12 @@ mod tests {
     use outrider_state::{Change, Outcome};
 
     use super::*;
+    use crate::schedule::Decision;
+    use crate::schedule::Live;
+    use crate::schedule::Waits;
     use crate::schedule::tests::decide;
-    use crate::schedule::{Decision, Limits, Live, Waits, waits};
+    use crate::schedule::waits;
+    use crate::settings::Limits;
     use crate::testing::backup;
 
     const HOUR: u64 = 3_600_000;

@@ -7,7 +7,9 @@ use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
 
-use super::{Limits, Live, Waits};
+use super::Live;
+use super::Waits;
+use crate::settings::Limits;
 
 /// A volume and the cluster or host that it belongs to. Hosts may use the same name for different
 /// volumes.

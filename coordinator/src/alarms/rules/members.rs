@@ -4,7 +4,7 @@ use outrider_control::alarm::{Alarm, Code};
 use outrider_process::config::ByteSize;
 use outrider_raft::peers::PeerView;
 
-use crate::leader::Offset;
+use outrider_control::clocks::ClockOffset;
 
 /// Number of log entries that a member may lag behind. More than there are between two snapshots of
 /// a small state.
@@ -109,8 +109,8 @@ pub(crate) fn seen(
                 "run `outrider fabric renew --dir DIR`: see docs/operations/certificates.md",
             );
         }
-        let give_ms = u64::try_from(view.round_trip.as_millis() / 2).unwrap_or(u64::MAX);
-        alarms.extend(Offset { ms: view.clock_offset_ms, give_ms }.alarm(&object));
+        let error_ms = u64::try_from(view.round_trip.as_millis() / 2).unwrap_or(u64::MAX);
+        alarms.extend(ClockOffset { ms: view.clock_offset_ms, error_ms }.alarm(&object));
     }
     alarms
 }

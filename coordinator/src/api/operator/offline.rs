@@ -9,8 +9,9 @@ use tonic::Status;
 use super::refusals::named;
 use super::{list_points, names, view};
 use crate::keys::wrapped;
-use crate::leader::{operator_ticket, wire_layout};
+use crate::leader::operator_ticket;
 use crate::recovery::Found;
+use outrider_control::sessions::wire_layout;
 
 impl Found {
     /// Recovery points, the newest last. Of one VM if `vm` is not empty.

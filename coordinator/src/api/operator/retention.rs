@@ -41,7 +41,7 @@ impl OperatorService {
 
     /// Whether all storage nodes enforce locks.
     pub(super) fn can_lock(&self) -> Result<(), Status> {
-        let old = self.leader.old_storage();
+        let old = self.leader.ask(|c, cx| c.outdated_storage(cx));
         if old.is_empty() {
             return Ok(());
         }
@@ -111,8 +111,8 @@ impl Seen {
         Self {
             now: service.now(),
             delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
-            kept_by_storage: service.leader.kept_by_storage(),
-            overdue_locks: service.leader.overdue_locks(),
+            kept_by_storage: service.leader.ask(|c, _| c.kept_by_storage()),
+            overdue_locks: service.leader.ask(|c, cx| c.overdue_locks(cx)),
         }
     }
 
@@ -258,7 +258,7 @@ impl Retention for OperatorService {
     ) -> Result<Response<rpc::KeptPoints>, Status> {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
-        self.leader.locks_read_back().await;
+        self.leader.wait_for_locks().await;
         let points = self.read(|state| ids(state, &r))?;
         let change = KeepingChange::Delete {
             points: points.iter().map(|point| (*point, DutyId::random())).collect(),
@@ -270,7 +270,7 @@ impl Retention for OperatorService {
         names.sort();
         let what = format!("delete {}{}", names.join(" "), if r.last { " --last" } else { "" });
         self.check(&change)?;
-        if self.leader.clock_is_behind() {
+        if self.leader.ask(|c, cx| c.clocks(cx).is_behind()) {
             return Err(status(
                 &error_code::BUSY,
                 "the clock of the leading coordinator is behind most others, which would shorten the time in which the points can be \
@@ -360,7 +360,7 @@ impl Retention for OperatorService {
             )));
         }
         self.leader.wait_for_clocks().await;
-        if !self.leader.clock_is_trusted() {
+        if !self.leader.ask(|c, cx| c.clocks(cx).is_trusted()) {
             return Err(status(
                 &error_code::BUSY,
                 "the clock of the leading coordinator differs from most others, or they were not compared yet: a lock needs the right \
@@ -380,7 +380,7 @@ impl Retention for OperatorService {
         let until = tokio::time::Instant::now() + CONFIRMED;
         let shown = self.shown_durably(&points, rpc::RetentionEffect::default()).await;
         let (storage_nodes, lacking_nodes) = loop {
-            let (enforce, lack) = self.leader.enforced(revision);
+            let (enforce, lack) = self.leader.ask(|c, cx| c.lock_enforcement(revision, cx));
             if lack.is_empty() || tokio::time::Instant::now() >= until {
                 break (enforce, lack);
             }
@@ -421,7 +421,7 @@ impl Retention for OperatorService {
     ) -> Result<Response<rpc::KeptPoints>, Status> {
         self.enter(&request).await?;
         let r = request.into_inner();
-        self.leader.locks_read_back().await;
+        self.leader.wait_for_locks().await;
         let seen = Seen::new(self);
         let points = self.read_copy(|state| {
             let mut wanted = None;
@@ -565,9 +565,8 @@ impl Retention for OperatorService {
                 confirm = r.confirm,
                 "collection of space"
             );
-            self.leader.ask_for_collection(r.run, r.confirm);
+            self.leader.tell(|c, _| c.request_gc(r.run, r.confirm));
         }
-        let groups = if r.groups { self.leader.group_space().await } else { Vec::new() };
-        Ok(Response::new(rpc::CollectionReply { groups, ..self.leader.collection() }))
+        Ok(Response::new(self.leader.gc_status(r.groups).await))
     }
 }

@@ -16,7 +16,9 @@ use outrider_state::points::Point;
 use outrider_state::points::test_restores::{Proof, ProofResult};
 
 use super::wire;
-use crate::leader::{Leader, Outlook, wire_layout};
+use crate::leader::Leader;
+use crate::leader::Outlook;
+use outrider_control::sessions::wire_layout;
 
 /// Default number of jobs in a list.
 const JOBS: usize = 100;
@@ -399,11 +401,10 @@ pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
 
 pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
     // A member that does not lead knows only its own alarms.
-    let alarms = if stale { leader.own_alarms() } else { leader.alarms() };
+    let alarms = if stale { crate::alarms::own(leader) } else { crate::alarms::active(leader) };
     let statuses = leader.storage_statuses();
-    let state_copy = leader.copies().newest().map(|copy| rpc::StateCopy {
-        unix_ms: copy.at_ms,
-        nodes: u32::try_from(copy.nodes).unwrap_or(u32::MAX),
+    let state_copy = leader.state_backups(|backups, _| backups.newest().cloned()).map(|copy| {
+        rpc::StateCopy { unix_ms: copy.at_ms, nodes: u32::try_from(copy.nodes).unwrap_or(u32::MAX) }
     });
     let layout = leader.layout();
     let metrics = leader.member().raft().metrics().borrow().clone();
@@ -411,8 +412,9 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
     let overview = leader.protection();
     let counts = overview.counts();
     let protected = counts.get(&Condition::Protected).copied().unwrap_or_default();
-    let next_certificate_end =
-        leader.next_end().map(|(object, unix_ms)| rpc::CertificateEnd { object, unix_ms });
+    let next_certificate_end = leader
+        .next_certificate_expiry()
+        .map(|(object, unix_ms)| rpc::CertificateEnd { object, unix_ms });
     leader.member().replica().read(|state| {
         let up = state.hosts.values().filter(|h| h.up).count();
         let storage = state

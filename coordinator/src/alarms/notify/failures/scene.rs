@@ -5,9 +5,14 @@ use std::time::Duration;
 
 use outrider_control::alarm::Alarm;
 use outrider_control::alarm_rules;
-use outrider_control::orphans::{Bounds, Chain, Checkpoint, Kind, VmLeftovers, Watch};
+use outrider_control::orphans::Chain;
+use outrider_control::orphans::Checkpoint;
+use outrider_control::orphans::Kind;
+use outrider_control::orphans::VmLeftovers;
+use outrider_control::orphans::Watch;
 use outrider_control::protection::{Condition, Overview, flaws};
 use outrider_control::schedule::Live;
+use outrider_control::settings::Bounds;
 use outrider_proto::error_code::ErrorCode;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::StorageStatus;
@@ -23,7 +28,7 @@ use crate::alarms;
 use crate::alarms::notify::news::Standing;
 use crate::alarms::notify::{LOOK, Pace};
 use crate::config::AlertsConfig;
-use crate::leader::Offset;
+use outrider_control::clocks::ClockOffset;
 
 pub(super) const HOUR: u64 = 3_600_000;
 pub(super) const DAY: u64 = 24 * HOUR;
@@ -114,7 +119,7 @@ impl Scene {
             alarm_rules::test_restores::seen(state, &overview, now),
             alarm_rules::damage::seen(state),
             self.watch.alarms(state, &Bounds { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
-            Vec::from_iter(Offset { ms: self.host_clock_ms, give_ms: 1 }.alarm("host/hv1")),
+            Vec::from_iter(ClockOffset { ms: self.host_clock_ms, error_ms: 1 }.alarm("host/hv1")),
         ]
         .concat()
     }

@@ -49,7 +49,7 @@ impl OperatorService {
             self.propose(Change::RetireHost { host: host.clone(), by: peer.name.clone() }).await?;
             tracing::info!(operator = peer.name, host, "a host is being removed from the fabric");
         }
-        let (live, heard) = (self.leader.live(), self.leader.heard());
+        let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let (shown, mut waits) = self.read(|state| {
             let shown = view::hosts(state, &live, &heard).into_iter().find(|h| h.name == host);
             let waits = if r.cancel { Vec::new() } else { state.departure(&host).waits() };

@@ -21,8 +21,9 @@ use tonic::{Request, Response, Status};
 use crate::api::operator::{OperatorService, no_keys, view};
 use crate::api::{MAX_MESSAGE, refused};
 use crate::commit::{claims, committed, judge, receipts_lacking, superseded};
-use crate::leader::{Leader, wire_layout};
+use crate::leader::Leader;
 use crate::recovery::points::{RootKeys, from_records};
+use outrider_control::sessions::wire_layout;
 
 impl OperatorService {
     pub(crate) fn imports(leader: Arc<Leader>, tasks: TaskSpawner) -> ImportsServer<Self> {

@@ -10,7 +10,8 @@ use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
 use crate::keys::wrapped;
-use crate::leader::{operator_ticket, wire_layout};
+use crate::leader::operator_ticket;
+use outrider_control::sessions::wire_layout;
 
 impl OperatorService {
     /// Returns ticket, keys and layout, and records the access in the audit log.

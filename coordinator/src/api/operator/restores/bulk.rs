@@ -19,7 +19,9 @@ use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::OperatorService;
-use crate::leader::{Leader, Test, test_job};
+use crate::leader::Leader;
+use crate::leader::test_job;
+use outrider_control::test_restores::TestRestoreRequest;
 
 impl OperatorService {
     pub(crate) fn restores(leader: Arc<Leader>, tasks: TaskSpawner) -> RestoresServer<Self> {
@@ -33,7 +35,7 @@ impl OperatorService {
         let failed = |error| Status::internal(format!("planning the restores failed: {error}"));
         let (state, live, wanted) = input();
         let questions = spawn_blocking(move || plan::questions(&state, &live, &wanted));
-        let rooms = self.leader.rooms(questions.await.map_err(failed)??).await;
+        let rooms = self.leader.free_space(questions.await.map_err(failed)??).await;
         let now_ms = self.leader.member().clock().unix_millis();
         let (state, live, wanted) = input();
         let plan = spawn_blocking(move || plan::plan(&state, &live, &rooms, &wanted, now_ms));
@@ -128,7 +130,7 @@ fn job(state: &State, request: &rpc::RestoresRequest, planned: &Planned) -> Resu
     let mut job = super::job(state, planned.request.clone())?;
     let Work::Restore(restore) = &mut job.work else { return Ok(job) };
     if request.test {
-        let test = Test {
+        let test = TestRestoreRequest {
             point: restore.point,
             manifest: restore.manifest,
             host: restore.host.clone(),

@@ -23,7 +23,10 @@ impl OperatorService {
             return effect;
         }
         let written = self.leader.back_up_state(STATE_BACKUP_TIMEOUT).await;
-        RetentionEffect { not_durable: written.err().unwrap_or_default(), ..effect }
+        RetentionEffect {
+            not_durable: written.err().map(|why| why.to_string()).unwrap_or_default(),
+            ..effect
+        }
     }
 }
 

@@ -79,7 +79,7 @@ impl StorageLayout for OperatorService {
         if let Some(what) = &approval {
             self.settled(what).await?;
         }
-        self.leader.wake();
+        self.leader.signals.dispatch.notify_one();
         let until = tokio::time::Instant::now() + PLANNED;
         let planned =
             || self.read(|state| state.storage.layout.planned == state.storage.wishes.revision);

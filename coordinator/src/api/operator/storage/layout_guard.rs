@@ -24,7 +24,7 @@ impl OperatorService {
     pub(crate) async fn check_layout_change(&self, change: &LayoutChange) -> Result<(), Status> {
         let gives_up_copies = self.read(|state| approval(&state.storage, change).is_some());
         if gives_up_copies {
-            self.leader.locks_read_back().await;
+            self.leader.wait_for_locks().await;
         }
         let (storage, locked) =
             self.read(|state| (state.storage.clone(), state.keeping.locks.len()));
@@ -54,15 +54,12 @@ impl OperatorService {
     /// The storage nodes that run. One that is not attached may only have missed a change of leader,
     /// so it is called at its own address.
     async fn alive(&self, storage: &Storage) -> BTreeSet<String> {
-        let mut alive = BTreeSet::new();
-        if let Some(transport) = self.leader.transport.get() {
-            let attached = self.leader.storage_statuses();
-            let detached = storage.nodes.values().filter(|node| !attached.contains_key(&node.name));
-            let detached: Vec<_> = detached.cloned().collect();
-            let nodes = Nodes::connect(&**transport, &detached).await;
-            alive = nodes.names();
-            nodes.close();
-        }
+        let attached = self.leader.storage_statuses();
+        let detached = storage.nodes.values().filter(|node| !attached.contains_key(&node.name));
+        let detached: Vec<_> = detached.cloned().collect();
+        let nodes = Nodes::connect(&*self.leader.transport, &detached).await;
+        let mut alive = nodes.names();
+        nodes.close();
         alive.extend(self.leader.storage_statuses().into_keys());
         alive
     }

@@ -8,7 +8,8 @@ use outrider_state::{Change, Outcome};
 
 use super::*;
 use crate::api::operator::restores;
-use crate::leader::{Test, test_job};
+use crate::leader::test_job;
+use outrider_control::test_restores::TestRestoreRequest;
 
 const GIB: u64 = 1 << 30;
 
@@ -207,7 +208,13 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
     assert_eq!(steps(&first), [("vm1", Step::Restore)], "{first:?}");
     assert_eq!(first.vms[0].shown.host, "hv2", "where the VM runs");
     let manifest = w.state.points.get(&point).expect("there").manifest;
-    let test = Test { point, manifest, host: "hv2".into(), folder: String::new(), boot: true };
+    let test = TestRestoreRequest {
+        point,
+        manifest,
+        host: "hv2".into(),
+        folder: String::new(),
+        boot: true,
+    };
     let job = test_job(vm, None, test);
     let id = job.id;
     w.apply(Change::CreateJob(Box::new(job)));

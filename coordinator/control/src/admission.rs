@@ -1,0 +1,112 @@
+//! What follows when storage nodes hold more than the state knows of: the fabric may be lost, or the
+//! state old or foreign.
+//!
+//! A node is admitted only when the state includes all state backups and keys on it. A node without a
+//! session gets no layout, no ticket key and no order to remove anything. So such a leader cannot harm
+//! what the node holds.
+
+use crate::alarm::{Alarm, Code};
+use crate::context::Context;
+use crate::sessions::SessionController;
+use crate::state_backups::Objection;
+use outrider_state::State;
+
+/// Whether the state has had a layout.
+pub fn has_begun(state: &State) -> bool {
+    !state.storage.layout.pgs.is_empty() || !state.points.is_empty()
+}
+
+/// Whether a storage node shows that the state may be wrong.
+pub fn is_contested(cx: &Context<'_>) -> bool {
+    objections(cx).any(|(_, objection)| objection.contests())
+}
+
+/// Why nothing may expire, be removed or be collected now.
+pub(crate) fn deletion_obstacle(cx: &Context<'_>) -> Option<String> {
+    if let Some((node, objection)) = objections(cx).find(|(_, objection)| objection.contests()) {
+        let (what, next) = objection.describe(node);
+        return Some(format!("{what}: {next}"));
+    }
+    if !cx.backups.has_surveyed(cx.raft_term) {
+        return Some(
+            "the leader has not read the state backups on enough storage nodes yet: start those that are down"
+                .to_owned(),
+        );
+    }
+    let unconfirmed = "the recovery is not confirmed: run `outrider fabric confirm-recovery`";
+    cx.state.is_unconfirmed().then(|| unconfirmed.to_owned())
+}
+
+/// Storage nodes that hold data of this fabric although the state has never had a layout. The
+/// coordinators have lost the fabric then. New keys or a new layout would prevent its recovery.
+pub(crate) fn holders_of_lost_data(sessions: &SessionController, cx: &Context<'_>) -> Vec<String> {
+    if has_begun(cx.state) {
+        return Vec::new();
+    }
+    // Nodes of older releases report their data only after they have attached.
+    let attached = sessions.storage_nodes().filter(|node| node.holds_data());
+    let names = attached.map(|node| &node.id.name).chain(objections(cx).map(|(node, _)| node));
+    names.cloned().collect()
+}
+
+/// Adds the alarms about lost and recovered states, and removes those that they explain.
+pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, sessions: &SessionController, cx: &Context<'_>) {
+    let holders = holders_of_lost_data(sessions, cx);
+    if !holders.is_empty() {
+        // There are enough storage nodes. The layout is missing only because the state is lost.
+        alarms.retain(|alarm| alarm.code != Code::NoLayout);
+        alarms.push(Alarm::new(
+            Code::FabricLost,
+            "fabric",
+            format!(
+                "this fabric exists: storage {} holds its data, and the coordinators have lost their state",
+                holders.join(", ")
+            ),
+            "stop the coordinators, and run `outrider coordinator recover --kit FILE --config coordinator.toml` on one of them",
+        ));
+    }
+    for (node, objection) in objections(cx) {
+        let object = format!("storage/{node}");
+        let offline =
+            alarms.iter().position(|a| a.code == Code::StorageOffline && a.object == object);
+        let was_offline = offline.map(|place| alarms.remove(place)).is_some();
+        let (what, next) = objection.describe(node);
+        match objection {
+            // One alarm names all nodes that an empty state knows nothing of.
+            _ if !has_begun(cx.state) => {}
+            // A takeover usually ends before nodes count as offline.
+            Objection::Ahead | Objection::Unreachable(_) if !was_offline => {}
+            Objection::Unreachable(_) => {
+                alarms.push(Alarm::new(Code::StorageOffline, object, what, next));
+            }
+            _ => {
+                let what = format!("{what}. Nothing is deleted, and the node is not used");
+                alarms.push(Alarm::new(Code::FabricLost, object, what, next));
+            }
+        }
+    }
+    alarms.extend(unconfirmed_alarm(cx.state));
+}
+
+fn unconfirmed_alarm(state: &State) -> Option<Alarm> {
+    let recovered_ms = state.recovery.as_ref().map(|recovery| recovery.at_ms);
+    let what = if state.backups.taken_over_ms == recovered_ms {
+        "the storage nodes held a newer or another state than the coordinators, which have taken it over"
+    } else {
+        "the coordinators were recovered"
+    };
+    state.is_unconfirmed().then(|| Alarm::new(
+        Code::RecoveryUnconfirmed,
+        "fabric",
+        format!("{what}, and nothing is deleted until an operator has checked the result"),
+        "compare `outrider point list` with what you expect, then run `outrider fabric confirm-recovery`",
+    ))
+}
+
+/// The storage nodes that are not admitted, except those that an operator has removed since.
+fn objections<'a>(cx: &Context<'a>) -> impl Iterator<Item = (&'a String, &'a Objection)> {
+    let storage = &cx.state.storage;
+    cx.backups.objections().iter().filter(|(node, _)| {
+        storage.nodes.contains_key(*node) || !storage.wishes.removed.contains_key(*node)
+    })
+}

@@ -1,0 +1,41 @@
+//! What every controller may read when it decides.
+
+use outrider_proto::ids::DomainId;
+use outrider_proto::removal::Removal;
+use outrider_proto::rpc;
+use outrider_proto::ticket::Ticket;
+
+use crate::ids::IdSource;
+use crate::settings::Settings;
+use crate::state_backups::StateBackupController;
+use crate::time::Now;
+use outrider_state::State;
+
+/// The inputs of a decision, apart from the controllers' own memory.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// The replicated state, as this member has applied it.
+    pub state: &'a State,
+    pub now: Now,
+    pub settings: &'a Settings,
+    /// The term in which Raft reports this member as the leader at this moment.
+    pub raft_term: Option<u64>,
+    /// This controller outlives the others, which start over when a state backup is taken over.
+    pub backups: &'a StateBackupController,
+    /// `None` until the keys are replicated to this member and opened.
+    pub keys: Option<&'a dyn FabricKeys>,
+    pub ids: &'a dyn IdSource,
+}
+
+/// Signs and seals with the fabric's keys. Implementations log why they fail.
+pub trait FabricKeys {
+    /// The public key with which storage nodes verify tickets.
+    fn ticket_key(&self) -> Vec<u8>;
+    fn first_domain(&self) -> DomainId;
+    fn sign_ticket(&self, ticket: &Ticket) -> Vec<u8>;
+    /// The keys of a dedup domain for an agent, with the domain's default chunk size in bytes.
+    /// `None` stands for the first domain.
+    fn job_keys(&self, state: &State, domain: Option<DomainId>) -> Option<(rpc::DomainKeys, u32)>;
+    /// Seals the record that replaces a root record, as the coordinator of these settings.
+    fn seal_removal(&self, removal: Removal, settings: &Settings) -> Option<Vec<u8>>;
+}

@@ -1,0 +1,181 @@
+//! All controllers of one leadership term, and the order in which they decide.
+
+mod feedback;
+mod messages;
+mod queries;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use crate::action::Action;
+use crate::clocks::ClockController;
+use crate::context::Context;
+use crate::follow::controller::FollowController;
+use crate::gc::GcController;
+use crate::layout::controller::{LayoutController, create_first};
+use crate::leases::LeaseController;
+use crate::orphans::controller::OrphanController;
+use crate::progress::ProgressTracker;
+use crate::retention::locks::LockController;
+use crate::retention::{self, RetentionController};
+use crate::schedule::controller::ScheduleController;
+use crate::sessions::{SessionController, wire_layout};
+use crate::settings::Settings;
+use crate::test_restores::TestRestoreController;
+use crate::time::Now;
+use crate::verification::{self, VerificationController};
+use crate::{admission, pruning};
+use outrider_state::levels;
+
+pub use feedback::{Feedback, ScanResult, scan};
+
+/// What a member knows only while it leads. None of it is replicated: agents and storage nodes attach
+/// to the next leader, and report everything again.
+#[derive(Debug)]
+pub struct Controllers {
+    pub sessions: SessionController,
+    term: u64,
+    began: Duration,
+    leases: LeaseController,
+    progress: ProgressTracker,
+    clocks: ClockController,
+    follow: FollowController,
+    schedule: ScheduleController,
+    test_restores: TestRestoreController,
+    orphans: OrphanController,
+    layout: LayoutController,
+    verification: VerificationController,
+    locks: LockController,
+    retention: RetentionController,
+    gc: GcController,
+}
+
+/// A sequence of steps. Different rounds may interleave, but no round overlaps with itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Round {
+    /// Keeps the layout and the jobs going. Also runs after each change of the state.
+    Dispatch,
+    /// Brings all sessions up to date. Follows each dispatch round, also one that failed.
+    Announce,
+    /// Ends recovery points, and collects their space.
+    Retention,
+    Clocks,
+    Pruning,
+}
+
+/// One decision of one controller. Its actions are carried out before the next step reads the state.
+pub type Step = fn(&mut Controllers, &Context<'_>) -> Vec<Action>;
+
+const DISPATCH: &[Step] = &[
+    |c, cx| create_first(&c.sessions, cx),
+    |c, cx| c.layout.check_nodes(&c.sessions, cx),
+    |c, cx| c.layout.advance(&c.sessions, |node| c.gc.has_ordered(node), cx),
+    |c, cx| c.leases.expire(cx),
+    |c, cx| c.sessions.check_liveness(cx),
+    |c, cx| c.follow.record_clones(cx),
+    |c, cx| c.follow.review_clones(&c.sessions, cx.state),
+    |c, cx| c.leases.check_renewals(&c.sessions, cx),
+    |c, cx| c.orphans.survey_due(&c.sessions, |host| c.follow.missing_vms(host, cx.state), cx),
+    |c, _| c.verification.check_catalogue(&c.sessions),
+    |c, cx| verification::record_damage(&c.sessions, cx.state),
+    |c, cx| {
+        c.progress.drop_ended(cx.state);
+        only_if(cx.keys.is_some(), || {
+            let live = c.live(cx);
+            c.schedule.tick(&live, cx)
+        })
+    },
+    |c, cx| only_if(cx.keys.is_some(), || c.test_restores.check(cx)),
+];
+
+const RETENTION: &[Step] = &[
+    |c, cx| c.locks.request_lists(&c.sessions, cx),
+    |c, cx| c.locks.push(&c.sessions, &c.clocks.compare(&c.sessions, cx.now), cx),
+    |c, cx| c.locks.adopt(cx),
+    |c, cx| c.retention.review_policies(cx.now),
+    |c, cx| only_if(c.may_expire(cx), || c.locks.search_expired(cx.now)),
+    |c, cx| only_if(c.may_expire(cx), || c.retention.search_expired(cx)),
+    |c, cx| only_if(c.may_expire(cx), || retention::begin_removals(&c.sessions, &c.locks, cx)),
+    |c, cx| {
+        only_if(admission::deletion_obstacle(cx).is_none(), || {
+            c.retention.remove_roots(&c.sessions, &c.locks, c.gc.is_idle(), cx)
+        })
+    },
+    |c, cx| c.gc.advance(&c.sessions, &c.progress, cx),
+    |c, _| c.gc.send_orders(&c.sessions),
+];
+
+impl Round {
+    /// Longest pause between two rounds, for the changes that only time brings.
+    pub fn interval(self) -> Duration {
+        match self {
+            Self::Dispatch | Self::Announce | Self::Retention => Duration::from_millis(250),
+            Self::Clocks => Duration::from_secs(1),
+            Self::Pruning => Duration::from_secs(600),
+        }
+    }
+
+    /// The steps of a round that begins now.
+    pub fn steps(self, cx: &Context<'_>) -> &'static [Step] {
+        let stores_points = cx.state.members.level >= levels::KEEPING
+            && !cx.state.storage.layout.pgs.is_empty()
+            && cx.keys.is_some();
+        match self {
+            Self::Dispatch => DISPATCH,
+            Self::Announce => &[Controllers::announce],
+            Self::Retention if stores_points => RETENTION,
+            Self::Retention => &[],
+            Self::Clocks => &[|c, cx| c.clocks.ask(&c.sessions, cx.now)],
+            Self::Pruning => &[|_, cx| pruning::search(cx)],
+        }
+    }
+}
+
+impl Controllers {
+    /// Starts a term. Everything that earlier leaders committed must be applied to the state.
+    pub fn new(term: u64, settings: &Settings, now: Now) -> Self {
+        Self {
+            sessions: SessionController::default(),
+            term,
+            began: now.monotonic,
+            leases: LeaseController::new(settings.lease.duration),
+            progress: ProgressTracker::default(),
+            clocks: ClockController::default(),
+            follow: FollowController::new(settings.absent_after),
+            schedule: ScheduleController::default(),
+            test_restores: TestRestoreController::default(),
+            orphans: OrphanController::default(),
+            layout: LayoutController::default(),
+            verification: VerificationController::default(),
+            locks: LockController::default(),
+            retention: RetentionController::default(),
+            gc: GcController::new(),
+        }
+    }
+
+    fn announce(&mut self, cx: &Context<'_>) -> Vec<Action> {
+        let layout = wire_layout(&self.layout(cx));
+        let mut actions = self.sessions.announce_to_agents(layout.as_ref(), self.term, cx);
+        actions.extend(self.leases.offer(&self.sessions, layout.as_ref(), cx));
+        // A storage node that holds data of a lost fabric must continue to verify that fabric's
+        // tickets.
+        if admission::holders_of_lost_data(&self.sessions, cx).is_empty() {
+            actions.extend(self.sessions.announce_to_storage(layout.as_ref(), cx));
+            actions.extend(self.verification.send_orders(&self.sessions, cx.now));
+        }
+        actions
+    }
+
+    /// Nothing may expire under a state that may be old, by a wrong clock, or before forgotten locks
+    /// are back.
+    fn may_expire(&self, cx: &Context<'_>) -> bool {
+        admission::deletion_obstacle(cx).is_none()
+            && self.clocks(cx).is_trusted()
+            && !self.is_reading_locks(cx)
+    }
+}
+
+fn only_if(allowed: bool, decide: impl FnOnce() -> Vec<Action>) -> Vec<Action> {
+    if allowed { decide() } else { Vec::new() }
+}

@@ -1,0 +1,152 @@
+//! Hands the messages of agents and storage nodes, and the requests of operators, to the controllers.
+
+use outrider_proto::ids::VmGuid;
+use outrider_proto::model::FieldError;
+use outrider_proto::root::Root;
+use outrider_proto::rpc::{self, agent_up, storage_up};
+
+use super::Controllers;
+use crate::action::{Action, FollowUp};
+use crate::context::Context;
+use crate::events::Event;
+use crate::follow::messages::Reporter;
+use crate::ids::SessionId;
+use crate::progress::Progress;
+use crate::sessions::AgentHello;
+use crate::{leases, wire};
+
+impl Controllers {
+    /// Starts the session of an agent, after the state has recorded its process.
+    pub fn attach_agent(&mut self, id: &SessionId, hello: AgentHello, cx: &Context<'_>) {
+        self.leases.agent_attached(id, hello.boot_id, cx);
+        self.sessions.attach_agent(id.clone(), hello, cx.now);
+    }
+
+    /// Handles a message from the agent of a host in `realm`. Its session may just have ended.
+    ///
+    /// # Errors
+    /// The message is invalid, and was ignored.
+    pub fn agent_message(
+        &mut self,
+        id: &SessionId,
+        realm: &str,
+        message: agent_up::What,
+        cx: &Context<'_>,
+    ) -> Result<Vec<Action>, FieldError> {
+        use agent_up::What;
+        let (reporter, agent) = (Reporter { host: &id.name, realm }, self.sessions.agent(id));
+        let report = |event| Action::Report(Box::new(event));
+        Ok(match message {
+            What::Heartbeat(beat) => vec![Action::CheckLeadership(FollowUp::Heartbeat {
+                session: id.clone(),
+                beat: beat.beat,
+                received: cx.now.monotonic,
+            })],
+            What::Inventory(inventory) => vec![report(reporter.inventory(inventory)?)],
+            What::Change(change) => Vec::from_iter(reporter.change(change)?.map(report)),
+            What::Progress(p) => {
+                let lease = wire::held("JobProgress", &p.job_id, p.lease_epoch)?;
+                let progress = Progress {
+                    runs_from_point: p.is_running_from_point(),
+                    phase: p.phase,
+                    stats: wire::to_stats(p.stats),
+                    total_bytes: p.total_bytes,
+                    waits: p.waits,
+                    runs_since_ms: None,
+                };
+                self.progress.record(&id.name, lease, progress, cx)
+            }
+            What::Closed(closed) => {
+                let (job, epoch) = wire::held("SourcesClosed", &closed.job_id, closed.lease_epoch)?;
+                leases::closed(&id.name, job, epoch, cx)
+            }
+            What::Survey(survey) => {
+                agent.map(|agent| self.orphans.answered(agent, survey, cx)).unwrap_or_default()
+            }
+            What::Clock(answer) if agent.is_some() => {
+                self.clocks.agent_answered(id, &answer, cx.now);
+                Vec::new()
+            }
+            // The runner asks for free space, and takes the answer.
+            What::Clock(_) | What::Hello(_) | What::Room(_) => Vec::new(),
+        })
+    }
+
+    /// Handles a message from a storage node. Its session may just have ended.
+    pub fn storage_message(
+        &mut self,
+        id: &SessionId,
+        message: storage_up::What,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        use storage_up::What;
+        let is_current = self.sessions.storage_session(id).is_some();
+        match message {
+            What::Status(status) => return self.sessions.record_status(id, status, cx.now),
+            What::Removed(answer) => {
+                self.retention.roots_removed(&id.name, &answer);
+                let locks = answer.kept.iter().filter_map(|kept| kept.lock.as_ref());
+                self.locks.record(&id.name, locks, cx.now);
+            }
+            What::Locks(report) => {
+                self.locks.record(&id.name, &report.locks, cx.now);
+                if is_current {
+                    self.locks.report_received(id, &report);
+                }
+            }
+            What::Clock(answer) if is_current => self.clocks.storage_answered(id, &answer, cx.now),
+            What::Clock(_) | What::Hello(_) => {}
+        }
+        Vec::new()
+    }
+
+    /// Drops the session and the reports of a host that was removed from the fabric.
+    pub fn forget_host(&mut self, host: &str) -> Vec<Action> {
+        self.sessions.forget_host(host);
+        self.orphans.surveys.forget(host);
+        vec![Action::Report(Box::new(Event::Forgotten { host: host.to_owned() }))]
+    }
+
+    /// Surveys a host now, after starting the VM in `start`. Returns the number that the answer will
+    /// have, or `None` if the host's agent is not attached.
+    pub fn survey(
+        &mut self,
+        host: &str,
+        start: Option<VmGuid>,
+        cx: &Context<'_>,
+    ) -> Option<(u64, Action)> {
+        let agent = self.sessions.agent_of(host)?;
+        Some(self.orphans.request(
+            &agent.id,
+            self.follow.missing_vms(host, cx.state),
+            start,
+            cx.now,
+        ))
+    }
+
+    /// Starts or continues a verification on one storage node, or on all if `node` is empty, and returns
+    /// its progress.
+    pub fn verify(
+        &mut self,
+        order: rpc::VerifyOrder,
+        node: &str,
+        cx: &Context<'_>,
+    ) -> Vec<rpc::NodeVerify> {
+        self.verification.verify(order, node, &self.sessions, cx)
+    }
+
+    /// Records that an operator wants a garbage collection now, or confirms a large one.
+    pub fn request_gc(&mut self, run: bool, confirm: bool) {
+        self.gc.request(run, confirm);
+    }
+
+    /// Protects the tree of a root record that the catalogue lacks from garbage collection.
+    pub fn protect_unlisted(&mut self, root: Root) {
+        self.gc.protect_unlisted(root);
+    }
+
+    /// Whether locks were adopted for points that the catalogue lacks, since the last call.
+    pub fn take_unlisted_locks(&mut self) -> bool {
+        std::mem::take(&mut self.locks.adopted_unlisted)
+    }
+}

@@ -1,0 +1,149 @@
+//! What services and operators may ask the controllers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use outrider_proto::ids::{GroupId, JobId, PointId};
+use outrider_proto::layout::Layout;
+use outrider_proto::rpc;
+
+use super::Controllers;
+use crate::alarm::Alarm;
+use crate::clocks::ClockComparison;
+use crate::context::Context;
+use crate::layout::repair;
+use crate::progress::Progress;
+use crate::protection::flaws;
+use crate::schedule::Live;
+use crate::{admission, alarm_rules};
+
+/// Time in which agents and storage nodes find a new leader.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+
+impl Controllers {
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    pub fn term_age(&self, cx: &Context<'_>) -> Duration {
+        cx.now.since(self.began)
+    }
+
+    /// Whether all agents and storage nodes have had the time to attach.
+    pub fn is_settled(&self, cx: &Context<'_>) -> bool {
+        self.term_age(cx) > SETTLING_TIME
+    }
+
+    /// Whether this leader may create the fabric's first keys. It waits for a storage node, but not
+    /// longer than `timeout`, because a fabric may be created before its first one.
+    pub fn may_create_keys(&self, timeout: Duration, cx: &Context<'_>) -> bool {
+        (self.sessions.storage_nodes().next().is_some() || self.term_age(cx) >= timeout)
+            && admission::holders_of_lost_data(&self.sessions, cx).is_empty()
+    }
+
+    /// The attached agents, and what else the scheduler needs beside the state.
+    pub fn live(&self, cx: &Context<'_>) -> Live {
+        let nodes = cx.state.storage.layout.nodes.iter();
+        Live {
+            attached: self
+                .sessions
+                .agents()
+                .map(|a| (a.id.name.clone(), a.hello.boot_id))
+                .collect(),
+            litter: self.orphans.surveys.litter(cx.state),
+            storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
+            storage_outage: self.storage_outage(cx),
+            lent: self.progress.instant_recoveries(),
+        }
+    }
+
+    /// The offline storage nodes without which nothing can be restored.
+    pub fn storage_outage(&self, cx: &Context<'_>) -> Vec<String> {
+        flaws::storage_outage(cx.state, |node| self.sessions.is_online(node))
+    }
+
+    pub fn progress(&self) -> &BTreeMap<JobId, Progress> {
+        &self.progress.jobs
+    }
+
+    /// The layout, with the online state of each storage node.
+    pub fn layout(&self, cx: &Context<'_>) -> Layout {
+        let mut layout = cx.state.storage.layout();
+        if !layout.moves.is_empty() && self.may_expire(cx) {
+            layout.abandoned = repair::abandoned_points(cx);
+        }
+        layout.drained = cx.state.storage.drained();
+        for node in layout.nodes.iter_mut().chain(&mut layout.drained) {
+            node.online = self.sessions.is_online(&node.name);
+        }
+        layout.drained.retain(|node| node.online);
+        layout
+    }
+
+    pub fn clocks(&self, cx: &Context<'_>) -> ClockComparison {
+        self.clocks.compare(&self.sessions, cx.now)
+    }
+
+    /// Whether this leader is new, and its state may still lack locks that storage nodes enforce.
+    pub fn is_reading_locks(&self, cx: &Context<'_>) -> bool {
+        self.locks.is_reading_back(self.term_age(cx), &self.sessions, cx.state)
+    }
+
+    /// Remaining times of the locks that storage nodes enforce beyond their expiry time, milliseconds.
+    pub fn overdue_locks(&self, cx: &Context<'_>) -> BTreeMap<PointId, u64> {
+        self.locks.overdue(cx.now)
+    }
+
+    /// The storage nodes of the layout that have stored all locks up to `revision`, and those that have
+    /// not yet.
+    pub fn lock_enforcement(&self, revision: u64, cx: &Context<'_>) -> (Vec<String>, Vec<String>) {
+        cx.state.storage.layout.nodes.iter().cloned().partition(|name| {
+            self.sessions.storage_node(name).is_some_and(|node| self.locks.enforces(node, revision))
+        })
+    }
+
+    /// For each point to be removed, why a storage node still keeps it.
+    pub fn kept_by_storage(&self) -> BTreeMap<PointId, String> {
+        self.retention.kept.clone()
+    }
+
+    /// Storage nodes of the layout whose release does not support locks and removal.
+    pub fn outdated_storage(&self, cx: &Context<'_>) -> Vec<String> {
+        let is_old =
+            |name: &&String| self.sessions.storage_node(name).is_some_and(|n| n.gc_version == 0);
+        cx.state.storage.layout.nodes.iter().filter(is_old).cloned().collect()
+    }
+
+    pub fn gc_status(&self, cx: &Context<'_>) -> rpc::CollectionReply {
+        self.gc.status(&self.sessions, cx)
+    }
+
+    /// Bytes that only the points of each protection group refer to, as of the last marking.
+    pub fn own_bytes_by_group(&self) -> BTreeMap<Option<GroupId>, u64> {
+        self.gc.own_bytes.clone()
+    }
+
+    /// Alarms about conditions that last too long on hosts.
+    pub fn orphan_alarms(&self, cx: &Context<'_>) -> Vec<Alarm> {
+        self.orphans.surveys.alarms(cx.state, &cx.settings.orphan_bounds, cx.now.unix_ms)
+    }
+
+    /// All alarms about the fabric. `of_vms` are those of [`alarm_rules::of_vms`], which take long to
+    /// derive and need no controller.
+    pub fn alarms(&self, of_vms: Vec<Alarm>, cx: &Context<'_>) -> Vec<Alarm> {
+        let (live, storage) = (self.live(cx), self.sessions.storage_statuses());
+        let mut alarms = alarm_rules::fabric::seen(cx.state, &live, &storage, self.is_settled(cx));
+        alarms.extend(of_vms);
+        alarms.extend(self.sessions.certificate_alarms(cx.now));
+        alarms.extend(self.sessions.identity_alarms(cx.now));
+        alarms.extend(self.clocks.alarms(&self.sessions));
+        alarms.extend(self.follow.alarms(cx));
+        alarms.extend(self.orphan_alarms(cx));
+        alarms.extend(self.gc.alarm(cx.now));
+        alarms.extend(repair::alarm(&self.sessions, cx));
+        alarms.extend(self.retention.alarms.iter().cloned());
+        admission::add_alarms(&mut alarms, &self.sessions, cx);
+        alarms.extend(cx.backups.alarm(cx.now.unix_ms));
+        alarms
+    }
+}

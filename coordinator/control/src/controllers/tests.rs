@@ -1,0 +1,157 @@
+//! Tests of the controllers that have only a few decisions.
+
+use outrider_proto::rpc::{self, agent_down, agent_up, storage_down};
+use outrider_state::Change;
+use outrider_state::groups::{NewGroup, Policy};
+use outrider_state::points::test_restores::ProofRule;
+use outrider_state::testing::backed_up;
+
+use super::*;
+use crate::events::Event;
+use crate::testing::{HOUR, SECOND, TestLeader, proposals, to_agent, to_storage};
+use crate::time::millis;
+
+fn group(leader: &mut TestLeader, policy: Policy) {
+    leader.w.apply(Change::CreateGroup(Box::new(NewGroup {
+        id: outrider_proto::ids::GroupId::random(),
+        name: "all".into(),
+        vms: [].into(),
+        patterns: vec!["vm*".into()],
+        policy,
+        created_ms: leader.w.now,
+    })));
+}
+
+#[test]
+fn a_due_group_gets_its_jobs_and_each_is_leased_to_the_host_of_its_vm() {
+    let mut leader = TestLeader::with_storage();
+    for (number, host) in [(1, "hv1"), (2, "hv2")] {
+        leader.w.vm(number, host);
+        leader.attach_agent(host);
+    }
+    group(&mut leader, Policy { every_ms: millis(HOUR), ..Policy::default() });
+    leader.pass(2 * HOUR);
+    let run = leader.dispatch();
+    assert!(
+        matches!(proposals(&run)[..], [Change::RunGroup { jobs, .. }] if jobs.len() == 2),
+        "{run:?}"
+    );
+    leader.has_quorum = false;
+    assert_eq!(proposals(&leader.dispatch()).len(), 1, "a failure ends the round");
+    leader.has_quorum = true;
+    let leases = leader.dispatch();
+    for host in ["hv1", "hv2"] {
+        assert!(
+            matches!(to_agent(&leases, host)[..], [.., agent_down::What::Lease(_)]),
+            "{leases:?}"
+        );
+    }
+}
+
+#[test]
+fn a_group_with_test_restores_gets_one_for_a_vm_with_a_recovery_point() {
+    let mut leader = TestLeader::with_storage();
+    for host in ["hv1", "hv2", "hv3"] {
+        leader.attach_agent(host);
+    }
+    backed_up(&mut leader.w, 1, "hv1");
+    assert!(!leader.dispatch().contains(&Action::JudgeProtection));
+    let (host, folder, since_ms) = Default::default();
+    let proof = Some(ProofRule { every_ms: millis(HOUR), host, folder, boot: true, since_ms });
+    group(&mut leader, Policy { proof, ..Policy::default() });
+    leader.pass(2 * SECOND);
+    leader.dispatch();
+    assert_eq!(
+        leader.w.state.jobs.restores().filter(|job| job.test_restore().is_some()).count(),
+        1
+    );
+}
+
+#[test]
+fn a_slow_host_is_not_surveyed_again_before_it_has_answered() {
+    let mut leader = TestLeader::new();
+    let id = leader.attach_agent("hv1");
+    let is_surveyed_after = |leader: &mut TestLeader, time| {
+        leader.pass(time);
+        to_agent(&leader.dispatch(), "hv1").iter().any(|m| matches!(m, agent_down::What::Survey(_)))
+    };
+    assert!(!is_surveyed_after(&mut leader, SECOND), "the welcome comes first");
+    assert!(is_surveyed_after(&mut leader, SECOND));
+    assert!(!is_surveyed_after(&mut leader, 59 * SECOND));
+    assert!(is_surveyed_after(&mut leader, SECOND));
+    leader
+        .agent_sends(&id, agent_up::What::Survey(rpc::Survey { number: 2, ..Default::default() }));
+    assert!(is_surveyed_after(&mut leader, 5 * SECOND));
+}
+
+#[test]
+fn only_the_answer_to_the_last_survey_counts_as_a_search() {
+    let mut leader = TestLeader::new();
+    let (vm, id) = (leader.w.vm(1, "hv1"), leader.attach_agent("hv1"));
+    leader.w.backup(&vm).expect("a job waits for the VM");
+    for _ in 0..2 {
+        leader.decide(|controllers, cx| controllers.survey("hv1", None, cx));
+    }
+    let mut found = |number, found: &[&str]| {
+        let found = found.iter().map(|guid| (*guid).to_owned()).collect();
+        let search = Some(rpc::Search { found, cluster_hosts: Vec::new() });
+        let survey = agent_up::What::Survey(rpc::Survey { number, search, ..Default::default() });
+        match &leader.agent_sends(&id, survey)[..] {
+            [Action::Report(event)] => match &**event {
+                Event::Searched(result) => Some(result.found.clone()),
+                other => panic!("{other:?}"),
+            },
+            _ => None,
+        }
+    };
+    assert_eq!((found(1, &[]), found(2, &[])), (None, Some(vec![])));
+    assert_eq!(found(2, &["unreadable"]), Some(vec![vm.guid]));
+}
+
+#[test]
+fn damage_counts_only_after_the_node_has_compared_itself_with_the_catalogue() {
+    let mut leader = TestLeader::with_storage();
+    let (_, point) = backed_up(&mut leader.w, 1, "hv1");
+    let report = |leader: &mut TestLeader, awaits_catalogue| {
+        let points = vec![rpc::DamagedPoint { point_id: point.to_string(), missing: 1 }];
+        let harm = Some(rpc::Harm { points, awaits_catalogue, ..Default::default() });
+        leader.report_status("s1", rpc::StorageStatus { harm, ..Default::default() });
+        let actions = leader.round(Round::Dispatch);
+        let catalogue =
+            matches!(to_storage(&actions, "s1")[..], [storage_down::What::Catalogue(_)]);
+        (catalogue, proposals(&actions).len())
+    };
+    assert_eq!([report(&mut leader, true), report(&mut leader, true)], [(true, 0), (false, 0)]);
+    assert_eq!([report(&mut leader, false), report(&mut leader, false)], [(false, 1), (false, 0)]);
+}
+
+#[test]
+fn a_verification_goes_to_its_node_and_ends_when_no_operator_polls_it() {
+    let mut leader = TestLeader::with_storage();
+    leader.round(Round::Announce);
+    let order = rpc::VerifyOrder { id: "a".into(), manifest: Vec::new() };
+    assert_eq!(
+        leader.decide(|controllers, cx| controllers.verify(order.clone(), "s2", cx)).len(),
+        1
+    );
+    let orders = |orders| {
+        [Action::to_storage("s2", storage_down::What::Verify(rpc::VerifyOrders { orders }))]
+    };
+    assert_eq!(leader.round(Round::Announce), orders(vec![order]));
+    leader.pass(HOUR);
+    assert_eq!(leader.round(Round::Announce), orders(vec![]));
+}
+
+#[test]
+fn ended_jobs_are_pruned_only_if_their_retention_is_limited() {
+    let mut leader = TestLeader::new();
+    let vm = leader.w.vm(1, "hv1");
+    for _ in 0..30 {
+        let job = leader.w.backup(&vm).expect("created");
+        leader.w.apply(Change::Cancel { job, by: "ann".into() });
+    }
+    leader.pass(2 * HOUR);
+    assert_eq!(leader.round(Round::Pruning), []);
+    leader.settings.limits.keep_jobs_ms = millis(HOUR);
+    assert!(matches!(proposals(&leader.round(Round::Pruning))[..], [Change::Prune(_)]));
+}

@@ -1,0 +1,66 @@
+//! Turns the inventory messages of an agent into events.
+
+use outrider_proto::ids::VmKey;
+use outrider_proto::model::{self, FieldError, required};
+use outrider_proto::rpc::{self, vm_change};
+
+use crate::events::{Event, Instance};
+use crate::wire;
+use outrider_state::points::test_restores::is_test_vm;
+
+/// The agent that sent a message. It may report only on its own realm.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reporter<'a> {
+    pub(crate) host: &'a str,
+    pub(crate) realm: &'a str,
+}
+
+impl Reporter<'_> {
+    pub(crate) fn inventory(self, inventory: rpc::Inventory) -> Result<Event, FieldError> {
+        let vms = inventory.vms.into_iter().map(wire::to_instance);
+        let mut vms = vms.collect::<Result<Vec<_>, _>>()?;
+        vms.retain(|instance| self.counts(instance));
+        Ok(Event::Inventory {
+            host: self.host.to_owned(),
+            realm: self.realm.to_owned(),
+            vms,
+            up: inventory.nodes_up,
+            down: inventory.nodes_down,
+        })
+    }
+
+    /// `None` if the change is ignored.
+    pub(crate) fn change(self, change: rpc::VmChange) -> Result<Option<Event>, FieldError> {
+        let host = self.host.to_owned();
+        let event = match required("VmChange", "what", change.what)? {
+            vm_change::What::Seen(facts) => {
+                let instance = wire::to_instance(facts)?;
+                self.counts(&instance).then_some(Event::Seen { host, instance })
+            }
+            vm_change::What::Gone(vm) => {
+                let vm = VmKey::try_from(&vm)?;
+                self.is_own(&vm).then_some(Event::Gone { host, vm })
+            }
+            vm_change::What::Owner(change) => {
+                let vm = model::vm_key("OwnerChange", change.vm.as_ref())?;
+                self.is_own(&vm).then_some(Event::Owner { vm, owner: change.owner })
+            }
+            vm_change::What::Host(state) => {
+                Some(Event::Host { realm: self.realm.to_owned(), host: state.host, up: state.up })
+            }
+        };
+        Ok(event)
+    }
+
+    fn counts(self, instance: &Instance) -> bool {
+        self.is_own(&instance.facts.vm) && !is_test_vm(&instance.facts.name)
+    }
+
+    fn is_own(self, vm: &VmKey) -> bool {
+        let is_own = vm.realm == self.realm;
+        if !is_own {
+            tracing::warn!(host = self.host, %vm, "ignoring a VM of another realm");
+        }
+        is_own
+    }
+}

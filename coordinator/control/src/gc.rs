@@ -1,0 +1,316 @@
+//! Drives garbage collection on the storage nodes. Each stage starts when all nodes have finished the
+//! previous one.
+//!
+//! | stage | ends when |
+//! | --- | --- |
+//! | marking | all nodes know which data recovery points refer to |
+//! | confirming | an operator agrees, if an unusual share would be removed |
+//! | condemning | no node reports the unreferenced data as present any more |
+//! | waiting | all backup attempts have ended that may have been told earlier that the data is present |
+//! | sweeping | all nodes have removed the unreferenced data |
+//!
+//! None of this is replicated. A new leader starts a new collection, and so does one that loses a
+//! node during a collection.
+
+mod deadlocks;
+#[cfg(test)]
+mod model;
+pub(crate) mod payload;
+mod stages;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
+use outrider_proto::root::Root;
+use outrider_proto::rpc::{self, CollectionStep, storage_down::What};
+
+use self::payload::GcPayload;
+use self::stages::{GcStage, Transition};
+use crate::action::{Action, FollowUp, Scan};
+use crate::admission;
+use crate::context::Context;
+use crate::progress::ProgressTracker;
+use crate::sessions::{PerSession, SessionController, StorageSession};
+use outrider_state::jobs::{Job, Work};
+use outrider_state::levels;
+use outrider_state::points::imports::ImportChange;
+use outrider_state::{Change, State};
+
+pub use stages::interval;
+pub use status::{group_space, point_counts};
+
+/// Lowest protocol version of storage nodes that collect garbage safely.
+const MIN_VERSION: u32 = 1;
+
+#[derive(Debug, Default)]
+pub(crate) struct GcController {
+    stage: GcStage,
+    /// Number of the current or the last collection.
+    number: u64,
+    layout: LayoutEpoch,
+    /// Data that the current stage needs.
+    payload: GcPayload,
+    /// Something was removed since the last collection started.
+    has_garbage: bool,
+    /// An operator deleted some of it, and may be waiting for the space.
+    is_awaited: bool,
+    /// A collection has to start now.
+    is_requested: bool,
+    is_confirmed: bool,
+    /// Time between the last collection and the current one.
+    waited: Duration,
+    /// See [`interval`].
+    interval: Duration,
+    /// Space that would be free on all nodes without the points of each protection group, when it
+    /// was last counted. `None` stands for VMs without a group.
+    pub(crate) own_bytes: BTreeMap<Option<GroupId>, u64>,
+    /// When the last collection ended. Initially, when the leader's term began.
+    ended: Option<Duration>,
+    last: Option<GcResult>,
+    /// Since when a problem has held up collections, and the latest description of it.
+    problem: Option<(Duration, String)>,
+    /// No collection starts before this time, so that recovery points can be removed.
+    not_before: Duration,
+    /// Root records that may belong to recovery points that the catalogue lacks.
+    unlisted: BTreeMap<PointId, Root>,
+    /// The last collection and step that were sent to each storage node.
+    ordered: PerSession<Option<(u64, CollectionStep)>>,
+}
+
+/// An attempt at a backup. The next attempt asks the storage nodes again for all that it relies on.
+type BackupAttempt = (JobId, LeaseEpoch);
+
+#[derive(Debug, Clone, Copy)]
+struct GcResult {
+    at_ms: u64,
+    freed_bytes: u64,
+}
+
+/// A storage node of the layout.
+#[derive(Debug, Clone, Default)]
+struct GcNode {
+    attached: bool,
+    version: u32,
+    full: bool,
+    progress: rpc::CollectionProgress,
+    stored_bytes: u64,
+}
+
+/// Why no garbage may be collected now.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum GcObstacle {
+    #[error(
+        "the coordinators were recovered, and no operator has confirmed the result: compare `outrider point list` with what \
+         you expect, then run `outrider fabric confirm-recovery`"
+    )]
+    UnconfirmedRecovery,
+    #[error("some coordinators run an older release: upgrade them")]
+    OldCoordinators,
+    #[error("there is no layout yet: start more storage nodes")]
+    NoLayout,
+    /// A collection must not miss a replica in transit and remove the old one. The wait ends by itself,
+    /// or the alarm about a stalled repair explains why it does not.
+    #[error(
+        "data is on its way to other storage nodes, see `outrider storage layout show`: garbage is collected afterwards"
+    )]
+    DataMoving,
+    #[error("all storage nodes are needed, and {0} cannot be reached: start it")]
+    Unreachable(String),
+    #[error("{0} runs an older release without garbage collection: upgrade it")]
+    OldStorage(String),
+}
+
+impl GcController {
+    /// What was removed under the previous leader may not have been collected.
+    pub(crate) fn new() -> Self {
+        Self { has_garbage: true, ..Self::default() }
+    }
+
+    /// Advances the collection by one stage if possible.
+    pub(crate) fn advance(
+        &mut self,
+        sessions: &SessionController,
+        progress: &ProgressTracker,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        let (state, now) = (cx.state, cx.now.monotonic);
+        self.unlisted.retain(|id, root| {
+            !state.points.contains_key(id)
+                && !state.keeping.has_ended(id)
+                && state.may_be_of(root.job, *id, root.taken_unix_ms)
+        });
+        let nodes = nodes(sessions, state);
+        let obstacle = obstacle(state, &nodes);
+        let is_moving = obstacle == Some(GcObstacle::DataMoving);
+        let obstacle = obstacle.map(|why| why.to_string());
+        let obstacle = obstacle.or_else(|| admission::deletion_obstacle(cx));
+        let failing = nodes.iter().find(|(_, node)| !node.progress.problem.is_empty());
+        let failing = failing.map(|(name, node)| format!("{name}: {}", node.progress.problem));
+        let has_work = !self.is_idle() || self.has_garbage || self.is_requested;
+        self.record_problem(now, obstacle.clone().or(failing).filter(|_| has_work && !is_moving));
+        if is_moving && !self.is_idle() {
+            self.start_over();
+        }
+        if obstacle.is_some() || !state.keeping.removing.is_empty() && self.yield_to_removals(now) {
+            return Vec::new();
+        }
+        let is_running = |(id, epoch): &BackupAttempt| {
+            state.jobs.get(*id).is_some_and(|job: &Job| job.current(*epoch).is_some())
+        };
+        let layout = state.storage.layout.epoch;
+        let action =
+            match self.transition(cx.now, &nodes, layout, &cx.settings.retention, is_running) {
+                Transition::None => return self.interrupt_waiting_backups(&nodes, progress, cx),
+                Transition::Mark => Action::Scan(Scan::GcMark { layout, now_ms: cx.now.unix_ms }),
+                // Only a confirmed leader knows all backups that started before this moment.
+                Transition::Wait => Action::CheckLeadership(FollowUp::GcCondemned),
+                Transition::Sweep => Action::CheckLeadership(FollowUp::GcBackupsEnded),
+            };
+        vec![action]
+    }
+
+    /// Starts a collection with the result of [`Scan::GcMark`].
+    pub(crate) fn begin_marking(&mut self, payload: GcPayload, layout: LayoutEpoch, now_ms: u64) {
+        self.number = now_ms.max(self.number + 1);
+        tracing::info!(collection = self.number, "garbage collection started");
+        (self.stage, self.layout) = (GcStage::Marking, layout);
+        self.set_payload(payload);
+        (self.has_garbage, self.is_awaited) = (false, false);
+        (self.is_requested, self.is_confirmed) = (false, false);
+        (self.problem, self.not_before) = (None, Duration::ZERO);
+    }
+
+    /// Continues after all nodes have condemned the garbage, and leadership was confirmed.
+    pub(crate) fn condemned(&mut self, state: &State) -> Vec<Action> {
+        if state.imports.is_empty() {
+            self.begin_waiting(state);
+            return Vec::new();
+        }
+        // Imports may have been told that condemned data is present, and must ask again.
+        let fence = Change::Import(Box::new(ImportChange::Fence));
+        vec![Action::propose_then(fence, FollowUp::GcImportsFenced)]
+    }
+
+    /// Waits for the backups that may have asked the storage nodes for chunks. Only the holder of a
+    /// current lease can commit.
+    pub(crate) fn begin_waiting(&mut self, state: &State) {
+        let backups = state.jobs.unfinished().filter(|job| matches!(job.work, Work::Backup { .. }));
+        let attempts: BTreeSet<BackupAttempt> =
+            backups.filter_map(|job| Some((job.id, job.lease()?.epoch))).collect();
+        tracing::info!(jobs = attempts.len(), "garbage collection waits for the running backups");
+        self.stage = GcStage::Waiting(attempts);
+    }
+
+    /// Lets the nodes remove the garbage, with the result of [`Scan::GcSweep`].
+    pub(crate) fn begin_sweeping(&mut self, payload: GcPayload) {
+        self.set_payload(payload);
+        self.stage = GcStage::Sweeping;
+    }
+
+    /// Sends each storage node the step that it may take, if the node does not have it yet.
+    pub(crate) fn send_orders(&mut self, sessions: &SessionController) -> Vec<Action> {
+        let step = self.stage.step();
+        let number = if step == CollectionStep::None { 0 } else { self.number };
+        let mut actions = Vec::new();
+        for node in sessions.storage_nodes().filter(|node| node.gc_version >= MIN_VERSION) {
+            if self.ordered.entry(&node.id).replace((number, step)) != Some((number, step)) {
+                let order = self.payload.order(number, step, self.layout, node.gc_version);
+                actions.push(Action::to_storage(&node.id.name, What::Collection(order)));
+            }
+        }
+        actions
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.stage == GcStage::Idle
+    }
+
+    /// Whether the last order to a node was part of a collection.
+    pub(crate) fn has_ordered(&self, node: &StorageSession) -> bool {
+        matches!(self.ordered.get(&node.id), Some(Some((number, _))) if *number != 0)
+    }
+
+    /// Records that recovery points were removed from the storage nodes.
+    pub(crate) fn points_removed(&mut self, by_operator: bool) {
+        self.has_garbage = true;
+        self.is_awaited |= by_operator;
+    }
+
+    /// Records that all moves have ended, which leaves surplus replicas behind.
+    pub(crate) fn moves_ended(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Records that an operator wants a collection now, or confirms a large one.
+    pub(crate) fn request(&mut self, run: bool, confirm: bool) {
+        self.is_requested |= run && self.is_idle();
+        self.is_confirmed |= confirm && matches!(self.stage, GcStage::Confirming(..));
+    }
+
+    /// Treats the tree of a root record like that of a listed point, for as long as the record may
+    /// belong to one.
+    ///
+    /// Storage nodes take an unlisted tree with a missing page for the remains of a failed job, and
+    /// erase what lay below that page. After the coordinators have lost their state, it may be a
+    /// recovery point whose page is on a disk that is not mounted.
+    pub(crate) fn protect_unlisted(&mut self, root: Root) {
+        self.unlisted.insert(root.point, root);
+    }
+
+    fn set_payload(&mut self, mut payload: GcPayload) {
+        self.unlisted.values().for_each(|root| payload.add_unlisted(root));
+        self.payload = payload;
+    }
+
+    fn start_over(&mut self) {
+        (self.stage, self.is_requested) = (GcStage::Idle, true);
+    }
+
+    fn record_problem(&mut self, now: Duration, problem: Option<String>) {
+        let since = self.problem.as_ref().map_or(now, |(since, _)| *since);
+        self.problem = problem.map(|why| (since, why));
+    }
+}
+
+/// The storage nodes of the layout.
+fn nodes(sessions: &SessionController, state: &State) -> BTreeMap<String, GcNode> {
+    let view = |node: &StorageSession| {
+        let status = node.status.as_ref();
+        GcNode {
+            attached: status.is_some(),
+            version: node.gc_version,
+            full: status.is_some_and(|status| status.state == "full"),
+            progress: status.and_then(|status| status.collection.clone()).unwrap_or_default(),
+            stored_bytes: status.map_or(0, |status| status.stored_bytes),
+        }
+    };
+    let node =
+        |name: &String| (name.clone(), sessions.storage_node(name).map(view).unwrap_or_default());
+    state.storage.layout.nodes.iter().map(node).collect()
+}
+
+fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacle> {
+    if state.is_unconfirmed() {
+        return Some(GcObstacle::UnconfirmedRecovery);
+    }
+    if state.members.level < levels::KEEPING {
+        return Some(GcObstacle::OldCoordinators);
+    }
+    if nodes.is_empty() {
+        return Some(GcObstacle::NoLayout);
+    }
+    if !state.storage.layout.moves.is_empty() {
+        return Some(GcObstacle::DataMoving);
+    }
+    let names = |choose: fn(&GcNode) -> bool| {
+        let chosen = nodes.iter().filter(|(_, node)| choose(node));
+        let names: Vec<&str> = chosen.map(|(name, _)| name.as_str()).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    };
+    let unreachable = names(|node| !node.attached).map(GcObstacle::Unreachable);
+    unreachable.or_else(|| names(|node| node.version < MIN_VERSION).map(GcObstacle::OldStorage))
+}

@@ -1,0 +1,155 @@
+//! Describes garbage collection to operators.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use outrider_process::config::ByteSize;
+use outrider_proto::ids::GroupId;
+use outrider_proto::rpc;
+
+use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
+use crate::alarm::{Alarm, Code};
+use crate::capacity::added_per_day;
+use crate::context::Context;
+use crate::layout::repair;
+use crate::sessions::SessionController;
+use crate::time::{Now, millis};
+use outrider_state::State;
+
+/// A problem that lasts longer than this raises an alarm.
+const ALARM_DELAY: Duration = Duration::from_secs(3600);
+
+const DAMAGED_REMEDY: &str = "`outrider point list` shows the damaged points: bring back the disk that had their pages, or delete them with `outrider point delete`";
+const UNLISTED_REMEDY: &str = "a recovery point that the coordinators have lost is incomplete on the storage nodes: bring back the disk that had its pages, and it is listed again";
+const CONFIRM_REMEDY: &str = "look at `outrider point list --deleted` for deletions that were not meant, then run `outrider storage gc confirm`";
+
+impl GcController {
+    pub(crate) fn status(
+        &self,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> rpc::CollectionReply {
+        let nodes = nodes(sessions, cx.state);
+        let mut reply = point_counts(cx.state, cx.now.unix_ms);
+        reply.nodes = nodes.iter().map(|(name, node)| node_status(name, node)).collect();
+        let state = match &self.stage {
+            GcStage::Idle => "idle",
+            GcStage::Marking => "marking",
+            GcStage::Confirming(worst, _) => {
+                (reply.reason, reply.next) = (unusual_share(*worst), CONFIRM_REMEDY.to_owned());
+                "needs confirmation"
+            }
+            GcStage::Condemning => "condemning",
+            GcStage::Waiting(attempts) => {
+                reply.waits_for = attempts.iter().map(|(job, _)| job.to_string()).collect();
+                "waiting for jobs"
+            }
+            GcStage::Sweeping => "sweeping",
+        };
+        reply.state = state.to_owned();
+        let retained: u64 = nodes.values().map(|node| node.progress.retained_bytes).sum();
+        if retained > 0 && reply.reason.is_empty() {
+            reply.reason = format!(
+                "a damaged recovery point has lost pages, and {} of unreferenced data is kept because it may belong to that point",
+                ByteSize(retained)
+            );
+            let next = if self.unlisted.is_empty() { DAMAGED_REMEDY } else { UNLISTED_REMEDY };
+            reply.next = next.to_owned();
+        }
+        if let Some((_, why)) = &self.problem {
+            reply.reason.clone_from(why);
+        }
+        if let Some(obstacle) = obstacle(cx.state, &nodes) {
+            (reply.state, reply.reason) = ("blocked".to_owned(), obstacle.to_string());
+            if obstacle == GcObstacle::DataMoving
+                && let Some(stalled) = repair::alarm(sessions, cx)
+            {
+                (reply.reason, reply.next) = (stalled.what, stalled.next);
+            }
+        }
+        if let Some(last) = self.last {
+            (reply.last_unix_ms, reply.freed_bytes) = (last.at_ms, last.freed_bytes);
+        }
+        if self.is_idle() && self.has_garbage {
+            let since = self.ended.map_or(Duration::ZERO, |ended| cx.now.since(ended));
+            let left = self.pause(&cx.settings.retention).saturating_sub(since);
+            reply.next_unix_ms = cx.now.unix_ms.saturating_add(millis(left));
+        }
+        reply
+    }
+
+    pub(crate) fn alarm(&self, now: Now) -> Option<Alarm> {
+        let (what, next) = match (&self.stage, &self.problem) {
+            (GcStage::Confirming(worst, _), _) => (unusual_share(*worst), CONFIRM_REMEDY),
+            (_, Some((since, why))) if now.since(*since) >= ALARM_DELAY => (
+                format!("the space of deleted recovery points does not come back: {why}"),
+                "see `outrider storage gc status`",
+            ),
+            _ => return None,
+        };
+        Some(Alarm::new(Code::SpaceNotCollected, "fabric", what, next))
+    }
+}
+
+/// The part of the status that the state alone determines.
+pub fn point_counts(state: &State, now_ms: u64) -> rpc::CollectionReply {
+    let retention = &state.keeping;
+    let locked = retention.locks.keys().filter_map(|id| state.lock_of(id, now_ms));
+    rpc::CollectionReply {
+        deleted_points: (retention.deleted.len() + retention.removing.len()) as u64,
+        locked_points: locked.count() as u64,
+        ..rpc::CollectionReply::default()
+    }
+}
+
+/// What backups of each protection group add, and what would be free without its points. It reads all
+/// jobs.
+pub fn group_space(
+    state: &State,
+    own_bytes: &BTreeMap<Option<GroupId>, u64>,
+    now_ms: u64,
+) -> Vec<rpc::GroupSpace> {
+    let replicas = u64::from(state.storage.layout.replicas);
+    let added = added_per_day(state, now_ms);
+    let groups: BTreeSet<_> = added.keys().chain(own_bytes.keys()).copied().collect();
+    let view = |id: Option<GroupId>| rpc::GroupSpace {
+        group_id: id.map(|id| id.to_string()).unwrap_or_default(),
+        group_name: id
+            .and_then(|id| state.groups.get(&id))
+            .map(|group| group.name.clone())
+            .unwrap_or_default(),
+        added_bytes_per_day: added.get(&id).copied().unwrap_or_default() * replicas,
+        own_bytes: own_bytes.get(&id).copied(),
+    };
+    groups.into_iter().map(view).collect()
+}
+
+fn unusual_share(permille: u32) -> String {
+    format!(
+        "no recovery point refers to {}% of the data in some placement group, which is unusual: it is not removed before an operator \
+         agrees",
+        permille / 10
+    )
+}
+
+fn node_status(name: &str, node: &GcNode) -> rpc::NodeCollection {
+    let progress = &node.progress;
+    let phase = match (node.attached, progress.phase.as_str()) {
+        (false, _) => "offline",
+        (true, "") => "idle",
+        (true, phase) => phase,
+    };
+    rpc::NodeCollection {
+        node: name.to_owned(),
+        phase: phase.to_owned(),
+        stored_bytes: node.stored_bytes,
+        reclaimable_bytes: progress.reclaimable_bytes,
+        freed_bytes: progress.freed_bytes,
+        locked_bytes: progress.locked_bytes,
+        waiting_bytes: progress.waiting_bytes,
+        left_ms: progress.left_ms,
+        done: progress.done,
+        total: progress.total,
+        problem: progress.problem.clone(),
+    }
+}

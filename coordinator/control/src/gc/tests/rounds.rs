@@ -1,0 +1,100 @@
+//! Garbage collection through whole rounds: state and reports in, orders out.
+
+use outrider_proto::ids::{ChunkId, VmGuid, VmIncarnation};
+use outrider_proto::rpc::agent_up;
+use outrider_state::Outcome;
+
+use super::*;
+use crate::Round;
+use crate::alarm::Code;
+use crate::testing::{HOUR, NODES, TestLeader, to_storage};
+
+/// Runs a round, and returns the order that `s1` gets in it.
+fn order(leader: &mut TestLeader) -> Option<rpc::CollectionOrder> {
+    let actions = leader.round(Round::Retention);
+    to_storage(&actions, "s1").into_iter().find_map(|message| match message {
+        What::Collection(order) => Some(order.clone()),
+        _ => None,
+    })
+}
+
+/// All nodes report that they have carried out an order.
+fn complete(leader: &mut TestLeader, order: &rpc::CollectionOrder, state: &str) {
+    let (collection, reached) = (order.collection, order.step);
+    let collection = Some(rpc::CollectionProgress { collection, reached, ..Default::default() });
+    let status = rpc::StorageStatus { collection, state: state.into(), ..Default::default() };
+    NODES.iter().for_each(|node| leader.report_status(node, status.clone()));
+}
+
+/// Starts a collection, and takes it to where all nodes have condemned the garbage.
+fn condemn(leader: &mut TestLeader, state: &str) {
+    leader.controllers.request_gc(true, false);
+    for step in [CollectionStep::Mark, CollectionStep::Condemn] {
+        let order = order(leader).expect("an order");
+        assert_eq!(order.step(), step);
+        complete(leader, &order, state);
+    }
+}
+
+#[test]
+fn the_sweep_waits_for_a_running_backup_and_a_quorum_and_marks_the_new_point() {
+    let mut leader = TestLeader::with_storage();
+    let vm = leader.w.vm(1, "hv1");
+    let (job, epoch) = leader.w.leased(&vm, "hv1");
+    condemn(&mut leader, "serving");
+    assert_eq!([order(&mut leader), order(&mut leader)], [None, None]);
+    assert!(matches!(leader.w.commit(job, epoch), Outcome::Committed(_)));
+    leader.w.finish(job, epoch, true, None);
+    leader.has_quorum = false;
+    assert_eq!(order(&mut leader), None, "another leader may have leased a backup");
+    leader.has_quorum = true;
+    let sweep = order(&mut leader).expect("an order");
+    assert_eq!((sweep.step(), &sweep.manifests[..]), (CollectionStep::Sweep, &[3; 32][..]));
+    complete(&mut leader, &sweep, "serving");
+    assert_eq!(order(&mut leader).map(|order| order.collection), Some(0));
+}
+
+#[test]
+fn a_backup_that_waits_for_space_is_interrupted_while_a_node_is_full() {
+    let mut leader = TestLeader::with_storage();
+    let (vm, agent) = (leader.w.vm(1, "hv1"), leader.attach_agent("hv1"));
+    let (job, epoch) = leader.w.leased(&vm, "hv1");
+    condemn(&mut leader, "full");
+    assert!((0..3).all(|_| order(&mut leader).is_none()), "the backup still works");
+    let (job_id, waits) = (job.to_string(), "storage is full".into());
+    let progress = rpc::JobProgress { job_id, lease_epoch: epoch.0, waits, ..Default::default() };
+    leader.agent_sends(&agent, agent_up::What::Progress(progress));
+    assert_eq!(order(&mut leader), None);
+    assert_eq!(order(&mut leader).map(|order| order.step()), Some(CollectionStep::Sweep));
+}
+
+#[test]
+fn an_offline_node_blocks_the_collection_and_becomes_an_alarm() {
+    let mut leader = TestLeader::with_storage();
+    leader.detach_storage("s3");
+    leader.controllers.request_gc(true, false);
+    assert_eq!(order(&mut leader).map(|order| order.step()), Some(CollectionStep::None));
+    let status = leader.decide(|controllers, cx| controllers.gc_status(cx));
+    assert!(status.state == "blocked" && status.reason.contains("s3"), "{status:?}");
+    assert_eq!(leader.alarms(Code::SpaceNotCollected), []);
+    leader.pass(HOUR);
+    assert_eq!(leader.alarms(Code::SpaceNotCollected).len(), 1);
+}
+
+#[test]
+fn an_unlisted_tree_is_marked_while_it_may_be_a_recovery_point() {
+    let mut leader = TestLeader::with_storage();
+    leader.controllers.protect_unlisted(Root {
+        point: PointId::random(),
+        job: JobId::random(),
+        vm_hash: [0; 32],
+        vm_guid: VmGuid::random(),
+        incarnation: VmIncarnation(1),
+        manifest: ChunkId([9; 32]),
+        taken_unix_ms: leader.w.now,
+        lock_until_unix_ms: 0,
+        lease_epoch: LeaseEpoch(1),
+    });
+    leader.controllers.request_gc(true, false);
+    assert_eq!(order(&mut leader).expect("an order").manifests, [9; 32]);
+}

@@ -1,0 +1,189 @@
+//! Maintains the layout: marks nodes that stay unreachable as down, and takes the next step when the
+//! storage nodes are ready for it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use outrider_proto::ids::{LayoutEpoch, PgId};
+use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
+
+use super::steps::{Report, Reports, next};
+use crate::action::{Action, FollowUp};
+use crate::admission;
+use crate::context::Context;
+use crate::sessions::{SessionController, StorageSession};
+use outrider_state::coordinators::takeover::{Missed, Takeover};
+use outrider_state::levels;
+use outrider_state::storage::desired_layout::LayoutChange;
+use outrider_state::{Change, Outcome};
+
+/// How long PGs that are ready wait for others. Each layout step makes running jobs repeat their
+/// latest requests, so several PGs share one step.
+const STEP_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct LayoutController {
+    /// Since when each detached storage node has been unreachable.
+    unreachable: BTreeMap<String, Duration>,
+    last_step: Option<Duration>,
+}
+
+/// Creates the first layout, once enough storage nodes have registered.
+pub(crate) fn create_first(sessions: &SessionController, cx: &Context<'_>) -> Vec<Action> {
+    // A storage node is in the state before it has a session, and only that shows its data.
+    if sessions.storage_nodes().next().is_none()
+        || !admission::holders_of_lost_data(sessions, cx).is_empty()
+    {
+        return Vec::new();
+    }
+    let layout = super::plan(&cx.state.storage, &cx.settings.storage);
+    Vec::from_iter(layout.map(|layout| Action::propose(Change::SetLayout(Box::new(layout)))))
+}
+
+impl LayoutController {
+    /// Marks a node as down after `repair_delay`, so that its replicas are recreated elsewhere, or
+    /// takes back one that has returned. One at a time, because each changes what the others store.
+    pub(crate) fn check_nodes(
+        &mut self,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        if !may_change(cx) {
+            return Vec::new();
+        }
+        let storage = &cx.state.storage;
+        for name in storage.nodes.keys() {
+            if sessions.is_online(name) {
+                self.unreachable.remove(name);
+            } else {
+                self.unreachable.entry(name.clone()).or_insert(cx.now.monotonic);
+            }
+        }
+        let is_reachable = |name: &String| !self.unreachable.contains_key(name);
+        let mut down = storage.wishes.nodes.iter().filter(|(_, wish)| wish.away).map(|(n, _)| n);
+        if let Some(node) = down.find(|n| storage.nodes.contains_key(*n) && is_reachable(n)) {
+            tracing::warn!(storage = node, "storage node rejoined");
+            return change(LayoutChange::Away { node: node.clone(), away: false });
+        }
+        let members = storage.members();
+        // With fewer nodes there is no place for its replicas, so the layout waits for its return.
+        if members.iter().filter(|name| is_reachable(name)).count()
+            < usize::from(storage.copies().0)
+        {
+            return Vec::new();
+        }
+        let delay = cx.settings.storage.repair_delay;
+        let is_overdue = |name: &&String| {
+            self.unreachable.get(*name).is_some_and(|since| cx.now.since(*since) >= delay)
+        };
+        let Some(node) = members.iter().find(is_overdue) else { return Vec::new() };
+        tracing::warn!(
+            storage = node,
+            "storage node marked down; repairing its replicas elsewhere"
+        );
+        change(LayoutChange::Away { node: node.clone(), away: true })
+    }
+
+    /// Takes the next step towards the desired layout. `is_collecting` tells whether the last order to
+    /// a node was part of a garbage collection.
+    pub(crate) fn advance(
+        &mut self,
+        sessions: &SessionController,
+        is_collecting: impl Fn(&StorageSession) -> bool,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        if !may_change(cx) {
+            return Vec::new();
+        }
+        let (reports, layout) = (reports(sessions), &cx.state.storage.layout);
+        let latest = reports.values().map(|report| report.epoch).max().unwrap_or_default();
+        if latest > layout.epoch {
+            return overtake(latest, cx);
+        }
+        let due = cx.now.since(*self.last_step.get_or_insert(cx.now.monotonic)) >= STEP_INTERVAL;
+        // During a garbage collection, a node does not report everything that it has. It may not have
+        // received yet that the collection has ended.
+        let is_complete = |node: &StorageSession| {
+            !is_collecting(node) && node.status.as_ref().is_some_and(reports_everything)
+        };
+        if !layout.moves.is_empty() && !sessions.storage_nodes().all(is_complete) {
+            return Vec::new();
+        }
+        // Coordinators that are rebuilt from a state backup must not be more than one step behind.
+        let step = next(&cx.state.storage, &reports, due);
+        let Some(step) = step.filter(|_| cx.backups.cover_layout(layout.epoch)) else {
+            return Vec::new();
+        };
+        let follow_up = FollowUp::LayoutStepped {
+            at: cx.now.monotonic,
+            epoch: step.epoch,
+            moves_before: layout.moves.len(),
+            moves_after: step.moves.len(),
+        };
+        let step = Change::Layout(Box::new(LayoutChange::Set(Box::new(step))));
+        vec![Action::propose_then(step, follow_up)]
+    }
+
+    /// Records a step that was applied.
+    pub(crate) fn stepped(&mut self, at: Duration, epoch: LayoutEpoch, moves: usize) {
+        tracing::info!(layout_epoch = epoch.0, moving_groups = moves, "the layout changed");
+        self.last_step = Some(at);
+    }
+}
+
+/// A refused change was overtaken by another one, and the next round sees the result.
+pub(crate) fn was_applied(outcome: &Outcome) -> bool {
+    let Outcome::Refused(refusal) = outcome else { return true };
+    tracing::info!(%refusal, "a step of the layout was refused");
+    false
+}
+
+fn may_change(cx: &Context<'_>) -> bool {
+    cx.state.members.level >= levels::LAYOUT
+        && !cx.state.storage.layout.pgs.is_empty()
+        && !admission::is_contested(cx)
+}
+
+fn change(change: LayoutChange) -> Vec<Action> {
+    vec![Action::propose_then(Change::Layout(Box::new(change)), FollowUp::LayoutChanged)]
+}
+
+/// Raises the epoch above one that storage nodes know and the state does not.
+fn overtake(latest: LayoutEpoch, cx: &Context<'_>) -> Vec<Action> {
+    let current = cx.state.storage.layout.epoch;
+    tracing::warn!(current = current.0, found = latest.0, "storage nodes know a later layout");
+    // One step beyond a state backup leaves all data on the replicas that it names. After more steps,
+    // any node may hold the only replica.
+    if latest > current.next() && cx.state.members.level >= levels::STATE_BACKUPS {
+        let missed = Missed { layout: Some(latest), ..Missed::default() };
+        return vec![Action::propose(Change::Takeover(Box::new(Takeover::Missed(missed))))];
+    }
+    change(LayoutChange::Overtake { epoch: latest })
+}
+
+fn reports(sessions: &SessionController) -> Reports {
+    let reports = sessions.storage_nodes().filter_map(|node| {
+        let seen = node.status.as_ref()?.layout.as_ref()?;
+        let looked =
+            seen.pg.iter().zip(&seen.pg_epoch).filter_map(|(pg, epoch)| {
+                Some((PgId(u16::try_from(*pg).ok()?), LayoutEpoch(*epoch)))
+            });
+        let report = Report {
+            epoch: LayoutEpoch(seen.epoch),
+            looked: looked.collect(),
+            names: LayoutEpoch(seen.names_epoch),
+            staying_names: LayoutEpoch(seen.staying_names_epoch),
+        };
+        Some((node.id.name.clone(), report))
+    });
+    reports.collect()
+}
+
+/// Whether a storage node lists all of its records, also those that garbage collection may remove.
+fn reports_everything(status: &StorageStatus) -> bool {
+    let reached = status.collection.as_ref().map(CollectionProgress::reached);
+    !matches!(reached, Some(CollectionStep::Mark | CollectionStep::Condemn))
+}
+
+#[cfg(test)]
+mod tests;

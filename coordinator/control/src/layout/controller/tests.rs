@@ -1,0 +1,78 @@
+use outrider_proto::rpc::LayoutSeen;
+
+use super::*;
+use crate::Round;
+use crate::state_backups::{Objection, StateBackupController};
+use crate::testing::{HOUR, SECOND, TestLeader, proposals};
+
+fn changes(leader: &mut TestLeader) -> Vec<Change> {
+    let actions = leader.round(Round::Dispatch);
+    proposals(&actions).into_iter().cloned().collect()
+}
+
+fn is_down(leader: &TestLeader, node: &str) -> bool {
+    leader.w.state.storage.wishes.of(node).away
+}
+
+/// A leader with a fourth storage node, which an operator has just added to the desired layout.
+fn with_four_nodes() -> TestLeader {
+    let mut leader = TestLeader::with_storage();
+    leader.w.storage("s4", 1);
+    leader.attach_storage("s4");
+    leader.w.apply(Change::Layout(Box::new(LayoutChange::Apply { copies: None })));
+    leader
+}
+
+#[test]
+fn the_first_layout_waits_for_a_session() {
+    let mut leader = TestLeader::new();
+    leader.w.state.storage.layout = Default::default();
+    assert_eq!(changes(&mut leader), []);
+    leader.attach_storage("s1");
+    assert!(matches!(changes(&mut leader)[..], [Change::SetLayout(_)]));
+}
+
+#[test]
+fn a_node_is_marked_down_after_the_repair_delay_if_others_can_replace_it() {
+    for (mut leader, is_replaced) in
+        [(with_four_nodes(), true), (TestLeader::with_storage(), false)]
+    {
+        leader.detach_storage("s3");
+        changes(&mut leader);
+        leader.pass(leader.settings.storage.repair_delay - SECOND);
+        changes(&mut leader);
+        assert!(!is_down(&leader, "s3"));
+        leader.pass(SECOND);
+        changes(&mut leader);
+        assert_eq!(is_down(&leader, "s3"), is_replaced);
+        leader.attach_storage("s3");
+        changes(&mut leader);
+        assert!(!is_down(&leader, "s3"));
+    }
+}
+
+#[test]
+fn no_step_is_taken_under_a_contested_state_or_ahead_of_the_state_backups() {
+    let mut leader = with_four_nodes();
+    leader.backups = StateBackupController::new(HOUR);
+    assert_eq!(changes(&mut leader), []);
+    leader.backups = StateBackupController::default();
+    leader.backups.object("s5", Objection::Foreign);
+    assert_eq!(changes(&mut leader), []);
+    leader.backups.withdraw_objection("s5");
+    assert_eq!(changes(&mut leader).len(), 1);
+    assert_eq!(leader.w.state.storage.layout.epoch, LayoutEpoch(2));
+}
+
+#[test]
+fn a_layout_that_is_more_than_one_step_ahead_is_a_takeover() {
+    let after = |epoch| {
+        let mut leader = TestLeader::with_storage();
+        let layout = Some(LayoutSeen { epoch, ..Default::default() });
+        leader.report_status("s2", StorageStatus { layout, ..Default::default() });
+        changes(&mut leader)
+    };
+    assert_eq!(after(1), []);
+    assert!(matches!(after(2)[..], [Change::Layout(_)]));
+    assert!(matches!(after(3)[..], [Change::Takeover(_)]));
+}

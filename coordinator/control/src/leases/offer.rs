@@ -1,0 +1,123 @@
+//! Describes a job to the agent that gets its lease.
+
+use outrider_proto::rpc;
+use outrider_proto::rpc::job_lease::Work as WireWork;
+
+use crate::context::Context;
+use crate::schedule::backup_window::Gates;
+use crate::schedule::churn;
+use crate::wire;
+use outrider_state::groups::Policy;
+use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
+
+/// Reads of this size reach a disk's full speed.
+const READ_BYTES: u32 = 4 << 20;
+
+/// Everything that the agent needs to work, except what depends on its session: the ticket, the
+/// layout and the heartbeat.
+pub(super) fn describe(
+    job: &Job,
+    lease: &Lease,
+    (keys, default_chunk_size): (rpc::DomainKeys, u32),
+    cx: &Context<'_>,
+) -> rpc::JobLease {
+    let state = cx.state;
+    let policy = state.policy_of(&job.vm).cloned().unwrap_or_default();
+    let mut work = work(&job.work, &policy);
+    if let WireWork::Backup(backup) = &mut work {
+        backup.images =
+            state.vms.get(&job.vm).map(|vm| vm.traits.images.paths()).unwrap_or_default();
+        let group = state.group_of(&job.vm).filter(|(_, group)| group.paused.is_none());
+        let next_run_ms = group.and_then(|(_, group)| group.next_run_ms).unwrap_or(0);
+        backup.next_run_in_ms = next_run_ms.saturating_sub(cx.now.unix_ms);
+    }
+    rpc::JobLease {
+        job_id: job.id.to_string(),
+        attempt: job.attempts.last().map_or(0, |a| a.number),
+        lease_epoch: lease.epoch.0,
+        vm: Some((&job.vm).into()),
+        vm_name: state.vms.get(&job.vm).map_or_else(|| job.vm_name.clone(), |vm| vm.name.clone()),
+        placement_epoch: lease.placement.0,
+        incarnation: lease.incarnation.0,
+        keys: Some(keys),
+        traceparent: job.traceparent.clone(),
+        chunk_size: if policy.chunk_size == 0 { default_chunk_size } else { policy.chunk_size },
+        predecessor_open: state.jobs.has_open_predecessor(job),
+        duties: state.open_duties(&job.vm).map(wire::duty).collect(),
+        binding: state.bases.get(&job.vm).map(|base| (&base.binding).into()),
+        no_base: state.unbased.get(&job.vm).cloned().unwrap_or_default(),
+        expected_change: churn::expected(state, &job.vm),
+        work: Some(work),
+        stop_after_ms: Gates::new(state).time_left(job, cx.now.unix_ms),
+        ticket: Vec::new(),
+        layout: None,
+        beat: 0,
+    }
+}
+
+fn work(work: &Work, policy: &Policy) -> WireWork {
+    match work {
+        Work::Backup { kind, why, point } => WireWork::Backup(rpc::BackupWork {
+            kind: wire::backup_kind(*kind).into(),
+            why: why.clone(),
+            wanted: wire::consistency(policy.wanted).into(),
+            minimum: wire::consistency(policy.minimum).into(),
+            point_id: point.to_string(),
+            read_bytes: READ_BYTES,
+            ..(&policy.options).into()
+        }),
+        Work::Restore(r) => match (&r.kind, r.rollback.is_some()) {
+            (RestoreKind::Files(files), undo) => WireWork::RestoreFiles(rpc::FilesWork {
+                manifest_id: r.manifest.to_string(),
+                files: Some(rpc::WantedFiles {
+                    paths: files.paths.clone(),
+                    disk: files.disk,
+                    volume: files.volume.clone(),
+                }),
+                folder: r.folder.clone(),
+                into_vm: files.into_vm,
+                undo,
+            }),
+            (RestoreKind::Test(_), _) => WireWork::TestRestore(restore(r)),
+            (RestoreKind::Instant, true) => WireWork::DiscardRestore(restore(r)),
+            (RestoreKind::Vm, true) => WireWork::UndoRestore(restore(r)),
+            (RestoreKind::Vm | RestoreKind::Instant, false) => WireWork::Restore(restore(r)),
+        },
+        Work::Cleanup { why } => WireWork::Cleanup(rpc::CleanupWork { why: why.clone() }),
+    }
+}
+
+fn restore(r: &Restore) -> rpc::RestoreWork {
+    rpc::RestoreWork {
+        point_id: r.point.to_string(),
+        manifest_id: r.manifest.to_string(),
+        target_name: r.name.clone(),
+        target_folder: r.folder.clone(),
+        keep_guid: r.options.keep_guid,
+        overwrite: r.options.overwrite,
+        power_on: r.options.power_on,
+        highly_available: r.options.highly_available,
+        switches: r
+            .options
+            .switches
+            .iter()
+            .map(|(from, to)| rpc::SwitchChoice { from: from.clone(), to: to.clone() })
+            .collect(),
+        disconnect: r.options.disconnect,
+        discard_saved_state: r.options.discard_saved_state,
+        with_checkpoints: r.options.with_checkpoints,
+        checkpoint: r.options.checkpoint.clone(),
+        keep_replaced: r.options.keep_replaced,
+        boot_check: r.options.boot_check.as_ref().map(|check| rpc::BootCheck {
+            patience_ms: check.patience_ms,
+            text: check.text.clone(),
+            screen: check.screen,
+            port: check.port.clone(),
+        }),
+        instant: r.kind == RestoreKind::Instant,
+        replace: r.options.replace.clone(),
+        discard: matches!(r.kind, RestoreKind::Test(_)),
+        discard_only: r.only_discards(),
+        volume: r.options.volume.clone(),
+    }
+}

@@ -1,0 +1,94 @@
+//! Issues the tickets that jobs and operators present to storage nodes.
+
+use std::time::Duration;
+
+use outrider_proto::ids::{FabricId, JobId, LeaseEpoch, VmGuid};
+use outrider_proto::ticket::{self, Operations, Ticket};
+
+use crate::context::{Context, FabricKeys};
+use crate::time::millis;
+use outrider_state::State;
+use outrider_state::facts::BackupKind;
+use outrider_state::jobs::{Job, Lease, Work};
+use outrider_state::points::Point;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Validity of a backup's ticket for agents that cannot renew it. The first backup of a large VM
+/// takes days.
+const MAX_BACKUP_TIME: Duration = Duration::from_secs(60 * DAY.as_secs());
+/// Validity of a ticket that reads data and is not renewed: of an export, and of a restore by an
+/// agent that cannot renew tickets.
+const MAX_RESTORE_TIME: Duration = Duration::from_secs(14 * DAY.as_secs());
+
+/// Issues the ticket of a lease, and returns it with its expiry time in Unix milliseconds. `renews`:
+/// the agent accepts new tickets while the job runs.
+pub(super) fn issue(
+    keys: &dyn FabricKeys,
+    job: &Job,
+    lease: &Lease,
+    renews: bool,
+    cx: &Context<'_>,
+) -> (Vec<u8>, u64) {
+    let operations = operations(&job.work);
+    let validity = match renews {
+        true => ticket::VALIDITY,
+        false if operations.allows(Operations::GET_DATA) => MAX_RESTORE_TIME,
+        false => MAX_BACKUP_TIME,
+    };
+    let expires_ms = cx.now.unix_ms.saturating_add(millis(validity));
+    let ticket = keys.sign_ticket(&Ticket {
+        operations,
+        fabric: cx.settings.fabric,
+        job: job.id,
+        vm: source_vm(cx.state, job),
+        domain: job.domain.unwrap_or(keys.first_domain()),
+        lease_epoch: lease.epoch,
+        not_after_unix_ms: expires_ms,
+        host: lease.host.clone(),
+    });
+    (ticket, expires_ms)
+}
+
+/// Issues a ticket with which an operator's machine may read a point, under a new job id.
+pub fn for_operator(
+    fabric: FabricId,
+    keys: &dyn FabricKeys,
+    job: JobId,
+    point: &Point,
+    operator: &str,
+    now_ms: u64,
+) -> Vec<u8> {
+    keys.sign_ticket(&Ticket {
+        operations: Operations::RESTORE,
+        fabric,
+        job,
+        vm: point.origin().guid,
+        domain: point.domain.unwrap_or(keys.first_domain()),
+        lease_epoch: LeaseEpoch(0),
+        not_after_unix_ms: now_ms.saturating_add(millis(MAX_RESTORE_TIME)),
+        host: operator.to_owned(),
+    })
+}
+
+/// The VM whose recovery points the job reads. Storage nodes know each point by the VM that was backed
+/// up.
+fn source_vm(state: &State, job: &Job) -> VmGuid {
+    let point = match &job.work {
+        Work::Restore(restore) => state.points.get(&restore.point),
+        Work::Backup { .. } | Work::Cleanup { .. } => None,
+    };
+    point.map_or(job.vm.guid, |point| point.origin().guid)
+}
+
+fn operations(work: &Work) -> Operations {
+    match work {
+        // These must not rely on stored data that is corrupt without anyone having noticed.
+        Work::Backup { kind: BackupKind::Full | BackupKind::ConsistencyCheck, .. } => {
+            Operations::BACKUP.and(Operations::COMPARE)
+        }
+        Work::Backup { .. } => Operations::BACKUP,
+        Work::Restore(_) => Operations::RESTORE,
+        // A cleanup needs only the hypervisor, not the storage nodes.
+        Work::Cleanup { .. } => Operations(0),
+    }
+}

@@ -1,0 +1,138 @@
+//! Surveys ask agents what backups left on their hosts. They run at intervals for the alarms, and at
+//! once when an operator asks.
+
+use std::time::Duration;
+
+use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::{self, agent_down::What};
+
+use super::{VmLeftovers, Watch, from_message};
+use crate::action::Action;
+use crate::context::Context;
+use crate::events::{Event, Searched};
+use crate::ids::SessionId;
+use crate::sessions::{AgentSession, PerSession, SessionController};
+use crate::time::Now;
+use outrider_state::Change;
+
+/// Time limit for an answer. A host may have hundreds of VMs and a hypervisor under load.
+pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between two surveys of a host that is being drained.
+const DRAIN_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(crate) struct OrphanController {
+    /// The latest survey of each host.
+    pub(crate) surveys: Watch,
+    requests: PerSession<LastRequest>,
+}
+
+#[derive(Debug, Default)]
+struct LastRequest {
+    number: u64,
+    /// When it was sent. `None` if the agent was never asked.
+    at: Option<Duration>,
+    unanswered: bool,
+    /// The VMs that it searches for.
+    sought: Vec<VmGuid>,
+}
+
+impl OrphanController {
+    /// Surveys the hosts that are due. `missing_vms` names the VMs that a host should search for.
+    pub(crate) fn survey_due(
+        &mut self,
+        sessions: &SessionController,
+        missing_vms: impl Fn(&str) -> Vec<VmGuid>,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for AgentSession { id, .. } in sessions.agents().filter(|agent| agent.is_welcomed) {
+            let mut interval = cx.settings.survey_interval;
+            if cx.state.is_leaving(&id.name) {
+                interval = interval.min(DRAIN_SURVEY_INTERVAL);
+            }
+            if self.requests.entry(id).is_due(cx.now, interval) {
+                actions.push(self.request(id, missing_vms(&id.name), None, cx.now).1);
+            }
+        }
+        actions
+    }
+
+    /// Requests a survey, and returns its number. The agent first starts the VM in `start`.
+    pub(crate) fn request(
+        &mut self,
+        id: &SessionId,
+        sought: Vec<VmGuid>,
+        start: Option<VmGuid>,
+        now: Now,
+    ) -> (u64, Action) {
+        let last = self.requests.entry(id);
+        let number = last.number + 1;
+        let request = rpc::SurveyRequest {
+            number,
+            sought: sought.iter().map(ToString::to_string).collect(),
+            start: start.map(|vm| vm.to_string()).unwrap_or_default(),
+        };
+        *last = LastRequest { number, at: Some(now.monotonic), unanswered: true, sought };
+        (number, Action::to_agent(&id.name, What::Survey(request)))
+    }
+
+    pub(crate) fn answered(
+        &mut self,
+        agent: &AgentSession,
+        mut survey: rpc::Survey,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        let (last, host) = (self.requests.entry(&agent.id), &agent.id.name);
+        last.unanswered &= survey.number != last.number;
+        let search = survey.search.take().filter(|_| survey.number == last.number);
+        // Queued with the agents' other reports, so that a VM that appears meanwhile is not declared
+        // absent.
+        let searched = search.and_then(|search| last.result(agent, search));
+        let report = |searched| Action::Report(Box::new(Event::Searched(searched)));
+        let mut actions = Vec::from_iter(searched.map(report));
+        if survey.error.is_empty() {
+            let mut found = parse_survey(survey);
+            found.retain(|vm| vm.vm.realm == agent.hello.realm);
+            if let Some(vms) = self.surveys.surveyed(host, found, cx.state, cx.now.unix_ms) {
+                actions.push(Action::propose(Change::Lasting { host: host.clone(), vms }));
+            }
+        }
+        actions
+    }
+}
+
+impl LastRequest {
+    /// Only the answer to the last survey counts as a search, because only its time is known. So a
+    /// host that needs longer than the interval gets the time to answer.
+    fn is_due(&self, now: Now, interval: Duration) -> bool {
+        let pause = if self.unanswered { interval.max(SURVEY_TIMEOUT) } else { interval };
+        self.at.is_none_or(|at| now.since(at) >= pause)
+    }
+
+    fn result(&self, agent: &AgentSession, search: rpc::Search) -> Option<Searched> {
+        let asked = self.at.filter(|_| !self.sought.is_empty())?;
+        // If an id cannot be read, all VMs in the search count as found, so that none is declared
+        // absent by mistake.
+        let found: Option<Vec<VmGuid>> = search.found.iter().map(|vm| vm.parse().ok()).collect();
+        Some(Searched {
+            host: agent.id.name.clone(),
+            realm: agent.hello.realm.clone(),
+            asked,
+            sought: self.sought.clone(),
+            found: found.unwrap_or_else(|| self.sought.clone()),
+            cluster: search.cluster_hosts,
+        })
+    }
+}
+
+/// The VMs of a survey, without those that cannot be read.
+pub fn parse_survey(survey: rpc::Survey) -> Vec<VmLeftovers> {
+    let parse = |vm| {
+        let parsed = from_message(vm);
+        parsed
+            .inspect_err(|error| tracing::warn!(%error, "ignoring an invalid VM in a survey"))
+            .ok()
+    };
+    survey.vms.into_iter().filter_map(parse).collect()
+}

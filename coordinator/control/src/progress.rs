@@ -1,0 +1,62 @@
+//! The progress of running jobs. It is not replicated: agents report it to each new leader.
+
+use std::collections::BTreeMap;
+
+use outrider_proto::ids::{JobId, LeaseEpoch};
+
+use crate::action::Action;
+use crate::context::Context;
+use outrider_state::State;
+use outrider_state::facts::Stats;
+
+/// Progress of a running job.
+#[derive(Debug, Clone, Default)]
+pub struct Progress {
+    pub phase: String,
+    /// The restored VM runs from the recovery point now.
+    pub runs_from_point: bool,
+    pub stats: Stats,
+    pub total_bytes: u64,
+    /// What the job waits for and how to resolve it. Empty if the job is not waiting.
+    pub waits: String,
+    /// When this leader learned that the VM runs from its recovery point, Unix milliseconds.
+    pub runs_since_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ProgressTracker {
+    pub(crate) jobs: BTreeMap<JobId, Progress>,
+}
+
+impl ProgressTracker {
+    /// Records a report, if the host holds the job's current lease.
+    pub(crate) fn record(
+        &mut self,
+        host: &str,
+        (job, epoch): (JobId, LeaseEpoch),
+        mut progress: Progress,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        let lease = cx.state.jobs.get(job).and_then(|job| job.current(epoch));
+        if lease.is_none_or(|lease| lease.host != host) {
+            return Vec::new();
+        }
+        let earlier = self.jobs.get(&job).and_then(|earlier| earlier.runs_since_ms);
+        progress.runs_since_ms = earlier.or(progress.runs_from_point.then_some(cx.now.unix_ms));
+        self.jobs.insert(job, progress);
+        vec![Action::ProgressChanged]
+    }
+
+    pub(crate) fn drop_ended(&mut self, state: &State) {
+        self.jobs.retain(|job, _| state.jobs.get(*job).is_some_and(|job| !job.has_ended()));
+    }
+
+    /// The jobs whose VMs run from their recovery points, and since when.
+    pub(crate) fn instant_recoveries(&self) -> BTreeMap<JobId, u64> {
+        self.jobs.iter().filter_map(|(job, at)| Some((*job, at.runs_since_ms?))).collect()
+    }
+
+    pub(crate) fn is_waiting(&self, job: JobId) -> bool {
+        self.jobs.get(&job).is_some_and(|progress| !progress.waits.is_empty())
+    }
+}

@@ -1,0 +1,110 @@
+//! Turns the planner's decisions into proposals, one at a time, so that each is checked against the
+//! state that the previous one left.
+
+use std::collections::VecDeque;
+
+use outrider_proto::ids::{JobId, VmKey};
+
+use super::{Decision, Live, Planner, crash_check};
+use crate::action::{Action, Counter, FollowUp};
+use crate::context::Context;
+use outrider_state::facts::BackupKind;
+use outrider_state::groups::calendar::Schedule;
+use outrider_state::jobs::{NewJob, Work};
+use outrider_state::levels;
+use outrider_state::{Change, Outcome};
+
+#[derive(Debug, Default)]
+pub(crate) struct ScheduleController {
+    planner: Planner,
+    /// The decisions of the last tick that were not proposed yet.
+    pending: VecDeque<Decision>,
+}
+
+impl ScheduleController {
+    /// Plans what is due, and proposes the first decision.
+    pub(crate) fn tick(&mut self, live: &Live, cx: &Context<'_>) -> Vec<Action> {
+        self.pending =
+            self.planner.tick(cx.state, live, &cx.settings.limits, cx.now.unix_ms).into();
+        self.propose_next(cx)
+    }
+
+    /// Continues after a decision was carried out.
+    pub(crate) fn carried_out(
+        &mut self,
+        lease: Option<(JobId, String)>,
+        outcome: &Outcome,
+        cx: &Context<'_>,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        if let (Some((job, host)), Outcome::Leased(epoch)) = (lease, outcome) {
+            tracing::info!(job_id = %job, host, lease_epoch = epoch.0, "leased");
+            actions.push(Action::Count(Counter::LeaseGranted));
+        }
+        actions.extend(self.propose_next(cx));
+        actions
+    }
+
+    fn propose_next(&mut self, cx: &Context<'_>) -> Vec<Action> {
+        let mut pending = std::iter::from_fn(|| self.pending.pop_front());
+        let Some(change) = pending.find_map(|decision| change(decision, cx)) else {
+            return Vec::new();
+        };
+        let lease = match &change {
+            Change::Lease { job, host, .. } => Some((*job, host.clone())),
+            _ => None,
+        };
+        vec![Action::propose_then(change, FollowUp::Scheduled { lease })]
+    }
+}
+
+/// `None` if the decision has to wait.
+fn change(decision: Decision, cx: &Context<'_>) -> Option<Change> {
+    let Context { state, ids, .. } = *cx;
+    Some(match decision {
+        Decision::RunGroup { group, kind, vms, checks, skipped, next_run_ms } => {
+            let schedule = state.groups.get(&group).and_then(|group| group.schedule.as_ref());
+            let scheduled = schedule.is_some_and(Schedule::bounds_jobs);
+            let job = |vm: VmKey| {
+                let (kind, why) = if checks.contains(&vm) && kind != BackupKind::Full {
+                    (BackupKind::ConsistencyCheck, crash_check::why(state, &vm))
+                } else {
+                    (kind, "scheduled")
+                };
+                NewJob { scheduled, ..ids.backup_job(vm, Some(group), kind, why) }
+            };
+            let jobs = vms.into_iter().map(job).collect();
+            Change::RunGroup { group, jobs, skipped, next_run_ms }
+        }
+        Decision::Cleanup { vm, why } => {
+            Change::CreateJob(Box::new(ids.new_job(vm, None, |_| Work::Cleanup { why })))
+        }
+        Decision::Release { vm } => {
+            tracing::info!(%vm, "releasing the base of a VM whose host is being retired");
+            Change::ReleaseBase { vm, duty: ids.cleanup_task() }
+        }
+        Decision::Drop { job, host } => {
+            Change::Cancel { job, by: format!("the fabric: host {host} is leaving it") }
+        }
+        Decision::Skip { job, why: by, code } => {
+            match code.filter(|_| state.members.level >= levels::TYPED_FACTS) {
+                Some(code) => Change::CancelWithCode { job, by, error_code: code.to_owned() },
+                None => Change::Cancel { job, by },
+            }
+        }
+        Decision::TakeOver { job, host } => {
+            tracing::info!(job_id = %job, host, "the host of a restore is down; this one continues");
+            Change::TakeOverRestore { job, host }
+        }
+        Decision::Lease { job, .. } if !may_lease(job, cx) => return None,
+        Decision::Lease { job, host, boot_id, placement } => {
+            Change::Lease { job, host, boot_id, placement }
+        }
+    })
+}
+
+/// A backup writes with the fabric's keys, so it waits until they are durable on the storage nodes.
+fn may_lease(job: JobId, cx: &Context<'_>) -> bool {
+    let is_backup = cx.state.jobs.get(job).is_some_and(|j| matches!(j.work, Work::Backup { .. }));
+    !is_backup || cx.state.keys.as_ref().is_some_and(|keys| cx.backups.cover_keys(keys))
+}

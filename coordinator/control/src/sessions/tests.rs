@@ -1,0 +1,95 @@
+use outrider_proto::rpc::{agent_down, agent_up, storage_down};
+
+use super::*;
+use crate::Round;
+use crate::alarm::Code;
+use crate::testing::{SECOND, TestLeader, proposals, to_agent, to_storage};
+
+fn heartbeat(leader: &mut TestLeader, id: &SessionId, beat: u64) {
+    leader.agent_sends(id, agent_up::What::Heartbeat(rpc::Heartbeat { beat }));
+}
+
+#[test]
+fn each_session_is_told_everything_once_and_then_only_changes() {
+    use storage_down::What::{Facts, Layout, Refused};
+    let mut leader = TestLeader::new();
+    leader.attach_agent("hv1");
+    leader.attach_storage("s1");
+    let first = leader.round(Round::Announce);
+    assert!(matches!(to_agent(&first, "hv1")[..], [agent_down::What::Welcome(_)]));
+    assert!(matches!(to_storage(&first, "s1")[..], [Facts(_), Layout(_), Refused(_)]));
+    assert_eq!(leader.round(Round::Announce), []);
+
+    leader.attach_storage("s2");
+    let changed = leader.round(Round::Announce);
+    assert!(matches!(to_agent(&changed, "hv1")[..], [agent_down::What::Layout(_)]));
+    assert!(matches!(to_storage(&changed, "s1")[..], [Layout(_)]));
+    leader.attach_storage("s1");
+    assert_eq!(to_storage(&leader.round(Round::Announce), "s1").len(), 3, "a new session");
+}
+
+#[test]
+fn a_node_with_data_of_a_lost_fabric_gets_no_key_and_no_layout() {
+    let mut leader = TestLeader::new();
+    leader.w.state.storage.layout = Default::default();
+    leader.attach_storage("s1");
+    leader.report_status("s1", rpc::StorageStatus { chunks: 1, ..Default::default() });
+    let actions = leader.dispatch();
+    assert_eq!((proposals(&actions), to_storage(&actions, "s1")), (vec![], vec![]));
+    assert!(!leader.decide(|controllers, cx| controllers.may_create_keys(Duration::ZERO, cx)));
+    assert_eq!(
+        (leader.alarms(Code::FabricLost).len(), leader.alarms(Code::NoLayout).len()),
+        (1, 0)
+    );
+}
+
+#[test]
+fn the_end_of_a_replaced_session_leaves_its_successor_attached() {
+    let mut leader = TestLeader::new();
+    let (old, new) = (leader.attach_agent("hv1"), leader.attach_agent("hv1"));
+    assert!(!leader.controllers.sessions.detach_agent(&old));
+    assert!(leader.controllers.sessions.detach_agent(&new));
+}
+
+#[test]
+fn an_agent_is_reported_once_when_it_times_out_and_once_when_it_is_back() {
+    let mut leader = TestLeader::new();
+    let reports = |leader: &mut TestLeader| -> Vec<bool> {
+        let events = leader.round(Round::Dispatch).into_iter().filter_map(|action| match action {
+            Action::TryReport(event) => match *event {
+                Event::Silent { host, silent } if host == "hv1" => Some(silent),
+                _ => None,
+            },
+            _ => None,
+        });
+        events.collect()
+    };
+    let id = leader.attach_agent("hv1");
+    heartbeat(&mut leader, &id, 1);
+    assert!(reports(&mut leader).is_empty());
+    leader.pass(31 * SECOND);
+    assert_eq!([reports(&mut leader), reports(&mut leader)], [vec![true], vec![]]);
+    heartbeat(&mut leader, &id, 2);
+    assert_eq!([reports(&mut leader), reports(&mut leader)], [vec![false], vec![]]);
+}
+
+#[test]
+fn two_live_processes_with_one_identity_are_an_alarm_and_a_restart_is_not() {
+    let mut leader = TestLeader::new();
+    let id = leader.attach_agent("hv1");
+    let claim = |leader: &mut TestLeader, boot_id| {
+        let claimant = Claimant::Agent { host: "hv1", boot_id, address: "10.0.0.2:9" };
+        leader.decide(|controllers, cx| controllers.sessions.check_identity(claimant, cx))
+    };
+    leader.pass(SECOND);
+    assert_eq!(claim(&mut leader, 1), None, "the same process reconnects");
+    assert_eq!(claim(&mut leader, 2).as_deref(), Some("10.0.0.1:9"));
+    assert_eq!(leader.alarms(Code::IdentityShared), [], "it may be an old connection");
+    leader.pass(SECOND);
+    heartbeat(&mut leader, &id, 1);
+    let what = &leader.alarms(Code::IdentityShared)[0].what;
+    assert!(what.contains("10.0.0.1:9") && what.contains("10.0.0.2:9"), "{what}");
+    leader.pass(31 * SECOND);
+    assert_eq!(leader.alarms(Code::IdentityShared), [], "it has stopped trying");
+    assert_eq!(claim(&mut leader, 2), None, "the holder has timed out");
+}

@@ -1,0 +1,185 @@
+//! Tracks which data storage nodes have lost, and which recovery points operators want to verify at
+//! once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use outrider_proto::ids::{JobId, PointId};
+use outrider_proto::rpc::{self, storage_down::What};
+
+use crate::action::{Action, Scan};
+use crate::context::Context;
+use crate::sessions::{PerSession, SessionController, StorageSession};
+use crate::time::Now;
+use outrider_state::{Change, State};
+
+/// A verification is dropped if no operator has asked for its result for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// A further verification replaces the oldest.
+const MAX_VERIFICATIONS: usize = 8;
+/// A catalogue has to fit into one message.
+const MAX_CATALOGUE_POINTS: usize = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct VerificationController {
+    verifications: Vec<Verification>,
+    sent: PerSession<SentOrders>,
+}
+
+#[derive(Debug)]
+struct Verification {
+    order: rpc::VerifyOrder,
+    /// Name of the storage node. Empty: all nodes.
+    node: String,
+    last_polled: Duration,
+}
+
+/// What was last sent to a storage node.
+#[derive(Debug, Default)]
+struct SentOrders {
+    orders: Vec<rpc::VerifyOrder>,
+    doubted: BTreeSet<[u8; 32]>,
+    catalogue: bool,
+}
+
+impl VerificationController {
+    /// Storage nodes that have started need the catalogue to notice recovery points of which they have
+    /// lost every trace.
+    pub(crate) fn check_catalogue(&self, sessions: &SessionController) -> Vec<Action> {
+        let is_needed = sessions.storage_nodes().any(|node| self.awaits_catalogue(node));
+        Vec::from_iter(is_needed.then_some(Action::Scan(Scan::Catalogue)))
+    }
+
+    pub(crate) fn send_catalogue(
+        &mut self,
+        sessions: &SessionController,
+        catalogue: &rpc::Catalogue,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for node in sessions.storage_nodes() {
+            if self.awaits_catalogue(node) {
+                self.sent.entry(&node.id).catalogue = true;
+                actions.push(Action::to_storage(&node.id.name, What::Catalogue(catalogue.clone())));
+            }
+        }
+        actions
+    }
+
+    fn awaits_catalogue(&self, node: &StorageSession) -> bool {
+        let damage = node.status.as_ref().and_then(|status| status.harm.as_ref());
+        damage.is_some_and(|damage| damage.awaits_catalogue)
+            && self.sent.get(&node.id).is_none_or(|sent| !sent.catalogue)
+    }
+
+    /// Sends each storage node what all nodes together have lost, and what to verify.
+    pub(crate) fn send_orders(&mut self, sessions: &SessionController, now: Now) -> Vec<Action> {
+        self.verifications.retain(|one| now.since(one.last_polled) < IDLE_TIMEOUT);
+        let damage =
+            sessions.storage_nodes().filter_map(|node| node.status.as_ref()?.harm.as_ref());
+        let doubted: BTreeSet<[u8; 32]> =
+            damage.flat_map(|damage| damage.doubted.as_chunks::<32>().0).copied().collect();
+        let mut actions = Vec::new();
+        for StorageSession { id, .. } in sessions.storage_nodes() {
+            let own = self.verifications.iter().filter(|v| v.node.is_empty() || v.node == id.name);
+            let orders: Vec<_> = own.map(|one| one.order.clone()).collect();
+            let sent = self.sent.entry(id);
+            if sent.orders != orders {
+                sent.orders.clone_from(&orders);
+                actions
+                    .push(Action::to_storage(&id.name, What::Verify(rpc::VerifyOrders { orders })));
+            }
+            if sent.doubted != doubted {
+                sent.doubted.clone_from(&doubted);
+                let ids = doubted.iter().flatten().copied().collect();
+                actions.push(Action::to_storage(&id.name, What::Doubted(rpc::Doubted { ids })));
+            }
+        }
+        actions
+    }
+
+    /// Starts or continues the verification of one tree, or of everything, and returns its progress.
+    /// A repeated call with the same id continues the verification, also at another leader.
+    pub(crate) fn verify(
+        &mut self,
+        order: rpc::VerifyOrder,
+        node: &str,
+        sessions: &SessionController,
+        cx: &Context<'_>,
+    ) -> Vec<rpc::NodeVerify> {
+        let nodes = cx.state.storage.layout.nodes.iter();
+        let nodes = nodes.filter(|name| node.is_empty() || *name == node);
+        let progress = nodes.map(|name| progress(&order.id, name, sessions)).collect();
+        let last_polled = cx.now.monotonic;
+        if let Some(running) = self.verifications.iter_mut().find(|v| v.order.id == order.id) {
+            running.last_polled = last_polled;
+        } else {
+            self.verifications.push(Verification { order, node: node.to_owned(), last_polled });
+            if self.verifications.len() > MAX_VERIFICATIONS {
+                self.verifications.remove(0);
+            }
+        }
+        progress
+    }
+}
+
+/// Records in the state what storage nodes report about damaged recovery points.
+pub(crate) fn record_damage(sessions: &SessionController, state: &State) -> Vec<Action> {
+    let news = sessions.storage_nodes().filter_map(|session| {
+        let damage = session.status.as_ref()?.harm.as_ref().filter(|d| !d.awaits_catalogue)?;
+        let points =
+            damage.points.iter().filter_map(|p| Some((p.point_id.parse().ok()?, p.missing)));
+        let (points, node): (BTreeMap<PointId, u64>, _) = (points.collect(), &session.id.name);
+        if *state.damage.of(node).unwrap_or(&BTreeMap::new()) == points {
+            return None;
+        }
+        tracing::warn!(
+            storage = node,
+            damaged_points = points.len(),
+            "the list of damaged recovery points changed"
+        );
+        let change = Change::Damage { node: node.clone(), points: points.into_iter().collect() };
+        Some(Action::ProposeIfSupported(Box::new(change)))
+    });
+    news.collect()
+}
+
+/// Has the storage nodes read back a sample of the job's recovery point, if it builds on an earlier
+/// one. The backup has not read the stored data that it shares with that point.
+pub fn sample_point_of(job: JobId, state: &State) -> Vec<Action> {
+    let point = state.jobs.get(job).and_then(|job| state.points.get(&job.committed?));
+    Vec::from_iter(point.filter(|p| p.parent.is_some()).map(|p| Action::Sample(p.manifest)))
+}
+
+/// The newest recovery points, including deleted ones that can be brought back.
+pub(crate) fn catalogue(state: &State) -> rpc::Catalogue {
+    let mut points: Vec<_> = state.stored_points().collect();
+    if points.len() > MAX_CATALOGUE_POINTS {
+        points.select_nth_unstable_by_key(MAX_CATALOGUE_POINTS, |p| std::cmp::Reverse(p.number));
+        points.truncate(MAX_CATALOGUE_POINTS);
+    }
+    let bytes =
+        points.iter().flat_map(|point| point.id.to_bytes().into_iter().chain(point.manifest.0));
+    rpc::Catalogue { points: bytes.collect() }
+}
+
+fn progress(id: &str, node: &str, sessions: &SessionController) -> rpc::NodeVerify {
+    let session = sessions.storage_node(node);
+    let status = session.and_then(|session| session.status.as_ref());
+    let scrub = status.and_then(|status| status.scrub.as_ref());
+    let progress = scrub.and_then(|scrub| scrub.asked.iter().find(|one| one.id == id));
+    let damage = status.and_then(|status| status.harm.as_ref());
+    let state = match (session, status, progress, damage) {
+        (None, ..) => "offline",
+        (_, Some(status), ..) if status.scrub.is_none() => "too old",
+        (.., Some(progress), Some(damage)) if progress.ended && damage.mending == 0 => "done",
+        (.., Some(progress), _) if progress.ended => "mending",
+        (.., Some(_), _) => "reading",
+        _ => "waiting",
+    };
+    rpc::NodeVerify {
+        node: node.to_owned(),
+        state: state.to_owned(),
+        progress: progress.cloned(),
+        lost: damage.map_or(0, |damage| damage.lost),
+    }
+}

@@ -1,0 +1,92 @@
+//! The stream of one agent.
+
+use std::sync::Arc;
+
+use outrider_control::leases::end_for_earlier_process;
+use outrider_control::sessions::{AgentHello, Claimant};
+use outrider_proto::role::Role;
+use outrider_proto::rpc::agent_up::What;
+use outrider_proto::status::status;
+use outrider_proto::{error_code, rpc};
+use outrider_raft::caller;
+use outrider_state::inventory::hosts::Attached;
+use outrider_state::{Change, levels};
+use tonic::{Request, Status, Streaming};
+
+use super::AgentService;
+use crate::api::{attach, proposal};
+use crate::leader::Downlink;
+
+impl AgentService {
+    /// Starts a session, and a task that reads its stream. An earlier stream of the host is closed.
+    pub(super) async fn open_stream(
+        &self,
+        request: Request<Streaming<rpc::AgentUp>>,
+    ) -> Result<Downlink<rpc::AgentDown>, Status> {
+        let peer = caller::require(&request, Role::Node)?;
+        let key = caller::key_of(&request).unwrap_or_default();
+        let life = attach::certificate_life(&request);
+        let address = request
+            .remote_addr()
+            .map_or_else(|| "an unknown address".to_owned(), |a| a.to_string());
+        let mut up = request.into_inner();
+        let Some(What::Hello(hello)) = up.message().await?.and_then(|m| m.what) else {
+            return Err(Status::invalid_argument("the first message must be Hello"));
+        };
+        caller::same_name(&peer, &hello.host)?;
+        if hello.realm.is_empty() || hello.realm.contains('/') {
+            return Err(Status::invalid_argument(format!(
+                "realm {:?} is empty or holds a slash; set `realm` of the agent to the name of its cluster",
+                hello.realm
+            )));
+        }
+        let (leader, boot_id, renews_tickets) = (&self.leader, hello.boot_id, hello.renews_tickets);
+        let (host, realm) = (hello.host.clone(), hello.realm.clone());
+        let claimant = Claimant::Agent { host: &host, boot_id, address: &address };
+        let term = attach::check(leader, &peer, claimant).await?;
+        if leader.keys().is_none() {
+            return Err(status(
+                &error_code::NO_LEADER,
+                "the coordinators have just begun to lead and have no keys yet; try again",
+            ));
+        }
+        let level = self.read(|state| state.members.level);
+        let attached = Attached {
+            host: hello.host,
+            realm: hello.realm,
+            version: hello.version,
+            hypervisor: hello.hypervisor,
+            capabilities: hello
+                .capabilities
+                .filter(|_| level >= levels::CAPABILITIES)
+                .map(Into::into),
+            boot_id,
+            started_ms: hello.host_started_unix_ms,
+            key,
+        };
+        leader.propose(Change::HostAttached(attached)).await.map_err(|e| proposal(leader, e))?;
+        for change in self.read(|state| end_for_earlier_process(state, &host, boot_id)) {
+            leader.propose(change).await.map_err(|e| proposal(leader, e))?;
+        }
+        let hello = AgentHello { realm: realm.clone(), boot_id, renews_tickets, address };
+        let (session, downlink) =
+            leader.attach_agent(term, &host, hello).ok_or_else(|| attach::not_leader(leader))?;
+        attach::record_certificate(leader, &peer, life);
+        let (leader, stop) = (Arc::clone(leader), self.tasks.token());
+        self.tasks.spawn("agent session", async move {
+            loop {
+                let message = tokio::select! {
+                    () = stop.cancelled() => break,
+                    () = session.closed.cancelled() => break,
+                    message = up.message() => message,
+                };
+                let Ok(Some(message)) = message else { break };
+                if let Some(message) = message.what {
+                    leader.agent_message(&session, &realm, message).await;
+                }
+            }
+            leader.detach(&session);
+        });
+        Ok(downlink)
+    }
+}

@@ -1,0 +1,46 @@
+//! What the streams of agents and storage nodes have in common.
+
+use outrider_control::sessions::Claimant;
+use outrider_process::identity::{PeerName, Validity};
+use outrider_proto::error_code::IDENTITY_SHARED;
+use outrider_proto::status::status;
+use outrider_raft::ProposeError;
+use tonic::{Request, Status};
+
+use crate::leader::Leader;
+
+/// Validity of the caller's certificate.
+pub(super) fn certificate_life<T>(request: &Request<T>) -> Option<Validity> {
+    request.peer_certs()?.first().and_then(Validity::of)
+}
+
+/// Records the validity of a member's certificate, from a handshake or after it was issued.
+pub(super) fn record_certificate(leader: &Leader, peer: &PeerName, life: Option<Validity>) {
+    if let Some(life) = life {
+        leader.tell(|controllers, _| controllers.sessions.record_certificate(peer, life));
+    }
+}
+
+/// Refuses a process whose identity another one holds. Returns the Raft term in which this member
+/// leads.
+pub(super) async fn check(
+    leader: &Leader,
+    peer: &PeerName,
+    claimant: Claimant<'_>,
+) -> Result<u64, Status> {
+    if let Some(holder) = leader.identity_holder(claimant).await {
+        return Err(status(
+            &IDENTITY_SHARED,
+            format!(
+                "another process runs as {peer}, at {holder}: stop one of them; if both are wanted, give one an identity and a data \
+                 folder of its own"
+            ),
+        ));
+    }
+    leader.member().prove().await.map_err(|error| super::proposal(leader, error))
+}
+
+/// The answer when the term has ended, or has not begun, by the time that the session would start.
+pub(super) fn not_leader(leader: &Leader) -> Status {
+    super::proposal(leader, ProposeError::NotLeader { leader: leader.member().leader_address() })
+}

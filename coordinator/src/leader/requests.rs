@@ -1,0 +1,154 @@
+//! Takes the messages of sessions, and matches the answers of agents with the callers that wait for
+//! them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use outrider_control::orphans::VmLeftovers;
+use outrider_control::orphans::controller::{SURVEY_TIMEOUT, parse_survey};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::rpc::{self, agent_down, agent_up, storage_up};
+use tokio::sync::oneshot;
+
+use super::Leader;
+use super::term::{AgentConnection, Session};
+
+/// Time limit for all answers about free space. A plan without some of them is better than none.
+const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Why a host could not be surveyed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SurveyError {
+    #[error("its agent is not connected; start it, and check its network")]
+    NotConnected,
+    #[error(
+        "its agent did not answer within {}: its release is older than this command, or its hypervisor hangs",
+        humantime::format_duration(SURVEY_TIMEOUT)
+    )]
+    Timeout,
+    #[error("its hypervisor refused: {0}")]
+    Refused(String),
+    #[error("its agent is of a release that cannot start VMs: upgrade it")]
+    Unsupported,
+}
+
+impl Leader {
+    /// Handles one message of an agent in `realm`.
+    pub(crate) async fn agent_message(
+        &self,
+        session: &Session,
+        realm: &str,
+        message: agent_up::What,
+    ) {
+        let (id, host) = (&session.id, &session.id.name);
+        let pending = self.decide(Some(session.term), |term, cx| {
+            if let Some(agent) = term.agents.get_mut(host).filter(|agent| agent.stream.id == *id) {
+                agent.answer_callers(&message);
+            }
+            term.controllers.agent_message(id, realm, message, cx).unwrap_or_else(|error| {
+                tracing::warn!(host, %error, "ignoring an invalid message from the agent");
+                Vec::new()
+            })
+        });
+        if let Err(error) = self.carry_out(pending).await {
+            // The agent repeats heartbeats and surveys, and a lease expires by the leader's clock.
+            tracing::debug!(host, %error, "a message from the agent had no effect");
+        }
+    }
+
+    /// Handles one message of a storage node. The next rounds act on it.
+    pub(crate) fn storage_message(&self, session: &Session, message: storage_up::What) {
+        self.decide(Some(session.term), |term, cx| {
+            term.controllers.storage_message(&session.id, message, cx)
+        });
+    }
+
+    /// Starts or continues the verification of one tree, or of everything, on one storage node or on
+    /// all. Returns its progress.
+    pub(crate) fn verify(&self, id: &str, manifest: Vec<u8>, node: &str) -> Vec<rpc::NodeVerify> {
+        let order = rpc::VerifyOrder { id: id.to_owned(), manifest };
+        let progress = self.tell(|controllers, cx| controllers.verify(order, node, cx));
+        self.signals.dispatch.notify_one();
+        progress
+    }
+
+    /// Surveys a host now and returns what backups left there.
+    ///
+    /// # Errors
+    /// [`SurveyError`].
+    pub(crate) async fn survey(&self, host: &str) -> Result<Vec<VmLeftovers>, SurveyError> {
+        self.request_survey(host, None).await.map(parse_survey)
+    }
+
+    /// Starts a VM that is off.
+    ///
+    /// # Errors
+    /// [`SurveyError`].
+    pub(crate) async fn start_vm(&self, host: &str, vm: VmGuid) -> Result<(), SurveyError> {
+        let answer = self.request_survey(host, Some(vm)).await?;
+        if answer.started { Ok(()) } else { Err(SurveyError::Unsupported) }
+    }
+
+    async fn request_survey(
+        &self,
+        host: &str,
+        start: Option<VmGuid>,
+    ) -> Result<rpc::Survey, SurveyError> {
+        let (caller, answer) = oneshot::channel();
+        self.decide(None, |term, cx| {
+            let request = term.controllers.survey(host, start, cx).zip(term.agents.get_mut(host));
+            let Some(((number, request), agent)) = request else { return Vec::new() };
+            agent.surveys.retain(|_, caller| !caller.is_closed());
+            agent.surveys.insert(number, caller);
+            vec![request]
+        });
+        match tokio::time::timeout(SURVEY_TIMEOUT, answer).await {
+            Err(_) => Err(SurveyError::Timeout),
+            // There was no session, or it has ended.
+            Ok(Err(_)) => Err(SurveyError::NotConnected),
+            Ok(Ok(survey)) if !survey.error.is_empty() => Err(SurveyError::Refused(survey.error)),
+            Ok(Ok(survey)) => Ok(survey),
+        }
+    }
+
+    /// The free space of hosts, and of these folders on each. Hosts that do not answer in time are
+    /// missing: their agents are unreachable, or older than the question.
+    pub(crate) async fn free_space(
+        &self,
+        hosts: BTreeMap<String, Vec<String>>,
+    ) -> BTreeMap<String, rpc::RoomAnswer> {
+        let deadline = tokio::time::Instant::now() + FREE_SPACE_TIMEOUT;
+        let answers = hosts.into_iter().map(|(host, folders)| {
+            let (caller, answer) = oneshot::channel();
+            self.with_term(|term, _| {
+                let Some(agent) = term.agents.get_mut(&host) else { return };
+                let number = self.next_serial();
+                agent.free_space.retain(|_, caller| !caller.is_closed());
+                agent.free_space.insert(number, caller);
+                term.send_to_agent(
+                    &host,
+                    agent_down::What::Room(rpc::RoomQuestion { number, folders }),
+                );
+            });
+            async move { Some((host, tokio::time::timeout_at(deadline, answer).await.ok()?.ok()?)) }
+        });
+        futures::future::join_all(answers).await.into_iter().flatten().collect()
+    }
+}
+
+impl AgentConnection {
+    /// A caller may be gone.
+    fn answer_callers(&mut self, message: &agent_up::What) {
+        match message {
+            agent_up::What::Survey(survey) => {
+                self.surveys.remove(&survey.number).map(|caller| caller.send(survey.clone()).ok());
+            }
+            agent_up::What::Room(answer) => {
+                self.free_space
+                    .remove(&answer.number)
+                    .map(|caller| caller.send(answer.clone()).ok());
+            }
+            _ => {}
+        }
+    }
+}
