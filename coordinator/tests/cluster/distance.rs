@@ -19,7 +19,7 @@ async fn members_far_apart_lead_lease_and_fail_over() {
     fabric.vm_on("web", "hv1").await;
     let old = fabric.leader().await;
     let (term, _) = fabric.standing(old).await;
-    StorageNode::attach_three(&fabric).await;
+    let _storage = StorageNode::attach_three(&fabric).await;
     fabric.layout().await;
     let run = rpc::RunBackupRequest { vm: "web".into(), ..Default::default() };
     fabric.operator().await.run_backup(run).await.expect("runs");
