@@ -2,21 +2,23 @@
 //!
 //! | file | idea |
 //! | --- | --- |
-//! | `link` | the stream: what goes up, what comes down, finding the leader again |
+//! | `session` | the stream: what goes up, what comes down, finding the leader again |
 //! | `watcher` | what the hypervisor reports: a full inventory, then differences |
-//! | `rooms` | free space for restored VMs, when the leader asks |
+//! | `free_space` | free space for restored VMs, when the leader asks |
 //! | `survey` | leftovers of backups on this host, when the leader asks |
 //! | `jobs` | the leases that this host holds, and their tasks |
 //! | `attempt` | one attempt at the work of a lease, and its report |
-//! | `wire` | the agent's facts as messages |
+//! | [`status`] | the status file that `outrider node status` reads |
+//! | `messages` | the agent's facts as messages |
 
 pub mod attempt;
+mod free_space;
 mod jobs;
-mod link;
-mod rooms;
+mod messages;
+mod session;
+pub mod status;
 mod survey;
 mod watcher;
-mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,13 +43,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backend::Backends;
 use crate::bandwidth::Bandwidth;
-use crate::commands;
 use crate::config::Config;
 use crate::coordinator_client::GrpcCoordinator;
 use crate::error::{Bound, NodeError};
+use crate::hooks;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::Pool;
-use crate::status;
 
 /// How long running jobs may take to close their files when the process shuts down.
 const GRACE: Duration = Duration::from_secs(10);
@@ -70,7 +71,7 @@ pub(crate) struct Agent {
     pub(crate) metrics: NodeMetrics,
     pub(crate) network: Network,
     pub(crate) boot_id: u64,
-    pub(crate) commands: Arc<commands::Table>,
+    pub(crate) commands: Arc<hooks::Table>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
 }
@@ -156,7 +157,7 @@ pub async fn run(
     // The caller may have dropped the receiver: it does not need the address.
     let _ = ready.send(bound);
     let served = tokio::select! {
-        () = link::serve(&agent, &tasks, &readiness) => Ok(()),
+        () = session::serve(&agent, &tasks, &readiness) => Ok(()),
         () = token.cancelled() => Ok(()),
     };
     readiness.send_replace(Readiness::NotReady("ending".into()));

@@ -23,6 +23,7 @@
 //! | file | idea |
 //! | --- | --- |
 //! | `hooks` | the commands before and after a backup |
+//! | [`precheck`], [`consistency`] | what prevents a checkpoint, and how it is taken (pure) |
 //! | `checkpoint` | prechecks, the duty, the checkpoint and its name |
 //! | `base` | the base rule: which recovery point an incremental may build on (pure) |
 //! | `capture` | disks, changes and configuration: the input of the pipeline |
@@ -40,10 +41,12 @@ mod checkpoint;
 pub(crate) mod cleanup;
 mod commit;
 mod config;
+pub mod consistency;
 mod exclude;
 mod handover;
 mod hooks;
 mod layers;
+pub mod precheck;
 mod reuse_after_loss;
 
 use std::sync::Arc;
@@ -61,8 +64,9 @@ use outrider_hypervisor::{Checkpoint, HypervisorError};
 
 use self::cleanup::Recorded;
 use crate::job::{JobContext, JobError, Outcome};
-use crate::journal::{Adopted, Journal};
 use crate::pipeline::Stats;
+use crate::pipeline::journal::Adopted;
+use crate::pipeline::journal::Journal;
 
 /// How many checkpoints may be lost during an attempt before it gives up.
 const STARTS: u32 = 3;

@@ -13,7 +13,7 @@
 mod bucket;
 mod calendar;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::Bucket;
@@ -22,6 +22,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use outrider_hypervisor::lease::Lease;
 use outrider_process::runtime::clock::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -204,6 +205,6 @@ impl Link {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // Code that holds the lock only calculates.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -51,7 +51,7 @@ pub struct Config {
     pub bandwidth: BandwidthConfig,
     /// Commands that policies may run before and after jobs. The agent runs no others.
     #[serde(default)]
-    pub commands: crate::commands::Table,
+    pub commands: crate::hooks::Table,
     /// Address for metrics and health over plain HTTP; when absent, the agent serves none.
     #[serde(default)]
     pub observability: Option<SocketAddr>,

@@ -1,6 +1,6 @@
 //! `outrider node doctor`: checks whether a host meets the requirements of backups. Read-only.
 
-mod paths;
+mod storage_paths;
 
 use outrider_process::doctor::{self, Finding, Verdict};
 use outrider_process::identity::PeerName;
@@ -22,7 +22,7 @@ pub async fn examine(config: &Config, backends: &dyn Backends) -> Vec<Finding> {
     out.push(found);
     if let Some(identity) = identity {
         out.extend(doctor::any_coordinator(&config.coordinators, &identity).await);
-        out.extend(paths::storage(config, identity).await);
+        out.extend(storage_paths::storage(config, identity).await);
     }
     out
 }

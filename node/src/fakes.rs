@@ -2,7 +2,7 @@
 //! processes, and tests can inject faults.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use outrider_proto::rpc::{
 };
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
+use parking_lot::Mutex;
 
 use crate::coordinator_client::{Coordinator, CoordinatorError};
 use crate::store::{ChunkStore, Named};
@@ -34,10 +35,6 @@ pub fn sealer() -> Sealer {
         current: KeyEpoch(1),
     };
     Sealer::new(Arc::new(keys), WriterId([3; 16]))
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A storage tier in memory. Clones share it.
@@ -71,7 +68,7 @@ impl MemoryStore {
     /// Number of records that were asked for.
     #[must_use]
     pub fn reads(&self) -> usize {
-        locked(&self.inner).reads
+        self.inner.lock().reads
     }
 
     /// A store without records.
@@ -82,61 +79,61 @@ impl MemoryStore {
 
     /// Makes the next barrier with pending records lose up to `count` of them.
     pub fn lose_at_next_barrier(&self, count: usize) {
-        locked(&self.inner).to_lose.push_back(count);
+        self.inner.lock().to_lose.push_back(count);
     }
 
     /// Makes the next `reads` fail as if a replica that may have the record restarted.
     pub fn restart_a_replica(&self, reads: usize) {
-        locked(&self.inner).restarting = reads;
+        self.inner.lock().restarting = reads;
     }
 
     /// Lets no more of these records be read, as if their nodes were down. An empty list brings them
     /// back.
     pub fn withhold(&self, ids: impl IntoIterator<Item = ChunkId>) {
-        locked(&self.inner).withheld = ids.into_iter().collect();
+        self.inner.lock().withheld = ids.into_iter().collect();
     }
 
     /// Removes durable records, like a storage tier that has lost too many nodes.
     pub fn forget(&self, mut which: impl FnMut(&Record) -> bool) {
-        locked(&self.inner).durable.retain(|_, record| !which(record));
+        self.inner.lock().durable.retain(|_, record| !which(record));
     }
 
     /// Answers no for these pages from now on, like storage that has lost data below them.
     pub fn doubt(&self, pages: impl IntoIterator<Item = ChunkId>) {
-        locked(&self.inner).doubted.extend(pages);
+        self.inner.lock().doubted.extend(pages);
     }
 
     /// Number of records put, their bytes, and the number of data chunks among them.
     #[must_use]
     pub fn puts(&self) -> (u64, u64, u64) {
-        let kept = locked(&self.inner);
+        let kept = self.inner.lock();
         (kept.puts, kept.put_bytes, kept.data_puts)
     }
 
     /// Whether everything put is durable.
     #[must_use]
     pub fn settled(&self) -> bool {
-        locked(&self.inner).pending.is_empty()
+        self.inner.lock().pending.is_empty()
     }
 
     /// Whether an id is durable.
     #[must_use]
     pub fn holds(&self, id: &ChunkId) -> bool {
-        locked(&self.inner).durable.contains_key(id)
+        self.inner.lock().durable.contains_key(id)
     }
 }
 
 #[async_trait]
 impl ReadBackend for MemoryStore {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
-        let kept = locked(&self.inner);
+        let kept = self.inner.lock();
         let has = |id| kept.durable.contains_key(id) && !kept.doubted.contains(id);
         let answer = |id| if has(id) { Presence::Yes } else { Presence::No };
         Ok(ids.iter().map(answer).collect())
     }
 
     async fn get(&self, ids: &[ChunkId]) -> Result<Vec<Record>, BackendError> {
-        let mut kept = locked(&self.inner);
+        let mut kept = self.inner.lock();
         kept.reads += ids.len();
         if let (Some(left), Some(id)) = (kept.restarting.checked_sub(1), ids.first()) {
             kept.restarting = left;
@@ -159,7 +156,7 @@ impl ReadBackend for MemoryStore {
 #[async_trait]
 impl WriteBackend for MemoryStore {
     async fn put(&self, record: Record) -> Result<(), BackendError> {
-        let mut kept = locked(&self.inner);
+        let mut kept = self.inner.lock();
         kept.puts += 1;
         kept.put_bytes += record.bytes().len() as u64;
         kept.data_puts += u64::from(record.header().kind == Kind::Data);
@@ -168,7 +165,7 @@ impl WriteBackend for MemoryStore {
     }
 
     async fn barrier(&self) -> Result<(), BarrierError> {
-        let mut kept = locked(&self.inner);
+        let mut kept = self.inner.lock();
         let pending = std::mem::take(&mut kept.pending);
         let mut lost = Vec::new();
         let lose = if pending.is_empty() { 0 } else { kept.to_lose.pop_front().unwrap_or(0) };
@@ -206,7 +203,7 @@ impl ChunkStore for MemoryStore {
         fence: u64,
         record: Record,
     ) -> Result<Vec<Bytes>, BackendError> {
-        let mut kept = locked(&self.inner);
+        let mut kept = self.inner.lock();
         let fenced = kept.fences.entry(key[..key.len().min(16)].to_vec()).or_default();
         if *fenced > fence {
             return Err(BackendError::Fenced {
@@ -219,7 +216,7 @@ impl ChunkStore for MemoryStore {
     }
 
     async fn list_named(&self, space: Space, prefix: &[u8]) -> Result<Vec<Named>, BackendError> {
-        let kept = locked(&self.inner);
+        let kept = self.inner.lock();
         let found =
             kept.named.iter().filter(|((s, key), _)| *s == space as u8 && key.starts_with(prefix));
         Ok(found
@@ -270,7 +267,7 @@ impl MemoryCoordinator {
 
     /// Reads or changes its state.
     pub fn with<T>(&self, look: impl FnOnce(&mut Decided) -> T) -> T {
-        look(&mut locked(&self.inner))
+        look(&mut self.inner.lock())
     }
 
     fn call<T>(
@@ -279,7 +276,7 @@ impl MemoryCoordinator {
         lease_epoch: u64,
         effect: impl FnOnce(&mut Decided) -> T,
     ) -> Result<T, CoordinatorError> {
-        let mut decided = locked(&self.inner);
+        let mut decided = self.inner.lock();
         let gone = || CoordinatorError::Unavailable { doing: name, reason: "told to".into() };
         if decided.die_before.contains(name) {
             return Err(gone());

@@ -2,6 +2,7 @@
 //! of an attempt.
 
 mod error;
+pub mod sources;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,12 +18,13 @@ use outrider_hypervisor::Hypervisor;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
 
-use crate::commands::{CommandReports, Table};
 use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
+use crate::hooks::CommandReports;
+use crate::hooks::Table;
+use crate::job::sources::Sources;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::{Bounds, Pool, StatsSnapshot};
-use crate::source::Sources;
 use crate::store::ChunkStore;
 
 /// Everything that a job works with.

@@ -6,7 +6,7 @@
 //! | `pool` | worker threads and the budget of bytes in flight, shared by all jobs of the host |
 //! | `buffers` | read buffers that are used again |
 //! | `uploads`, `downloads` | a chunk that several jobs of the host need at once is transferred once |
-//! | `effort` | how thoroughly chunks are compressed (pure) |
+//! | `compression` | how thoroughly chunks are compressed (pure) |
 //! | `plan` | which leaf pages and chunks have to be read (pure) |
 //! | `leaf` | one leaf page (128 chunks): the unit of work |
 //! | `run` | several leaves in flight, barriers, the journal, and repeating lost work |
@@ -22,9 +22,10 @@
 mod adopt;
 mod buffers;
 pub mod compare;
+mod compression;
 pub mod coverage;
 mod downloads;
-mod effort;
+pub mod journal;
 mod leaf;
 pub mod plan;
 mod pool;
@@ -40,7 +41,7 @@ mod uploads;
 pub(crate) mod tests;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_disk::{DiskError, ReadDisk};
@@ -49,6 +50,7 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::PageError;
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use downloads::Downloads;
 pub use plan::DiskPlan;
@@ -60,7 +62,8 @@ pub(crate) use tree_reader::fetch_page;
 
 use outrider_hypervisor::lease::{Lease, LeaseLost};
 
-use crate::journal::{JournalError, JournalWriter};
+use crate::pipeline::journal::JournalError;
+use crate::pipeline::journal::JournalWriter;
 use crate::store::ChunkStore;
 use outrider_repository::BackendError;
 
@@ -175,7 +178,7 @@ struct State {
     /// Ids that a barrier reported as lost, with the number of that report.
     lost: HashMap<ChunkId, u64>,
     losses: u64,
-    effort: effort::Effort,
+    effort: compression::Effort,
     /// Uploads of this job that wait for their barrier.
     uploads: Vec<uploads::Upload>,
     /// Chunks that another job is sending, and that storage has not been asked for since.
@@ -308,6 +311,6 @@ impl Pipeline {
     fn state(&self) -> MutexGuard<'_, State> {
         // Code that holds the lock only inserts and removes entries, so a poisoned state is still
         // consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

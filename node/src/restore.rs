@@ -4,43 +4,43 @@
 //! | --- | --- |
 //! | `export` | writes a point's disks into a folder, without a VM |
 //! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
-//! | `at_hand` | reads what did not change from the disk that is replaced |
+//! | `old_disk` | reads what did not change from the disk that is replaced |
 //! | `disks` | writes all disks of a restore, and continues inside one after a crash |
 //! | `takeover` | lets another host continue if this one goes down meanwhile |
-//! | `files` | which disk files are written, and which are children of which (pure) |
+//! | `disk_files` | which disk files are written, and which are children of which (pure) |
 //! | `plan` | obstacles on this host, found before anything is written (pure) |
 //! | `target` | the place of a restored VM, and what is in its way |
 //! | `steps` | the steps of a restore |
 //! | `boot` | checks whether the restored VM boots |
-//! | `instant` | runs the VM from its recovery point while its disks are written |
-//! | `discard` | removes the VM of a test restore |
+//! | `instant_recovery` | runs the VM from its recovery point while its disks are written |
+//! | `test_restore` | removes the VM of a test restore |
 //! | `undo` | ends a restore that was given up: its files go, and a VM that it was to replace is there again |
-//! | `written` | removes the files that a restore wrote, and no others |
-//! | `swap` | replaces a VM so that one of the two always exists |
+//! | `cleanup` | removes the files that a restore wrote, and no others |
+//! | `replace` | replaces a VM so that one of the two always exists |
 //! | `planned_vms` | what an interrupted definition of a VM left |
 //! | `private_folder` | folders on the host for what was read from a guest |
 //! | `progress_file` | the progress of a restore, for a later attempt after a crash |
 
-mod at_hand;
 mod boot;
-mod discard;
+mod cleanup;
 mod disk;
+mod disk_files;
 mod disks;
 mod error;
 mod export;
-mod files;
 pub(crate) mod guest_files;
-mod instant;
+mod instant_recovery;
+mod old_disk;
 mod plan;
 mod planned_vms;
 mod private_folder;
 mod progress_file;
+mod replace;
 mod steps;
-mod swap;
 mod takeover;
 mod target;
+mod test_restore;
 mod undo;
-mod written;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ pub(crate) async fn run(
     stats: &Arc<Stats>,
 ) -> Outcome {
     match work.discard {
-        true => discard::run(context, message, vm, work, stats).await,
+        true => test_restore::run(context, message, vm, work, stats).await,
         false => restore(context, message, vm, work, stats).await,
     }
 }
@@ -200,7 +200,7 @@ async fn restore_vm(
     let facts = context.hypervisor.host_facts().await?;
     warnings.extend(plan::check(&manifest, work, &facts, &context.host)?);
     boot::check_supported(context.hypervisor.as_ref(), work)?;
-    instant::check_supported(context.hypervisor.as_ref(), &manifest, work)?;
+    instant_recovery::check_supported(context.hypervisor.as_ref(), &manifest, work)?;
     if work.with_checkpoints && !manifest.tree.checkpoints.is_empty() {
         checkpoint_trees(context.hypervisor.as_ref())?;
     }

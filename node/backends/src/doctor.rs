@@ -9,11 +9,14 @@ use outrider_hyperv::HyperV;
 use outrider_hyperv::contract::{CLASSES, Class, Kind, Need};
 use outrider_hypervisor::facts::HyperVRelease;
 use outrider_hypervisor::{BackupSource, HostInventory, VmState};
-use outrider_node::config::{Config, HypervisorKind};
-use outrider_node::consistency::{self, Wanted};
-use outrider_node::precheck::{self, Situation, Space};
 #[cfg(unix)]
-use outrider_node::status::Status;
+use outrider_node::agent::status::Status;
+use outrider_node::backup::consistency;
+use outrider_node::backup::consistency::Wanted;
+use outrider_node::backup::precheck;
+use outrider_node::backup::precheck::Situation;
+use outrider_node::backup::precheck::Space;
+use outrider_node::config::{Config, HypervisorKind};
 use outrider_process::doctor::{Finding, Verdict};
 use outrider_proto::rpc::Consistency;
 use outrider_wmi::files::HostFiles;

@@ -8,10 +8,11 @@ use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_files::PointDisk;
+use parking_lot::Mutex;
 
 use super::iscsi::LogicalUnit;
 
@@ -91,12 +92,12 @@ impl HydratingDisk {
 
     /// Continues with the access to storage of another attempt.
     pub fn read_from(&self, source: Arc<dyn HydrationSource>) {
-        *locked(&self.source) = source;
+        *self.source.lock() = source;
     }
 
     /// The number of bytes that are not copied yet.
     pub fn remaining_bytes(&self) -> u64 {
-        let copied: u64 = locked(&self.state).map.iter().map(|b| u64::from(b.count_ones())).sum();
+        let copied: u64 = self.state.lock().map.iter().map(|b| u64::from(b.count_ones())).sum();
         self.size.min(self.size.div_ceil(BLOCK_BYTES).saturating_sub(copied) * BLOCK_BYTES)
     }
 
@@ -109,7 +110,7 @@ impl HydratingDisk {
     pub fn copy(&self, step: u64) -> Result<(), DiskError> {
         let blocks = step * BLOCKS_PER_STEP
             ..((step + 1) * BLOCKS_PER_STEP).min(self.size.div_ceil(BLOCK_BYTES));
-        let state = locked(&self.state);
+        let state = self.state.lock();
         if blocks.clone().all(|block| state.has(block)) {
             return Ok(());
         }
@@ -128,7 +129,7 @@ impl HydratingDisk {
 
     /// Makes everything durable that was copied.
     pub fn flush(&self) -> Result<(), DiskError> {
-        if locked(&self.state).closed {
+        if self.state.lock().closed {
             return Ok(());
         }
         self.change(|state| self.commit(state))
@@ -136,13 +137,13 @@ impl HydratingDisk {
 
     /// Closes a file that was flushed, and fails all further reads and writes.
     pub fn close(&self) -> Result<(), DiskError> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.closed = true;
         state.writer.take().map_or(Ok(()), DiskWriter::close)
     }
 
     fn source(&self) -> Arc<dyn HydrationSource> {
-        locked(&self.source).clone()
+        self.source.lock().clone()
     }
 
     fn bytes_of(&self, block: u64) -> Range<u64> {
@@ -192,7 +193,7 @@ impl HydratingDisk {
         &self,
         operation: impl FnOnce(&mut State) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         if state.closed {
             return Err(failed("use", &self.image)(io::Error::other("it is no longer lent")));
         }
@@ -280,10 +281,6 @@ fn load(image: &Path, size: u64) -> Result<Vec<u8>, DiskError> {
 fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError + use<> {
     let path = path.to_owned();
     move |source| DiskError::Io { path, op, source }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

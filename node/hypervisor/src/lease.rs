@@ -9,11 +9,12 @@
 //! buffer, so it permits only reading. Every mutating call to the hypervisor checks
 //! [`Lease::may_mutate`] right before it is made.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_process::runtime::clock::Clock;
 use outrider_proto::ids::{JobId, LeaseEpoch};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -302,7 +303,7 @@ impl Inner {
     /// Returns the state after checking it against the clock.
     fn looked_at(&self) -> MutexGuard<'_, State> {
         // Code that holds the lock does not panic.
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let age = self.clock.monotonic().saturating_sub(state.renewed);
         if state.lost.is_none() && age >= self.cutoff {
             state.lost = Some(LeaseLost::NotRenewed {

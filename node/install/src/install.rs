@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use outrider_node::status::Status;
+use outrider_node::agent::status::Status;
 use outrider_process::identity::join::{JoinError, join};
 use outrider_process::identity::token::JoinToken;
 use outrider_process::identity::{Identity, IdentityError};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use outrider_node::status::Status;
+use outrider_node::agent::status::Status;
 use tokio::time::Instant;
 
 use crate::InstallError;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_node::status::Status;
+use outrider_node::agent::status::Status;
 use outrider_process::identity::{Identity, IdentityError};
 use tokio::time::Instant;
 

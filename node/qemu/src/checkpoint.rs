@@ -27,11 +27,12 @@ pub(crate) mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, HypervisorError};
 use outrider_proto::ids::CheckpointId;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::MIN_VERSION;
@@ -61,11 +62,11 @@ pub(crate) struct BrokenCheckpoints(Arc<Mutex<BTreeSet<CheckpointId>>>);
 
 impl BrokenCheckpoints {
     pub(crate) fn mark(&self, id: CheckpointId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        self.0.lock().insert(id);
     }
 
     fn contains(&self, id: CheckpointId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+        self.0.lock().contains(&id)
     }
 }
 

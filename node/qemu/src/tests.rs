@@ -4,9 +4,10 @@
 
 mod boot;
 mod chains;
+mod checkpoints;
+mod harness;
 mod instant_recovery;
 mod jobs;
-mod real;
+mod pause;
 mod replace;
 mod scripted;
-mod still;

@@ -21,9 +21,9 @@ use tracing::Instrument;
 use super::Agent;
 use super::attempt;
 use crate::backup;
-use crate::commands::CommandReports;
+use crate::hooks::CommandReports;
+use crate::job::sources::Sources;
 use crate::job::{JobContext, Progress};
-use crate::source::Sources;
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 
 /// Number of closed leases that are remembered, to be reported again to the next leader.

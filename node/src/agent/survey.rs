@@ -12,7 +12,7 @@ use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc;
 
 use super::Agent;
-use super::wire::Wire;
+use super::messages::Wire;
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
 const WAITING: usize = 16;

@@ -11,7 +11,7 @@ use outrider_proto::rpc::agent_up::What;
 use tokio::sync::{mpsc, watch};
 
 use super::Agent;
-use super::wire::Wire;
+use super::messages::Wire;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);

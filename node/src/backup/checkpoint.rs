@@ -10,9 +10,15 @@ use outrider_proto::model::OmittedDisk;
 use outrider_proto::rpc;
 use tokio::time::Instant;
 
-use crate::consistency::{self, Method, Plan, Wanted, Way};
+use crate::backup::consistency;
+use crate::backup::consistency::Method;
+use crate::backup::consistency::Plan;
+use crate::backup::consistency::Wanted;
+use crate::backup::consistency::Way;
+use crate::backup::precheck;
+use crate::backup::precheck::Situation;
+use crate::backup::precheck::Space;
 use crate::job::{JobContext, JobError};
-use crate::precheck::{self, Situation, Space};
 
 /// How often a checkpoint of another product may come first before the attempt fails.
 const ROUNDS: u32 = 5;

@@ -12,7 +12,7 @@ use outrider_proto::rpc::{self, CommitOutcome};
 use super::capture::{self, Captured};
 use super::layers::Roots;
 use super::{Attempt, Open};
-use crate::consistency;
+use crate::backup::consistency;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{Stats, TreeRoot};
 

@@ -11,9 +11,9 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::manifest::ConfigFile;
 use outrider_proto::page::FANOUT;
 
+use crate::job::sources::Sources;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{DiskJob, DiskPlan, Pipeline, Stats, TreeReader};
-use crate::source::Sources;
 
 /// Files up to this many bytes are read at once.
 const SMALL: u64 = 8 << 20;

@@ -20,7 +20,10 @@ use super::cleanup::Recorded;
 use super::commit::Committed;
 use super::{capture, cleanup};
 use crate::job::{JobContext, JobError};
-use crate::journal::{Adopted, BeforeConversion, Journal, JournalWriter};
+use crate::pipeline::journal::Adopted;
+use crate::pipeline::journal::BeforeConversion;
+use crate::pipeline::journal::Journal;
+use crate::pipeline::journal::JournalWriter;
 
 /// The input of a hand-over.
 struct HandOver<'a> {

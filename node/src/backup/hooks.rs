@@ -4,7 +4,8 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
-use crate::commands::{self, Ended};
+use crate::hooks;
+use crate::hooks::Ended;
 use crate::job::{JobContext, JobError, Outcome};
 
 const BEFORE: &str = "before";
@@ -108,7 +109,7 @@ async fn run(
         environment.push(("OUTRIDER_ERROR", error));
     }
     let ran = match context.commands.get(name) {
-        Some(command) => commands::run(command, &environment).await,
+        Some(command) => hooks::run(command, &environment).await,
         None => Ended {
             good: false,
             how: format!(

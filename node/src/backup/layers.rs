@@ -32,7 +32,7 @@ use super::Open;
 use super::capture::{self, SourceFacts};
 use super::config::ConfigSets;
 use crate::job::{JobContext, JobError};
-use crate::journal::Adopted;
+use crate::pipeline::journal::Adopted;
 use crate::pipeline::{DiskJob, DiskPlan, Pipeline, PipelineError, SharedJournal, Stats, TreeRoot};
 
 /// The results of the job before it captures the layers.

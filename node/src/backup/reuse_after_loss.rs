@@ -22,7 +22,8 @@ use outrider_proto::page::FANOUT;
 use super::base::DiskFacts;
 use super::exclude::Exclusion;
 use crate::job::{JobContext, JobError};
-use crate::journal::{Adopted, Journal};
+use crate::pipeline::journal::Adopted;
+use crate::pipeline::journal::Journal;
 use crate::pipeline::plan::to_look_at;
 
 /// The data that may be reused.

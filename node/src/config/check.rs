@@ -1,8 +1,8 @@
 //! Checks of the configuration that its types cannot express.
 
 use super::{Config, HypervisorKind};
-use crate::commands;
 use crate::error::NodeError;
+use crate::hooks;
 
 impl Config {
     /// Finds settings with which the agent cannot start. Reads nothing but the configuration.
@@ -20,7 +20,7 @@ impl Config {
         if self.coordinators.is_empty() {
             return wrong("coordinators", "[]", "expected at least one \"ip:port\"");
         }
-        if let Some((value, reason)) = commands::wrong(&self.commands) {
+        if let Some((value, reason)) = hooks::wrong(&self.commands) {
             return wrong("commands", &value, &reason);
         }
         match self.hypervisor {

@@ -9,11 +9,11 @@ use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
 use outrider_proto::seal::SealError;
 
-use crate::consistency::NoWay;
+use crate::backup::consistency::NoWay;
+use crate::backup::precheck::Obstacle;
 use crate::coordinator_client::CoordinatorError;
-use crate::journal::JournalError;
+use crate::pipeline::journal::JournalError;
 use crate::pipeline::{PipelineError, PoolError};
-use crate::precheck::Obstacle;
 use crate::restore::RestoreError;
 use outrider_repository::BackendError;
 

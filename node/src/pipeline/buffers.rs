@@ -1,8 +1,9 @@
 //! Read buffers that are used again, so that the system need not map and clear memory for each read.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Content of new buffers. With zeros, a source that skips its holes would look correct until a
 /// buffer is used for the second time.
@@ -35,7 +36,7 @@ impl Buffers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

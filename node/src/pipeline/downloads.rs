@@ -2,11 +2,12 @@
 //! same time, as those of clones do.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use outrider_proto::ids::ChunkId;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -42,7 +43,7 @@ impl Downloads {
         }
         let mut own = Vec::new();
         let slots: Vec<Slot> = {
-            let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut latest = self.0.lock();
             wanted.iter().map(|&(id, len)| latest.slot(id, len, &mut own)).collect()
         };
         let (ids, senders): (Vec<_>, Vec<_>) = own.into_iter().unzip();
@@ -98,7 +99,7 @@ mod tests {
         let (other, fetched) = (Arc::clone(&downloads), &Mutex::new(Vec::new()));
         let fetch = |ids: Vec<ChunkId>| async move {
             tokio::task::yield_now().await;
-            fetched.lock().expect("no panic").extend(ids.iter().map(|id| id.0[0]));
+            fetched.lock().extend(ids.iter().map(|id| id.0[0]));
             match ids.contains(&ChunkId([9; 32])) {
                 true => Err("lost"),
                 false => Ok(ids.iter().map(|id| Bytes::from(vec![id.0[0]])).collect()),
@@ -111,6 +112,6 @@ mod tests {
         assert_eq!(futures::join!(get([1, 2]), get([2, 3])), (Ok(vec![1, 2]), Ok(vec![2, 3])));
         assert_eq!(futures::join!(get([4, 9]), get([4, 3])), (Err("lost"), Ok(vec![4, 3])));
         assert_eq!(get([3, 1]).await, Ok(vec![3, 1]));
-        assert_eq!(*fetched.lock().expect("no panic"), [1, 2, 3, 4, 9, 4, 1]);
+        assert_eq!(*fetched.lock(), [1, 2, 3, 4, 9, 4, 1]);
     }
 }

@@ -5,9 +5,10 @@
 //! unavailable volume does not block other jobs. The threads and memory that stalled reads really
 //! use are bounded by [`Turns`]: one job has at most as many concurrent reads as there are workers.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::buffers::Buffers;
@@ -39,7 +40,7 @@ pub(crate) struct WhileUsed<T>(Arc<Mutex<Weak<T>>>);
 
 impl<T: Default> WhileUsed<T> {
     pub(crate) fn get(&self) -> Arc<T> {
-        let mut weak = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut weak = self.0.lock();
         let value = weak.upgrade().unwrap_or_default();
         *weak = Arc::downgrade(&value);
         value

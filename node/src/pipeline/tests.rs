@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::fakes::{MemoryStore, sealer};
-use crate::journal::Journal;
+use crate::pipeline::journal::Journal;
 use crate::restore::{Reader, export_disk};
 
 /// Longer than any test.

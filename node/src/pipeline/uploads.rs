@@ -6,12 +6,13 @@
 //! relies on the other job: what storage does not confirm counts as lost, and is read again.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::ChunkId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::Pipeline;
@@ -23,7 +24,7 @@ pub(super) struct Uploads(Mutex<HashMap<ChunkId, Arc<Progress>>>);
 
 impl Uploads {
     fn lock(&self) -> MutexGuard<'_, HashMap<ChunkId, Arc<Progress>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -73,7 +73,7 @@ impl Restore<'_> {
                 "the files of VM {:?}, which was replaced, are kept, since the restored one was not seen to boot: {}; its \
                  definition is in {}",
                 replaced.name,
-                super::swap::listed(&replaced.disks),
+                super::replace::listed(&replaced.disks),
                 copy.display()
             ));
         }

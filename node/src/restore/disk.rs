@@ -6,7 +6,7 @@ mod writer;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,10 +17,12 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::seal::SealError;
 use outrider_repository::get_one;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use writer::{Piece, write_all};
 
-use super::at_hand::{AtHand, Wanted};
+use super::old_disk::AtHand;
+use super::old_disk::Wanted;
 use super::{Reader, RestoreError, remove_file};
 use crate::pipeline::{DiskPlan, Downloads, PipelineError, PoolError, Stats, TreeReader};
 
@@ -223,7 +225,7 @@ async fn fetch_all(
                     let holes = leaves.bytes_of(leaf).saturating_sub(present);
                     Stats::add(&reader.stats.read_bytes, holes);
                     let up_to = {
-                        let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut open = open.lock();
                         open.remove(&leaf);
                         open.first().copied().unwrap_or(next)
                     };

@@ -9,9 +9,10 @@ use outrider_hypervisor::{Hypervisor, NewDisk, VmDisk};
 use outrider_proto::ids::ChunkId;
 use tokio::sync::watch;
 
-use super::at_hand::AtHand;
 use super::disk::{self, Marks, More};
-use super::files::{self, DiskFile};
+use super::disk_files;
+use super::disk_files::DiskFile;
+use super::old_disk::AtHand;
 use super::progress_file::Unfinished;
 use super::steps::Restore;
 use super::{blocking, remove_file};
@@ -35,7 +36,7 @@ impl Restore<'_> {
     }
 
     async fn write_each(&mut self, files: &[DiskFile], old: &[VmDisk]) -> Result<(), JobError> {
-        let paths = files::paths(files, &self.target.folder);
+        let paths = disk_files::paths(files, &self.target.folder);
         for (file, path) in files.iter().zip(&paths) {
             self.context.lease.check()?;
             let (written, there) = (self.progress.disks.contains(&file.name), path.clone());

@@ -7,7 +7,14 @@ use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{DiskManifest, Manifest};
 
-use super::{DISKS, Reader, RestoreError, blocking, disk, files, remove_file, safe_name};
+use super::DISKS;
+use super::Reader;
+use super::RestoreError;
+use super::blocking;
+use super::disk;
+use super::disk_files;
+use super::remove_file;
+use super::safe_name;
 
 /// Writes the disks of a recovery point into a folder, in manifest order. Fails if a file exists. Removes
 /// what it has written when it fails.
@@ -36,7 +43,7 @@ async fn write_disks(
     let mut names: Vec<String> = Vec::new();
     for (index, disk) in manifest.disks.iter().enumerate() {
         let name = safe_name(&disk.file_name, &format!("disk{index}"));
-        let name = files::unlike(&names, named_as(&name, kind.extension(disk)));
+        let name = disk_files::unlike(&names, named_as(&name, kind.extension(disk)));
         let path = dir.join(&name);
         let create = move |path: &Path, disk: &DiskManifest| kind.create(path, disk, foreign);
         if let Err(e) = write(reader, disk, manifest.chunk_size, create, &path).await {
@@ -69,8 +76,8 @@ pub async fn export_tree(
     manifest: &Manifest,
     dir: &Path,
 ) -> Result<Vec<TreeFile>, RestoreError> {
-    let files = files::with_checkpoints(manifest, image_extension);
-    let paths = files::paths(&files, dir);
+    let files = disk_files::with_checkpoints(manifest, image_extension);
+    let paths = disk_files::paths(&files, dir);
     let made = |source| DiskError::Io { path: dir.to_owned(), op: "make the folder", source };
     std::fs::create_dir_all(dir.join(DISKS)).map_err(made)?;
     for (at, (file, path)) in files.iter().zip(&paths).enumerate() {
@@ -90,7 +97,7 @@ pub async fn export_tree(
             return Err(e);
         }
     }
-    let of = |(file, path): (&files::DiskFile, PathBuf)| TreeFile {
+    let of = |(file, path): (&disk_files::DiskFile, PathBuf)| TreeFile {
         path,
         checkpoint: file.checkpoint,
         slot: file.slot.clone(),

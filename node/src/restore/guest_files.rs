@@ -4,7 +4,7 @@ mod into_vm;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use into_vm::IntoVm;
@@ -17,6 +17,7 @@ use outrider_proto::model::parse;
 use outrider_proto::record::Record;
 use outrider_proto::rpc::{FilesWork, JobLease, WantedFiles};
 use outrider_repository::{BackendError, ReadBackend};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::private_folder::make_private;
@@ -111,7 +112,7 @@ impl Attempt {
         let attempt = Arc::clone(&self);
         let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
         context.lease.check()?;
-        if let Some(failure) = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(failure) = self.failure.lock().take() {
             return Err(failure.into());
         }
         let (report, doubts) = copied?;
@@ -181,7 +182,7 @@ impl ReadBackend for Attempt {
             .lease
             .check()
             .map_err(|error| BackendError::Fenced { reason: error.to_string() })?;
-        let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let failure = || self.failure.lock();
         if let Some(failure) = failure().clone() {
             return Err(failure);
         }

@@ -12,13 +12,20 @@ use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
-use super::files::{self, DiskFile};
+use super::CHECKPOINTS;
+use super::DEFINITION;
+use super::DISKS;
+use super::Reader;
+use super::RestoreError;
+use super::blocking;
+use super::cleanup;
+use super::disk;
+use super::disk_files;
+use super::disk_files::DiskFile;
+use super::planned_vms;
 use super::progress_file::ProgressFile;
+use super::safe_name;
 use super::target::Target;
-use super::{
-    CHECKPOINTS, DEFINITION, DISKS, Reader, RestoreError, blocking, disk, planned_vms, safe_name,
-    written,
-};
 use crate::job::{JobContext, JobError};
 
 /// Extension of the file that this restore writes a disk to.
@@ -69,8 +76,8 @@ impl<'a> Restore<'a> {
         let with_tree = work.with_checkpoints && !manifest.tree.checkpoints.is_empty();
         let extension = |disk: &DiskManifest| extension(context, work, disk);
         let files = match with_tree {
-            true => files::with_checkpoints(manifest, extension),
-            false => files::flat(manifest, extension),
+            true => disk_files::with_checkpoints(manifest, extension),
+            false => disk_files::flat(manifest, extension),
         };
         let notes = Vec::new();
         Self {
@@ -209,7 +216,7 @@ impl<'a> Restore<'a> {
         let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
         let mut all = of_config(&self.manifest.config, DEFINITION);
         all.extend(checkpoints.flat_map(|c| of_config(&c.config, CHECKPOINTS)));
-        all.extend(files::paths(&self.files, Path::new("")));
+        all.extend(disk_files::paths(&self.files, Path::new("")));
         if self.work.instant {
             all.extend(self.export_files());
         }
@@ -236,7 +243,7 @@ impl<'a> Restore<'a> {
 
     /// Disk files by slot, of the VM itself or of one of its checkpoints.
     fn disks_of(&self, checkpoint: Option<CheckpointId>) -> Vec<(String, PathBuf)> {
-        let paths = files::paths(&self.files, &self.target.folder);
+        let paths = disk_files::paths(&self.files, &self.target.folder);
         let of_it = self.files.iter().zip(paths).filter(|(f, _)| f.checkpoint == checkpoint);
         of_it.map(|(f, path)| (f.slot.clone(), path)).collect()
     }
@@ -299,7 +306,7 @@ impl<'a> Restore<'a> {
                 Ok(None) if self.progress.replaced.is_none() => {
                     match self.target.remove_what_was_made(&self.progress).await {
                         Ok(true) => {}
-                        Ok(false) => self.notes.push(written::others(&folder)),
+                        Ok(false) => self.notes.push(cleanup::others(&folder)),
                         Err(error) => {
                             tracing::warn!(folder = %folder.display(), %error, "files of a failed restore stay behind");
                             self.stays(vec![folder]);

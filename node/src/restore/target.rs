@@ -8,8 +8,9 @@ use outrider_proto::ids::{JobId, VmGuid};
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
+use super::cleanup;
+use super::disk_files;
 use super::progress_file::ProgressFile;
-use super::{files, written};
 use crate::job::JobError;
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
@@ -267,11 +268,11 @@ impl Target {
         extension: impl Fn(&DiskManifest) -> &'static str,
     ) -> Vec<PathBuf> {
         let disks = match work.with_checkpoints && !manifest.tree.checkpoints.is_empty() {
-            true => files::with_checkpoints(manifest, extension),
-            false => files::flat(manifest, extension),
+            true => disk_files::with_checkpoints(manifest, extension),
+            false => disk_files::flat(manifest, extension),
         };
         let definition = format!("{}.vmcx", manifest.vm.guid);
-        let mut all = files::paths(&disks, &self.folder);
+        let mut all = disk_files::paths(&disks, &self.folder);
         all.push(self.folder.join(super::DEFINITION).join(definition));
         all
     }
@@ -303,7 +304,7 @@ impl Target {
             return Ok(true);
         }
         let (folder, progress) = (self.folder.clone(), progress.clone());
-        super::blocking(move || written::remove(&folder, &progress)).await?
+        super::blocking(move || cleanup::remove(&folder, &progress)).await?
     }
 }
 
@@ -327,7 +328,7 @@ fn make(folder: &Path, chosen_by_operator: bool) -> Result<(), JobError> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::consistency::tests::state;
+    use crate::backup::consistency::tests::state;
     use outrider_hypervisor::facts::DiskFileFormat;
     use outrider_hypervisor::{PowerState, VmDisk};
     use outrider_proto::ids::{CheckpointId, JobId, PointId, VmIncarnation, VmKey, VmRole};

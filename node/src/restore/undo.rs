@@ -12,10 +12,13 @@ use outrider_hypervisor::{Inventory, PowerState, VmSummary};
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::RestoreWork;
 
+use super::blocking;
+use super::cleanup;
 use super::planned_vms;
 use super::progress_file::{ProgressFile, Replaced};
-use super::swap::{as_it_was, listed};
-use super::{blocking, target, written};
+use super::replace::as_it_was;
+use super::replace::listed;
+use super::target;
 use crate::job::{JobContext, JobError, Outcome};
 
 pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) -> Outcome {
@@ -87,8 +90,8 @@ async fn undo(
     lease.may_mutate()?;
     tracing::info!(folder = %folder.display(), "removing the files of a restore that was given up");
     let place = folder.clone();
-    if !blocking(move || written::remove(&place, &progress)).await?? {
-        notes.push(written::others(&folder));
+    if !blocking(move || cleanup::remove(&place, &progress)).await?? {
+        notes.push(cleanup::others(&folder));
     }
     Ok(None)
 }

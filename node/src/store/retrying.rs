@@ -1,6 +1,6 @@
 //! A store with retries: a job pauses while storage is unavailable, and continues afterwards.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use outrider_proto::ids::{ChunkId, PgId};
 use outrider_proto::record::Record;
 use outrider_proto::rpc;
 use outrider_repository::{BackendError, BarrierError, ReadBackend, WriteBackend};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{ChunkStore, Named};
@@ -43,7 +44,7 @@ impl RetryingStore {
     }
 
     fn gone_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.gone_until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.gone_until.lock()
     }
 
     async fn again<T, F, Fut>(&self, call: F) -> Result<T, BackendError>

@@ -16,13 +16,13 @@ use outrider_lab::{
     MigrationKind, WaitFor, When,
 };
 use outrider_node::agent::attempt;
-use outrider_node::commands::CommandReports;
 use outrider_node::config::Limits;
 use outrider_node::fakes::sealer;
+use outrider_node::hooks::CommandReports;
+use outrider_node::job::sources::Sources;
 use outrider_node::job::{JobContext, Progress};
 use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
-use outrider_node::source::Sources;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc::{self, BackupKind, Consistency, JobLease, job_lease::Work};

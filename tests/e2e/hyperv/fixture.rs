@@ -14,14 +14,14 @@ use outrider_lab::{
     LabControl, TruthConfig, VmState, WaitFor,
 };
 use outrider_node::agent::attempt;
-use outrider_node::commands::CommandReports;
 use outrider_node::config::Limits;
 use outrider_node::fakes::{MemoryCoordinator, MemoryStore, sealer};
+use outrider_node::hooks::CommandReports;
+use outrider_node::job::sources::Sources;
 use outrider_node::job::{JobContext, Progress};
 use outrider_node::metrics::NodeMetrics;
 use outrider_node::pipeline::Pool;
 use outrider_node::restore::{self, ImageKind, Reader};
-use outrider_node::source::Sources;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::rpc::{

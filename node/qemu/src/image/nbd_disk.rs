@@ -4,8 +4,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use outrider_disk::{DiskError, DiskInfo, DiskKind, RangeSet, ReadDisk};
@@ -13,6 +13,7 @@ use outrider_export::nbd::{self, NbdClient};
 use outrider_hypervisor::FrozenSource;
 use outrider_hypervisor::config::QemuConfig;
 use outrider_proto::ids::DiskId;
+use parking_lot::{Condvar, Mutex};
 
 /// Number of bytes that one query for extents covers.
 const STATUS_SPAN: u64 = 1 << 30;
@@ -67,7 +68,7 @@ impl RateLimiter {
 
     /// Grants `bytes`; returns how long to wait before reading them.
     fn take(&self, bytes: u64) -> Duration {
-        let mut free_at = locked(&self.free_at);
+        let mut free_at = self.free_at.lock();
         let now = Instant::now();
         let start = (*free_at).max(now);
         let lasts = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
@@ -150,7 +151,7 @@ impl NbdDisk {
     ) -> Result<T, DiskError> {
         let mut connection = self.connection().map_err(|e| failed(&self.export.file, op, e))?;
         let result = work(&mut connection);
-        let mut pool = locked(&self.pool);
+        let mut pool = self.pool.lock();
         match &result {
             Ok(_) => pool.idle.push(connection),
             Err(_) => pool.unopened += 1,
@@ -164,7 +165,7 @@ impl NbdDisk {
     }
 
     fn connection(&self) -> io::Result<NbdClient> {
-        let mut pool = locked(&self.pool);
+        let mut pool = self.pool.lock();
         loop {
             if let Some(idle) = pool.idle.pop() {
                 return Ok(idle);
@@ -178,12 +179,12 @@ impl NbdDisk {
                     Some(nbd::ALLOCATION),
                 );
                 if opened.is_err() {
-                    locked(&self.pool).unopened += 1;
+                    self.pool.lock().unopened += 1;
                     self.returned.notify_one();
                 }
                 return opened;
             }
-            pool = self.returned.wait(pool).unwrap_or_else(PoisonError::into_inner);
+            self.returned.wait(&mut pool);
         }
     }
 }
@@ -260,10 +261,6 @@ fn explained(e: io::Error) -> io::Error {
 
 fn failed(path: &Path, op: &'static str, source: io::Error) -> DiskError {
     DiskError::Io { path: path.to_owned(), op, source }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

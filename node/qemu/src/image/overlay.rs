@@ -5,18 +5,18 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_export::nbd::server::{self, NbdExport, NbdServer};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{ExportGuard, ExportedDisk, HypervisorError};
 use outrider_proto::ids::JobId;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::error::QemuError;
 use crate::image::writer::missing;
-use crate::locked;
 
 /// Begins the names of exports, by which disks are recognized that still need theirs.
 const EXPORT_PREFIX: &str = "outrider-lent-";
@@ -68,13 +68,13 @@ impl ExportServers {
         self.end(job);
         let server = server::serve(socket, exports.collect());
         let server = server.map_err(|e| failed("listen at", socket, e.to_string()))?;
-        locked(&self.0).insert(job, server);
+        self.0.lock().insert(job, server);
         Ok(ExportGuard::new(ServerGuard { servers: self.clone(), lease: lease.clone(), job }))
     }
 
     /// Ends the server of a job, if it has one.
     pub fn end(&self, job: JobId) {
-        let ended = locked(&self.0).remove(&job);
+        let ended = self.0.lock().remove(&job);
         drop(ended);
     }
 }

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use outrider_hypervisor::BackupBlocker;
 use outrider_process::io::fs::write_atomic;
 use outrider_proto::ids::VmGuid;
+use parking_lot::Mutex;
 use uuid::{Builder, Uuid};
 
 use crate::definition::{self, VmDefinition};
@@ -52,30 +52,30 @@ impl CloneRegistry {
 
     /// Whether a VM with these images is a copy.
     pub(crate) fn knows(&self, vm: VmGuid, images: &[PathBuf]) -> bool {
-        let known = self.images.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.images.lock();
         known.get(&vm.0).is_some_and(|copies| has_one_of(images, copies))
     }
 
     /// Remembers a copy.
     pub(crate) fn note(&self, vm: VmGuid, images: &[PathBuf]) {
-        let mut known = self.images.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.images.lock();
         known.entry(vm.0).or_default().extend_from_slice(images);
         self.save(&known);
     }
 
     /// Records the images of an original, which are therefore not those of a copy.
     pub(crate) fn set_original(&self, vm: VmGuid, images: Vec<PathBuf>) {
-        let mut known = self.images.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.images.lock();
         if let Some(copies) = known.get_mut(&vm.0).filter(|copies| has_one_of(&images, copies)) {
             copies.retain(|copy| !images.contains(copy));
             self.save(&known);
         }
-        self.originals.lock().unwrap_or_else(PoisonError::into_inner).insert(vm.0, images);
+        self.originals.lock().insert(vm.0, images);
     }
 
     /// The images of the original, as far as they are known.
     pub(crate) fn original(&self, vm: VmGuid) -> Vec<PathBuf> {
-        let originals = self.originals.lock().unwrap_or_else(PoisonError::into_inner);
+        let originals = self.originals.lock();
         originals.get(&vm.0).cloned().unwrap_or_else(|| self.backed_up(vm))
     }
 

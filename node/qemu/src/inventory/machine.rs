@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_hypervisor::history::{BlockJobs, ImageFile};
@@ -11,6 +11,7 @@ use outrider_hypervisor::truncate_notes;
 use outrider_hypervisor::{BackupBlocker, PowerState, ReplicaRole, VmDisk, VmImages, VmSummary};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::VmGuid;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use uuid::Uuid;
@@ -165,12 +166,12 @@ impl Machine {
 
     /// The block jobs that have ended since the monitor was opened.
     pub(crate) fn block_jobs(&self) -> BlockJobs {
-        *locked(&self.jobs)
+        *self.jobs.lock()
     }
 
     /// Counts a block job of this type that has ended.
     pub(crate) fn block_job_ended(&self, kind: &str) {
-        let mut jobs = locked(&self.jobs);
+        let mut jobs = self.jobs.lock();
         jobs.commits += u64::from(kind == "commit");
         jobs.streams += u64::from(kind == "stream");
     }
@@ -307,7 +308,7 @@ impl Machine {
     /// [`Self::seen`], if it differs from the last reported state.
     pub(crate) async fn news(&self) -> Result<Option<VmSummary>, QmpError> {
         let seen = self.seen().await?;
-        let mut last = locked(&self.last);
+        let mut last = self.last.lock();
         if last.as_ref() == Some(&seen) {
             return Ok(None);
         }
@@ -317,7 +318,7 @@ impl Machine {
 
     /// The last reported state.
     pub(crate) fn last(&self) -> Option<VmSummary> {
-        locked(&self.last).clone()
+        self.last.lock().clone()
     }
 }
 
@@ -364,10 +365,6 @@ fn power(run_state: &str) -> PowerState {
         | "internal-error" | "suspended" => PowerState::Paused,
         _ => PowerState::Other,
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

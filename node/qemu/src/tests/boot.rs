@@ -11,7 +11,12 @@ use outrider_hypervisor::{
 use outrider_proto::ids::{FabricId, VmGuid};
 use serde_json::json;
 
-use super::real::{DEADLINE, Host, MIB, lease, qemu, qemu_is_missing};
+use super::harness::DEADLINE;
+use super::harness::Host;
+use super::harness::MIB;
+use super::harness::lease;
+use super::harness::qemu;
+use super::harness::qemu_is_missing;
 use crate::Qemu;
 
 /// A boot sector that writes a zero-terminated text to the first serial port, and halts.

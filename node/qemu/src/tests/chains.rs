@@ -8,8 +8,12 @@ use outrider_proto::ids::JobId;
 use outrider_proto::rpc::{BackupKind, CommitRequest};
 use serde_json::{Value, json};
 
+use super::harness::Host;
+use super::harness::MIB;
+use super::harness::Vm;
+use super::harness::qemu_is_missing;
+use super::harness::until;
 use super::jobs::World;
-use super::real::{Host, MIB, Vm, qemu_is_missing, until};
 use crate::Qemu;
 
 /// A VM with one disk that was backed up once.

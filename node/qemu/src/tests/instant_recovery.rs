@@ -16,8 +16,13 @@ use outrider_proto::manifest::Manifest;
 use outrider_proto::rpc::{RestoreWork, job_lease::Work};
 use serde_json::Value;
 
+use super::harness::Host;
+use super::harness::Vm;
+use super::harness::lease;
+use super::harness::qemu_is_missing;
+use super::harness::seen;
+use super::harness::until;
 use super::jobs::{World, convert};
-use super::real::{Host, Vm, lease, qemu_is_missing, seen, until};
 use crate::Qemu;
 
 /// A recovery point of a VM with a qcow2 and a raw disk.

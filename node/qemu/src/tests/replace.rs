@@ -7,8 +7,15 @@ use outrider_proto::ids::{FabricId, JobId, VmGuid};
 use outrider_proto::rpc::{CommitRequest, FinishRequest, RestoreWork, job_lease::Work};
 use serde_json::{Value, json};
 
+use super::harness::Host;
+use super::harness::MIB;
+use super::harness::Vm;
+use super::harness::lease;
+use super::harness::qcow2;
+use super::harness::qemu_is_missing;
+use super::harness::seen;
+use super::harness::until;
 use super::jobs::World;
-use super::real::{Host, MIB, Vm, lease, qcow2, qemu_is_missing, seen, until};
 
 fn last_end(world: &World) -> FinishRequest {
     world.coordinator.with(|d| d.finished.last().cloned()).expect("it ended")

@@ -1,18 +1,22 @@
 //! Scripted peers, for behavior that a real QEMU or guest agent does not show on demand.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_hypervisor::{
     BackupSource, CheckpointRequest, HostInventory, HypervisorError, RetryHint,
 };
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::{CheckpointId, FabricId, VmGuid};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::real::{Host, NAME, lease, until};
+use super::harness::Host;
+use super::harness::NAME;
+use super::harness::lease;
+use super::harness::until;
 use crate::Qemu;
 use crate::monitor::qmp::{Qmp, QmpError};
 use crate::names::BitmapNames;
@@ -78,7 +82,7 @@ impl Peer {
             let Ok(Some(line)) = lines.next_line().await else { return };
             let asked: Value = serde_json::from_str(&line).expect("JSON");
             let command = asked["execute"].as_str().expect("a command").to_owned();
-            self.received.lock().expect("no panic").push(command.clone());
+            self.received.lock().push(command.clone());
             if self.closes_at == Some(command.as_str()) {
                 return;
             }
@@ -117,7 +121,7 @@ impl Peer {
     }
 
     fn received(&self, command: &str) -> bool {
-        self.received.lock().expect("no panic").iter().any(|c| c == command)
+        self.received.lock().iter().any(|c| c == command)
     }
 }
 
@@ -160,8 +164,8 @@ impl Guest {
             let begin = line.iter().position(|b| *b == b'{').expect("JSON");
             let asked: Value = serde_json::from_slice(&line[begin..]).expect("JSON");
             let command = asked["execute"].as_str().expect("a command").to_owned();
-            self.received.lock().expect("no panic").push(command.clone());
-            if *self.hangs_at.lock().expect("no panic") == Some(command.as_str()) {
+            self.received.lock().push(command.clone());
+            if *self.hangs_at.lock() == Some(command.as_str()) {
                 continue;
             }
             let answer = match command.as_str() {
@@ -170,11 +174,11 @@ impl Guest {
                     json!(if self.is_frozen() { "frozen" } else { "thawed" })
                 }
                 "guest-fsfreeze-freeze" => {
-                    *self.frozen.lock().expect("no panic") = true;
+                    *self.frozen.lock() = true;
                     json!(2)
                 }
                 "guest-fsfreeze-thaw" => {
-                    let was = std::mem::take(&mut *self.frozen.lock().expect("no panic"));
+                    let was = std::mem::take(&mut *self.frozen.lock());
                     json!(if was { 2 } else { 0 })
                 }
                 other => panic!("nobody asks a guest for {other}"),
@@ -188,11 +192,11 @@ impl Guest {
     }
 
     fn is_frozen(&self) -> bool {
-        *self.frozen.lock().expect("no panic")
+        *self.frozen.lock()
     }
 
     fn received(&self, command: &str) -> bool {
-        self.received.lock().expect("no panic").iter().any(|c| c == command)
+        self.received.lock().iter().any(|c| c == command)
     }
 }
 
@@ -285,7 +289,7 @@ async fn a_guest_agent_that_hangs_in_the_freeze_is_thawed_when_it_comes_back() {
     let world = World::new();
     let peer = Peer::new((7, 2));
     let guest = Guest::new(false);
-    *guest.hangs_at.lock().expect("no panic") = Some("guest-fsfreeze-freeze");
+    *guest.hangs_at.lock() = Some("guest-fsfreeze-freeze");
     let agent = world.with(&peer, Some(&guest)).await;
     let refused =
         agent.create_checkpoint(&lease(), peer.guid, NAME, QUIET).await.expect_err("refused");
@@ -295,7 +299,7 @@ async fn a_guest_agent_that_hangs_in_the_freeze_is_thawed_when_it_comes_back() {
         .await;
     until("the record is gone", || async { (world.records().await == 0).then_some(()) }).await;
     // An agent that does not even answer the first command.
-    *guest.hangs_at.lock().expect("no panic") = Some("guest-sync-delimited");
+    *guest.hangs_at.lock() = Some("guest-sync-delimited");
     let refused =
         agent.create_checkpoint(&lease(), peer.guid, NAME, QUIET).await.expect_err("refused");
     assert!(refused.to_string().contains("did not answer"), "{refused}");

@@ -10,8 +10,8 @@ use outrider_proto::journal::JournalStart;
 use outrider_proto::manifest::ImageFormat;
 
 use crate::backup::base::DiskFacts;
+use crate::job::sources::SourceDisk;
 use crate::job::{JobContext, JobError};
-use crate::source::SourceDisk;
 
 /// An open disk with its facts.
 pub(in crate::backup) struct SourceFacts {

@@ -3,12 +3,14 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_proto::journal::FileStamp;
+use parking_lot::Mutex;
 
-use crate::source::{SourceDisk, Sources};
+use crate::job::sources::SourceDisk;
+use crate::job::sources::Sources;
 
 /// A disk as a checkpoint froze it. When it is opened again, its files must be unchanged; otherwise
 /// reads fail.
@@ -38,7 +40,7 @@ impl LayerDisk {
 
     /// Closes it until it is read again.
     pub(super) fn close(&self) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.open.lock().take();
     }
 
     /// The ranges whose contents come from its first `count` files. Blocks.
@@ -52,7 +54,7 @@ impl LayerDisk {
     }
 
     fn opened(&self) -> Result<Arc<SourceDisk>, DiskError> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if let Some(disk) = &*open {
             return Ok(disk.clone());
         }

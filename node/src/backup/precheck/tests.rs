@@ -6,7 +6,7 @@ use outrider_hypervisor::{PowerState, VmDisk};
 use outrider_proto::ids::CheckpointId;
 
 use super::*;
-use crate::consistency::tests::state;
+use crate::backup::consistency::tests::state;
 
 const GIB: u64 = 1 << 30;
 

@@ -21,8 +21,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::free_space::Rooms;
 use super::jobs::Jobs;
-use super::rooms::Rooms;
 use super::survey::Surveys;
 use super::{Agent, watcher};
 

@@ -15,8 +15,10 @@ use outrider_proto::record::Record;
 use outrider_proto::rpc::RestoreWork;
 use outrider_repository::{BackendError, ReadBackend};
 
+use super::blocking;
+use super::disk_files;
+use super::remove_file;
 use super::steps::Restore;
-use super::{blocking, files, remove_file};
 use crate::job::JobError;
 use crate::pipeline::Stats;
 
@@ -141,7 +143,7 @@ impl Restore<'_> {
 
     /// The files that the loan keeps in the VM's folder, relative to it.
     pub(super) fn export_files(&self) -> Vec<PathBuf> {
-        let images = files::paths(&self.files, Path::new(""));
+        let images = disk_files::paths(&self.files, Path::new(""));
         let instant = self.context.hypervisor.instant_recovery();
         instant.map_or_else(Vec::new, |instant| instant.export_files(&images))
     }
@@ -167,7 +169,7 @@ impl Restore<'_> {
                     self.notes.extend(replaced.map(|old| {
                         format!(
                             "the files of the VM that it replaced stay, too: {}",
-                            super::swap::listed(&old.disks)
+                            super::replace::listed(&old.disks)
                         )
                     }));
                     return Err(JobError::Unfit(format!(
@@ -198,7 +200,7 @@ impl Restore<'_> {
     }
 
     fn images(&self) -> Vec<PathBuf> {
-        files::paths(&self.files, &self.target.folder)
+        disk_files::paths(&self.files, &self.target.folder)
     }
 }
 

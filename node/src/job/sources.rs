@@ -7,21 +7,22 @@
 //! progress on other threads.
 
 mod latency;
-mod patience;
+mod retry;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_hypervisor::{FrozenSource, Hypervisor, read_exact};
 use outrider_proto::journal::FileStamp;
+use parking_lot::RwLock;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::latency::Latency;
-use self::patience::{Patience, Try};
+use self::retry::{Patience, Try};
 
 /// Opens disks for one job, and detects when all are closed.
 #[derive(Clone)]
@@ -46,7 +47,7 @@ pub struct SourceDisk {
 }
 
 impl Sources {
-    /// Starts without open disks. `patience` is how long reads wait for a volume whose I/O is
+    /// Starts without open disks. `retry` is how long reads wait for a volume whose I/O is
     /// paused, or for a file that another process holds open.
     #[must_use]
     pub fn new(hypervisor: Arc<dyn Hypervisor>, patience: Duration) -> Self {
@@ -158,7 +159,7 @@ impl SourceDisk {
     }
 
     fn disk(&self) -> Arc<dyn FrozenSource> {
-        self.disk.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.disk.read().clone()
     }
 
     fn handle(&self, how: Try) -> Result<Arc<dyn FrozenSource>, DiskError> {
@@ -172,7 +173,7 @@ impl SourceDisk {
                     source: io::Error::other("the file is another disk now"),
                 });
             }
-            *self.disk.write().unwrap_or_else(PoisonError::into_inner) = disk;
+            *self.disk.write() = disk;
         }
         Ok(self.disk())
     }

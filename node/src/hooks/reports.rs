@@ -1,8 +1,9 @@
 //! Results of the commands of an attempt.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use outrider_proto::rpc;
+use parking_lot::Mutex;
 
 /// Results of the commands of an attempt. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -12,16 +13,16 @@ impl CommandReports {
     /// The results in the order in which the commands ran.
     #[must_use]
     pub fn reports(&self) -> Vec<rpc::CommandReport> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Whether the last command that ran was this one ("before" or "after").
     pub(crate) fn last_was(&self, when: &str) -> bool {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.last().is_some_and(|report| report.when == when)
     }
 
     pub(crate) fn add(&self, report: rpc::CommandReport) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(report);
+        self.0.lock().push(report);
     }
 }

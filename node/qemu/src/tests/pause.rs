@@ -2,18 +2,19 @@
 //! monitor.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hypervisor::{BackendError, RetryHint};
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_proto::ids::VmGuid;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 
-use super::real::until;
+use super::harness::until;
 use crate::checkpoint::freeze::GuestFreezer;
 use crate::inventory::machine::Machine;
 
@@ -57,7 +58,7 @@ impl Scene {
     }
 
     fn now<T>(&self, look: impl FnOnce(&mut Monitor) -> T) -> T {
-        look(&mut self.monitor.lock().expect("no panic"))
+        look(&mut self.monitor.lock())
     }
 
     fn received(&self, command: &str) -> usize {
@@ -89,11 +90,11 @@ fn serve(socket: &Path, monitor: Arc<Mutex<Monitor>>, mut gate: watch::Receiver<
             let Ok(Some(line)) = lines.next_line().await else { return };
             let asked: Value = serde_json::from_str(&line).expect("JSON");
             let command = asked["execute"].as_str().expect("a command");
-            monitor.lock().expect("no panic").received.push(command.to_owned());
+            monitor.lock().received.push(command.to_owned());
             if command == "qom-set" && gate.wait_for(|open| *open).await.is_err() {
                 return;
             }
-            out = monitor.lock().expect("no panic").answer(command);
+            out = monitor.lock().answer(command);
             out["id"] = asked["id"].clone();
         }
     });

@@ -355,7 +355,7 @@ mod tests {
     fn only_what_the_point_holds_may_go() {
         let mut manifest = crate::restore::target::tests::manifest();
         let held = DiskId::random();
-        manifest.disks = vec![crate::restore::files::tests::disk("0", &[1])];
+        manifest.disks = vec![crate::restore::disk_files::tests::disk("0", &[1])];
         manifest.disks[0].disk_id = held;
         let disk = |file: &str, id| DiskToReplace { slot: "0".into(), file: file.into(), id };
         let disks = [

@@ -1,8 +1,9 @@
 //! Slows the reads of a backup down while its volume answers slowly, so that the VMs on that volume
 //! keep their share of it.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Longest pause before a read. Reads go on, so that the job notices when the volume recovers.
 const LONGEST: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ impl Latency {
     /// pause, which begins with the time of a read; below the limit, each read halves it.
     pub(super) fn note(&self, took: Duration) {
         let Some(limit) = self.limit else { return };
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.now.lock();
         let before = now.average.unwrap_or(took);
         let average = before - before / SHARE + took / SHARE;
         now.average = Some(average);
@@ -45,7 +46,7 @@ impl Latency {
 
     /// The pause before the next read.
     pub(super) fn pause(&self) -> Duration {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).pause
+        self.now.lock().pause
     }
 }
 

@@ -1,0 +1,5 @@
+//! Implements the traits of `outrider-hypervisor` with the other modules.
+
+mod backup;
+mod inventory;
+mod restore;

@@ -1,0 +1,117 @@
+//! Disks, definitions and boot checks, as restores use them.
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use outrider_disk::{DiskError, ReadDisk};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{
+    BootCheck, BootReport, BootTest, DefinedVm, HypervisorError, NewDisk, NewVm, RestoreTarget,
+    VmDisk, VmToReplace,
+};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::DiskManifest;
+
+use crate::Qemu;
+use crate::{boot, definition, image};
+
+#[async_trait]
+impl RestoreTarget for Qemu {
+    fn create_disk(
+        &self,
+        path: &Path,
+        disk: &DiskManifest,
+        _keep_disk_id: bool,
+    ) -> Result<Box<dyn NewDisk>, DiskError> {
+        image::writer::create(path, disk)
+    }
+
+    fn continue_disk(&self, path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
+        image::writer::resume(path)
+    }
+
+    fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
+        let opened = image::reader::open(Path::new(&disk.path), disk.size);
+        opened.inspect_err(|error| tracing::info!(%error, "an old disk is not used")).ok()
+    }
+
+    fn disk_extension(&self, disk: &DiskManifest) -> &'static str {
+        if Path::new(&disk.file_name).extension().is_some_and(|e| e == "qcow2") {
+            "qcow2"
+        } else {
+            "raw"
+        }
+    }
+
+    fn is_definition(&self, file: &Path) -> bool {
+        file.file_name().is_some_and(|n| n == definition::FILE)
+    }
+
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.define(new)?)
+    }
+
+    async fn precheck_vm(&self, new: &NewVm) -> Result<(), HypervisorError> {
+        Ok(self.plan(new).map(drop)?)
+    }
+
+    async fn rehearse_vm(&self, _lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
+        Ok(self.plan(new).map(drop)?)
+    }
+
+    async fn prepare_replacement(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        _lost: &mut Vec<String>,
+    ) -> Result<VmToReplace, HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.put_aside(lease, vm).await?)
+    }
+
+    async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.power_on(vm).await?)
+    }
+
+    async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.power_off(vm).await?)
+    }
+
+    async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.forget(vm)?)
+    }
+
+    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        // The process of a guest that has shut down may still be there.
+        self.kill(vm).await?;
+        self.loans.end(lease.job());
+        self.forget_files(vm)?;
+        Ok(self.forget(vm)?)
+    }
+}
+
+#[async_trait]
+impl BootTest for Qemu {
+    fn boot_obstacle(&self, _check: &BootCheck) -> Option<&'static str> {
+        None
+    }
+
+    async fn boot_vm(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        check: &BootCheck,
+    ) -> Result<BootReport, HypervisorError> {
+        lease.may_mutate()?;
+        self.boot(lease, vm, check).await
+    }
+
+    async fn save_screenshot(&self, vm: VmGuid, stem: &Path) -> Option<PathBuf> {
+        boot::screen::keep(&*self.fleet.find(vm)?, stem).await
+    }
+}

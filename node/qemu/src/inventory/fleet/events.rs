@@ -1,0 +1,135 @@
+//! Follows the events of one QEMU.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_hypervisor::InventoryEvent;
+use tokio::sync::mpsc;
+
+use super::Fleet;
+use crate::inventory::machine::{Machine, is_leaving};
+use crate::monitor::qmp::QmpEvent;
+
+/// How often the scratch files of an open checkpoint are checked.
+const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Fleet {
+    /// Handles one QEMU from its greeting until its monitor closes.
+    pub(super) async fn hold(&self, machine: &Arc<Machine>, mut events: mpsc::Receiver<QmpEvent>) {
+        let stop = self.inner.tasks.token();
+        let socket = machine.qmp.socket().to_owned();
+        tracing::info!(vm = machine.name, guid = %machine.vm, qemu = %machine.qmp.version(), "a VM is here");
+        // Before the VM is reported: thaw, resume and remove what an agent that died has left.
+        self.inner.checkpoints.take_stock(machine).await;
+        if machine.is_migrating() {
+            self.inner.checkpoints.give_way(machine).await;
+        }
+        self.tell_news(machine).await;
+        self.inner.machines.lock().insert(socket.clone(), machine.clone());
+        if let Some(seen) = machine.last() {
+            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
+        }
+        self.tried(&socket);
+        hint_at_bitmaps(machine).await;
+        let is_here = || machine.last().is_some_and(|seen| seen.realized);
+        let mut is_arriving = !is_here();
+        let mut tick = tokio::time::interval(SCRATCH_CHECK_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                // The agent shuts down, not the VM, so no change is reported.
+                () = stop.cancelled() => return,
+                event = events.recv() => match event {
+                    Some(event) => self.happened(machine, event).await,
+                    None => break,
+                },
+                _ = tick.tick() => {
+                    // A VM that arrives by migration can be told from its twin only afterwards.
+                    if is_arriving && is_here() {
+                        is_arriving = false;
+                        if self.has_twin(machine) {
+                            machine.qmp.close();
+                        }
+                    }
+                    if machine.has_new_notes() {
+                        self.tell_news(machine).await;
+                    }
+                    if machine.has_checkpoint() {
+                        self.inner.checkpoints.watch_scratch(machine).await;
+                    }
+                }
+            }
+        }
+        self.inner.machines.lock().remove(&socket);
+    }
+
+    async fn happened(&self, machine: &Arc<Machine>, event: QmpEvent) {
+        match event.name.as_str() {
+            "MIGRATION" => {
+                let status = event.data["status"].as_str().unwrap_or_default();
+                tracing::info!(vm = machine.name, status, "a migration");
+                let leaving = is_leaving(status) && !self.is_arriving(machine).await;
+                machine.set_migrating(leaving);
+                if leaving {
+                    self.inner.checkpoints.give_way(machine).await;
+                }
+                self.tell_news(machine).await;
+            }
+            // This may be one of the agent's own short stops, or the end of a migration. The events
+            // that follow are decisive.
+            "STOP" if machine.is_migrating() => {}
+            "STOP" | "RESUME" | "SHUTDOWN" | "RESET" | "POWERDOWN" | "SUSPEND" | "WAKEUP"
+            | "GUEST_PANICKED" | "BLOCK_IO_ERROR" | "DEVICE_DELETED" | "DEVICE_TRAY_MOVED" => {
+                // Either a migration failed, or this is the end of one of the agent's own short
+                // stops while a migration continues.
+                if event.name == "RESUME" {
+                    machine.ask_for_migration().await;
+                }
+                self.tell_news(machine).await;
+            }
+            "BLOCK_JOB_COMPLETED" => {
+                machine.block_job_ended(event.data["type"].as_str().unwrap_or_default());
+                self.tell_news(machine).await;
+            }
+            "BLOCK_IMAGE_CORRUPTED" => {
+                tracing::error!(vm = machine.name, detail = %event.data, "QEMU found a disk image corrupt; check it with qemu-img check");
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the VM is arriving by migration. The target has the same events as the source, but
+    /// no checkpoint that could give way.
+    async fn is_arriving(&self, machine: &Machine) -> bool {
+        machine.run_state().await.is_ok_and(|s| s == "inmigrate")
+    }
+
+    /// Reports the VM if it has changed.
+    pub(crate) async fn tell_news(&self, machine: &Machine) {
+        match machine.news().await {
+            Ok(Some(seen)) => {
+                let known = self.inner.machines.lock().contains_key(machine.qmp.socket());
+                if known {
+                    self.tell(InventoryEvent::VmChanged(Box::new(seen)));
+                }
+            }
+            Ok(None) => {}
+            Err(e) => {
+                tracing::debug!(vm = machine.name, error = %e, "a VM's state cannot be asked for");
+            }
+        }
+    }
+}
+
+/// Warns in advance if a migration would lose the bitmaps.
+async fn hint_at_bitmaps(machine: &Machine) {
+    let Ok(disks) = machine.disks().await else { return };
+    let forgetful = disks.iter().find(|d| d.uncapturable.is_none() && !d.persistent);
+    if let (Some(disk), Ok(false)) = (forgetful, machine.bitmaps_travel().await) {
+        tracing::warn!(
+            vm = machine.name,
+            disk = disk.slot,
+            "a disk whose image keeps no bitmaps: after a migration without the capability dirty-bitmaps it is read in full"
+        );
+    }
+}
