@@ -1,11 +1,11 @@
 //! The agent's process: connects to the hypervisor and the leader, and runs one task per job.
 //!
-//! | file | idea |
+//! | file | job |
 //! | --- | --- |
 //! | `session` | the stream: what goes up, what comes down, finding the leader again |
 //! | `watcher` | what the hypervisor reports: a full inventory, then differences |
 //! | `free_space` | free space for restored VMs, when the leader asks |
-//! | `survey` | leftovers of backups on this host, when the leader asks |
+//! | `survey` | backup artifacts on this host, when the leader asks |
 //! | `jobs` | the leases that this host holds, and their tasks |
 //! | `attempt` | one attempt at the work of a lease, and its report |
 //! | [`status`] | the status file that `outrider node status` reads |
@@ -52,7 +52,7 @@ use crate::pipeline::Pool;
 
 /// How long running jobs may take to close their files when the process shuts down.
 const GRACE: Duration = Duration::from_secs(10);
-/// How long a hypervisor may take to list the leftovers of backups.
+/// How long a hypervisor may take to list the backup artifacts.
 const LOOK: Duration = Duration::from_secs(60);
 
 /// State that all parts of the agent share.
@@ -163,12 +163,12 @@ pub async fn run(
     readiness.send_replace(Readiness::NotReady("ending".into()));
     let report = tasks.shutdown(GRACE).await;
     if !report.is_clean() {
-        tracing::warn!(%report, "the agent ends while tasks were still at work");
+        tracing::warn!(%report, "tasks were still running when the agent stopped");
     }
     served
 }
 
-/// Lists the leftovers of backups on this host, without coordinators. Read-only.
+/// Lists the backup artifacts on this host, without coordinators. Read-only.
 ///
 /// # Errors
 /// [`NodeError`]: the hypervisor does not answer.

@@ -1,10 +1,10 @@
 //! A backup, divided into phases.
 //!
 //! ```text
-//! ask -> clear leftovers -> command before -> precheck -> duty recorded -> checkpoint created -> named -> duty: created
+//! ask -> clear orphans -> pre-backup hook -> precheck -> duty recorded -> checkpoint created -> named -> duty: created
 //!     -> configuration, disks, changes (journalled once) -> pipeline -> manifest -> root -> commit
 //!     -> converting (journalled) -> convert -> duty: converted -> bind -> remove the older reference point
-//!     -> verify that the host is clean -> duty: done -> command after -> finish
+//!     -> verify that the host is clean -> duty: done -> post-backup hook -> finish
 //! ```
 //! A later attempt (with a new lease, after a crash or a move) asks the coordinator first and
 //! continues from there:
@@ -17,12 +17,12 @@
 //! | the checkpoint is lost, change tracking continues | makes a new one, reuses unchanged data (`reuse_after_loss`) |
 //! | the checkpoint is lost | starts over with a new checkpoint and a new duty; the old journal is void |
 //!
-//! While the host's bandwidth window pauses backups, no checkpoint is made. When the hours of the
-//! group end, the attempt removes its checkpoint and fails with [`JobError::HoursOver`].
+//! While the host's bandwidth window pauses backups, no checkpoint is made. When the backup window of the
+//! group closes, the attempt removes its checkpoint and fails with [`JobError::HoursOver`].
 //!
-//! | file | idea |
+//! | file | job |
 //! | --- | --- |
-//! | `hooks` | the commands before and after a backup |
+//! | `hooks` | the pre- and post-backup hooks |
 //! | [`precheck`], [`consistency`] | what prevents a checkpoint, and how it is taken (pure) |
 //! | `checkpoint` | prechecks, the duty, the checkpoint and its name |
 //! | `base` | the base rule: which recovery point an incremental may build on (pure) |
@@ -33,7 +33,7 @@
 //! | `reuse_after_loss` | which data of a lost checkpoint a new one reuses (pure, except for the queries) |
 //! | `commit` | manifest, root record, commit |
 //! | `handover` | convert, bind, remove the older reference point |
-//! | `cleanup` | removes leftovers of earlier attempts and jobs from the hypervisor |
+//! | `cleanup` | removes the orphans of earlier attempts and jobs from the hypervisor |
 
 mod base;
 mod capture;
@@ -79,18 +79,18 @@ struct Attempt<'a> {
     vm: &'a VmKey,
     work: &'a rpc::BackupWork,
     stats: &'a Arc<Stats>,
-    /// When the hours in which the VM may be backed up end.
+    /// When the backup window closes.
     ends: Option<Instant>,
 }
 
 impl Attempt<'_> {
-    /// Returns when the hours have ended.
+    /// Returns when the backup window has closed.
     async fn hours_over(&self) -> JobError {
         match self.ends {
             Some(at) => tokio::time::sleep_until(at).await,
             None => std::future::pending().await,
         }
-        self.context.phase("stopping with its hours");
+        self.context.phase("stopping: the backup window has closed");
         JobError::HoursOver { vm: self.message.vm_name.clone() }
     }
 }
@@ -139,7 +139,7 @@ pub(crate) async fn run(
             let host_clean = match abandon(context, message, &vm).await {
                 Ok(()) => true,
                 Err(e) => {
-                    tracing::warn!(error = %e, "the checkpoint of the failed attempt stays for now");
+                    tracing::warn!(error = %e, "cannot remove the checkpoint of the failed attempt yet");
                     false
                 }
             };
@@ -254,14 +254,14 @@ async fn steps(
                     Some(Gone::Vm) => true,
                 };
                 lost += 1;
-                tracing::warn!(error = %e, ended, "the checkpoint went away, starting over");
+                tracing::warn!(error = %e, ended, "the checkpoint disappeared; starting over");
                 if lost >= STARTS {
                     return Err(JobError::CheckpointGone { name: open.checkpoint.name.clone() });
                 }
                 let name = &message.vm_name;
                 if !ended {
                     warnings.push(format!(
-                        "checkpoint {:?} went away while it was read; the run started over",
+                        "checkpoint {:?} disappeared while it was read; the run started over",
                         open.checkpoint.name
                     ));
                 }
@@ -270,7 +270,7 @@ async fn steps(
                 match checkpoint::until_here(context, vm.guid).await {
                     Ok(()) if ended => warnings.push(format!(
                         "VM {name:?} ended while it was read (shut down, killed, or its host's power): the run waited until it was \
-                         here again and went on with what its change tracking proves"
+                         here again and resumed, reusing the data that change tracking reports as unchanged"
                     )),
                     Ok(()) => {}
                     Err(JobError::Hypervisor(e)) if e.is_absent() => {
@@ -300,7 +300,7 @@ async fn handed_over(
 ) -> Result<Handed, JobError> {
     match handed {
         Err(JobError::Hypervisor(HypervisorError::NoSuchVm { .. })) => {
-            tracing::info!("the VM left this host in the hand-over");
+            tracing::info!("the VM left this host during the hand-over");
             match checkpoint::until_here(context, vm.guid).await {
                 Ok(()) => Ok(Handed::Again),
                 Err(e) if e.is_superseded() => Err(e),
@@ -357,7 +357,7 @@ async fn adoptable(
             tracing::info!(
                 checkpoint = checkpoint.name,
                 leaves = adopted.leaves.len(),
-                "going on with the checkpoint of an earlier attempt"
+                "resuming from the checkpoint of an earlier attempt"
             );
             return Ok(Some(Open {
                 checkpoint: checkpoint.clone(),

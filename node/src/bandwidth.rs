@@ -1,6 +1,6 @@
 //! Keeps transfers between this host and the storage nodes within the limits of `[bandwidth]`.
 //!
-//! | file | idea |
+//! | file | job |
 //! | --- | --- |
 //! | `calendar` | the limit at a time, and when it changes (pure) |
 //! | `bucket` | how long a transfer has to wait for its bytes (pure) |
@@ -179,7 +179,7 @@ impl Link {
             None => "without an end".to_owned(),
         };
         lease.report_wait(&format!(
-            "the bandwidth window of this host pauses {} {until}; to go on earlier, change [bandwidth] in its node.toml and restart \
+            "the bandwidth window of this host pauses {} {until}; to resume earlier, change [bandwidth] in its node.toml and restart \
              the agent",
             self.jobs
         ));

@@ -49,7 +49,7 @@ pub struct Config {
     /// Limits of transfers to and from storage nodes.
     #[serde(default)]
     pub bandwidth: BandwidthConfig,
-    /// Commands that policies may run before and after jobs. The agent runs no others.
+    /// Hooks that policies may run before and after backups. The agent runs no others.
     #[serde(default)]
     pub commands: crate::hooks::Table,
     /// Address for metrics and health over plain HTTP; when absent, the agent serves none.

@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CoordinatorError {
     /// Another lease holds the job, or the VM moved.
-    #[error("the coordinator says superseded: {reason}")]
+    #[error("the coordinator reports the job as superseded: {reason}")]
     Superseded {
         /// The coordinator's reason.
         reason: String,
@@ -78,16 +78,16 @@ pub trait Coordinator: Send + Sync + 'static {
 /// The coordinators over gRPC.
 pub struct GrpcCoordinator {
     leader: Arc<LeaderClient>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 type Client = AgentClient<InterceptedService<Channel, InjectTrace>>;
 
 impl GrpcCoordinator {
-    /// Sends calls to the current leader, and retries each for up to `patience`.
+    /// Sends calls to the current leader, and retries each for up to `timeout`.
     #[must_use]
-    pub fn new(leader: Arc<LeaderClient>, patience: Duration) -> Self {
-        Self { leader, patience }
+    pub fn new(leader: Arc<LeaderClient>, timeout: Duration) -> Self {
+        Self { leader, timeout }
     }
 
     async fn call<Q, A, F, Fut>(
@@ -103,7 +103,7 @@ impl GrpcCoordinator {
     {
         let answer = self
             .leader
-            .call(self.patience, |channel| {
+            .call(self.timeout, |channel| {
                 let call =
                     call(AgentClient::with_interceptor(channel, InjectTrace), request.clone());
                 async move { call.await.map(tonic::Response::into_inner) }

@@ -53,8 +53,8 @@ pub enum NodeError {
     /// This build has no QEMU support, or its configuration is wrong.
     #[error("the QEMU of this host cannot be used: {0}")]
     Qemu(String),
-    /// Leftovers of backups cannot be listed.
-    #[error("what backups left on this host cannot be listed: {0}")]
+    /// Backup artifacts cannot be listed.
+    #[error("cannot scan this host for orphaned checkpoints: {0}")]
     Leftovers(String),
     /// The client of the storage tier cannot be started.
     #[error("the client of the storage tier cannot be started: {0}")]

@@ -1,4 +1,4 @@
-//! Commands around a job (C5): programs that the host's configuration permits, under names that
+//! Pre- and post-backup hooks: programs that the host's configuration permits, under names that
 //! policies refer to (decision 0032).
 //!
 //! A policy comes from the coordinators, but this host's own configuration alone decides which
@@ -64,7 +64,7 @@ pub type Table = BTreeMap<String, Permitted>;
 pub fn wrong(table: &Table) -> Option<(String, String)> {
     table.iter().find_map(|(name, command)| {
         let reason = if !command.program.is_absolute() {
-            "expected an absolute path: nothing is looked for in a search path"
+            "expected an absolute path: the search path is not used"
         } else if command.timeout.is_zero() {
             "expected a timeout of more than 0s"
         } else {
@@ -233,7 +233,7 @@ impl Tree {
         self.kill_group();
         #[cfg(windows)]
         if let Err(e) = self.job.end() {
-            tracing::warn!(error = %e, "what a command started may go on");
+            tracing::warn!(error = %e, "cannot kill the hook's child processes; they may still be running");
         }
         // An error means that the process has already ended.
         let _ = self.child.kill().await;
@@ -245,7 +245,7 @@ impl Tree {
         self.done = true;
         #[cfg(windows)]
         if let Err(e) = self.job.release() {
-            tracing::warn!(error = %e, "what a command left running ends with it");
+            tracing::warn!(error = %e, "cannot detach the hook's child processes; they are killed");
         }
     }
 

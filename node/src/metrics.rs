@@ -66,7 +66,7 @@ impl NodeMetrics {
         let all = Self::default();
         let r = metrics.of("node");
         r.register("vms", "VMs of this host", all.vms.clone());
-        r.register("jobs_running", "Jobs at work on this host", all.jobs_running.clone());
+        r.register("jobs_running", "Jobs running on this host", all.jobs_running.clone());
         r.register("attached", "Whether the agent is attached to a leader", all.attached.clone());
         r.register(
             "jobs_good",

@@ -1,7 +1,7 @@
 //! Turns a disk into a tree of chunks: read -> detect zeros -> hash -> query storage -> encrypt ->
 //! send, with bounded buffers.
 //!
-//! | file | idea |
+//! | file | job |
 //! | --- | --- |
 //! | `pool` | worker threads and the budget of bytes in flight, shared by all jobs of the host |
 //! | `buffers` | read buffers that are used again |
@@ -93,8 +93,7 @@ pub enum PipelineError {
     Lease(#[from] LeaseLost),
     /// Storage keeps losing records.
     #[error(
-        "storage lost records again and again ({rounds} rounds): a storage node seems to restart all the time; look at \
-         the storage nodes' logs"
+        "storage repeatedly lost records ({rounds} rounds): a storage node may be restarting in a loop; check the storage nodes' logs"
     )]
     KeepsLosing {
         /// Number of rounds.

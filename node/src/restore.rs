@@ -1,6 +1,6 @@
 //! Turns a recovery point into disks, and disks into a VM.
 //!
-//! | file | idea |
+//! | file | job |
 //! | --- | --- |
 //! | `export` | writes a point's disks into a folder, without a VM |
 //! | `disk` | writes a tree of chunks to a sparse disk file and checks every chunk against its id |
@@ -317,7 +317,7 @@ fn safe_name(name: &str, otherwise: &str) -> String {
 fn remove_file(path: &Path) -> bool {
     match std::fs::remove_file(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), error = %e, "a file of a failed restore stays behind");
+            tracing::warn!(path = %path.display(), error = %e, "cannot remove a file of a failed restore");
             false
         }
         _ => true,

@@ -41,7 +41,7 @@ pub fn map_path(image: &Path) -> PathBuf {
     image.with_added_extension("copied")
 }
 
-/// A disk that is being filled. All its calls block.
+/// A disk that is being hydrated. All its calls block.
 pub struct HydratingDisk {
     image: PathBuf,
     size: u64,
@@ -195,7 +195,7 @@ impl HydratingDisk {
     ) -> Result<T, DiskError> {
         let mut state = self.state.lock();
         if state.closed {
-            return Err(failed("use", &self.image)(io::Error::other("it is no longer lent")));
+            return Err(failed("use", &self.image)(io::Error::other("it is no longer exported")));
         }
         if state.writer.is_none() && state.unsaved.is_some() {
             (state.map, state.unsaved) = (load(&self.image, self.size)?, None);
@@ -314,7 +314,6 @@ mod tests {
         }
     }
 
-    /// R7
     #[test]
     fn a_guest_keeps_every_confirmed_write_through_copies_and_crashes() {
         const SIZE: usize = (13 << 20) + 1536;

@@ -1,6 +1,6 @@
 //! An iSCSI target (RFC 7143): CHAP, one connection a session, no digests, error recovery level 0.
 //!
-//! | file | idea |
+//! | file | job |
 //! | --- | --- |
 //! | `pdu` | the messages on the wire |
 //! | `login` | authentication and negotiation (pure) |

@@ -14,7 +14,7 @@ use super::history::DiskHistory;
 use crate::lease::Lease;
 
 /// Whether a VM of this configuration version can be captured with production checkpoints and
-/// change tracking (6.2 and later; facts, section 2.2). An unknown version passes: if it is too
+/// change tracking (6.2 and later). An unknown version passes: if it is too
 /// old, the hypervisor refuses the checkpoint.
 #[must_use]
 pub fn tracks_changes(version: &str) -> bool {

@@ -155,7 +155,7 @@ pub enum HypervisorError {
         /// The reason, and what to do.
         reason: String,
     },
-    /// A VM was removed while its disks were lent. They are complete, with its writes.
+    /// A VM was removed while its disks were exported. They are complete, with its writes.
     #[error("VM {vm} was removed while it ran from its recovery point")]
     RemovedWhileExported {
         /// Id of the VM.

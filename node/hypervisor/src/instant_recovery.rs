@@ -1,6 +1,6 @@
 //! The interface for VMs that run from their recovery point while their disks are written.
 //!
-//! A restore calls `lend`, defines the VM, calls `attach`, starts the VM, and calls `fill` and
+//! A restore calls `export`, defines the VM, calls `attach`, starts the VM, and calls `hydrate` and
 //! `end_export`. A later attempt of the job repeats these calls.
 
 use std::path::{Path, PathBuf};
@@ -14,16 +14,16 @@ use outrider_proto::manifest::DiskManifest;
 use super::HypervisorError;
 use crate::lease::Lease;
 
-/// Lends the disks of a recovery point to a VM. A loan belongs to the job of its lease.
+/// Exports the disks of a recovery point to a VM. An export belongs to the job of its lease.
 #[async_trait]
 pub trait InstantRecovery: Send + Sync {
     /// Whether a VM that runs from its recovery point can resume a saved state.
     fn resumes_saved_state(&self) -> bool;
 
-    /// Extension of the image of a lent disk.
+    /// Extension of the image of an exported disk.
     fn export_extension(&self, disk: &DiskManifest) -> &'static str;
 
-    /// The files that a loan keeps besides its images. All paths are relative to the VM's folder.
+    /// The files that an export keeps besides its images. All paths are relative to the VM's folder.
     fn export_files(&self, _images: &[PathBuf]) -> Vec<PathBuf> {
         Vec::new()
     }
@@ -41,7 +41,7 @@ pub trait InstantRecovery: Send + Sync {
         Ok(())
     }
 
-    /// Copies what the images lack, whether the VM runs or not. Returns when it needs the loan no
+    /// Copies what the images lack, whether the VM runs or not. Returns when it needs the export no
     /// more. `left` gets the number of bytes that are still to be looked at.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ pub trait InstantRecovery: Send + Sync {
         left: &(dyn Fn(u64) + Sync),
     ) -> Result<(), HypervisorError>;
 
-    /// Removes from the host what a loan has set up there. No VM may use it any more.
+    /// Removes from the host what an export has set up there. No VM may use it any more.
     async fn end_export(&self, _lease: &Lease) -> Result<(), HypervisorError> {
         Ok(())
     }
@@ -70,14 +70,14 @@ pub struct ExportedDisk {
     pub source: Arc<PointDisk>,
 }
 
-/// Keeps lent disks readable. After it is dropped, reads of missing data wait for the next loan of
-/// the same job. Only a loan whose job lost its coordinators continues: reading needs none of them.
+/// Keeps exported disks readable. After it is dropped, reads of missing data wait for the next export of
+/// the same job. Only an export whose job lost its coordinators continues: reading needs none of them.
 pub struct ExportGuard {
     _server: Box<dyn Send + Sync>,
 }
 
 impl ExportGuard {
-    /// A loan that ends when `server` is dropped.
+    /// An export that ends when `server` is dropped.
     #[must_use]
     pub fn new(server: impl Send + Sync + 'static) -> Self {
         Self { _server: Box::new(server) }

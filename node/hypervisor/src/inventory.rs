@@ -266,7 +266,7 @@ pub trait HostInventory: Send + Sync + 'static {
     /// unreachable.
     async fn watch(&self) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError>;
 
-    /// Leftovers of backups on this host, of all products; VMs without any are omitted. Read-only.
+    /// Backup artifacts on this host, of all products; VMs without any are omitted. Read-only.
     async fn artifacts(&self) -> Result<Vec<VmArtifacts>, HypervisorError>;
 
     /// One VM's state.

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_at_any_moment_holds_nobody_up() {
+    fn a_renewal_at_any_moment_blocks_no_waiter() {
         let (lease, _) = lease(false);
         lease.renew(Duration::ZERO);
         let (asks, done) = (lease.clone(), std::sync::mpsc::sync_channel(1));

@@ -28,7 +28,7 @@ pub struct NewVm {
     pub from_own_files: bool,
     /// Whether to make the VM highly available.
     pub clustered: bool,
-    /// Whether its disks are lent by this host. It cannot run elsewhere then, so it is not made highly
+    /// Whether its disks are exported by this host. It cannot run elsewhere then, so it is not made highly
     /// available yet.
     pub exported: bool,
     /// The properties of its former cluster group.

@@ -1,12 +1,12 @@
-//! Leftovers of backups at a hypervisor, of Outrider and of other products: for operators who look
+//! Backup artifacts at a hypervisor, of Outrider and of other products: for operators who look
 //! for them, and for hosts that are about to be removed. Read-only. The coordinators decide which
-//! leftovers are accounted for, because they hold the duties and bases.
+//! artifacts are accounted for, because they hold the duties and bases.
 
 use outrider_proto::ids::VmGuid;
 
 use super::ReplicaRole;
 
-/// The leftovers of one VM.
+/// The artifacts of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmArtifacts {
     /// The VM.
@@ -26,7 +26,7 @@ pub struct VmArtifacts {
 }
 
 impl VmArtifacts {
-    /// A VM without any leftovers yet.
+    /// A VM without any artifacts yet.
     #[must_use]
     pub fn of(guid: VmGuid, name: &str, replica: ReplicaRole) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl VmArtifacts {
         }
     }
 
-    /// Whether the VM has no leftovers.
+    /// Whether the VM has no artifacts.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.checkpoints.is_empty()

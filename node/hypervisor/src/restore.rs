@@ -23,7 +23,7 @@ pub trait RestoreTarget: Send + Sync {
         None
     }
 
-    /// Creates the empty disk that a restore fills. Blocks.
+    /// Creates the empty disk that a restore writes. Blocks.
     ///
     /// # Errors
     /// [`DiskError`].

@@ -212,9 +212,9 @@ impl Qemu {
     }
 }
 
-async fn ping(socket: &Path, patience: Duration) -> Result<(), String> {
-    let mut agent = GuestAgent::connect(socket, patience).await?;
-    agent.execute("guest-ping", patience).await.map(drop)
+async fn ping(socket: &Path, timeout: Duration) -> Result<(), String> {
+    let mut agent = GuestAgent::connect(socket, timeout).await?;
+    agent.execute("guest-ping", timeout).await.map(drop)
 }
 
 /// The signs that were checked without success, and those that could not be checked.

@@ -218,10 +218,10 @@ impl Checkpoints {
         let gave_way = machine.is_migrating();
         if built.is_err() || gave_way {
             if let Err(e) = self.take_down(machine, id).await {
-                tracing::warn!(vm = machine.name, error = %e, "a checkpoint that failed leaves something behind for now");
+                tracing::warn!(vm = machine.name, error = %e, "cannot remove the remains of a failed checkpoint yet");
             }
             if let Err(e) = self.remove_bitmap(machine, id).await {
-                tracing::warn!(vm = machine.name, error = %e, "a bitmap of a checkpoint that failed stays for now");
+                tracing::warn!(vm = machine.name, error = %e, "cannot remove the bitmap of a failed checkpoint yet");
             }
         }
         built?;
@@ -239,7 +239,7 @@ impl Checkpoints {
         match disks.iter().find(|d| !d.active) {
             Some(disk) => {
                 let what = format!(
-                    "its disk {:?} is inactive, as after a migration until the VM is let go on (cont)",
+                    "its disk {:?} is inactive, as after a migration until the VM is resumed (cont)",
                     disk.slot
                 );
                 Err(Self::busy(machine, &what))

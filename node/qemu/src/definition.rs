@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_its_own_disks_sockets_name_uuid_and_addresses_and_does_not_wait_for_a_migration()
+    fn a_clone_has_its_own_disks_sockets_name_uuid_and_addresses_and_does_not_wait_for_a_migration()
     {
         let disks = [("disk0".to_owned(), PathBuf::from("/new/a,b.qcow2"))];
         let uuid = Uuid::from_u128(7);

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_made_is_not_taken_for_ours() {
+    fn foreign_names_are_not_parsed_as_own_ones() {
         let bitmaps = BitmapNames::of(FabricId::random());
         let other = BitmapNames::of(FabricId::random());
         assert_eq!(bitmaps.parse(&other.since(CheckpointId::random())), None);

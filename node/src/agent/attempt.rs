@@ -81,7 +81,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     };
     context.phase("finishing");
     if let Err(e) = context.coordinator.finish(request).await {
-        tracing::warn!(error = %e, "the end of the attempt could not be reported; its lease will end");
+        tracing::warn!(error = %e, "cannot report the result of the attempt; its lease will expire");
     }
     good
 }

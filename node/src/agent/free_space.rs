@@ -49,7 +49,7 @@ async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnsw
     let volumes = match agent.hypervisor.storage_roots().await {
         Ok(volumes) => volumes,
         Err(e) => {
-            tracing::warn!(error = %e, "the volumes for restored VMs cannot be listed");
+            tracing::warn!(error = %e, "cannot list the volumes for restored VMs");
             Vec::new()
         }
     };

@@ -158,7 +158,7 @@ impl Jobs {
         let job: JobId = match parse("JobLease", "job_id", &message.job_id) {
             Ok(job) => job,
             Err(e) => {
-                tracing::error!(error = %e, "a lease that cannot be read was ignored");
+                tracing::error!(error = %e, "ignoring a malformed lease");
                 return false;
             }
         };
@@ -233,7 +233,7 @@ async fn work(
     let sources = Sources::new(agent.hypervisor.clone(), agent.config.jobs.volume_patience)
         .with_slow_read(agent.config.limits.slow_read);
     match context(&agent, &message, &lease, access, &sources, progress) {
-        Err(e) => tracing::error!(error = %e, "a lease that cannot be understood was not begun"),
+        Err(e) => tracing::error!(error = %e, "cannot start the job of a malformed lease"),
         Ok(context) => {
             let attempt =
                 run_attempt(&agent, context, message, &lease, &sources, cancelled).boxed();
@@ -275,7 +275,7 @@ async fn run_attempt(
     tokio::select! {
         lost = lease.lost() => {
             agent.metrics.leases_lost.inc();
-            tracing::warn!(reason = %lost, "the job stops here");
+            tracing::warn!(reason = %lost, "job stopped on this host");
             // The hypervisor finishes a checkpoint that it has begun to make. What cleans up after
             // this job waits until its files are closed, and must find the checkpoint then.
             tokio::select! {
@@ -315,8 +315,8 @@ fn context(
     let coordinator = agent.coordinator.clone();
     let folds = LeaderFolds { coordinator, job: lease.job(), epoch: lease.epoch() };
     let store = agent.storage.open_long_job(access, Arc::new(folds)).with_keys(sealer.clone());
-    let patience = agent.config.jobs.storage_patience;
-    let store = RetryingStore::new(Arc::new(store), patience, lease.clone());
+    let timeout = agent.config.jobs.storage_patience;
+    let store = RetryingStore::new(Arc::new(store), timeout, lease.clone());
     // A VM that runs from its recovery point must not wait for the end of a pause.
     let restores = match &message.work {
         Some(Work::Restore(work)) => !work.instant,

@@ -68,7 +68,7 @@ pub(super) async fn serve(
             "not attached to a coordinator: {}",
             failure.message()
         )));
-        tracing::debug!(status = %failure, "not attached to the leader, trying again");
+        tracing::debug!(status = %failure, "not attached to the leader; will retry");
         tokio::time::sleep(backoff.next_wait()).await;
     }
 }
@@ -167,7 +167,7 @@ async fn attach(
                             return Status::failed_precondition(error.to_string());
                         }
                         Err(error) => {
-                            tracing::warn!(%error, "the agent will not know a coordinator from before the recovery");
+                            tracing::warn!(%error, "cannot record the fabric's generation; coordinators from before a recovery may be accepted after a restart");
                         }
                     }
                     renew = Duration::from_millis(welcome.renew_ms.max(100));
@@ -245,7 +245,7 @@ async fn send(stream: &mpsc::Sender<AgentUp>, what: What) -> Result<(), ()> {
 }
 
 fn gone() -> Status {
-    Status::unavailable("the leader does not read from the stream any more")
+    Status::unavailable("the leader stopped reading the stream")
 }
 
 /// `newest` is the highest epoch that this stream has brought. Epochs of earlier streams do not
@@ -259,7 +259,7 @@ fn accept_layout(agent: &Agent, layout: Option<&rpc::Layout>, newest: &mut Layou
             *newest = layout.epoch;
             agent.layout.send_if_modified(|now| std::mem::replace(now, layout) != *now);
         }
-        Err(e) => tracing::warn!(error = %e, "a layout from the coordinator cannot be read"),
+        Err(e) => tracing::warn!(error = %e, "ignoring a malformed layout"),
     }
 }
 

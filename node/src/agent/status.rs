@@ -1,5 +1,5 @@
 //! Writes the agent's status to a file: for `outrider node status`, for installers that wait until
-//! a host is connected, and for upgrades, which must not interrupt a checkpoint (O9).
+//! a host is connected, and for upgrades, which must not interrupt a checkpoint.
 //!
 //! The file is written when something changes, and once more when the agent stops. If no process
 //! with its process id exists, it is out of date.
@@ -81,7 +81,7 @@ pub(crate) async fn keep(
         if written.as_ref().is_none_or(|before| before.differs(&now)) {
             let json = serde_json::to_vec_pretty(&now).expect("texts and numbers always serialise");
             if let Err(error) = fs::write_atomic(&path, &json) {
-                tracing::warn!(%error, "the status file was not written");
+                tracing::warn!(%error, "cannot write the status file");
             }
             written = Some(now);
         }

@@ -74,7 +74,7 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
             rpc::Survey { number, vms, error: String::new(), search, started }
         }
         Err(e) => {
-            tracing::warn!(error = %e, "what backups left here cannot be listed");
+            tracing::warn!(error = %e, "cannot scan for orphaned checkpoints");
             rpc::Survey { number, error: e.to_string(), ..rpc::Survey::default() }
         }
     }
@@ -87,7 +87,7 @@ async fn start(agent: &Agent, vm: &str) -> Result<(), String> {
     let clock = agent.clock.clone();
     let lease = Lease::granted(JobId::random(), LeaseEpoch(0), START, false, clock);
     lease.renew(agent.clock.monotonic());
-    tracing::info!(%vm, "an operator starts a VM");
+    tracing::info!(%vm, "starting a VM at an operator's request");
     agent.hypervisor.start_vm(&lease, vm).await.map_err(|error| error.to_string())
 }
 

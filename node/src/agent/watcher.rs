@@ -30,7 +30,7 @@ pub(super) async fn report(
             Ok(()) if up.is_closed() => return,
             Ok(()) => backoff.reset(),
             Err(e) => {
-                tracing::warn!(error = %e, "the hypervisor cannot be watched, trying again");
+                tracing::warn!(error = %e, "cannot subscribe to the hypervisor's events; will retry");
                 let why = format!("the hypervisor cannot be watched: {e}");
                 readiness.send_replace(Readiness::NotReady(why));
             }
@@ -73,13 +73,13 @@ async fn watch_once(
     }
 }
 
-/// Excludes networks that the cluster reserves for itself (O8).
+/// Excludes networks that the cluster reserves for itself.
 pub(super) async fn keep_off_cluster_networks(agent: &Agent) {
     let Some(cluster) = agent.hypervisor.cluster() else { return };
     match cluster.cluster_only_networks().await {
         Ok(networks) => agent.network.keep_off(networks),
         // The excluded networks stay as they were; the next inventory tries again.
-        Err(e) => tracing::warn!(error = %e, "the cluster's networks are not known"),
+        Err(e) => tracing::warn!(error = %e, "cannot list the cluster's networks"),
     }
 }
 

@@ -84,7 +84,7 @@ pub fn plan_base(known: Known<'_>, disks: &[DiskFacts]) -> BasePlan {
         reasons: vec![reason.to_owned()],
     };
     match known.wanted {
-        BackupKind::Full => return everything(BackupKind::Full, "a full backup was asked for"),
+        BackupKind::Full => return everything(BackupKind::Full, "a full backup was requested"),
         BackupKind::ConsistencyCheck => {
             let why = if known.why.is_empty() { "it was asked for" } else { known.why };
             return everything(
@@ -122,22 +122,22 @@ pub fn plan_base(known: Known<'_>, disks: &[DiskFacts]) -> BasePlan {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoBase {
     /// This is the first backup, or the last hand-over did not happen.
-    #[error("no reference point is bound to a committed recovery point")]
+    #[error("first backup of this VM, or its change tracking was reset")]
     Unbound,
     /// The coordinator knows the reason.
     #[error("there is no base to start from: {0}")]
     GivenUp(String),
     /// The reference point was removed or lost.
-    #[error("the bound reference point does not exist on this host (any more)")]
+    #[error("the reference point of the previous backup does not exist on this host")]
     NoReferencePoint,
     /// Storage does not return the manifest, or it cannot be decrypted.
-    #[error("the manifest of the bound recovery point cannot be read")]
+    #[error("the manifest of the previous backup cannot be read")]
     NoManifest,
     /// The manifest belongs to another recovery point than the bound one.
-    #[error("the manifest of the bound recovery point is another point's")]
+    #[error("the manifest of the previous backup describes another recovery point")]
     ForeignManifest,
     /// The disks were written to without change tracking.
-    #[error("the VM's disks were restored, reverted or replaced since the bound recovery point")]
+    #[error("the VM's disks were restored, reverted or replaced since the previous backup")]
     OtherIncarnation,
     /// The chunk size changed, so no part of the old tree can be reused.
     #[error("the chunk size of the dedup domain changed")]
@@ -186,20 +186,20 @@ fn decide(
     }
     let mut bound_disks = binding.disks.iter().filter(|b| b.disk == disk.disk);
     let (Some(bound), None) = (bound_disks.next(), bound_disks.next()) else {
-        return everything("it is not a disk of the bound recovery point");
+        return everything("it was not part of the previous backup");
     };
     if bound.size != disk.size {
         return everything("its size changed");
     }
     if bound.rct_id.is_empty() {
-        return everything("it had no change tracking at the bound recovery point");
+        return everything("it had no change tracking at the previous backup");
     }
     if point.tracking_of(&bound.slot) != Some(bound.rct_id.as_str()) {
-        return everything("its change tracking id is not the bound one any more");
+        return everything("its change tracking id differs from that of the previous backup");
     }
     let mut trees = parent.disks.iter().filter(|d| d.disk_id == disk.disk);
     let (Some(tree), None) = (trees.next(), trees.next()) else {
-        return everything("it is not a disk of the bound recovery point");
+        return everything("it was not part of the previous backup");
     };
     // The last layer is the disk at the point itself; earlier layers belong to user checkpoints.
     match tree.layers.last() {
@@ -208,7 +208,7 @@ fn decide(
             parent_root: layer.root,
             parent_excluded: tree.excluded.clone(),
         },
-        _ => everything("the bound recovery point does not hold it as one whole tree"),
+        _ => everything("the previous backup does not hold it as a single tree"),
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn any_doubt_about_the_base_reads_everything_and_says_why() {
+    fn any_doubt_about_the_base_reads_everything_with_a_reason() {
         type Spoil = fn(&mut World);
         let doubts: [(&str, Spoil); 11] = [
             ("tracking not to be used", |w| w.untracked = Some("switched off")),
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_host_crash_the_coarse_map_is_used_and_said_to_be_unproven() {
+    fn after_a_host_crash_the_coarse_map_is_used_and_reported_as_unproven() {
         let mut world = world();
         world.binding.as_mut().expect("bound").tracking_unproven = true;
         let plan = world.plan();

@@ -84,7 +84,7 @@ pub(super) async fn run(
             // The hypervisor does not change the disks of a checkpoint, so this cannot happen. If
             // it does, never mix the two.
             return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
-                doing: "go on with an earlier attempt's checkpoint".into(),
+                doing: "resume from an earlier attempt's checkpoint".into(),
                 detail: "its disks are not those that the job's journal names".into(),
             }));
         }
@@ -141,7 +141,7 @@ pub(super) async fn run(
     let config = sets.save(context, &open.checkpoint, &pipeline).await?;
     let mut said = Vec::new();
     let is_defined = config.iter().any(|f| context.hypervisor.is_definition(Path::new(&f.name)));
-    let undefined = "the checkpoint has no file that defines the VM (.vmcx); see what keeps the host from writing it, and back up again";
+    let undefined = "the checkpoint has no file that defines the VM; check why the host does not write it, and back up again";
     let obstacle = context.hypervisor.definition_obstacle(&open.checkpoint).await?;
     let disks_only = obstacle.or_else(|| (!is_defined).then(|| undefined.to_owned()));
     if let Some(why) = &disks_only {
@@ -225,7 +225,7 @@ async fn tree(
         layers::Outcome::None => None,
         layers::Outcome::Flat(why) => {
             let sentence = format!(
-                "the VM's checkpoints are not kept with this point, which holds the disks as they add up to: {why}"
+                "the VM's checkpoints are not kept with this point, which holds the merged state of the disks: {why}"
             );
             tracing::warn!(reason = why, "the point is kept without the VM's checkpoints");
             warnings.push(sentence.clone());

@@ -119,14 +119,14 @@ pub(super) async fn make(
         settle(context, vm.guid, &duty, &error).await?;
         let JobError::Hypervisor(e) = &error else { return Err(error) };
         if matches!(e, HypervisorError::ForeignCheckpoint { .. }) && rounds < ROUNDS {
-            tracing::info!(reason = %e, "the checkpoint has to wait");
+            tracing::info!(reason = %e, "checkpoint postponed");
             rounds += 1;
         } else if let Some(collision) = collision(&state, e) {
             let pause = backoff.next_wait();
             if started.elapsed() + pause >= context.times.busy_patience {
                 return Err(JobError::Precheck(collision));
             }
-            tracing::info!(reason = collision.sentence, ?pause, "the checkpoint has to wait");
+            tracing::info!(reason = collision.sentence, ?pause, "checkpoint postponed");
             context.lease.report_wait(&collision.sentence);
             tokio::time::sleep(pause).await;
         } else {
@@ -210,7 +210,7 @@ async fn until_possible(
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
     loop {
         context.lease.check()?;
-        let (failure, patience) = match context.hypervisor.vm(vm).await {
+        let (failure, timeout) = match context.hypervisor.vm(vm).await {
             Ok(state) => {
                 if let Some(obstacle) = precheck::replica::other_role(&state, key.role) {
                     return Err(JobError::Precheck(obstacle));
@@ -244,10 +244,10 @@ async fn until_possible(
             Err(e) => return Err(e.into()),
         };
         let pause = backoff.next_wait();
-        if started.elapsed() + pause >= patience {
+        if started.elapsed() + pause >= timeout {
             return Err(failure);
         }
-        tracing::info!(reason = %failure, ?pause, "the checkpoint has to wait");
+        tracing::info!(reason = %failure, ?pause, "checkpoint postponed");
         context.phase("waiting for the VM");
         context.lease.report_wait(&failure.to_string());
         tokio::time::sleep(pause).await;
@@ -302,7 +302,7 @@ impl Attempt<'_> {
             || {
                 JobError::Hypervisor(HypervisorError::UnexpectedResponse {
                     doing: "create a checkpoint".into(),
-                    detail: "the consistency plan holds no way".into(),
+                    detail: "the consistency plan has no method".into(),
                 })
             },
             JobError::from,

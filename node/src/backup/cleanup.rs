@@ -1,6 +1,6 @@
-//! Removes leftovers of earlier attempts and jobs from the hypervisor.
+//! Removes the orphans of earlier attempts and jobs from the hypervisor.
 //!
-//! These leftovers are Outrider's: a checkpoint with one of Outrider's names, or whose GUID is in
+//! These orphans are Outrider's: a checkpoint with one of Outrider's names, or whose GUID is in
 //! an open duty; a reference point that is in an open duty and is not bound.
 //!
 //! One case needs an inference: the duty was recorded and the checkpoint was made, but the agent
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_one_reference_point_that_a_conversion_can_have_made_is_taken_for_ours() {
+    fn only_the_one_reference_point_that_a_conversion_can_have_made_is_claimed() {
         let duty = rpc::Duty {
             converting: true,
             reference_points_before: vec!["BOUND".into(), "OTHERS".into()],

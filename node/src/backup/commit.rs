@@ -105,7 +105,7 @@ pub(super) async fn run(
                 tracing::warn!(
                     pgs = pgs.len(),
                     reason = reply.reason,
-                    "receipts are lacking: asking storage again"
+                    "receipts are missing; querying storage again"
                 );
                 lacking = reply.reason;
                 context.store.drop_claims(&pgs);

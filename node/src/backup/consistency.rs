@@ -1,5 +1,5 @@
 //! Plans how a checkpoint is taken and which consistency it has: a pure function of the VM's facts
-//! and the group's policy (requirements C1 to C6, facts sections 7 and 10).
+//! and the group's policy.
 //!
 //! The plan is a list of ways, best first. The next way is tried only after the guest itself failed
 //! to quiesce, which the host cannot know in advance. Everything else is decided here. A way that
@@ -13,7 +13,7 @@ use outrider_hypervisor::{PowerState, ReplicaRole, VmState, tracks_changes};
 use outrider_proto::rpc::Consistency;
 
 /// How often a guest is asked to quiesce before the next way is tried: its writers sometimes fail
-/// for temporary reasons (facts, section 10).
+/// for temporary reasons.
 const QUIESCE_ATTEMPTS: u32 = 2;
 
 /// The policy of the protection group.
@@ -76,7 +76,7 @@ pub struct Plan {
 /// No way reaches the minimum: the unmet conditions, each with its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "VM {vm:?} cannot be backed up with the consistency that its group insists on ({minimum}): {}",
+    "VM {vm:?} cannot be backed up with the consistency that its group requires ({minimum}): {}",
     describe(conditions)
 )]
 pub struct NoWay {
@@ -246,7 +246,7 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
         ways.push(save());
     }
     let reason = if want.wanted == Consistency::Crash {
-        "the group asks for no more".to_owned()
+        "the group requires no more".to_owned()
     } else {
         because("the disks as they were in that moment", &unmet)
     };
@@ -271,7 +271,7 @@ fn is_replica(state: &VmState) -> bool {
 fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
     match facts.guest.kind {
         GuestKind::Windows => {
-            (Consistency::Application, "the guest's writers brought their data to rest")
+            (Consistency::Application, "VSS writers quiesced the guest")
         }
         GuestKind::Unix => {
             (Consistency::FileSystem, "the guest's daemon froze its mounted file systems")
@@ -282,12 +282,12 @@ fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
         // It is unknown whether applications took part.
         GuestKind::Unknown => (
             Consistency::FileSystem,
-            "the guest brought its data to rest, and does not report its operating system (no Data Exchange service)",
+            "the guest was quiesced, and does not report its operating system (no Data Exchange service)",
         ),
     }
 }
 
-/// The conditions of C1 and C2 that the host can check. Conditions that only the guest can check
+/// The conditions for quiescing that the host can check. Conditions that only the guest can check
 /// (dynamic disks, FAT, failing writers) appear as a failure of the guest.
 fn unmet_for_quiescing(state: &VmState, want: Wanted, release: HyperVRelease) -> Vec<Unmet> {
     let mut unmet = Vec::new();
@@ -373,7 +373,7 @@ fn service_obstacle(
 
 fn of_qemu(service: ServiceState) -> Option<(&'static str, &'static str)> {
     (!service.answers()).then_some((
-        "its QEMU guest agent cannot be asked: there is no socket NAME.qga beside the monitor",
+        "its QEMU guest agent is unreachable: there is no socket NAME.qga beside the monitor",
         "install qemu-guest-agent in the guest and give the VM its port and socket (docs/qemu.md), or accept crash consistency",
     ))
 }

@@ -1,4 +1,4 @@
-//! Page and swap files that the policy excludes (P8): their ranges on each disk, and the effect on
+//! Page and swap files that the policy excludes: their ranges on each disk, and the effect on
 //! the ranges to read.
 //!
 //! A recovery point stores its disks *as if* the excluded ranges were zeros: chunks inside them are

@@ -255,7 +255,7 @@ async fn convert_and_bind(
     let point = match context.hypervisor.convert(&context.lease, work.vm.guid, checkpoint).await {
         Ok(point) => point,
         Err(HypervisorError::CheckpointGone { checkpoint }) => {
-            tracing::warn!(checkpoint, "the checkpoint is gone: the base stays what it was");
+            tracing::warn!(checkpoint, "the checkpoint is gone; the base is unchanged");
             let points = context.hypervisor.reference_points(work.vm.guid).await?;
             if let Some(point) = derived(context, &points, work.manifest.checkpoint) {
                 let duty =

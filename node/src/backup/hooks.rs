@@ -1,4 +1,4 @@
-//! Commands around a job (C5, decision 0032): *before* runs when an attempt is about to make a
+//! Pre- and post-backup hooks (decision 0032): *before* runs when an attempt is about to make a
 //! checkpoint, *after* when an attempt ends by itself, successfully or not.
 
 use outrider_proto::ids::VmKey;
@@ -25,7 +25,7 @@ pub(super) async fn before(
     if work.before_command.is_empty() {
         return Ok(());
     }
-    context.phase("running the command before");
+    context.phase("running the pre-backup hook");
     let Some(failure) = run(context, message, vm, &work.before_command, BEFORE, None).await else {
         return Ok(());
     };
@@ -50,7 +50,7 @@ pub(super) async fn after(
     {
         return;
     }
-    context.phase("running the command after");
+    context.phase("running the post-backup hook");
     let word = match (outcome.data_safe, outcome.host_clean) {
         (true, true) => "good",
         (true, false) => "unclean",
@@ -121,14 +121,14 @@ async fn run(
         },
     };
     if ran.good {
-        tracing::info!(command = name, when, took = ?ran.took, "a command around the job did well");
+        tracing::info!(command = name, when, took = ?ran.took, "hook succeeded");
     } else {
         tracing::warn!(
             command = name,
             when,
             how = ran.how,
             output = ran.output,
-            "a command around the job failed"
+            "hook failed"
         );
     }
     context.command_reports.add(rpc::CommandReport {

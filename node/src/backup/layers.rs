@@ -1,4 +1,4 @@
-//! The user checkpoints of a VM, stored as layers of its disks (P2).
+//! The user checkpoints of a VM, stored as layers of its disks.
 //!
 //! The recovery point itself is captured first and does not depend on the layers. If a layer cannot
 //! be captured, the point is stored without checkpoints, and its report gives the reason. The tree
@@ -140,7 +140,7 @@ async fn captured(
         return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
             doing: "read the VM's checkpoints".into(),
             detail: format!(
-                "{file} was written to meanwhile: a checkpoint was removed, perhaps; the next run keeps those that are left"
+                "{file} was modified during the backup, possibly by the removal of a checkpoint; the next run keeps those that are left"
             ),
         }));
     }

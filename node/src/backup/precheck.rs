@@ -1,5 +1,4 @@
-//! Finds obstacles to a checkpoint, described in sentences that include the remedy (requirements
-//! J9, J12, P5, P9). Pure.
+//! Finds obstacles to a checkpoint, described in sentences that include the remedy. Pure.
 //!
 //! A temporary obstacle becomes an error only after retries with increasing pauses. Other obstacles
 //! need an operator's action. A problem that only reduces the quality of a recovery point is a
@@ -101,13 +100,13 @@ pub fn check(state: &VmState, situation: Situation<'_>) -> (Option<Obstacle>, Ve
 }
 
 /// Why change tracking cannot be used for this VM, so that each run reads everything and keeps no
-/// reference point (facts, section 2.2); `None` if it can.
+/// reference point; `None` if it can.
 #[must_use]
 pub fn untracked(state: &VmState) -> Option<String> {
     let vm = &state.vm;
     if vm.replica != outrider_hypervisor::ReplicaRole::None {
         return Some(
-            "everything is read: no source says that change tracking sees what replication writes to a replica's disks"
+            "everything is read: it is not documented that change tracking sees what replication writes to a replica's disks"
                 .into(),
         );
     }
@@ -227,7 +226,7 @@ fn foreign(state: &VmState, foreign: &[Checkpoint]) -> Option<Obstacle> {
         error_code::CHECKPOINT_FAILED,
         format!(
             "VM {:?} has a recovery checkpoint {:?} of another backup product: two at a time make both fail; wait until that \
-             backup has ended, or remove its leftover",
+             backup has ended, or remove the checkpoint if it is orphaned",
             state.vm.name, first.name
         ),
     )
@@ -270,14 +269,14 @@ fn volumes(
             return waits(
                 error_code::HOST_UNUSABLE,
                 format!(
-                    "{folder}, where disks of VM {vm:?} lie, cannot be reached from this host now; check the volume"
+                    "{folder}, which holds disks of VM {vm:?}, cannot be reached from this host now; check the volume"
                 ),
             );
         }
         // Some volumes are always redirected (ReFS, Storage Spaces Direct), which is normal.
         if volume.access == VolumeAccess::Redirected && volume.usual == VolumeAccess::Direct {
             let sentence = format!(
-                "{folder}, where disks of VM {vm:?} lie, is in redirected mode, although this host usually reaches it \
+                "{folder}, which holds disks of VM {vm:?}, is in redirected mode, although this host usually reaches it \
                  directly: reads go over the cluster's network; look at Get-ClusterSharedVolumeState"
             );
             if !situation.redirected_waited {
@@ -318,8 +317,7 @@ fn disks(state: &VmState, require_all: bool, warnings: &mut Vec<String>) -> Opti
             && server.parse::<std::net::IpAddr>().is_ok()
         {
             warnings.push(format!(
-                "disk {} ({}) of VM {vm:?} is on a file server named by address; Hyper-V and the agent need its name to prove \
-                 who they are: correct the path",
+                "disk {} ({}) of VM {vm:?} is on a file server named by address; Hyper-V and the agent need its name to authenticate: correct the path",
                 disk.slot, disk.path
             ));
         }
@@ -358,8 +356,7 @@ fn remarks(state: &VmState) -> Vec<String> {
     let mut out = Vec::new();
     if state.facts.user_snapshots == UserCheckpointType::Disabled {
         out.push(format!(
-            "checkpoints are disabled for VM {vm:?} (Set-VM -CheckpointType Disabled): no source says whether that keeps \
-             Hyper-V from making backup checkpoints, too; if the run fails, enable them"
+            "checkpoints are disabled for VM {vm:?} (Set-VM -CheckpointType Disabled): it is not documented whether that keeps Hyper-V from making backup checkpoints, too; if the run fails, enable them"
         ));
     }
     if state.facts.shielded {
@@ -370,7 +367,7 @@ fn remarks(state: &VmState) -> Vec<String> {
     }
     if state.operation == VmOperation::Critical {
         out.push(format!(
-            "Hyper-V calls VM {vm:?} critical (its storage or worker process fails); check the VM on its host"
+            "Hyper-V reports VM {vm:?} as critical (its storage or worker process fails); check the VM on its host"
         ));
     }
     out

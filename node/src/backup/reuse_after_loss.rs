@@ -93,7 +93,7 @@ pub(super) enum NotReusable {
     OtherDisks,
     #[error("the chunk size of the dedup domain changed")]
     ChunkSize,
-    #[error("its base is no longer the bound one")]
+    #[error("its base has changed")]
     OtherBase,
 }
 

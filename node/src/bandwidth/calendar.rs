@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_without_end_says_so() {
+    fn a_limit_without_end_is_reported_as_such() {
         let always = calendar("UTC", &[("daily", Rate::Paused)]);
         let now = "2026-01-01T00:00:00Z".parse().expect("a time");
         assert_eq!(always.at(now), Period { rate: Rate::Paused, until: None });

@@ -14,14 +14,14 @@ pub struct BandwidthConfig {
     pub limit: Rate,
     /// Limit for restores, also in windows without their own; that for backups when absent.
     pub restore_limit: Option<Rate>,
-    /// Hours with other limits. The first window that contains a time applies.
+    /// Time windows with other limits. The first window that contains a time applies.
     pub windows: Vec<BandwidthWindow>,
     /// Time zone of the windows; that of the host when absent.
     #[serde(deserialize_with = "time_zone")]
     pub time_zone: Option<TimeZone>,
 }
 
-/// Hours of the week with limits of their own.
+/// A weekly time window with limits of its own.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BandwidthWindow {

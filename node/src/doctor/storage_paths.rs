@@ -1,4 +1,4 @@
-//! Checks the paths from this host to the storage nodes (O8): whether UDP works, and the largest
+//! Checks the paths from this host to the storage nodes: whether UDP works, and the largest
 //! packet size.
 
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Fin
         Ok(layout) => layout,
         Err(e) => {
             let why =
-                format!("not tried, the coordinators do not say where they are: {}", e.message());
+                format!("not checked: the coordinators did not report their addresses: {}", e.message());
             return unknown(Verdict::Differs, why);
         }
     };

@@ -21,7 +21,7 @@ async fn until_gone(file: &Path) {
 }
 
 #[tokio::test]
-async fn a_command_knows_its_job_and_is_judged_by_its_exit_code() {
+async fn a_hook_gets_its_environment_and_is_judged_by_its_exit_code() {
     let environment = [("OUTRIDER_VM", "장부 <1>".to_owned())];
     let script = "echo \"vm=$OUTRIDER_VM\"; echo wrong >&2; exit 3";
     let ended = run(&shell(script, LONG), &environment).await;

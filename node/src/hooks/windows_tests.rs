@@ -86,7 +86,7 @@ async fn one_that_takes_too_long_is_ended_with_all_that_it_started() {
 }
 
 #[tokio::test]
-async fn one_that_nobody_waits_for_any_more_is_ended_with_all_that_it_started() {
+async fn a_cancelled_hook_is_killed_with_its_children() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("held");
     let environment = [(HELD, file.display().to_string())];
@@ -99,7 +99,7 @@ async fn one_that_nobody_waits_for_any_more_is_ended_with_all_that_it_started() 
 }
 
 #[tokio::test]
-async fn what_a_command_that_ended_left_running_continues() {
+async fn the_children_of_a_hook_that_exited_continue() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("held");
     let environment = [(HELD, file.display().to_string())];

@@ -51,7 +51,7 @@ pub enum JobError {
     #[error(transparent)]
     Pool(#[from] PoolError),
     /// A message of the coordinator is invalid.
-    #[error("the coordinator's lease cannot be understood: {0}")]
+    #[error("the coordinator's lease is malformed: {0}")]
     Message(#[from] FieldError),
     /// The requested consistency cannot be reached.
     #[error(transparent)]
@@ -59,9 +59,9 @@ pub enum JobError {
     /// A precheck refused the job before it changed anything.
     #[error("{}", .0.sentence)]
     Precheck(Obstacle),
-    /// The hours in which the VM may be backed up have ended.
+    /// The backup window has closed.
     #[error(
-        "the hours in which VM {vm:?} may be backed up have ended: the backup continues in the next ones"
+        "the backup window of VM {vm:?} has closed: the backup continues in the next window"
     )]
     HoursOver {
         /// Name of the VM.
@@ -69,7 +69,7 @@ pub enum JobError {
     },
     /// The checkpoint disappeared while it was read.
     #[error(
-        "the checkpoint {name:?} went away while it was read; the job starts over from its base"
+        "the checkpoint {name:?} disappeared while it was read; the job starts over from its base"
     )]
     CheckpointGone {
         /// Name of the checkpoint.
@@ -78,7 +78,7 @@ pub enum JobError {
     /// The VM disappeared while it was read, and did not come back.
     #[error(
         "VM {vm:?} ended while it was backed up (shut down, killed, or moved away) and is not on this host again; nothing has to be \
-         done: the run continues where the VM is started, with what its change tracking proves, else the next one does"
+         done: the run continues where the VM is started, reusing unchanged data; otherwise the next run backs it up"
     )]
     VmEnded {
         /// Name of the VM.
@@ -124,7 +124,7 @@ pub enum JobError {
     /// Several reference points are of unknown origin, and one of them may be Outrider's.
     #[error(
         "VM {vm} has unexplained reference points, and one of them may be Outrider's: {}; none is touched, since another \
-         product's base would be lost. The next backup of that product removes its own; then Outrider removes ours",
+         product's base would be lost. The next backup of that product removes its own; then Outrider removes the one that remains",
         points.join(", ")
     )]
     Unclear {
@@ -175,7 +175,7 @@ fn is_missing(error: &DiskError) -> bool {
 }
 
 fn said(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!("; it said: {output}") }
+    if output.is_empty() { String::new() } else { format!("; its output: {output}") }
 }
 
 impl JobError {

@@ -1,7 +1,7 @@
 //! The open disks of a job. They are read through the host's files, and their closing can be
 //! proven.
 //!
-//! The hypervisor cannot merge a file that is still open (facts, rule 6), and a host that lost its
+//! The hypervisor cannot merge a file that is still open, and a host that lost its
 //! lease must confirm that it has closed everything. Open disks are therefore counted:
 //! [`Sources::close`] returns when the last handle is closed, including handles of reads in
 //! progress on other threads.
@@ -29,7 +29,7 @@ use self::retry::{Patience, Try};
 pub struct Sources {
     hypervisor: Arc<dyn Hypervisor>,
     open: TaskTracker,
-    patience: Patience,
+    timeout: Patience,
     slow_read: Option<Duration>,
 }
 
@@ -40,7 +40,7 @@ pub struct SourceDisk {
     info: DiskInfo,
     /// Replaced when its volume was unavailable; shared by concurrent reads.
     disk: RwLock<Arc<dyn FrozenSource>>,
-    patience: Patience,
+    timeout: Patience,
     latency: Latency,
     // Declared after `disk`, so that it is dropped after the files are closed.
     _open: TaskTrackerToken,
@@ -50,10 +50,10 @@ impl Sources {
     /// Starts without open disks. `retry` is how long reads wait for a volume whose I/O is
     /// paused, or for a file that another process holds open.
     #[must_use]
-    pub fn new(hypervisor: Arc<dyn Hypervisor>, patience: Duration) -> Self {
+    pub fn new(hypervisor: Arc<dyn Hypervisor>, timeout: Duration) -> Self {
         let open = TaskTracker::new();
-        let patience = Patience::new(patience, open.clone());
-        Self { hypervisor, patience, open, slow_read: None }
+        let timeout = Patience::new(timeout, open.clone());
+        Self { hypervisor, timeout, open, slow_read: None }
     }
 
     /// Makes the reads of disks pause while they take longer than this on average.
@@ -68,13 +68,13 @@ impl Sources {
     /// [`DiskError`].
     pub fn open(&self, leaf: &Path) -> Result<SourceDisk, DiskError> {
         let open = self.open.token();
-        let disk = self.patience.keep(|_| self.hypervisor.open_disk(leaf))?;
+        let disk = self.timeout.keep(|_| self.hypervisor.open_disk(leaf))?;
         Ok(SourceDisk {
             leaf: leaf.to_owned(),
             hypervisor: self.hypervisor.clone(),
             info: disk.info().clone(),
             disk: RwLock::new(disk.into()),
-            patience: self.patience.clone(),
+            timeout: self.timeout.clone(),
             latency: Latency::new(self.slow_read),
             _open: open,
         })
@@ -86,7 +86,7 @@ impl Sources {
     /// I/O errors; [`io::ErrorKind::FileTooLarge`] beyond `limit` bytes.
     pub fn read_file(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
         let _open = self.open.token();
-        let read = self.patience.keep(|_| {
+        let read = self.timeout.keep(|_| {
             self.read_file_once(path, limit).map_err(|source| DiskError::Io {
                 path: path.to_owned(),
                 op: "read",
@@ -139,7 +139,7 @@ impl ReadDisk for SourceDisk {
     }
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let begun = Instant::now();
-        let read = self.patience.keep(|how| self.handle(how)?.read_at(offset, buf));
+        let read = self.timeout.keep(|how| self.handle(how)?.read_at(offset, buf));
         self.latency.note(begun.elapsed());
         read
     }
@@ -147,7 +147,7 @@ impl ReadDisk for SourceDisk {
         self.disk().wait_before(bytes).max(self.latency.pause())
     }
     fn allocated(&self) -> Result<RangeSet, DiskError> {
-        self.patience.keep(|how| self.handle(how)?.allocated())
+        self.timeout.keep(|how| self.handle(how)?.allocated())
     }
 }
 
@@ -189,6 +189,6 @@ impl SourceDisk {
     /// # Errors
     /// [`DiskError`].
     pub fn decided(&self, count: usize) -> Result<RangeSet, DiskError> {
-        self.patience.keep(|how| self.handle(how)?.decided(count))
+        self.timeout.keep(|how| self.handle(how)?.decided(count))
     }
 }

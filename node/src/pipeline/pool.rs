@@ -190,7 +190,7 @@ mod tests {
     const ALL: usize = 1 << 20;
 
     #[tokio::test]
-    async fn a_read_that_stands_keeps_nobody_from_thread_or_memory() {
+    async fn a_stalled_read_holds_neither_a_thread_nor_memory() {
         let pool = Pool { stands: Duration::from_millis(10), ..Pool::new(1, ALL) };
         let (goes_on, volume) = std::sync::mpsc::sync_channel::<u32>(1);
         let standing = pool.clone();

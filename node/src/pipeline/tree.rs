@@ -100,7 +100,7 @@ impl Pipeline {
                     None
                 };
                 let Some(children) = page else {
-                    tracing::warn!(page = %id.short(), disk, "a part of the parent is not whole in storage any more; its range is read");
+                    tracing::warn!(page = %id.short(), disk, "a part of the parent point is missing from storage; reading its range from the disk");
                     forced.extend(self.force(disk, level, index));
                     continue;
                 };

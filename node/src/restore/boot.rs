@@ -21,12 +21,12 @@ const SCREENS: &str = "screens";
 /// The boot check that the restore requests.
 pub(super) fn asked(work: &RestoreWork) -> Option<BootCheck> {
     let check = work.boot_check.as_ref()?;
-    let patience = match check.patience_ms {
+    let timeout = match check.patience_ms {
         0 => PATIENCE,
         ms => Duration::from_millis(ms).min(LONGEST),
     };
     let text = Some(check.text.trim().to_owned()).filter(|t| !t.is_empty());
-    Some(BootCheck { timeout: patience, text, screen: check.screen, port: check.port.parse().ok() })
+    Some(BootCheck { timeout: timeout, text, screen: check.screen, port: check.port.parse().ok() })
 }
 
 /// Rejects a check that this hypervisor does not support, before anything is written.
@@ -84,7 +84,7 @@ impl Restore<'_> {
     async fn save_screenshot(&self, vm: VmGuid) -> Option<PathBuf> {
         let folder = self.context.scratch.join(SCREENS);
         let folder = in_scratch(&folder).inspect_err(|error| {
-            tracing::warn!(folder = %folder.display(), %error, "no picture of the VM's screen is kept");
+            tracing::warn!(folder = %folder.display(), %error, "cannot save a screenshot of the VM");
         }).ok()?;
         let stem = folder.join(self.manifest.vm.guid.to_string());
         self.context.hypervisor.boot_test()?.save_screenshot(vm, &stem).await

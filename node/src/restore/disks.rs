@@ -41,7 +41,7 @@ impl Restore<'_> {
             self.context.lease.check()?;
             let (written, there) = (self.progress.disks.contains(&file.name), path.clone());
             if written && blocking(move || there.is_file()).await? {
-                tracing::info!(file = file.name, "an earlier attempt wrote this disk");
+                tracing::info!(file = file.name, "skipping a disk that an earlier attempt completed");
                 continue;
             }
             // Not every hypervisor lists the ids. A wrong disk would only be read in vain.
@@ -70,7 +70,7 @@ impl Restore<'_> {
                 all.vms.into_iter().find(|vm| vm.guid == old).map(|vm| vm.disks).unwrap_or_default()
             }
             Err(error) => {
-                tracing::warn!(%error, "everything is fetched, for the disks of the old VM are not known");
+                tracing::warn!(%error, "cannot list the disks of the old VM; fetching everything from storage");
                 Vec::new()
             }
         }
@@ -150,7 +150,7 @@ impl Restore<'_> {
             self.progress.unfinished = None;
             self.progress.keep(&self.target.folder).await?;
         }
-        tracing::info!(path = %path.display(), leaf, found = opened.is_some(), "a disk was begun");
+        tracing::info!(path = %path.display(), leaf, found = opened.is_some(), "resuming a partly written disk");
         Ok(opened.map(|disk| (disk, leaf)))
     }
 }
@@ -168,7 +168,7 @@ fn opened_again(hypervisor: &dyn Hypervisor, path: &Path) -> Option<Box<dyn NewD
         return None;
     }
     hypervisor.continue_disk(path).unwrap_or_else(|error| {
-        tracing::warn!(path = %path.display(), %error, "a disk that was begun is written anew");
+        tracing::warn!(path = %path.display(), %error, "cannot resume a partly written disk; writing it from the start");
         None
     })
 }

@@ -149,7 +149,7 @@ async fn remove_files(files: Vec<PathBuf>) {
         }
     };
     if let Err(e) = blocking(remove).await {
-        tracing::error!(error = %e, "files of a failed export may stay behind");
+        tracing::error!(error = %e, "cannot remove the files of a failed export");
     }
 }
 

@@ -86,7 +86,7 @@ impl Restore<'_> {
         self.progress.keep(&self.target.folder).await
     }
 
-    /// Starts a VM whose disks are lent, and completes them.
+    /// Starts a VM whose disks are exported, and completes them.
     pub(super) async fn run_lent(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
         let attached =
@@ -115,7 +115,7 @@ impl Restore<'_> {
         started
     }
 
-    /// Ends the loan of complete disks, and removes its files.
+    /// Ends the export of complete disks, and removes its files.
     async fn leave_loan(&mut self) -> Result<(), JobError> {
         self.end_export().await;
         let files = self.export_files().into_iter().map(|file| self.target.folder.join(file));
@@ -141,7 +141,7 @@ impl Restore<'_> {
         }
     }
 
-    /// The files that the loan keeps in the VM's folder, relative to it.
+    /// The files that the export keeps in the VM's folder, relative to it.
     pub(super) fn export_files(&self) -> Vec<PathBuf> {
         let images = disk_files::paths(&self.files, Path::new(""));
         let instant = self.context.hypervisor.instant_recovery();
@@ -178,7 +178,7 @@ impl Restore<'_> {
                     )));
                 }
                 Err(e) => {
-                    tracing::warn!(error = %e, "the disks of a running VM are not complete yet");
+                    tracing::warn!(error = %e, "hydration of a running VM's disks failed; will retry");
                     lease.report_wait(&format!(
                         "{e}; the VM continues reading from the recovery point, and the copy is repeated"
                     ));

@@ -20,7 +20,7 @@ pub(super) fn check(
     let mut warnings = switches(machine, work, facts, host)?;
     warnings.extend(guardians(machine, facts, host));
     if work.with_checkpoints && manifest.tree.checkpoints.is_empty() {
-        warnings.push("the recovery point holds no checkpoints: the VM comes back flat".into());
+        warnings.push("the recovery point holds no checkpoints: the VM is restored without any".into());
     }
     if work.with_checkpoints {
         warnings.extend(saved_checkpoints(manifest, host));
@@ -28,7 +28,7 @@ pub(super) fn check(
     Ok(warnings)
 }
 
-/// A host cannot run a VM of a newer configuration version than it supports (R4).
+/// A host cannot run a VM of a newer configuration version than it supports.
 fn version(manifest: &Manifest, facts: &HostFacts, host: &str) -> Result<(), JobError> {
     let wanted = manifest.machine.version.as_str();
     if wanted.is_empty() || facts.versions.is_empty() || facts.versions.iter().any(|v| v == wanted)
@@ -76,7 +76,7 @@ fn saved_checkpoints(manifest: &Manifest, host: &str) -> Option<String> {
     let at_home = manifest.machine.host.eq_ignore_ascii_case(host);
     (!names.is_empty() && !at_home).then(|| {
         format!(
-            "the checkpoints {} carry a saved state of another host than {host}, perhaps: if the VM does not resume after \
+            "the checkpoints {} may carry a saved state of another host than {host}: if the VM does not resume after \
              one of them was applied, delete its saved state",
             names.join(", ")
         )
@@ -119,7 +119,7 @@ fn switches(
     Ok(warnings)
 }
 
-/// A vTPM can be opened only with the private keys of one of its guardians (P12).
+/// A vTPM can be opened only with the private keys of one of its guardians.
 fn guardians(machine: &Machine, facts: &HostFacts, host: &str) -> Vec<String> {
     let Some(security) = &machine.security else { return Vec::new() };
     let mut warnings = Vec::new();
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_that_is_not_there_is_refused_and_one_that_nobody_used_is_reported() {
+    fn a_missing_switch_is_refused_and_an_unused_one_is_reported() {
         let mut manifest = manifest();
         let switch = Some(Switch { id: "X".into(), name: "DMZ".into() });
         manifest.machine.nics = vec![Nic { switch, ..Nic::default() }];

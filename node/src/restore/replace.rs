@@ -190,7 +190,7 @@ impl Restore<'_> {
             replaced.name,
             replaced.vm,
             if replaced.ran { "was running" } else { "was off" },
-            if starts { "runs" } else { "is off: start it when it is wanted" }
+            if starts { "runs" } else { "is off: start it when it is needed" }
         ));
         let copy = self.target.folder.join(REPLACED);
         if self.work.keep_replaced {
@@ -233,7 +233,7 @@ impl Restore<'_> {
         let (files, of) = (gone.clone(), replaced.clone());
         match super::blocking(move || removed(&files, &of, &copy)).await {
             Ok(stay) => self.stays(stay),
-            Err(e) => tracing::error!(error = %e, "files of the replaced VM may stay"),
+            Err(e) => tracing::error!(error = %e, "cannot remove the files of the replaced VM"),
         }
         self.notes
             .push(format!("the files of the VM that was replaced were removed: {}", listed(&gone)));
@@ -297,7 +297,7 @@ fn removed(disks: &[(String, PathBuf)], replaced: &Replaced, copy: &Path) -> Vec
     if let Err(e) = std::fs::remove_dir_all(copy)
         && e.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(folder = %copy.display(), error = %e, "the copy of a definition stays behind");
+        tracing::warn!(folder = %copy.display(), error = %e, "cannot remove the copy of a VM definition");
         stay.push(copy.to_owned());
     }
     let folders = replaced.disks.iter().filter_map(|(_, file)| file.parent());
@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_definition_is_copied_whole_and_durably_on_every_system() {
+    fn a_definition_is_copied_completely_and_durably_on_every_system() {
         let dir = tempfile::tempdir().expect("a folder");
         let files = ["a.vmcx", "a.vmrs"].map(|name| dir.path().join(name));
         for file in &files {

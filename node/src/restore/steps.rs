@@ -308,7 +308,7 @@ impl<'a> Restore<'a> {
                         Ok(true) => {}
                         Ok(false) => self.notes.push(cleanup::others(&folder)),
                         Err(error) => {
-                            tracing::warn!(folder = %folder.display(), %error, "files of a failed restore stay behind");
+                            tracing::warn!(folder = %folder.display(), %error, "cannot remove the files of a failed restore");
                             self.stays(vec![folder]);
                         }
                     }
@@ -317,7 +317,7 @@ impl<'a> Restore<'a> {
                 Ok(None) => {
                     self.clean = false;
                     self.notes.push(format!(
-                        "the restored files in {} were kept, for the VM that was to be replaced is off or gone",
+                        "the restored files in {} were kept, because the VM that was to be replaced is off or gone",
                         folder.display()
                     ));
                     return;
@@ -325,7 +325,7 @@ impl<'a> Restore<'a> {
                 Err(e) => {
                     self.clean = false;
                     self.notes.push(format!(
-                        "the files in {} were kept, for a VM may have been made of them ({e}): check in the hypervisor whether VM \
+                        "the files in {} were kept, because a VM may have been made of them ({e}): check in the hypervisor whether VM \
                          {:?} is there; if it is, keep or remove it there, if not, remove the folder",
                         folder.display(),
                         self.target.name
@@ -345,8 +345,7 @@ impl<'a> Restore<'a> {
         self.clean = false;
         self.progress.made = Some(vm);
         self.notes.push(format!(
-            "VM {:?} ({vm}) is there all the same, with its files in {}: its rights, saved state and cluster role may lack; start it \
-             and see, or remove it and then the folder",
+            "VM {:?} ({vm}) exists nevertheless, with its files in {}: its access rights, saved state and cluster role may be missing; start it to check, or remove it and then the folder",
             self.target.name,
             self.target.folder.display()
         ));
@@ -360,7 +359,7 @@ impl<'a> Restore<'a> {
         self.clean = false;
         let files: Vec<String> = files.iter().map(|f| f.display().to_string()).collect();
         self.notes.push(format!(
-            "these could not be removed and stay behind: {}; remove them when their volume allows it",
+            "these files could not be removed: {}; remove them when their volume allows it",
             files.join(", ")
         ));
     }

@@ -81,7 +81,7 @@ async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), Job
     for vm in hypervisor.inventory().await?.vms.iter().filter(is_test_vm) {
         let Some((folder, _)) = &begun else {
             return Err(JobError::TargetTaken(format!(
-                "VM {:?} is there, and its folder is not: look whether its volume is available",
+                "VM {:?} exists, but its folder does not: check that its volume is available",
                 vm.name
             )));
         };
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_goes_whole_and_one_that_an_earlier_attempt_removed_in_part_is_found_again() {
+    fn a_folder_is_removed_and_one_that_an_earlier_attempt_removed_in_part_is_found_again() {
         let dir = tempfile::tempdir().expect("a folder");
         let roots = [(dir.path().to_owned(), 1)];
         let job = JobId::random();

@@ -139,8 +139,7 @@ fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
 
 fn stays(work: &RestoreWork, folder: &Path, vm: VmGuid, replaced: Option<&Replaced>) -> String {
     let mut note = format!(
-        "VM {:?} ({vm}) was there already when the restore was given up, and stays with its files in {}: start it and see, or \
-         remove it and then the folder",
+        "VM {:?} ({vm}) was there already when the restore was given up, and stays with its files in {}: start it to check, or remove it and then the folder",
         work.target_name,
         folder.display()
     );

@@ -35,12 +35,12 @@ impl ClaimFolder for LeaderFolds {
         match tokio::time::timeout(PATIENCE, self.coordinator.fold_claims(request)).await {
             Ok(Ok(reply)) => reply.window,
             Ok(Err(error)) => {
-                tracing::info!(%error, "the job's receipts are kept as they are");
+                tracing::info!(%error, "cannot fold the job's receipts; keeping them unfolded");
                 None
             }
             Err(_) => {
                 tracing::info!(
-                    "no coordinator folded the job's receipts in time: they are kept as they are"
+                    "timed out folding the job's receipts; keeping them unfolded"
                 );
                 None
             }

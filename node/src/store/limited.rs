@@ -23,7 +23,7 @@ const FIRST_RECORD: u64 = 64 << 10;
 /// Lets the data of disks wait while the host's limit is reached. Everything else is counted, but
 /// does not wait: a backup whose data is sent can always commit and release its checkpoint.
 ///
-/// It belongs outside of [`RetryingStore`](super::RetryingStore), whose patience must not run out
+/// It belongs outside of [`RetryingStore`](super::RetryingStore), whose timeout must not expire
 /// during a pause.
 pub struct LimitedStore {
     inner: Arc<dyn ChunkStore>,

@@ -26,10 +26,10 @@ const RESTART: Duration = Duration::from_secs(20);
 const GONE: Duration = Duration::from_secs(300);
 
 /// Retries requests that fail with [`BackendError::Unavailable`] or [`BackendError::Full`], until they
-/// succeed or `patience` has passed.
+/// succeed or `timeout` has passed.
 pub struct RetryingStore {
     inner: Arc<dyn ChunkStore>,
-    patience: Duration,
+    timeout: Duration,
     lease: Lease,
     restart: Duration,
     /// Until this time, a node that does not answer counts as gone.
@@ -39,8 +39,8 @@ pub struct RetryingStore {
 impl RetryingStore {
     /// Wraps a store. The reasons for waiting are reported through the lease.
     #[must_use]
-    pub fn new(inner: Arc<dyn ChunkStore>, patience: Duration, lease: Lease) -> Self {
-        Self { inner, patience, lease, restart: RESTART, gone_until: Mutex::default() }
+    pub fn new(inner: Arc<dyn ChunkStore>, timeout: Duration, lease: Lease) -> Self {
+        Self { inner, timeout, lease, restart: RESTART, gone_until: Mutex::default() }
     }
 
     fn gone_until(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -52,7 +52,7 @@ impl RetryingStore {
         F: Fn() -> Fut,
         Fut: Future<Output = Result<T, BackendError>>,
     {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.timeout;
         let mut backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
         let mut waited = false;
         loop {

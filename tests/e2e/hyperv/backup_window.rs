@@ -16,7 +16,7 @@ async fn a_backup_stops_with_its_hours_and_continues_in_the_next_ones() {
     let job = Job::new(BackupKind::Full);
     world.stop_after_ms = Some(4_000);
     let mut attempt = world.attempt(job, "alpha", 1).await;
-    attempt.reaches("stopping with its hours").await;
+    attempt.reaches("stopping: the backup window has closed").await;
     world.lab.release_gate(gate).await.expect("released");
     assert!(!attempt.end().await, "it makes no recovery point");
     let stopped = world.coordinator.with(|d| d.finished.last().cloned()).expect("it reports");

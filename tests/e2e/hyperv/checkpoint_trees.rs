@@ -332,7 +332,7 @@ async fn a_frozen_file_that_is_written_to_is_read_again_and_never_half_of_each()
     let kept = manifest(&world, job).await;
     match kept.tree.checkpoints.as_slice() {
         [] => {
-            assert!(warnings(&world).contains("written to meanwhile"), "{}", warnings(&world));
+            assert!(warnings(&world).contains("modified during the backup"), "{}", warnings(&world));
             let reasons = world.commit(job).reasons.join("; ");
             assert!(reasons.contains("not kept with this point"), "{reasons}");
         }

@@ -51,7 +51,7 @@ impl GuestKind {
     }
 }
 
-/// State of an integration service (facts, section 1.4).
+/// State of an integration service.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ServiceState {
     /// Works, with a current protocol.
@@ -97,9 +97,9 @@ impl ServiceState {
 mod tests {
     use super::*;
 
-    /// Facts, section 1.4: the two status numbers of a component.
+    /// The two status numbers of a component.
     #[test]
-    fn an_integration_service_is_reason_of_its_two_states() {
+    fn the_state_of_an_integration_service_follows_from_two_numbers() {
         let table = [
             (Some(2), Some(2), ServiceState::Running, true),
             (Some(2), Some(3), ServiceState::RunningOlderProtocol, true),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn guests_are_reason_of_the_name_of_their_system() {
+    fn the_kind_of_a_guest_follows_from_the_name_of_its_system() {
         let table = [
             ("Windows Server 2022 Datacenter", GuestKind::Windows),
             ("Ubuntu 22.04.3 LTS", GuestKind::Unix),

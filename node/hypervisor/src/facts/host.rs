@@ -1,6 +1,6 @@
 //! A host, and its state in the failover cluster.
 
-/// The state of a VM's group in the failover cluster (facts, section 4.1).
+/// The state of a VM's group in the failover cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClusterGroupState {
     /// Whether an operation has locked the group or one of its resources.
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_are_reason_of_their_build_and_an_unknown_one_is_not_held_against_the_host() {
+    fn the_release_follows_from_the_build_and_an_unknown_one_passes() {
         let release = |build| HostState { build, ..HostState::default() }.release();
         assert_eq!(release(Some(7601)), HyperVRelease::Server2012);
         assert_eq!(release(Some(9200)), HyperVRelease::Server2012);

@@ -1,6 +1,6 @@
 //! Hyper-V Replica.
 
-/// A replication relationship (facts, section 1.1).
+/// A replication relationship.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicationRelationship {
     /// This VM's side of it.

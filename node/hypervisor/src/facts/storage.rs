@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_and_redirection_are_reason_of_names_and_bits() {
+    fn formats_follow_from_names_and_redirection_from_bits() {
         assert_eq!(DiskFileFormat::of(r"C:\a\B.VHDX"), DiskFileFormat::Vhdx);
         assert_eq!(DiskFileFormat::of(r"C:\a\b.vhd"), DiskFileFormat::Vhd);
         assert_eq!(DiskFileFormat::of(r"C:\a\b.avhd"), DiskFileFormat::Vhd);

@@ -32,7 +32,7 @@ impl RestoreTarget for Qemu {
 
     fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
         let opened = image::reader::open(Path::new(&disk.path), disk.size);
-        opened.inspect_err(|error| tracing::info!(%error, "an old disk is not used")).ok()
+        opened.inspect_err(|error| tracing::info!(%error, "cannot open the old disk; restoring without it")).ok()
     }
 
     fn disk_extension(&self, disk: &DiskManifest) -> &'static str {

@@ -131,7 +131,7 @@ async fn draw(machine: &Machine, path: &Path, format: &str) -> Result<bool, QmpE
     let arguments = json!({ "filename": format!("/dev/fdset/{set}"), "format": format });
     let drawn = machine.qmp.execute("screendump", arguments).await;
     if let Err(e) = machine.qmp.execute("remove-fd", json!({ "fdset-id": set })).await {
-        tracing::debug!(vm = machine.name, error = %e, "a passed file stays with QEMU until it closes it");
+        tracing::debug!(vm = machine.name, error = %e, "cannot take a passed file descriptor back from QEMU");
     }
     match drawn {
         Ok(Value::Null | Value::Object(_)) => Ok(true),

@@ -143,7 +143,7 @@ impl Checkpoints {
             .execute("block-dirty-bitmap-remove", json!({ "node": node, "name": copy }))
             .await;
         if let Err(e) = removed {
-            tracing::warn!(vm = machine.name, error = %e, "a copy of a bitmap stays until the next checkpoint");
+            tracing::warn!(vm = machine.name, error = %e, "cannot remove a temporary bitmap; the next checkpoint removes it");
         }
         let mut changed = read?;
         if overlays > 0 {

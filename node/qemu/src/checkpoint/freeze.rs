@@ -38,7 +38,7 @@ pub(crate) struct GuestFreezer {
 /// A frozen guest. It is thawed by [`FrozenGuest::thaw`], on drop, and after the maximum duration.
 pub(crate) struct FrozenGuest {
     vm: String,
-    patience: Duration,
+    timeout: Duration,
     done: oneshot::Sender<()>,
     thawed: oneshot::Receiver<Result<(), String>>,
 }
@@ -51,11 +51,11 @@ impl FrozenGuest {
     pub(crate) async fn thaw(self) -> Result<(), QemuError> {
         // The task may already have thawed the guest and ended.
         let _ = self.done.send(());
-        let outcome = match tokio::time::timeout(self.patience, self.thawed).await {
+        let outcome = match tokio::time::timeout(self.timeout, self.thawed).await {
             Ok(outcome) => {
                 outcome.unwrap_or_else(|_| Err("was lost while the guest was frozen".into()))
             }
-            Err(_) => Err("has not thawed the guest yet; it is asked again until it does".into()),
+            Err(_) => Err("has not thawed the guest yet; the agent retries until it does".into()),
         };
         outcome.map_err(|reason| QemuError::Guest { vm: self.vm, reason })
     }
@@ -77,7 +77,7 @@ impl GuestFreezer {
             held.freeze_and_thaw(&of, frozen_in, is_done, thawed_in).await;
         });
         match frozen.await {
-            Ok(Ok(())) => Ok(FrozenGuest { vm, patience: 2 * self.agent_timeout, done, thawed }),
+            Ok(Ok(())) => Ok(FrozenGuest { vm, timeout: 2 * self.agent_timeout, done, thawed }),
             Ok(Err(reason)) => Err(failed(reason)),
             Err(_) => Err(failed("was lost while it was to be frozen".into())),
         }
@@ -120,7 +120,7 @@ impl GuestFreezer {
             (true, Some(0)) => {
                 Err("had been thawed by another program before the checkpoint was made".to_owned())
             }
-            (true, None) => Err("did not say that it is thawed".to_owned()),
+            (true, None) => Err("did not confirm the thaw".to_owned()),
             (true, Some(_)) => Ok(()),
         };
         let _ = thawed.send(outcome);
@@ -135,7 +135,7 @@ impl GuestFreezer {
         let status = agent.execute("guest-fsfreeze-status", self.agent_timeout).await?;
         if status.as_str() != Some("thawed") {
             return Err(
-                "says that its file systems are frozen by another program; thaw them or wait"
+                "reports that its file systems are frozen by another program; thaw them or wait"
                     .into(),
             );
         }
@@ -203,7 +203,7 @@ impl GuestFreezer {
         });
         let ending = || QemuError::Busy {
             vm: machine.name.clone(),
-            what: "the agent is about to end".to_owned(),
+            what: "the agent is shutting down".to_owned(),
         };
         is_done.await.unwrap_or_else(|_| Err(ending()))
     }
@@ -217,7 +217,7 @@ impl GuestFreezer {
         // If the previous stop has not ended yet, `paused` is Outrider's own state and not another
         // program's.
         let Ok(_still) = machine.still.try_lock() else {
-            let what = "it is not seen yet to go on after a short stop".to_owned();
+            let what = "it has not resumed yet from the previous pause".to_owned();
             let _ = done.send(Err(QemuError::Busy { vm: machine.name.clone(), what }));
             return;
         };
@@ -347,7 +347,7 @@ impl GuestFreezer {
         if let Err(e) = std::fs::remove_file(&path)
             && e.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %path.display(), error = %e, "a record stays behind");
+            tracing::warn!(path = %path.display(), error = %e, "cannot remove the record of a frozen or paused guest");
         }
     }
 }

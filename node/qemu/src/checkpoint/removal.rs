@@ -65,7 +65,7 @@ impl Checkpoints {
             failure = failure.or(answer.err());
         }
         if let Err(e) = self.close_scratch(machine, &of_this).await {
-            tracing::debug!(vm = machine.name, error = %e, "scratch files stay with QEMU until it closes them");
+            tracing::debug!(vm = machine.name, error = %e, "cannot take the scratch files' descriptors back from QEMU");
         }
         exports::stop_if_idle(machine).await?;
         // An error matters only if nodes are left.

@@ -22,10 +22,10 @@ impl Checkpoints {
             Ok(_) => tracing::info!(
                 vm = machine.name,
                 milliseconds = began.elapsed().as_millis(),
-                "the checkpoint gave way to a migration; its bitmap travels"
+                "checkpoint removed for a migration; its bitmap migrates with the VM"
             ),
             Err(e) => {
-                tracing::error!(vm = machine.name, error = %e, "the checkpoint could not give way to a migration");
+                tracing::error!(vm = machine.name, error = %e, "cannot remove the checkpoint for a migration");
             }
         }
     }
@@ -49,7 +49,7 @@ impl Checkpoints {
                     tracing::warn!(
                         vm = machine.name,
                         removed,
-                        "removed what an earlier agent had left half-made"
+                        "removed an incomplete checkpoint of an earlier agent"
                     );
                 }
                 for open in open {
@@ -80,9 +80,9 @@ impl Checkpoints {
         let reason = scratch::scratch_problem(&self.scratch, used, self.scratch_limit)
             .or_else(|| whole.is_empty().then(unreadable));
         let Some(reason) = reason else { return };
-        tracing::error!(vm = machine.name, used, reason, "the checkpoint is given up");
+        tracing::error!(vm = machine.name, used, reason, "abandoning the checkpoint");
         if let Err(e) = self.remove_half_made(machine, &[]).await {
-            tracing::error!(vm = machine.name, error = %e, "the checkpoint could not be given up");
+            tracing::error!(vm = machine.name, error = %e, "cannot abandon the checkpoint");
         }
     }
 }

@@ -85,7 +85,7 @@ pub(crate) fn separate(
             let own = match found.how {
                 PathUsage::Asks => {
                     return Err(format!(
-                        "its command line uses {shown} ({option} {}), which serves the original: a copy would disturb it. Restore the VM \
+                        "its command line uses {shown} ({option} {}), which serves the original: a clone would disturb it. Restore the VM \
                          in its own place (--keep-guid, with --overwrite if it still exists), or export its disks",
                         argv[at]
                     ));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_binds_writes_and_maps_nothing_of_the_original() {
+    fn a_clone_binds_writes_and_maps_nothing_of_the_original() {
         let cases = [
             (
                 "-chardev socket,id=m,path=/run/web/m.sock,server=on,wait=off -mon chardev=m",
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_would_use_what_serves_the_original_is_refused() {
+    fn a_clone_that_would_use_what_serves_the_original_is_refused() {
         for line in [
             "-chardev socket,id=t,path=/run/web/swtpm -tpmdev emulator,id=t0,chardev=t",
             "-serial pipe:/run/web/pipe",

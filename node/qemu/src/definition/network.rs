@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn adapters_stay_and_reach_nobody() {
+    fn disconnected_adapters_stay_and_are_isolated() {
         let made = |line: &str| {
             let argv: Vec<String> = line.split(' ').map(str::to_owned).collect();
             disconnected(&argv).join(" ")

@@ -253,7 +253,7 @@ fn explained(e: io::Error) -> io::Error {
         BrokenPipe | ConnectionAborted | ConnectionRefused | ConnectionReset | NotFound
         | UnexpectedEof => io::Error::new(
             e.kind(),
-            format!("its QEMU closed the export: the VM ended, or the checkpoint gave way ({e})"),
+            format!("its QEMU closed the export: the VM ended, or the checkpoint was removed ({e})"),
         ),
         _ => e,
     }

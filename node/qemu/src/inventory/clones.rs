@@ -83,7 +83,7 @@ impl CloneRegistry {
         // Serializing texts cannot fail.
         let text = serde_json::to_vec_pretty(known).unwrap_or_default();
         if let Err(error) = write_atomic(&self.scratch.join(FILE), &text) {
-            tracing::warn!(%error, "copies of VMs are forgotten when the agent ends");
+            tracing::warn!(%error, "cannot save the list of cloned VMs; it is lost when the agent stops");
         }
     }
 
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_remembered_by_uuid_and_image() {
+    fn clones_are_remembered_by_uuid_and_image() {
         let dir = tempfile::tempdir().expect("a folder");
         let (vm, images) = (VmGuid::random(), paths(["/i/test"]));
         CloneRegistry::open(dir.path()).note(vm, &images);

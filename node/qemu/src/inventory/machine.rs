@@ -111,7 +111,7 @@ impl Machine {
     async fn want_migration_events(&self) {
         let wanted = json!({ "capabilities": [{ "capability": "events", "state": true }] });
         if let Err(e) = self.qmp.execute("migrate-set-capabilities", wanted).await {
-            tracing::debug!(vm = self.name, error = %e, "no events of migrations");
+            tracing::debug!(vm = self.name, error = %e, "cannot enable migration events");
         }
         self.ask_for_migration().await;
     }
@@ -126,7 +126,7 @@ impl Machine {
                 self.arrived.fetch_or(arriving || status == "completed", Ordering::AcqRel);
             }
             Err(e) => {
-                tracing::debug!(vm = self.name, error = %e, "the state of migrations is unknown");
+                tracing::debug!(vm = self.name, error = %e, "cannot query the migration state");
             }
         }
     }

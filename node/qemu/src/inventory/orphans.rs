@@ -1,4 +1,4 @@
-//! Lists the leftovers of backups in a QEMU: checkpoints (filters and exports), dirty bitmaps, and
+//! Lists the backup artifacts in a QEMU: checkpoints (filters and exports), dirty bitmaps, and
 //! filters of other programs.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use crate::monitor::qmp::QmpError;
 use crate::names;
 
 impl Checkpoints {
-    /// All leftovers of one VM.
+    /// All artifacts of one VM.
     pub(crate) async fn artifacts(&self, machine: &Machine) -> Result<VmArtifacts, QmpError> {
         let exports = machine.qmp.execute("query-block-exports", Value::Null).await?;
         let disks = machine.disks().await?;
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exports_of_ours_are_one_checkpoint_and_others_are_distinguished() {
+    fn own_exports_are_one_checkpoint_and_foreign_ones_are_distinguished() {
         let id = CheckpointId::random();
         let name = "Outrider 0195-a 3 7";
         let ids =

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_known_by_its_device_also_below_a_filter_of_ours() {
+    fn a_disk_is_known_by_its_device_also_below_an_own_filter() {
         let devices =
             json!([device("/machine/peripheral/disk0/virtio-backend", "outrider-c0-0123456789ab")]);
         let nodes = json!([
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_captured_says_why() {
+    fn a_disk_that_cannot_be_captured_has_a_reason() {
         let devices = json!([
             device("/machine/system.flash0", "f"),
             device("/machine/peripheral-anon/device[3]", "#block123"),

@@ -24,8 +24,8 @@ pub(crate) struct GuestAgent {
 
 impl GuestAgent {
     /// Connects and synchronizes.
-    pub(crate) async fn connect(socket: &Path, patience: Duration) -> Result<Self, String> {
-        within(patience, async {
+    pub(crate) async fn connect(socket: &Path, timeout: Duration) -> Result<Self, String> {
+        within(timeout, async {
             let stream = UnixStream::connect(socket).await?;
             let mut agent = Self { stream, read: Vec::new() };
             let id: u32 = rand::random();
@@ -46,7 +46,7 @@ impl GuestAgent {
         .await
         .map_err(|e| match e.kind() {
             io::ErrorKind::TimedOut => {
-                format!("did not answer within {patience:?}; check that qemu-guest-agent runs in the guest")
+                format!("did not answer within {timeout:?}; check that qemu-guest-agent runs in the guest")
             }
             _ => format!("cannot be reached: {e}; check that qemu-guest-agent runs in the guest"),
         })
@@ -56,17 +56,17 @@ impl GuestAgent {
     pub(crate) async fn execute(
         &mut self,
         command: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Value, String> {
         let mut line = json!({ "execute": command }).to_string().into_bytes();
         line.push(b'\n');
-        let answer = within(patience, async {
+        let answer = within(timeout, async {
             self.stream.write_all(&line).await?;
             self.line(None).await
         })
         .await
         .map_err(|e| match e.kind() {
-            io::ErrorKind::TimedOut => format!("did not finish {command} within {patience:?}"),
+            io::ErrorKind::TimedOut => format!("did not finish {command} within {timeout:?}"),
             _ => format!("was lost during {command}: {e}"),
         })?;
         let answer: Value = serde_json::from_slice(&answer)
@@ -105,8 +105,8 @@ impl GuestAgent {
     }
 }
 
-async fn within<T>(patience: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(patience, work)
+async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(timeout, work)
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -47,7 +47,7 @@ pub enum QmpError {
     },
     /// The socket accepts connections, but sends no greeting.
     #[error(
-        "the monitor at {} does not greet: another program holds it (a QMP socket has one client at a time), or QEMU hangs; \
+        "the monitor at {} sent no greeting: another program holds it (a QMP socket has one client at a time), or QEMU hangs; \
          give Outrider a monitor of its own, see docs/qemu.md",
         socket.display()
     )]
@@ -85,7 +85,7 @@ pub enum QmpError {
         desc: String,
     },
     /// The answer is not valid QMP.
-    #[error("the answer of {} to {command} makes no sense: {detail}", socket.display())]
+    #[error("unexpected response of {} to {command}: {detail}", socket.display())]
     Odd {
         /// Path of the monitor's socket.
         socket: PathBuf,

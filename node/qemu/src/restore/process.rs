@@ -60,7 +60,7 @@ pub(crate) async fn start(
         }
         if began.elapsed() > START_TIMEOUT {
             let reason = format!(
-                "its monitor {} did not come within {START_TIMEOUT:?}",
+                "its monitor {} did not appear within {START_TIMEOUT:?}",
                 definition.qmp.display()
             );
             started.end();
@@ -135,7 +135,7 @@ impl StartingVm {
         if let Some(unit) = &self.unit {
             let kill = ["kill", "--signal=KILL", unit];
             if let Err(e) = Command::new("systemctl").args(kill).stdin(Stdio::null()).status() {
-                tracing::warn!(unit, error = %e, "a VM that did not start may go on");
+                tracing::warn!(unit, error = %e, "cannot stop the unit; the VM may still be running");
             }
         }
         let _ = self.child.kill();

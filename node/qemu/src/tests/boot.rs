@@ -136,7 +136,7 @@ fn brief() -> BootCheck {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_boots_is_reason_of_its_console_and_one_that_does_not_is_never_called_booted() {
+async fn a_boot_is_detected_on_the_console_and_never_reported_without_evidence() {
     if qemu_is_missing() {
         return;
     }

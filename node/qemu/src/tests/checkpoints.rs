@@ -175,7 +175,7 @@ async fn a_scratch_file_that_grows_too_large_costs_the_checkpoint_and_not_the_gu
     vm.write(0, 1, 0, 32 * MIB).await;
     agent.create_checkpoint(&lease(), vm.guid, NAME, PLAIN).await.expect("a checkpoint");
     vm.write(0, 2, 0, 32 * MIB).await;
-    until("the checkpoint is given up", || async {
+    until("abandoning the checkpoint", || async {
         agent.checkpoints(vm.guid).await.expect("listed").is_empty().then_some(())
     })
     .await;
@@ -186,7 +186,7 @@ async fn a_scratch_file_that_grows_too_large_costs_the_checkpoint_and_not_the_gu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_gives_way_to_a_migration_and_its_bitmap_travels() {
+async fn a_migration_removes_the_checkpoint_and_carries_its_bitmap() {
     if qemu_is_missing() {
         return;
     }

@@ -45,7 +45,7 @@ pub(super) struct World {
     pub(super) coordinator: MemoryCoordinator,
     pub(super) guid: VmGuid,
     vm_wait: Duration,
-    /// Time after which an attempt loses its lease, for nobody renews it.
+    /// Time after which an attempt loses its lease, because it is not renewed.
     pub(super) cutoff: Duration,
 }
 
@@ -367,7 +367,7 @@ async fn a_vm_that_ends_for_good_in_a_backup_is_reported_as_that_and_nothing_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_moved_image_keeps_its_base_and_one_without_our_bitmap_is_read_in_full_and_says_why() {
+async fn a_moved_image_keeps_its_base_and_one_without_the_bitmap_is_read_in_full_with_a_reason() {
     if qemu_is_missing() {
         return;
     }

@@ -142,7 +142,7 @@ async fn a_vm_continues_though_the_job_that_stopped_it_is_gone() {
 }
 
 #[tokio::test]
-async fn a_vm_that_cannot_go_on_at_once_is_reported_and_tried_again_and_not_taken_for_paused() {
+async fn a_failed_resume_is_reported_and_retried_and_the_vm_not_taken_for_paused() {
     let scene = Scene::new("running", 2, true).await;
     let failed = scene.held.while_still(&scene.machine, vec![CHANGE]).await.expect_err("an error");
     assert!(failed.to_string().contains("not now"), "{failed}");
@@ -156,7 +156,7 @@ async fn a_vm_that_cannot_go_on_at_once_is_reported_and_tried_again_and_not_take
 }
 
 #[tokio::test]
-async fn a_vm_that_somebody_else_stopped_or_took_away_is_not_let_go_on() {
+async fn a_vm_that_another_program_paused_or_migrated_is_not_resumed() {
     let scene = Scene::new("paused", 0, true).await;
     scene.held.while_still(&scene.machine, vec![CHANGE]).await.expect("changed");
     assert_eq!((scene.received("stop"), scene.received("cont")), (0, 0));

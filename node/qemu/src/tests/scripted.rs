@@ -307,7 +307,7 @@ async fn a_guest_agent_that_hangs_in_the_freeze_is_thawed_when_it_comes_back() {
 }
 
 #[tokio::test]
-async fn a_guest_that_somebody_else_has_frozen_is_not_touched() {
+async fn a_guest_that_another_program_has_frozen_is_not_touched() {
     let world = World::new();
     let peer = Peer::new((7, 2));
     let guest = Guest::new(true);
@@ -343,7 +343,7 @@ async fn an_agent_that_starts_thaws_what_its_predecessor_had_frozen() {
 }
 
 #[tokio::test]
-async fn nbd_served_for_another_program_is_waited_for_and_an_odd_answer_is_reported() {
+async fn nbd_served_for_another_program_is_waited_for_and_an_unexpected_response_is_reported() {
     let world = World::new();
     let refuses = Some(("nbd-server-start", "NBD server already running"));
     let peer = Peer { refuses, ..Peer::new((7, 2)) };
@@ -407,7 +407,7 @@ async fn a_disk_that_takes_no_bitmap_is_captured_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_vm_that_arrived_and_was_not_let_go_on_is_not_here_yet_and_its_disks_are_not_touched() {
+async fn a_vm_that_arrived_and_was_not_resumed_is_not_realized_and_its_disks_are_not_touched() {
     let world = World::new();
     let bitmap = BitmapNames::of(world.host.fabric).since(CheckpointId::random());
     let peer = Peer { inactive: true, bitmap: Some(bitmap), ..Peer::new((10, 0)) };

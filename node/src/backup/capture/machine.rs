@@ -32,7 +32,7 @@ pub(super) async fn machine(
 }
 
 /// A virtual TPM starts only on hosts with a guardian's private keys; this host can still export
-/// them (P12).
+/// them.
 fn exportable(machine: &Machine) -> Option<String> {
     let security = machine.security.as_ref().filter(|s| s.tpm)?;
     let here: Vec<&str> =

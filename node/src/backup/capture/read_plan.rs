@@ -54,12 +54,12 @@ pub(super) async fn reuse(
         Ok(reused) => {
             tracing::info!(
                 pages = reused.leaves.len(),
-                "going on from a checkpoint that was lost in a move"
+                "reusing data of a checkpoint that was lost in a move"
             );
             Ok(Some(reused))
         }
         Err(reason) => {
-            tracing::warn!(%reason, "nothing can be carried over from the lost checkpoint");
+            tracing::warn!(%reason, "no data of the lost checkpoint can be reused");
             Ok(None)
         }
     }

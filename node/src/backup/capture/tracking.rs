@@ -85,7 +85,7 @@ impl Tracking {
                 Ok(manifest) => Some(manifest),
                 Err(e) if e.is_superseded() => return Err(e),
                 Err(e) => {
-                    tracing::warn!(error = %e, "the bound point's manifest cannot be read: no incremental");
+                    tracing::warn!(error = %e, "cannot read the manifest of the previous backup; reading all disks in full");
                     None
                 }
             },
@@ -241,7 +241,7 @@ impl DiskBase {
 /// The warning of a backup that has found a mismatch.
 pub(super) fn mismatch_warning(found: &rpc::Mismatch) -> String {
     format!(
-        "change tracking called the chunk at offset {} of disk {} unchanged, but it differs from the parent point: all \
+        "change tracking reported the chunk at offset {} of disk {} as unchanged, but it differs from the parent point: all \
          that is allocated was read, so this point is correct; earlier points may lack writes, see `outrider point list`",
         found.offset, found.slot
     )

@@ -62,7 +62,7 @@ impl Layers {
             tracing::error!(
                 file = %layer.source.leaf().display(),
                 offset,
-                "a frozen file has changed although it says that it has not; the layer is read again"
+                "a frozen file changed although its header did not; reading the layer again"
             );
             return Ok(None);
         }

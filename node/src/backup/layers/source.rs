@@ -63,7 +63,7 @@ impl LayerDisk {
             return Err(DiskError::Io {
                 path: self.leaf.clone(),
                 op: "read",
-                source: io::Error::other("a file of the frozen chain was written to meanwhile"),
+                source: io::Error::other("a file of the frozen chain was modified during the backup"),
             });
         }
         *open = Some(disk.clone());

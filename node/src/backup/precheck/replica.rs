@@ -1,4 +1,4 @@
-//! Hyper-V Replica (requirement P9, facts section 1.1). Hyper-V fails backups of the receiving side
+//! Hyper-V Replica. Hyper-V fails backups of the receiving side
 //! while it works on the replica. Each of these states has its own message. All of them are
 //! temporary, although some need an administrator's action.
 

@@ -45,7 +45,7 @@ fn a_healthy_vm_has_no_obstacle() {
     assert_eq!(check(&vm, situation(true)), (None, vec![]));
 }
 
-/// J9: at least 1 GiB, and disk size x churn x window, for each volume and the disks on it.
+/// At least 1 GiB, and disk size x churn x window, for each volume and the disks on it.
 #[test]
 fn too_little_space_names_the_volume_and_the_need() {
     for (free, disk_bytes, needs_mib) in [(GIB - 1, 0, "1024"), (4 * GIB, 100 * GIB, "5120")] {
@@ -77,7 +77,6 @@ fn space_follows_from_what_was_measured_unless_the_group_sets_it() {
     }
 }
 
-/// P5
 #[test]
 fn a_disk_that_cannot_be_captured_is_a_warning_unless_the_group_insists() {
     let mut vm = vm();
@@ -92,7 +91,7 @@ fn a_disk_that_cannot_be_captured_is_a_warning_unless_the_group_insists() {
     assert!(warnings[0].contains("pass-through") && warnings[1].contains("FC0"), "{warnings:?}");
 }
 
-/// Facts, section 2.5: a VHD set belongs to several VMs, so it is refused under every policy.
+/// A VHD set belongs to several VMs, so it is refused under every policy.
 #[test]
 fn a_vhd_set_is_refused_whatever_the_policy() {
     let mut vm = vm();
@@ -113,7 +112,7 @@ fn another_products_checkpoint_is_waited_for_and_never_touched() {
 
 type Change = fn(&mut VmState);
 
-/// J12; facts, sections 1.1, 4.1, 5, 6: which obstacles are waited for and which are not, each with
+/// Which obstacles are waited for and which are not, each with
 /// its own message.
 #[test]
 fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
@@ -216,7 +215,7 @@ fn conflicting_operations_and_unusable_hosts_have_a_sentence_each() {
     assert_eq!(obstacle(&idle), None);
 }
 
-/// P9: each forbidden state of the receiving side has its own message. The sending side is refused
+/// Each forbidden state of the receiving side has its own message. The sending side is refused
 /// only while it changes sides.
 #[test]
 fn a_replica_is_refused_with_the_exact_reason() {
@@ -268,7 +267,7 @@ fn a_replica_is_refused_with_the_exact_reason() {
     assert_eq!(replica::collision(&vm(), "32775"), None);
 }
 
-/// Facts, section 6: redirected mode matters only if it is not the volume's normal mode, and only
+/// Redirected mode matters only if it is not the volume's normal mode, and only
 /// for a limited time.
 #[test]
 fn a_redirected_volume_is_waited_for_only_when_that_is_not_its_normal_mode() {
@@ -284,7 +283,7 @@ fn a_redirected_volume_is_waited_for_only_when_that_is_not_its_normal_mode() {
     assert_eq!(check(&vm, situation(false)), (None, vec![]));
 }
 
-/// Facts, section 14.7: it is unknown whether this setting blocks recovery checkpoints. A warning
+/// It is unknown whether this setting blocks recovery checkpoints. A warning
 /// is safe either way, because the run is tried.
 #[test]
 fn disabled_checkpoints_are_a_warning() {
@@ -296,7 +295,7 @@ fn disabled_checkpoints_are_a_warning() {
     assert!(warnings[0].contains("disabled") && warnings[1].contains("shielded"), "{warnings:?}");
 }
 
-/// Facts, section 2.2: version 6.2 and functional level 9. Otherwise everything is read, and the
+/// Version 6.2 and functional level 9. Otherwise everything is read, and the
 /// reason is reported.
 #[test]
 fn change_tracking_needs_its_version_and_level() {
@@ -339,7 +338,7 @@ fn a_run_for_one_side_of_a_replication_does_not_take_the_other() {
     assert!(replica::other_role(&state, VmRole::Replica).is_some());
 }
 
-/// J9: file servers need names, not addresses.
+/// File servers need names, not addresses.
 #[test]
 fn a_disk_on_a_file_server_that_is_named_by_address_gets_a_warning() {
     let mut vm = vm();

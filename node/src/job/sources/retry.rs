@@ -1,6 +1,6 @@
 //! Waits for temporary obstacles to reading a source: a volume whose I/O is paused (event 5120,
 //! code 5979), or a file that another process holds open. It retries with the same handle first,
-//! and then opens the disk again (facts, section 6).
+//! and then opens the disk again.
 //!
 //! The wait blocks the reading thread, like a read that the operating system itself stalls. It ends
 //! at once when the job closes its sources.
@@ -60,7 +60,7 @@ impl Patience {
                 return Err(describe(error, waited));
             }
             if failures == 1 {
-                tracing::warn!(error = %error, "a source cannot be read now; waiting for it");
+                tracing::warn!(error = %error, "cannot read a source disk; will retry");
             }
             self.sleep(pauses.next_wait().min(self.longest - waited));
         }
@@ -83,7 +83,7 @@ fn why(error: &DiskError) -> Option<&'static str> {
     let DiskError::Io { source, .. } = error else { return None };
     match source.kind() {
         io::ErrorKind::TimedOut => Some(
-            "the volume's I/O is paused or its storage is away; look at event 5120 and at Get-ClusterSharedVolumeState",
+            "the volume's I/O is paused or its storage is unreachable; look at event 5120 and at Get-ClusterSharedVolumeState",
         ),
         io::ErrorKind::ResourceBusy => Some(
             "another program has the file open; look for backup and antivirus programs on the host",
@@ -114,9 +114,9 @@ mod tests {
 
     #[test]
     fn what_passes_is_waited_for_first_on_the_same_handle() {
-        let patience = Patience::new(Duration::from_secs(60), TaskTracker::new());
+        let timeout = Patience::new(Duration::from_secs(60), TaskTracker::new());
         let mut tries = Vec::new();
-        let answer = patience.keep(|how| {
+        let answer = timeout.keep(|how| {
             tries.push(how);
             if tries.len() < 5 { Err(failing(io::ErrorKind::TimedOut)) } else { Ok(7) }
         });
@@ -126,14 +126,14 @@ mod tests {
 
     #[test]
     fn what_does_not_pass_is_reported_at_once_and_what_takes_too_long_in_a_sentence() {
-        let patience = Patience::new(Duration::from_millis(20), TaskTracker::new());
+        let timeout = Patience::new(Duration::from_millis(20), TaskTracker::new());
         let mut tries = 0;
-        let answer: Result<(), _> = patience.keep(|_| {
+        let answer: Result<(), _> = timeout.keep(|_| {
             tries += 1;
             Err(failing(io::ErrorKind::PermissionDenied))
         });
         assert!(answer.is_err() && tries == 1);
-        let answer: Result<(), _> = patience.keep(|_| Err(failing(io::ErrorKind::TimedOut)));
+        let answer: Result<(), _> = timeout.keep(|_| Err(failing(io::ErrorKind::TimedOut)));
         let text = answer.expect_err("it lasts").to_string();
         assert!(text.contains("/csv/a.vhdx") && text.contains("5120"), "{text}");
     }
@@ -141,9 +141,9 @@ mod tests {
     #[test]
     fn a_job_that_closes_its_sources_is_not_kept() {
         let sources = TaskTracker::new();
-        let patience = Patience::new(Duration::from_secs(3600), sources.clone());
+        let timeout = Patience::new(Duration::from_secs(3600), sources.clone());
         let waits = std::thread::spawn(move || {
-            patience.keep(|_| Err::<(), _>(failing(io::ErrorKind::ResourceBusy)))
+            timeout.keep(|_| Err::<(), _>(failing(io::ErrorKind::ResourceBusy)))
         });
         sources.close();
         assert!(waits.join().expect("no panic").is_err());

@@ -40,8 +40,8 @@ async fn a_job_sends_what_another_job_announced_and_never_stored() {
             // Otherwise it hangs, until the end of the test.
             (!other_fails).then_some(upload)
         };
-        let patience = if other_fails { LONG } else { Duration::from_millis(20) };
-        let job = on_host(&host, &store, &bytes, patience);
+        let timeout = if other_fails { LONG } else { Duration::from_millis(20) };
+        let job = on_host(&host, &store, &bytes, timeout);
         let (roots, _upload) = tokio::join!(job.capture(), other);
         assert!(store.settled());
         assert!(restored(&store, roots.expect("captured")[0], bytes.len() as u64).await == bytes);

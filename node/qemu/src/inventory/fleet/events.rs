@@ -18,7 +18,7 @@ impl Fleet {
     pub(super) async fn hold(&self, machine: &Arc<Machine>, mut events: mpsc::Receiver<QmpEvent>) {
         let stop = self.inner.tasks.token();
         let socket = machine.qmp.socket().to_owned();
-        tracing::info!(vm = machine.name, guid = %machine.vm, qemu = %machine.qmp.version(), "a VM is here");
+        tracing::info!(vm = machine.name, guid = %machine.vm, qemu = %machine.qmp.version(), "connected to a VM's monitor");
         // Before the VM is reported: thaw, resume and remove what an agent that died has left.
         self.inner.checkpoints.take_stock(machine).await;
         if machine.is_migrating() {
@@ -44,7 +44,7 @@ impl Fleet {
                     None => break,
                 },
                 _ = tick.tick() => {
-                    // A VM that arrives by migration can be told from its twin only afterwards.
+                    // A VM that arrives by migration can be distinguished from a clone only afterwards.
                     if is_arriving && is_here() {
                         is_arriving = false;
                         if self.has_twin(machine) {
@@ -115,7 +115,7 @@ impl Fleet {
             }
             Ok(None) => {}
             Err(e) => {
-                tracing::debug!(vm = machine.name, error = %e, "a VM's state cannot be asked for");
+                tracing::debug!(vm = machine.name, error = %e, "cannot query a VM's state");
             }
         }
     }
