@@ -16,21 +16,21 @@ use super::Done;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// What a disk file is, and whether it can be read with all its parents
+    /// Show the properties of a disk file, and whether it can be read with all its parents
     Info {
         /// A VHDX, AVHDX, VHD, AVHD or raw file; it is only read
         file: PathBuf,
     },
-    /// Which parts of a disk are stored, and in which file of its chain
+    /// Show which parts of a disk are allocated, and in which file of its chain
     Map {
         /// A VHDX, AVHDX, VHD or AVHD file; it is only read
         file: PathBuf,
     },
-    /// Write what the guest sees of a disk and its parents as a raw file with holes
+    /// Flatten a disk and its parents into a sparse raw file
     Export(export::Args),
-    /// Make a new disk
+    /// Create a disk
     Create(create::Args),
-    /// The volumes of a disk, or the files of one: NTFS, FAT, exFAT, ext2/3/4 or XFS on MBR, GPT or the bare disk
+    /// List the volumes of a disk, or the files of one: NTFS, FAT, exFAT, ext2/3/4 or XFS on MBR, GPT or the bare disk
     Ls {
         /// The disk: VHDX, VHD, or a raw image named .raw or .img
         file: PathBuf,
@@ -42,7 +42,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         which: guest::Which,
     },
-    /// The content of a file on a disk, to standard output
+    /// Write a file on a disk to standard output
     Cat {
         /// The disk: VHDX, VHD, or a raw image named .raw or .img
         file: PathBuf,

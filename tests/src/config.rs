@@ -7,8 +7,9 @@ use outrider_harness::config::{FabricConfig, MemberConfig, text};
 use outrider_proto::role::Role;
 use toml::{Table, toml};
 
+use crate::Plan;
 use crate::binary::Program;
-use crate::fabric::{Plan, identity_dir};
+use crate::fabric::identity_dir;
 
 /// Any free loopback port.
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);

@@ -3,9 +3,10 @@
 use outrider_lab::LabControl;
 use outrider_proto::role::Role;
 
+use crate::Plan;
 use crate::config::Ground;
 use crate::eventually;
-use crate::fabric::{DAY, Fabric, Plan, identity_dir, only_address};
+use crate::fabric::{DAY, Fabric, identity_dir, only_address};
 use crate::process::Process;
 
 /// A cluster of one host. Its first VM has the same GUID as the first VM of the other cluster if

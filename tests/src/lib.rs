@@ -11,9 +11,11 @@
 //! | [`power`] | power cuts |
 //! | [`process`] | one process: start, stop, kill; it never outlives the test |
 //! | [`config`] | the configuration files |
+//! | `plan` | the processes and settings of a fabric |
 //! | [`fabric`] | all processes of a fabric together |
 //! | [`far`] | a second simulated cluster in the same fabric |
 //! | [`operator`] | an operator's calls over gRPC, and the command line |
+//! | [`command`] | commands that must succeed or be refused |
 //! | [`http`] | metrics and health of a process |
 //! | [`https`] | the console's port, as scripts use it |
 //! | [`browser`] | the console, as a person uses it |
@@ -33,6 +35,7 @@
 pub mod binary;
 #[cfg(target_os = "linux")]
 pub mod browser;
+pub mod command;
 pub mod config;
 pub mod fabric;
 pub mod far;
@@ -45,6 +48,7 @@ pub mod lost;
 pub mod operator;
 pub mod oracle;
 pub mod otlp;
+mod plan;
 #[cfg(target_os = "linux")]
 pub mod power;
 pub mod process;
@@ -57,5 +61,6 @@ pub mod small_disk;
 
 pub mod wait;
 
-pub use fabric::{Fabric, Plan};
+pub use fabric::Fabric;
+pub use plan::Plan;
 pub use wait::eventually;

@@ -10,18 +10,13 @@ use outrider_qemulab::{
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::Plan;
 use crate::binary::Program;
 use crate::config::RealHost;
 use crate::eventually;
-use crate::fabric::{Core, Folder, MIB, Plan, settled};
+use crate::fabric::{Core, Folder, MIB, settled};
 use crate::operator::Operator;
 use crate::process::Process;
-
-/// Finds everything that real VMs need. If something is missing, the test is reported as skipped.
-#[must_use]
-pub fn installation() -> Option<Installation> {
-    Installation::for_test()
-}
 
 /// A fabric over real VMs.
 pub struct RealFabric {

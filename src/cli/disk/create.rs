@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use outrider_disk::{DiskFormat, DiskInfo, DiskKind, DiskWriter, NewDisk, ReadDisk};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::Done;
 use crate::output::{self, bytes};
@@ -14,7 +14,7 @@ use crate::report::Failure;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The file to make, named .vhdx or .vhd (a differencing one also .avhdx or .avhd)
+    /// The file to create, named .vhdx or .vhd (a differencing one also .avhdx or .avhd)
     file: PathBuf,
     /// Size that the guest sees, for example 40GiB (40G and 40GB are decimal); of a differencing disk that of its parent
     #[arg(
@@ -24,7 +24,7 @@ pub(crate) struct Args {
         conflicts_with = "parent"
     )]
     size: Option<ByteSize>,
-    /// What the file's name says, unless given
+    /// By default that of the file's extension
     #[arg(long)]
     format: Option<Format>,
     /// Dynamic, unless a parent is named
@@ -77,7 +77,7 @@ pub(super) fn run(args: &Args, json: bool) -> Done {
     };
     let info = writer.info().clone();
     writer.close()?;
-    tell(&args.file, &info, json);
+    print_created(&args.file, &info, json);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -132,7 +132,7 @@ fn format(args: &Args) -> Result<DiskFormat, Failure> {
         "vhd" | "avhd" => DiskFormat::Vhd,
         _ => {
             return Err(Failure::usage(format!(
-                "{} says no format that can be made",
+                "{} has no extension of a format that can be created",
                 args.file.display()
             ))
             .hint(
@@ -152,14 +152,33 @@ fn format(args: &Args) -> Result<DiskFormat, Failure> {
     Ok(named)
 }
 
-fn tell(file: &Path, info: &DiskInfo, json: bool) {
+#[derive(Serialize)]
+struct CreatedDisk<'a> {
+    file: &'a Path,
+    format: String,
+    kind: String,
+    size_bytes: u64,
+    block_size: u32,
+    logical_sector: u32,
+    physical_sector: u32,
+    disk_id: String,
+}
+
+fn print_created(file: &Path, info: &DiskInfo, json: bool) {
     if json {
-        output::json(&json!({
-            "ok": true, "file": file, "format": info.format.to_string().to_lowercase(),
-            "kind": info.kind.to_string(), "size_bytes": info.size, "block_size": info.block_size,
-            "logical_sector": info.logical_sector, "physical_sector": info.physical_sector,
-            "disk_id": info.disk_id.to_string(),
-        }));
+        output::result(
+            true,
+            &CreatedDisk {
+                file,
+                format: info.format.to_string().to_lowercase(),
+                kind: info.kind.to_string(),
+                size_bytes: info.size,
+                block_size: info.block_size,
+                logical_sector: info.logical_sector,
+                physical_sector: info.physical_sector,
+                disk_id: info.disk_id.to_string(),
+            },
+        );
     } else {
         println!(
             "{}: {} {}, {} ({} bytes)",

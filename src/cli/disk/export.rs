@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use outrider_disk::{DiskError, export};
-use serde_json::json;
+use serde::Serialize;
 
 use super::opened::Opened;
 use crate::cli::Done;
@@ -19,12 +19,20 @@ use crate::report::Failure;
 pub(crate) struct Args {
     /// A VHDX, AVHDX, VHD, AVHD or raw file; it and its parents are only read
     file: PathBuf,
-    /// The raw file to make; what is zeros becomes holes
+    /// The raw file to create; it is sparse
     #[arg(value_name = "OUT.raw")]
     out: PathBuf,
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
+}
+
+#[derive(Serialize)]
+struct ExportedDisk<'a> {
+    file: &'a Path,
+    size_bytes: u64,
+    written_bytes: u64,
+    notes: Vec<String>,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -72,9 +80,10 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         failed(Failure::from(e).during(format!("{} could not be named", out.display())))
     })?;
     if json {
-        output::json(&json!({
-            "ok": true, "file": out, "size_bytes": size, "written_bytes": written, "notes": notes,
-        }));
+        output::result(
+            true,
+            &ExportedDisk { file: &out, size_bytes: size, written_bytes: written, notes },
+        );
     } else {
         println!(
             "{}: {} ({size} bytes), {} of them data",

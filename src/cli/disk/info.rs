@@ -4,17 +4,43 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use outrider_disk::{DiskFormat, Layer, Presence, ReadLayer};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::opened::Opened;
 use crate::cli::Done;
 use crate::output::{self, bytes};
 
+#[derive(Serialize)]
+struct DiskOutput<'a> {
+    format: String,
+    size_bytes: u64,
+    block_size: u32,
+    kind: String,
+    logical_sector: u32,
+    physical_sector: u32,
+    disk_id: String,
+    allocated_bytes: u64,
+    files: Vec<&'a Path>,
+    layers: &'a [LayerOutput<'a>],
+    log_replayed: bool,
+    notes: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct LayerOutput<'a> {
+    file: &'a Path,
+    kind: String,
+    size_bytes: u64,
+    block_size: u32,
+    stored_bytes: u64,
+    dirty: bool,
+}
+
 pub(super) fn run(file: &Path, json: bool) -> Done {
     let opened = Opened::open(file)?;
     let info = opened.disk().info();
     let allocated = allocated(&opened)?;
-    let (mut layers, mut notes, mut dirty) = (Vec::new(), Vec::new(), false);
+    let (mut layers, mut notes, mut dirty) = (Vec::<LayerOutput<'_>>::new(), Vec::new(), false);
     if let Some(chain) = opened.chain() {
         chain.layers().try_for_each(ReadLayer::check)?;
         layers = chain.layers().map(of_layer).collect::<Result<_, _>>()?;
@@ -22,14 +48,23 @@ pub(super) fn run(file: &Path, json: bool) -> Done {
     }
     let format = info.format.to_string().to_lowercase();
     if json {
-        let files: Vec<&Value> = layers.iter().map(|layer| &layer["file"]).collect();
-        output::json(&json!({
-            "ok": true, "format": format, "size_bytes": info.size, "block_size": info.block_size,
-            "kind": info.kind.to_string(), "logical_sector": info.logical_sector,
-            "physical_sector": info.physical_sector, "disk_id": info.disk_id.to_string(),
-            "allocated_bytes": allocated, "files": files, "layers": layers, "log_replayed": dirty,
-            "notes": notes,
-        }));
+        output::result(
+            true,
+            &DiskOutput {
+                format,
+                size_bytes: info.size,
+                block_size: info.block_size,
+                kind: info.kind.to_string(),
+                logical_sector: info.logical_sector,
+                physical_sector: info.physical_sector,
+                disk_id: info.disk_id.to_string(),
+                allocated_bytes: allocated,
+                files: layers.iter().map(|layer| layer.file).collect(),
+                layers: &layers,
+                log_replayed: dirty,
+                notes,
+            },
+        );
         return Ok(ExitCode::SUCCESS);
     }
     println!("format      {format}, {}", info.kind);
@@ -41,13 +76,9 @@ pub(super) fn run(file: &Path, json: bool) -> Done {
         println!("disk id     {}", info.disk_id);
     }
     for (depth, layer) in layers.iter().enumerate() {
-        let name = layer["file"].as_str().unwrap_or_default();
-        let stored = bytes(layer["stored_bytes"].as_u64().unwrap_or_default());
         let label = if depth == 0 { "file" } else { "  parent" };
-        println!(
-            "{label:<12}{name} ({}, {stored} stored)",
-            layer["kind"].as_str().unwrap_or_default()
-        );
+        let (name, stored) = (layer.file.display(), bytes(layer.stored_bytes));
+        println!("{label:<12}{name} ({}, {stored} stored)", layer.kind);
     }
     for note in notes {
         println!("note        {note}");
@@ -66,7 +97,7 @@ fn allocated(opened: &Opened) -> Result<u64, outrider_disk::DiskError> {
     Ok(bytes)
 }
 
-fn of_layer(layer: &Layer) -> Result<Value, outrider_disk::DiskError> {
+fn of_layer(layer: &Layer) -> Result<LayerOutput<'_>, outrider_disk::DiskError> {
     let info = layer.info();
     let mut stored = 0;
     layer.runs(0, info.size, &mut |run| {
@@ -75,8 +106,12 @@ fn of_layer(layer: &Layer) -> Result<Value, outrider_disk::DiskError> {
         }
         Ok(())
     })?;
-    Ok(json!({
-        "file": layer.path(), "kind": info.kind.to_string(), "size_bytes": info.size,
-        "block_size": info.block_size, "stored_bytes": stored, "dirty": layer.is_dirty(),
-    }))
+    Ok(LayerOutput {
+        file: layer.path(),
+        kind: info.kind.to_string(),
+        size_bytes: info.size,
+        block_size: info.block_size,
+        stored_bytes: stored,
+        dirty: layer.is_dirty(),
+    })
 }

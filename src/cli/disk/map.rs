@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use outrider_disk::{DiskError, Origin};
-use serde_json::json;
+use serde::Serialize;
 
 use super::opened::Opened;
 use crate::cli::Done;
@@ -20,25 +20,25 @@ pub(super) fn run(file: &Path, json: bool) -> Done {
     match printed.and_then(|()| Ok(out.flush()?)) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         // The reader has closed the pipe.
-        Err(Stop::Output(e)) if e.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
-        Err(Stop::Output(e)) => Err(Failure::from(e).during("the map could not be printed")),
-        Err(Stop::Disk(e)) => Err(e.into()),
+        Err(MapError::Output(e)) if e.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+        Err(MapError::Output(e)) => Err(Failure::from(e).during("the map could not be printed")),
+        Err(MapError::Disk(e)) => Err(e.into()),
     }
 }
 
 /// Reasons for ending the output early.
-enum Stop {
+enum MapError {
     Output(io::Error),
     Disk(DiskError),
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for MapError {
     fn from(error: io::Error) -> Self {
         Self::Output(error)
     }
 }
 
-fn print(opened: &Opened, out: &mut impl Write) -> Result<(), Stop> {
+fn print(opened: &Opened, out: &mut impl Write) -> Result<(), MapError> {
     let files = files(opened);
     for (layer, file) in files.iter().enumerate() {
         writeln!(out, "layer {layer:<4} {file}")?;
@@ -53,18 +53,39 @@ fn print(opened: &Opened, out: &mut impl Write) -> Result<(), Stop> {
     })
 }
 
-fn print_json(opened: &Opened, out: &mut impl Write) -> Result<(), Stop> {
+#[derive(Serialize)]
+struct MapHeader {
+    ok: bool,
+    size_bytes: u64,
+    layers: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct MapRange {
+    start: u64,
+    length: u64,
+    layer: usize,
+    file_offset: u64,
+}
+
+fn print_json(opened: &Opened, out: &mut impl Write) -> Result<(), MapError> {
     let info = opened.disk().info();
-    let head = json!({ "ok": true, "size_bytes": info.size, "layers": files(opened) }).to_string();
+    let head = MapHeader { ok: true, size_bytes: info.size, layers: files(opened) };
+    let head = serde_json::to_string(&head).map_err(io::Error::from)?;
     // The object is on one line, whatever its length.
     write!(out, "{},\"ranges\":[", head.trim_end_matches('}'))?;
     let mut first = true;
     for_origins(opened, &mut |at| {
-        let range = json!({
-            "start": at.offset, "length": at.len, "layer": at.layer, "file_offset": at.file_offset,
-        });
-        let comma = if std::mem::take(&mut first) { "" } else { "," };
-        Ok(write!(out, "{comma}{range}")?)
+        if !std::mem::take(&mut first) {
+            write!(out, ",")?;
+        }
+        let range = MapRange {
+            start: at.offset,
+            length: at.len,
+            layer: at.layer,
+            file_offset: at.file_offset,
+        };
+        Ok(serde_json::to_writer(&mut *out, &range).map_err(io::Error::from)?)
     })?;
     Ok(writeln!(out, "]}}")?)
 }
@@ -76,10 +97,10 @@ fn files(opened: &Opened) -> Vec<String> {
 
 fn for_origins(
     opened: &Opened,
-    found: &mut dyn FnMut(Origin) -> Result<(), Stop>,
-) -> Result<(), Stop> {
+    found: &mut dyn FnMut(Origin) -> Result<(), MapError>,
+) -> Result<(), MapError> {
     let Some(chain) = opened.chain() else {
-        for range in &opened.disk().allocated().map_err(Stop::Disk)? {
+        for range in &opened.disk().allocated().map_err(MapError::Disk)? {
             let (offset, len) = (range.start, range.len);
             found(Origin { offset, len, layer: 0, file_offset: offset })?;
         }
@@ -95,6 +116,6 @@ fn for_origins(
     });
     match stopped {
         Some(stop) => Err(stop),
-        None => listed.map_err(Stop::Disk),
+        None => listed.map_err(MapError::Disk),
     }
 }

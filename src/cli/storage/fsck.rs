@@ -1,12 +1,12 @@
 //! `outrider storage fsck`: checks the files of a stopped storage node, without a fabric.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
 use outrider_format::fsck::{CheckResult, Verdict, check, repair, segments};
 use outrider_process::io::fs::{DirLock, FsError};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::Done;
 use crate::output::{self, bytes};
@@ -16,9 +16,27 @@ use crate::report::Failure;
 pub(crate) struct Fsck {
     /// The `data_dir` of the storage node, which must not run
     dir: PathBuf,
-    /// Cut off torn bytes, and write footers anew. Never touches a whole record
+    /// Truncate torn writes, and rewrite footers. Never touches an intact record
     #[arg(long)]
     repair: bool,
+}
+
+#[derive(Serialize)]
+struct FsckOutput<'a> {
+    segments: Vec<SegmentOutput<'a>>,
+    records: u64,
+    bytes: u64,
+    damaged_segments: usize,
+}
+
+#[derive(Serialize)]
+struct SegmentOutput<'a> {
+    path: &'a Path,
+    state: &'static str,
+    records: u64,
+    bytes: u64,
+    problems: &'a [String],
+    repaired: Option<&'a str>,
 }
 
 pub(crate) fn run(args: &Fsck, json: bool) -> Done {
@@ -47,7 +65,7 @@ pub(crate) fn run(args: &Fsck, json: bool) -> Done {
             checked = check(&path)?;
         }
         if !json && (checked.verdict != Verdict::Whole || done.is_some()) {
-            tell(&checked, done.as_deref());
+            print_segment(&checked, done.as_deref());
         }
         found.push((checked, done));
     }
@@ -55,23 +73,28 @@ pub(crate) fn run(args: &Fsck, json: bool) -> Done {
     let records: u64 = found.iter().map(|(checked, _)| checked.records).sum();
     let size: u64 = found.iter().map(|(checked, _)| checked.bytes).sum();
     if json {
-        let list: Vec<_> = found
-            .iter()
-            .map(|(c, done)| {
-                json!({
-                    "path": c.path, "state": word(c.verdict), "records": c.records, "bytes": c.bytes,
-                    "problems": c.problems, "repaired": done,
-                })
-            })
-            .collect();
-        output::json(&json!({
-            "ok": damaged == 0, "segments": list, "records": records, "bytes": size, "damaged_segments": damaged,
-        }));
+        let segments = found.iter().map(|(c, done)| SegmentOutput {
+            path: &c.path,
+            state: state_name(c.verdict),
+            records: c.records,
+            bytes: c.bytes,
+            problems: &c.problems,
+            repaired: done.as_deref(),
+        });
+        output::result(
+            damaged == 0,
+            &FsckOutput {
+                segments: segments.collect(),
+                records,
+                bytes: size,
+                damaged_segments: damaged,
+            },
+        );
     } else {
-        println!("{} segments, {} with {records} whole records", found.len(), bytes(size));
+        println!("{} segments, {} with {records} intact records", found.len(), bytes(size));
         if damaged > 0 {
             println!(
-                "{damaged} of them are damaged: start the storage node, and `outrider storage verify` replaces what is bad by the copies of \
+                "{damaged} of them are damaged: start the storage node, and `outrider storage verify` repairs them from the replicas on \
                  other nodes"
             );
         }
@@ -79,8 +102,8 @@ pub(crate) fn run(args: &Fsck, json: bool) -> Done {
     Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn tell(checked: &CheckResult, done: Option<&str>) {
-    println!("{} {}", word(checked.verdict), checked.path.display());
+fn print_segment(checked: &CheckResult, done: Option<&str>) {
+    println!("{} {}", state_name(checked.verdict), checked.path.display());
     for problem in &checked.problems {
         println!("    {problem}");
     }
@@ -89,7 +112,7 @@ fn tell(checked: &CheckResult, done: Option<&str>) {
     }
 }
 
-fn word(verdict: Verdict) -> &'static str {
+fn state_name(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Whole => "whole",
         Verdict::Torn => "torn",

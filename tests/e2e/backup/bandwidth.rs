@@ -1,4 +1,4 @@
-//! J10: the bandwidth window of a host pauses jobs, and they go on afterwards.
+//! The bandwidth window of a host pauses jobs, and they go on afterwards.
 
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};

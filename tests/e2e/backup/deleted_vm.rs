@@ -68,7 +68,7 @@ async fn describe(fabric: &Fabric, vm: &str) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_deleted_in_mid_backup_leaves_no_open_duty_and_is_owed_all_when_it_comes_back() {
+async fn cleanup_of_a_vm_deleted_in_mid_backup_is_suspended_until_it_returns() {
     let mut fabric = Fabric::start(plan()).await;
     for vm in ["doomed", "dropped"] {
         fabric.vm(vm, "alpha", 24 * MIB).await;

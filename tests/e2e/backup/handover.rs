@@ -173,29 +173,29 @@ async fn nobody_connected(fabric: &Fabric, host: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_each_arrow_the_same_host_finishes_and_cleans() {
+async fn killed_at_each_step_the_same_host_finishes_and_cleans() {
     killed_at_each_arrow(Meanwhile::Nothing).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_each_arrow_the_new_host_finishes_with_the_checkpoint_that_travelled() {
+async fn killed_at_each_step_the_new_host_finishes_with_the_checkpoint_that_travelled() {
     killed_at_each_arrow(Meanwhile::Migration(CheckpointOnMigration::Travels)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_each_arrow_the_new_host_finishes_though_the_checkpoint_was_lost() {
+async fn killed_at_each_step_the_new_host_finishes_though_the_checkpoint_was_lost() {
     killed_at_each_arrow(Meanwhile::Migration(CheckpointOnMigration::Lost)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_each_arrow_a_checkpoint_that_blocks_moves_is_removed() {
+async fn killed_at_each_step_a_checkpoint_that_blocks_moves_is_removed() {
     killed_at_each_arrow(Meanwhile::Migration(CheckpointOnMigration::Blocks)).await;
 }
 
 /// The job whose checkpoint was converted is cancelled and never resumes. The next cleanup finds
 /// the reference point that was not reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reference_point_that_nobody_reported_is_removed_by_a_later_cleanup() {
+async fn an_unreported_reference_point_is_removed_by_a_later_cleanup() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 24 * MIB).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;

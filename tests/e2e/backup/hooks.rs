@@ -1,4 +1,4 @@
-//! Commands that run before and after backups (C5). The host permits them, the group names them,
+//! Commands that run before and after backups. The host permits them, the group names them,
 //! and the job reports their results.
 #![cfg(unix)]
 
@@ -43,7 +43,7 @@ fn describe(dir: &Path) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_names_commands_that_its_hosts_permit_and_nothing_else_runs() {
+async fn only_hooks_that_the_group_names_and_the_host_permits_run() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path();
     let fabric = Fabric::start(plan(dir)).await;

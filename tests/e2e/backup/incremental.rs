@@ -1,5 +1,5 @@
 //! A full backup and two incremental ones: the bytes of each are exact, and only changes are read
-//! (J14). Events that invalidate the base are detected.
+//!. Events that invalidate the base are detected.
 
 use std::path::Path;
 
@@ -143,7 +143,7 @@ async fn a_backup_after_an_applied_checkpoint_is_exact() {
 
 /// The host and its agent die during a backup, and the VM starts on the other host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_host_crash_the_next_point_is_exact_and_called_unproven() {
+async fn after_a_host_crash_the_next_point_is_exact_and_reported_as_unverified() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let vm = "books";
     fabric.vm(vm, "alpha", 24 * MIB).await;
@@ -179,7 +179,7 @@ async fn after_a_host_crash_the_next_point_is_exact_and_called_unproven() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_merge_that_is_stuck_makes_the_job_say_two_results_and_is_cleaned_up_later() {
+async fn a_stuck_merge_gives_the_job_two_results_and_is_cleaned_up_later() {
     let fabric = Fabric::start(Plan { merge_wait: "1s", ..Plan::default() }).await;
     let vm = "books";
     fabric.vm(vm, "alpha", 24 * MIB).await;

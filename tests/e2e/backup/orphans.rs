@@ -1,5 +1,5 @@
 //! Leftovers of backups on hosts are found, and a host that leaves the fabric keeps nothing of
-//! Outrider (J13, O9).
+//! Outrider.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ fn orphans(outcome: &Outcome) -> Vec<(String, String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_duty_explains_is_listed_with_its_owner_and_nothing_is_touched() {
+async fn orphans_are_listed_with_their_owner_and_nothing_is_touched() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
     let db = VmGuid(fabric.vm("db", "beta", 8 * MIB).await.id);

@@ -1,4 +1,4 @@
-//! Page and swap files are excluded by policy (P8). Their bytes are neither sent nor restored, and
+//! Page and swap files are excluded by policy. Their bytes are neither sent nor restored, and
 //! everything else is exact. What is excluded may change from point to point.
 
 use std::os::unix::fs::FileExt;
@@ -11,6 +11,7 @@ use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_disk::{RangeSet, RawDisk, export, open_disk};
 use outrider_lab::{CreateVm, DiskSource, GuestWrite};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -29,10 +30,6 @@ fn run(tool: &str, args: &[&str]) {
     let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let out = Command::new(tool).args(args).env("PATH", path).output().expect("a program");
     assert!(out.status.success(), "{tool} {args:?}: {}", String::from_utf8_lossy(&out.stderr));
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary folders have Unicode names")
 }
 
 /// Bytes that are not compressible.
@@ -255,7 +252,7 @@ async fn page_files_are_left_out_and_everything_else_is_exact_point_after_point(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dirty_file_system_keeps_its_page_file_and_says_why() {
+async fn a_dirty_file_system_keeps_its_page_file_and_reports_why() {
     if !have_tools() {
         return;
     }

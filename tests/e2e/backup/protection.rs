@@ -144,7 +144,7 @@ async fn a_vm_whose_runs_fail_is_an_alarm_until_one_succeeds_and_what_its_point_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_waits_for_storage_says_so_and_nobody_has_to_wait_for_it() {
+async fn a_job_that_waits_for_storage_reports_it_and_blocks_no_command() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;

@@ -30,7 +30,7 @@ fn disk(folder: &Path, name: &str, size: u64, block_size: u32, seed: u8) -> Path
 }
 
 #[test]
-fn the_demo_tells_its_whole_story_on_given_disks_and_gives_them_back_unchanged() {
+fn the_demo_runs_all_steps_on_given_disks_and_restores_them_unchanged() {
     let folder = tempfile::tempdir().expect("a folder");
     let out = folder.path().join("restored");
     let disks = [
@@ -82,8 +82,8 @@ fn the_demo_tells_its_whole_story_on_given_disks_and_gives_them_back_unchanged()
 
 #[cfg(target_os = "linux")]
 #[test]
-fn the_demo_on_real_vms_tells_its_whole_story_or_says_what_to_install() {
-    let installed = outrider_tests::real::installation().is_some();
+fn the_demo_on_real_vms_runs_all_steps_or_reports_what_to_install() {
+    let installed = outrider_qemulab::Installation::for_test().is_some();
     let folder = tempfile::tempdir().expect("a folder");
     let mut demo = Command::new(outrider_tests::binary::outrider());
     demo.args(["demo", "--hypervisor", "qemu", "--json", "--dir"]).arg(folder.path());
@@ -108,7 +108,7 @@ fn the_demo_on_real_vms_tells_its_whole_story_or_says_what_to_install() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn without_qemu_the_demo_says_in_one_line_what_to_install_and_other_options_say_why_not() {
+fn without_qemu_the_demo_reports_what_to_install_and_conflicting_options_are_refused() {
     let empty = tempfile::tempdir().expect("a folder");
     let demo = |more: &[&str]| {
         let mut demo = Command::new(outrider_tests::binary::outrider());

@@ -151,7 +151,7 @@ async fn an_upgrade_can_be_taken_back_until_the_last_coordinator_has_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of an earlier release; see docs/operations/upgrades.md"]
-async fn an_older_coordinator_harms_nobody_once_what_is_new_was_used() {
+async fn an_older_coordinator_does_no_harm_once_new_features_were_used() {
     let mut fabric = Fabric::start(plan()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;

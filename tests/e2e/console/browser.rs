@@ -146,7 +146,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     picture(&browser, "alarms");
     is_open_to_all(&browser, "alarms");
     let restores =
-        calls.lock().expect("no panic").iter().filter(|m| m.contains("restore of")).count();
+        calls.lock().iter().filter(|m| m.contains("restore of")).count();
     assert_eq!(restores, 1);
     assert_ne!(browser.script("return document.title").expect("a title"), "run");
     assert_eq!(browser.complaints(), Vec::<String>::new());

@@ -180,7 +180,7 @@ async fn only_the_console_takes_connections_without_a_client_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_coordinator_answers_and_says_when_none_leads() {
+async fn any_coordinator_answers_and_reports_when_none_leads() {
     if !outrider_prerequisites::have(&["curl"]) {
         return;
     }

@@ -41,7 +41,7 @@ fn refusal(answer: &Answer) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_factor_is_asked_for_once_it_is_proven_and_each_code_is_good_once() {
+async fn a_second_factor_is_required_once_confirmed_and_each_code_is_valid_once() {
     if !outrider_prerequisites::have(&["curl"]) {
         return;
     }
@@ -162,7 +162,7 @@ fn by_provider(stranger: &Client, change: impl Fn(&mut Value)) -> Answer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_identity_provider_lets_in_whom_it_proves_with_the_role_of_their_groups() {
+async fn users_of_an_identity_provider_log_in_with_the_role_of_their_groups() {
     if !outrider_prerequisites::have(&["curl"]) {
         return;
     }

@@ -29,7 +29,7 @@ async fn with_history(fabric: &Fabric, vm: &str, group: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_confined_to_groups_finds_no_trace_of_other_vms() {
+async fn a_user_scoped_to_groups_finds_no_trace_of_other_vms() {
     if !outrider_prerequisites::have(&["curl"]) {
         return;
     }

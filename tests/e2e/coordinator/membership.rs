@@ -86,7 +86,7 @@ impl Drop for Limited {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_coordinator_that_cannot_write_says_why_and_ends() {
+async fn a_coordinator_that_cannot_write_reports_why_and_exits() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.coordinators[0].kill();
     let ready = fabric.dir().join("limited.ready");

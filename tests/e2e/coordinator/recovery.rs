@@ -8,6 +8,7 @@ use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_process::secret::kit::{RecoveryKit, today};
 use outrider_proto::ids::FabricId;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};
 use outrider_tests::{Fabric, Plan, eventually};
@@ -29,10 +30,6 @@ fn plan(coordinators: usize) -> Plan {
 
 fn outrider(args: &[&str]) -> Outcome {
     tokio::task::block_in_place(|| run(args, &[]))
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("UTF-8")
 }
 
 /// Every file below a folder with its length.
@@ -176,7 +173,7 @@ async fn two_of_three_coordinators_are_lost_and_the_third_continues_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_coordinator_says_that_its_fabric_exists() {
+async fn an_empty_coordinator_reports_that_its_fabric_exists() {
     let mut fabric = Fabric::start(plan(1)).await;
     let kit = fabric.recovery_kit().await;
     fabric.vm(VM, "alpha", 16 * MIB).await;

@@ -6,23 +6,16 @@ use std::ffi::OsString;
 
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::lost::copy_folder;
 use outrider_tests::operator::run;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
-use serde_json::Value;
 
 pub(crate) fn plan(coordinators: usize, storage: usize, min_durable: usize) -> Plan {
     let hosts = vec!["alpha".to_owned()];
     Plan { coordinators, storage, replicas: storage, min_durable, hosts, ..Plan::default() }
-}
-
-pub(crate) fn done(fabric: &Fabric, args: &[&str]) -> Value {
-    let args = [args, &["--json"]].concat();
-    let outcome = tokio::task::block_in_place(|| fabric.operator.cli(&args));
-    assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
-    outcome.json()
 }
 
 /// Creates a VM and backs it up with the shared keys.

@@ -82,7 +82,7 @@ async fn a_coordinator_survives_many_power_cuts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long; see docs/testing.md"]
-async fn three_coordinators_survive_many_power_cuts_of_their_room() {
+async fn three_coordinators_survive_many_simultaneous_power_cuts() {
     let Some(tools) = Tools::find() else { return };
     let plan = long();
     run(&Coordinators::new(&[Ext4, Xfs, Ext4], 20 * plan.cuts, plan.cuts), &tools, plan).await;

@@ -24,8 +24,7 @@ async fn random_operation_of_a_cluster_costs_no_byte_and_leaves_nothing() {
 #[ignore = "minutes; see docs/testing.md"]
 async fn random_operation_of_real_vms_costs_no_byte_and_leaves_nothing() {
     use outrider_tests::random::machines;
-    use outrider_tests::real::installation;
 
-    let Some(installation) = installation() else { return };
+    let Some(installation) = outrider_qemulab::Installation::for_test() else { return };
     machines::run(&Plan::from_environment(On::Machines), &installation).await;
 }

@@ -128,11 +128,11 @@ async fn killed_at_any_call_of_the_hypervisor_the_next_attempt_finishes_clean_an
     }
 }
 
-/// J12: when another product's checkpoint comes first, the job waits for it and never removes it,
+/// When another product's checkpoint comes first, the job waits for it and never removes it,
 /// however long it lasts. The job closes its own duty meanwhile, because an open duty marks a
 /// checkpoint without a name as possibly Outrider's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_products_checkpoint_that_comes_first_is_never_taken_for_ours() {
+async fn another_products_checkpoint_that_comes_first_is_never_taken_for_the_backups_own() {
     let world = World::small().await;
     let spec = HoldSpec {
         method: "CreateSnapshot".into(),
@@ -236,7 +236,7 @@ async fn rejected_tracking_ids_mean_reading_in_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_cannot_come_to_rest_gives_a_crash_consistent_point_that_says_so() {
+async fn a_guest_that_cannot_be_quiesced_gives_a_point_marked_crash_consistent() {
     let world = World::small().await;
     let failing = FaultKind::JobFails {
         method: "CreateSnapshot".into(),

@@ -8,7 +8,7 @@ use outrider_proto::rpc::BackupKind;
 use crate::hyperv::fixture::{Job, MIB, World};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_stops_with_its_hours_and_continues_in_the_next_ones() {
+async fn a_backup_stops_when_its_window_closes_and_continues_in_the_next_one() {
     let mut world = World::small().await;
     // The attempt reads a part of the disks, and stands still there when its hours end.
     let spec = GateSpec { vm: world.name(), host: Some("alpha".into()), budget: 5 * MIB };

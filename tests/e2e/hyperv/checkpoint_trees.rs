@@ -1,4 +1,4 @@
-//! Checkpoint trees (P2) against the simulated cluster, with storage and coordinator in memory.
+//! Checkpoint trees against the simulated cluster, with storage and coordinator in memory.
 //! Every checkpoint of every recovery point is exact, unchanged data is not read again, and a
 //! problem with a layer never harms the point itself.
 
@@ -351,7 +351,7 @@ async fn a_frozen_file_that_is_written_to_is_read_again_and_never_half_of_each()
 
 /// If a layer cannot be read, this point has no checkpoint tree, but it is still created.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_layer_that_cannot_be_read_leaves_the_point_flat_exact_and_says_so() {
+async fn a_layer_that_cannot_be_read_leaves_the_point_flat_exact_and_reports_it() {
     let world = World::small().await;
     let [_, left, _] = branched(&world).await;
     let file = frozen(&vm(&world).await, left, 1);

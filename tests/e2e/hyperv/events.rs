@@ -122,7 +122,7 @@ fn what_happens_right_after_the_subscription_is_reported() {
 
 /// Events arrive before the new state can be read, and no event reports when it can be read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_events_tell_before_it_can_be_read_is_found_by_looking_again() {
+async fn a_state_that_lags_behind_its_event_is_found_by_polling() {
     let world = World::small().await;
     let (mut alpha, mut beta) =
         (Watch::begin(&world, "alpha").await, Watch::begin(&world, "beta").await);
@@ -142,7 +142,7 @@ async fn what_events_tell_before_it_can_be_read_is_found_by_looking_again() {
 
 /// The same for the cluster's database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_cannot_be_read_yet_is_found_by_looking_again() {
+async fn an_owner_that_cannot_be_read_yet_is_found_by_polling() {
     let world = World::small().await;
     let mut beta = Watch::begin(&world, "beta").await;
     let vm = world.guid();
@@ -159,7 +159,7 @@ async fn an_owner_that_cannot_be_read_yet_is_found_by_looking_again() {
 /// The state is readable before its event arrives. One provider's event comes long after the change
 /// was reported because of the other's, in both orders.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_that_come_late_tell_nothing_twice_and_nothing_old() {
+async fn late_events_report_nothing_twice_and_nothing_stale() {
     let world = World::small().await;
     let vm = world.guid();
     for (cluster_late, to, from) in [(true, "beta", "alpha"), (false, "alpha", "beta")] {
@@ -185,7 +185,7 @@ async fn events_that_come_late_tell_nothing_twice_and_nothing_old() {
 
 /// When events are lost without notice, the next full inventory finds the changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_lost_without_a_word_are_made_up_for() {
+async fn silently_lost_events_are_made_up_for() {
     let world = World::small().await;
     let often = JobTimes { inventory_interval: Duration::from_millis(200), ..times() };
     let mut alpha = Watch::begin_with(&world, "alpha", often.clone()).await;
@@ -217,7 +217,7 @@ async fn events_called_lost_ask_for_an_inventory() {
 /// The watch ends when WMI drops the subscription or its service restarts. Then the agent
 /// subscribes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_subscription_and_a_restart_of_wmi_end_the_watch_and_a_new_one_stands() {
+async fn a_broken_subscription_and_a_restart_of_wmi_end_the_watch_and_a_new_one_starts() {
     let world = World::small().await;
     let watch = Watch::begin(&world, "alpha").await;
     let fault = Fault::new(FaultKind::EndSubscriptions).on_host("alpha").times(1);

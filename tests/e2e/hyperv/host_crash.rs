@@ -47,7 +47,7 @@ async fn doubt_after_a_crash_ends_only_when_everything_was_read() {
 /// No other host reports this one as down, and its VM stays on it. Only the host itself can report
 /// the crash.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_crashed_and_came_back_unnoticed_leaves_tracking_unproven() {
+async fn a_host_that_crashed_and_came_back_unnoticed_leaves_tracking_unverified() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let vm = "alone";
     let disks = vec![DiskSource::Empty { size: 16 * MIB, block_size: 1 << 20 }];

@@ -1,6 +1,6 @@
 //! The state of a VM, its guest, its host and its cluster decides whether and how the VM is backed
 //! up. These tests cover the consistency plan and the prechecks, with WMI's class model
-//! (requirements C1 to C6, P5, P9, J2, J9, J12; facts section 13).
+//! (facts, section 13).
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn least(minimum: Consistency) -> BackupWork {
     BackupWork { minimum: minimum.into(), ..work() }
 }
 
-/// C1, C2, C4: the guest determines the consistency of a checkpoint, and the recovery point gives
+/// The guest determines the consistency of a checkpoint, and the recovery point gives
 /// the reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_guest_is_decides_what_its_point_is_worth() {
@@ -98,10 +98,9 @@ async fn what_the_guest_is_decides_what_its_point_is_worth() {
         assert_eq!(commit.achieved(), expected, "{:?}", commit.reasons);
         assert!(commit.reasons[0].contains(says), "{says}: {:?}", commit.reasons);
     }
-    // C6: if the minimum cannot be reached, the job fails and lists each condition with its remedy.
+    // If the minimum cannot be reached, the job fails and lists each condition with its remedy.
     let end = world.refused(least(Consistency::Application), CRASH, "stopped answering").await;
     assert!(!end.retry, "nothing passes by itself");
-    // C5
     world.shape(backup(2, 2)).await;
     let quiet = BackupWork { no_quiesce: true, ..work() };
     let (commit, _) = world.done(quiet).await;
@@ -137,7 +136,7 @@ async fn a_guest_whose_writers_fail_is_crash_consistent_only_where_that_is_allow
     world.refused(work(), "OUT-N-0001", "free space on the volume").await;
 }
 
-/// C3: a running VM is saved only if the group allows it. It runs again afterwards, even if the
+/// A running VM is saved only if the group allows it. It runs again afterwards, even if the
 /// agent dies in between.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_is_saved_only_where_that_is_allowed_and_runs_on() {
@@ -167,7 +166,7 @@ async fn a_vm_is_saved_only_where_that_is_allowed_and_runs_on() {
     assert_eq!(world.lab.vm(&world.name()).await.expect("there").enabled_state, 2, "it runs");
 }
 
-/// P9: a backup of a replica fails with the exact reason, and succeeds when the reason is gone. If
+/// A backup of a replica fails with the exact reason, and succeeds when the reason is gone. If
 /// the replication log is being applied, the job waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_is_refused_with_the_exact_reason_and_then_succeeds() {
@@ -212,7 +211,7 @@ async fn a_replica_is_refused_with_the_exact_reason_and_then_succeeds() {
     assert!(!end.retry);
 }
 
-/// O8: finds the networks that only the cluster uses.
+/// Finds the networks that only the cluster uses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_networks_of_the_cluster_alone_are_known() {
     let world = World::small().await;
@@ -254,7 +253,7 @@ impl OneReason {
     }
 }
 
-/// P5: the job names each disk that the host cannot capture. It continues without such a disk only
+/// The job names each disk that the host cannot capture. It continues without such a disk only
 /// if the policy allows it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disks_that_cannot_be_captured_are_named_and_left_out_or_refused() {
@@ -280,7 +279,7 @@ async fn disks_that_cannot_be_captured_are_named_and_left_out_or_refused() {
     world.refused(work(), "OUT-N-0007", "VHD set").await;
 }
 
-/// J12, facts 4.1 and 6: the job waits for temporary conditions to pass, and then continues.
+/// Facts 4.1 and 6: the job waits for temporary conditions to pass, and then continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_passes_by_itself_is_waited_for() {
     type Set = (&'static str, VmShape, VmShape);
@@ -337,7 +336,7 @@ async fn a_redirected_volume_is_waited_for_and_then_read_with_a_warning() {
     OneReason { patience: Duration::from_millis(100) }.expect(&world, "cannot be reached").await;
 }
 
-/// J2, facts 2.2: without change tracking the job reads everything, reports why, and leaves no
+/// Facts 2.2: without change tracking the job reads everything, reports why, and leaves no
 /// reference point.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_change_tracking_everything_is_read_and_nothing_is_left() {
@@ -398,7 +397,7 @@ async fn disabled_user_checkpoints_are_safe_whatever_they_do() {
 /// Facts 1.10, 1.7: if a WMI job vanishes before its end was seen, its result is unknown, and the
 /// agent checks the actual state. A WMI job that completes with warnings counts as done.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_vanish_or_warn_are_looked_at_not_guessed() {
+async fn results_of_jobs_that_vanish_or_warn_are_checked() {
     let world = World::small().await;
     for method in
         ["CreateSnapshot", "ModifySystemSettings", "ConvertToReferencePoint", "DestroySnapshot"]
@@ -428,7 +427,7 @@ async fn jobs_that_vanish_or_warn_are_looked_at_not_guessed() {
 /// Facts 1.1 to 1.4, 4.1: the provider's numbers are converted to named values. Numbers without a
 /// meaning do not influence decisions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_facts_of_a_vm_come_through_in_words() {
+async fn the_properties_of_a_vm_are_reported_as_text() {
     let world = World::small().await;
     let hypervisor = world.hypervisor("alpha").await;
     let vm = VmGuid(world.vm.id);
@@ -472,7 +471,7 @@ async fn the_facts_of_a_vm_come_through_in_words() {
 /// Runs the `doctor` checks over the lab's transport. A healthy host has no findings, and anything
 /// that would stop backups is reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_doctor_tells_a_healthy_host_from_one_that_stops_backups() {
+async fn the_doctor_distinguishes_a_healthy_host_from_one_that_stops_backups() {
     use outrider_node::doctor::examine;
     use outrider_process::doctor::Verdict;
     let world = World::small().await;

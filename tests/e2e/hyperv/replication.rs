@@ -1,4 +1,4 @@
-//! Both sides of a Hyper-V replication in one fabric (P9; rules F13 and F14). The two VMs have the
+//! Both sides of a Hyper-V replication in one fabric (rules F13 and F14). The two VMs have the
 //! same GUID but separate histories, even when a planned failover swaps their roles.
 
 use outrider_lab::{Comparison, CreateVm, DiskSource, Relation, VmShape, WaitFor};

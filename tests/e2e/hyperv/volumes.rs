@@ -99,7 +99,7 @@ async fn reads_that_fail_because_a_volume_was_paused_too_long_are_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_that_does_not_come_back_ends_the_job_with_a_sentence_and_a_clean_host() {
+async fn a_volume_that_does_not_come_back_ends_the_job_with_a_reason_and_a_clean_host() {
     let world = World::small().await;
     let fault = world.lab.set_fault(Fault::new(fails())).await.expect("in force");
     let end = world.gives_up().await;

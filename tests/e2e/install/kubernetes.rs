@@ -7,9 +7,10 @@ mod site;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 
+use outrider_tests::command::text;
+
 use self::site::{DEADLINE, Site, guide};
 use crate::install::chart::output;
-use crate::offsite::folder_copies::text;
 
 /// The tests' own address, as in `tests/kubernetes/common.sh`.
 const LAN: &str = "10.88.0.1";

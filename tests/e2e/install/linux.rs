@@ -1,4 +1,4 @@
-//! Installs an agent on a Linux machine (O6, O9). The target is an image below another root folder,
+//! Installs an agent on a Linux machine. The target is an image below another root folder,
 //! so that tests do not change the machine that they run on. The Windows tests run under Wine.
 
 use std::fs;

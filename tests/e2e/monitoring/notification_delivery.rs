@@ -4,14 +4,15 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use outrider_tests::binary::Program;
 use outrider_tests::{Fabric, Plan};
+use parking_lot::Mutex;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -161,7 +162,7 @@ async fn a_refused_recipient_is_named_to_the_others_and_catches_up_and_retry_aft
     let calls = Arc::new(Mutex::new(Vec::new()));
     let times = Arc::clone(&calls);
     let (webhook, requests) = server(move |stream| {
-        let mut times = times.lock().expect("no panic");
+        let mut times = times.lock();
         times.push(Instant::now());
         let status = if times.len() == 1 { "429 Slow Down\r\nRetry-After: 15" } else { "200 OK" };
         serve(stream, |_| (status, ""))
@@ -185,7 +186,7 @@ async fn a_refused_recipient_is_named_to_the_others_and_catches_up_and_retry_aft
     let late = message(&mails, "RCPT TO:<bob@example.com>\r\nDATA").await;
     assert!(late.contains("s2 is not connected"), "{late}");
     message(&requests, "retry after 15 s").await;
-    let calls = calls.lock().expect("no panic");
+    let calls = calls.lock();
     assert!(calls[1] - calls[0] >= Duration::from_secs(15), "{calls:?}");
 }
 
@@ -215,7 +216,7 @@ async fn mail_logs_in_with_a_token_from_client_credentials_or_from_a_refresh_tok
     message(&mails, "This is a test").await;
     let request = message(&requests, "grant_type=client_credentials").await;
     assert!(request.contains("client_id=app") && request.contains("scope=a+b"), "{request}");
-    assert_eq!(requests.lock().expect("no panic").len(), 1, "one token serves both recipients");
+    assert_eq!(requests.lock().len(), 1, "one token serves both recipients");
 
     let refresh = format!(", refresh_token_file = {:?}", tester.file("refresh", "1/r"));
     tester.expect(&oauth("s&3cret", &refresh), &[], 0, "sent");

@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_tests::{Fabric, Plan, eventually};
+use parking_lot::Mutex;
 use ring::hmac;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -24,7 +25,7 @@ pub(crate) fn server(
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             if let Ok(message) = talk(stream) {
-                all.lock().expect("no panic").push(message);
+                all.lock().push(message);
             }
         }
     });
@@ -103,7 +104,7 @@ pub(crate) fn http(mut stream: TcpStream) -> std::io::Result<String> {
 
 pub(crate) async fn message(received: &Received, part: &str) -> String {
     eventually(&format!("a message says {part:?}"), async || {
-        let all = received.lock().expect("no panic").clone();
+        let all = received.lock().clone();
         all.iter().find(|m| m.contains(part)).cloned().ok_or_else(|| format!("{all:?}"))
     })
     .await
@@ -167,14 +168,14 @@ async fn a_storage_node_that_is_away_is_reported_by_mail_and_webhook_once_and_so
     let ended = message(&calls, "\"ended\":[{").await;
     assert!(ended.contains("storage/s2"), "{ended}");
     let begun = |all: &Received| {
-        let all = all.lock().expect("no panic");
+        let all = all.lock();
         all.iter().filter(|m| m.contains("storage remove s2")).count()
     };
     assert_eq!((begun(&mails), begun(&calls)), (1, 1), "{mails:?}");
 }
 
 #[tokio::test]
-async fn a_test_message_says_which_receiver_does_not_take_it() {
+async fn a_test_message_reports_which_receiver_does_not_take_it() {
     let (hook_server, calls) = server(http);
     let closed = outrider_tests::fabric::free_address();
     let folder = tempfile::tempdir().expect("a folder");

@@ -27,7 +27,7 @@ async fn quiet(fabric: &Fabric) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fabric_without_a_majority_says_so_first_and_recovers_without_alarms() {
+async fn a_fabric_without_a_quorum_reports_it_first_and_recovers_without_alarms() {
     let mut fabric = Fabric::start(Plan { coordinators: 3, ..Plan::default() }).await;
     quiet(&fabric).await;
 

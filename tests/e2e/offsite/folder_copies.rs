@@ -6,15 +6,12 @@ use std::process::Command;
 
 use outrider_lab::Comparison;
 use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};
 use outrider_tests::{Fabric, Plan};
 
 const VM: &str = "ledger";
-
-pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary folders have Unicode names")
-}
 
 fn good(outcome: Outcome) -> Outcome {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
@@ -99,7 +96,7 @@ async fn a_removable_disk_and_the_recovery_kit_bring_a_vm_back_when_all_else_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_says_when_it_is_new_and_outlasts_stray_files_and_wrong_clocks() {
+async fn a_folder_reports_when_it_is_new_and_outlasts_stray_files_and_wrong_clocks() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let kit = fabric.recovery_kit().await;
     fabric.vm(VM, "alpha", 4 * MIB).await;

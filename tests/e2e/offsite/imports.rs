@@ -5,14 +5,15 @@ use std::path::Path;
 use outrider_lab::{DiskSource, GuestWrite};
 use outrider_proto::rpc::imports_client::ImportsClient;
 use outrider_proto::rpc::{self, BackupKind, CommitOutcome};
+use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, restored};
 use outrider_tests::sabotage::ruin_disks;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
-use crate::retention::lifecycle::{cli, collected, done, quick, refused};
-use crate::offsite::folder_copies::{damage, text};
+use crate::offsite::folder_copies::damage;
+use crate::retention::lifecycle::{collected, quick};
 
 const VM: &str = "ledger";
 
@@ -69,7 +70,7 @@ async fn a_folder_repairs_a_damaged_point_and_brings_a_removed_one_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_fabric_takes_points_in_with_the_kit_and_continues_after_a_collection() {
+async fn another_fabric_imports_points_with_the_kit_and_continues_after_garbage_collection() {
     let copies = "[copies]\nevery = \"1h\"\n".to_owned();
     let mut home =
         Fabric::start(Plan { coordinator_settings: copies.clone(), ..Plan::default() }).await;
@@ -112,7 +113,7 @@ async fn another_fabric_takes_points_in_with_the_kit_and_continues_after_a_colle
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_that_asked_for_data_before_a_collection_cannot_commit() {
+async fn an_import_that_asked_for_data_before_garbage_collection_cannot_commit() {
     let fabric = Fabric::start(Plan::default()).await;
     let random = || uuid::Uuid::new_v4().to_string();
     let source =

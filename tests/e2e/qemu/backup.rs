@@ -9,10 +9,10 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::rpc::{self, BackupKind};
-use outrider_qemulab::{Format, NewVm, Shape};
+use outrider_qemulab::{Format, Installation, NewVm, Shape};
 use outrider_tests::Plan;
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::{RealFabric, installation};
+use outrider_tests::real::RealFabric;
 use serde_json::json;
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
@@ -28,7 +28,7 @@ macro_rules! fabric {
         fabric!(start, $more)
     };
     ($start:ident, $more:expr) => {
-        match installation() {
+        match Installation::for_test() {
             Some(installation) => RealFabric::$start(Plan::default(), &installation, $more).await,
             None => return,
         }
@@ -269,7 +269,7 @@ async fn a_guest_is_thawed_though_its_agent_hangs_and_frozen_points_need_no_repl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_bitmap_is_noticed_and_the_next_point_is_exact_and_says_why() {
+async fn a_lost_bitmap_is_noticed_and_the_next_point_is_exact_and_reports_why() {
     let mut fabric = fabric!("");
     fabric.vm("amnesiac", "alpha", Shape::Json).await;
     let guest = &mut fabric.cluster.vm("amnesiac").expect("it runs").guest;

@@ -3,9 +3,9 @@
 #![cfg(target_os = "linux")]
 
 use outrider_proto::rpc::BackupKind;
-use outrider_qemulab::{Format, NewVm, Shape};
+use outrider_qemulab::{Format, Installation, NewVm, Shape};
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::{RealFabric, installation};
+use outrider_tests::real::RealFabric;
 use outrider_tests::{Plan, eventually};
 
 fn small(name: &str, agent: bool) -> NewVm {
@@ -21,7 +21,7 @@ fn small(name: &str, agent: bool) -> NewVm {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_boot_fails_the_check_only()
  {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start(Plan::default(), &installation, "").await;
     fabric.vm_with(small("web", true)).await;
     let has_agent =
@@ -91,7 +91,7 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_test_restore_by_the_groups_rule_leaves_no_process_and_no_file() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start(Plan::default(), &installation, "").await;
     fabric.vm_with(small("web", true)).await;
     let has_agent =

@@ -2,9 +2,10 @@
 //! processes.
 
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_qemulab::Installation;
 use outrider_tests::Plan;
 use outrider_tests::idle_vm::IdleVm;
-use outrider_tests::real::{RealFabric, installation};
+use outrider_tests::real::RealFabric;
 use outrider_tests::wait::eventually;
 use serde_json::Value;
 use uuid::Uuid;
@@ -71,7 +72,7 @@ async fn alarm_names(fabric: &RealFabric, text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_original_keeps_its_history_through_restarts_and_on_the_host_of_its_clone() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start(Plan::default(), &installation, "").await;
     let original = start(&fabric, "shop", UUID, "alpha", "shop");
     running(&fabric, &[("shop", "alpha", true)]).await;
@@ -98,7 +99,7 @@ async fn the_original_keeps_its_history_through_restarts_and_on_the_host_of_its_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_with_the_monitor_path_of_the_original_is_shown() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let fabric = RealFabric::start(Plan::default(), &installation, "").await;
     let _original = start(&fabric, "shop", UUID, "alpha", "shop");
     running(&fabric, &[("shop", "alpha", true)]).await;

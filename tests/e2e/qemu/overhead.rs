@@ -12,10 +12,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_qemulab::Installation;
 use outrider_qemulab::Shape;
 use outrider_qemulab::guest::{Guest, Latency};
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::{RealFabric, installation};
+use outrider_tests::real::RealFabric;
 use outrider_tests::{Plan, eventually};
 
 /// Rate at which the guest writes continuously, in bytes per second.
@@ -71,7 +72,7 @@ async fn read(fabric: &RealFabric, job: &rpc::Job, least: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "figures for reading, see the file's head"]
 async fn what_following_a_real_vm_costs() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let more = "max_read_rate = \"4 MiB\"";
     let mut fabric = RealFabric::start(Plan::default(), &installation, more).await;
     let name = "measured";

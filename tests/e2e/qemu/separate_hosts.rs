@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::rpc::BackupKind;
+use outrider_qemulab::Installation;
 use outrider_qemulab::Shape;
 use outrider_qemulab::migrate::Abandoned;
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::{RealFabric, installation};
+use outrider_tests::real::RealFabric;
 use outrider_tests::{Plan, eventually};
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
@@ -43,7 +44,7 @@ async fn assert_has_everything(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_the_job_nor_commits()
 {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
     fabric.vm("traveller", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("traveller").expect("it runs").guest;
@@ -74,7 +75,7 @@ async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_th
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_is_cut_off_in_a_backup_and_joined_again_finishes_it() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
     fabric.vm("islander", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("islander").expect("it runs").guest;
@@ -152,7 +153,7 @@ async fn assert_all_is_well(fabric: &mut RealFabric, vm: &str, job: &str, before
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_the_point() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
     if fabric.cluster.network().is_none() {
         // `start_apart` has reported the skip.
@@ -186,7 +187,7 @@ async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_whose_last_bytes_were_lost_in_a_migration_in_a_backup_continues_at_the_source() {
-    let Some(installation) = installation() else { return };
+    let Some(installation) = Installation::for_test() else { return };
     let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
     if fabric.cluster.network().is_none() {
         // `start_apart` has reported the skip.

@@ -1,4 +1,4 @@
-//! Restores of VMs with their checkpoints (P2): real differencing chains, checked by the simulated
+//! Restores of VMs with their checkpoints: real differencing chains, checked by the simulated
 //! cluster and by libvhdi.
 
 use std::path::{Path, PathBuf};
@@ -140,7 +140,7 @@ fn judged_by_libvhdi(fabric: &Fabric, leaf: &Path) {
 /// switch exists only on the old host. The VM is restored on another host with its original
 /// checkpoints. They are adjusted to the new host in the same way as the VM.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_checkpoints_have_comes_back_with_them_and_is_mended_as_the_vm_is() {
+async fn what_only_checkpoints_have_comes_back_with_them_and_is_adjusted_as_the_vm_is() {
     let fabric = Fabric::start(Plan::default()).await;
     let disk = || DiskSource::Empty { size: 12 * MIB, block_size: 1 << 20 };
     fabric.vm_with(VM, "alpha", vec![disk(), disk()]).await;

@@ -34,7 +34,7 @@ async fn out_of_order(fabric: &Fabric, method: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_that_was_made_although_nobody_said_so_keeps_its_files() {
+async fn a_vm_whose_creation_was_not_reported_keeps_its_files() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
@@ -127,7 +127,7 @@ async fn a_vm_that_could_not_be_set_aside_runs_again_and_what_it_lost_is_reporte
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_definition_a_point_says_so_and_no_vm_is_replaced() {
+async fn without_a_definition_a_point_reports_it_and_no_vm_is_replaced() {
     let fabric = Fabric::start(Plan::default()).await;
     let vm = fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;

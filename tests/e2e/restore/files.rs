@@ -2,21 +2,17 @@
 //! without its coordinators.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::text;
 use outrider_tests::https::Client;
 use outrider_tests::operator::{Outcome, run};
 use outrider_tests::{Fabric, Plan};
 
 use crate::backup::page_files::{guest_disk, have_tools, make, noise};
 use crate::console::http::{console, logged_in, user};
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary folders have Unicode names")
-}
 
 fn good(outcome: Outcome) -> Outcome {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");

@@ -1,4 +1,4 @@
-//! Hosts restore files into a running VM or into a folder of their own (R6).
+//! Hosts restore files into a running VM or into a folder of their own.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! VMs that run from their recovery point on Hyper-V (R7). Their guests write over real iSCSI sessions.
+//! VMs that run from their recovery point on Hyper-V. Their guests write over real iSCSI sessions.
 
 use outrider_disk::ReadDisk;
 use outrider_lab::{DiskSource, GuestWrite, HoldSpec, VmState, WaitFor, When};
@@ -131,7 +131,8 @@ async fn a_vm_runs_before_its_disks_are_copied_and_loses_no_write_when_the_agent
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_disks_of_a_lent_vm_that_an_administrator_removes_are_completed_and_kept() {
+async fn the_disks_of_an_instantly_recovered_vm_that_an_administrator_removes_are_completed_and_kept()
+ {
     let (fabric, point) = protected(Plan::default()).await;
     let started = hold(&fabric, "RequestStateChange").await;
     let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
@@ -155,7 +156,7 @@ async fn the_disks_of_a_lent_vm_that_an_administrator_removes_are_completed_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn discarding_a_lent_vm_brings_back_the_one_it_replaced() {
+async fn discarding_an_instantly_recovered_vm_brings_back_the_one_it_replaced() {
     let (fabric, point) = protected(Plan::default()).await;
     let before = fabric.lab.vm(VM).await.expect("it exists");
     let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
@@ -171,7 +172,8 @@ async fn discarding_a_lent_vm_brings_back_the_one_it_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lent_vm_outlasts_a_crash_of_its_host_and_is_backed_up_only_with_its_disks() {
+async fn an_instantly_recovered_vm_survives_a_crash_of_its_host_and_is_backed_up_only_with_its_disks()
+ {
     let (mut fabric, point) = protected(Plan::default()).await;
     let started = hold(&fabric, "RequestStateChange").await;
     let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };

@@ -7,14 +7,12 @@ use outrider_prerequisites::{have, have_qemu_iscsi};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
+use outrider_tests::command::{done, refused, text};
 use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
-
-use crate::offsite::folder_copies::text;
-use crate::retention::lifecycle::{done, refused};
 
 const QEMU_TOOLS: [&str; 3] = ["qemu-img", "qemu-io", "qemu-nbd"];
 

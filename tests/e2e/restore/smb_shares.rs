@@ -1,4 +1,4 @@
-//! Folders on a Samba server as targets and sources (R2, R6). The command line or an agent runs in an
+//! Folders on a Samba server as targets and sources. The command line or an agent runs in an
 //! emulated machine, whose kernel mounts the share.
 
 use std::ffi::OsString;

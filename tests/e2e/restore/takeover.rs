@@ -1,4 +1,4 @@
-//! A host goes down in the middle of a restore (R1, R2): another one continues it where that is safe.
+//! A host goes down in the middle of a restore: another one continues it where that is safe.
 
 use outrider_lab::{DiskSource, GuestWrite, HoldSpec, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};

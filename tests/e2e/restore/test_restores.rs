@@ -1,4 +1,4 @@
-//! Test restores that run by themselves (V2): everybody sees the result, and no VM and no file of
+//! Test restores that run by themselves: everybody sees the result, and no VM and no file of
 //! them stays, also when the agent dies in the middle.
 
 use std::path::PathBuf;
@@ -44,7 +44,7 @@ async fn assert_nothing_stays(fabric: &Fabric, before: &[PathBuf], after: &str) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_proves_its_vms_and_a_test_vm_is_never_taken_for_one_of_them() {
+async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_them() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;

@@ -3,13 +3,11 @@
 
 use outrider_lab::{Fault, FaultKind};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::run;
 use outrider_tests::sabotage::ruin_disks;
 use outrider_tests::{Fabric, Plan};
-
-use crate::retention::lifecycle::{cli, done, refused};
-use crate::offsite::folder_copies::text;
 
 /// The levels at which a point was verified, with a `!` before those that failed.
 async fn results(fabric: &Fabric, point: &rpc::Point) -> Vec<String> {
@@ -25,7 +23,7 @@ fn fails(fabric: &Fabric, args: &[&str], word: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rot_fails_the_content_and_a_check_of_the_source_repairs_it() {
+async fn corruption_fails_content_verification_and_a_check_of_the_source_repairs_it() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
     fails(&fabric, &["presence", "--vm", "web"], "not checked");

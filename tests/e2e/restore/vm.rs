@@ -1,4 +1,4 @@
-//! What a restore plans, adjusts, keeps and leaves (R1, R4, R5, P12). The simulated cluster checks
+//! What a restore plans, adjusts, keeps and leaves. The simulated cluster checks
 //! it, and refuses what a real host would refuse.
 
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ async fn setup(fabric: &Fabric, setup: VmSetup) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_on_another_host_is_mended_and_each_mended_thing_is_reported() {
+async fn a_vm_on_another_host_is_adjusted_and_each_adjustment_is_reported() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     // Both hosts have a switch "External", each with its own GUID. "Lab" exists only on alpha,
@@ -115,7 +115,7 @@ async fn what_a_host_cannot_run_is_refused_before_anything_is_written() {
         .await
         .expect("set up");
 
-    // J9: file servers by name, and paths that Windows' tools can handle. A restore in place leaves
+    // File servers by name, and paths that Windows' tools can handle. A restore in place leaves
     // the VM's paths unchanged.
     let deep = fabric.dir().join("Volume1").join("d".repeat(200));
     let incarnation = async || fabric.operator.vm(VM).await.expect("known").incarnation;
@@ -153,7 +153,7 @@ async fn what_a_host_cannot_run_is_refused_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_boot_check_tells_what_was_seen_and_one_that_hyperv_cannot_make_is_refused_first() {
+async fn a_boot_check_reports_what_was_seen_and_one_that_hyperv_cannot_make_is_refused_first() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;

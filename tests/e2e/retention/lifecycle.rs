@@ -6,8 +6,8 @@ use std::time::Duration;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
-use outrider_tests::operator::Outcome;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 use rand::rngs::StdRng;
@@ -24,21 +24,6 @@ pub(crate) fn quick(delay: &str) -> Plan {
         "retention = {{ delete_delay = \"{delay}\", collect_every = \"1s\", read_time = \"1s\" }}\n"
     );
     Plan { coordinator_settings: settings, ..Plan::default() }
-}
-
-pub(crate) fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
-    tokio::task::block_in_place(|| fabric.operator.cli(args))
-}
-
-pub(crate) fn done(fabric: &Fabric, args: &[&str]) -> Value {
-    let outcome = cli(fabric, &[args, &["--json"]].concat());
-    assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
-    outcome.json()
-}
-
-pub(crate) fn refused(fabric: &Fabric, args: &[&str], word: &str) {
-    let outcome = cli(fabric, args);
-    assert!(outcome.code != Some(0) && outcome.stderr.contains(word), "{args:?}: {outcome:?}");
 }
 
 /// Total size in bytes of all segment files of a storage node.
@@ -109,7 +94,7 @@ async fn a_deleted_point_comes_back_or_goes_for_good_with_its_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_groups_rule_ends_points_and_says_why_others_stay() {
+async fn a_retention_policy_expires_points_and_explains_why_others_stay() {
     let settings = "retention = { delete_delay = \"1s\", collect_every = \"1s\", read_time = \"1s\", second_approver = true }\n";
     let plan = Plan { coordinator_settings: settings.into(), ..Plan::default() };
     let fabric = Fabric::start(plan).await;
@@ -153,7 +138,7 @@ async fn a_groups_rule_ends_points_and_says_why_others_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_collection_keeps_what_an_unfinished_backup_has_stored() {
+async fn garbage_collection_keeps_what_an_unfinished_backup_has_stored() {
     let mut fabric = Fabric::start(quick("1s")).await;
     // With small chunks a leaf page covers 8 MiB.
     fabric.vm(VM, "alpha", 128 * MIB).await;

@@ -7,11 +7,12 @@ use outrider_process::runtime::clock::{Clock, ManualClock, SystemClock};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_storage::locks::PointLocks;
 use outrider_tests::binary::Program;
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
-use crate::retention::lifecycle::{cli, collected, done, quick, refused};
+use crate::retention::lifecycle::{collected, quick};
 
 const VM: &str = "ledger";
 const HOUR: Duration = Duration::from_secs(3600);

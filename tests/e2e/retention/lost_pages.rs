@@ -3,11 +3,12 @@
 use outrider_format::segment::SegmentKind;
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
 
-use crate::retention::lifecycle::{collected, done, quick};
+use crate::retention::lifecycle::{collected, quick};
 
 /// Backs up a new VM that shares no data with others.
 async fn point_of(fabric: &Fabric, vm: &str, seed: u64) -> rpc::Point {

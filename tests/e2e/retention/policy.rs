@@ -2,10 +2,11 @@
 
 use outrider_lab::DiskSource;
 use outrider_proto::rpc::BackupKind;
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, eventually};
 
-use crate::retention::lifecycle::{cli, done, quick, refused};
+use crate::retention::lifecycle::quick;
 
 const VM: &str = "erp";
 

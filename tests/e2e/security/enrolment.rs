@@ -1,4 +1,4 @@
-//! Machines that join with a token (O6, promise 8): what a token permits and what it does not, and
+//! Machines that join with a token (promise 8): what a token permits and what it does not, and
 //! certificates that renew automatically, with real processes.
 
 use std::path::PathBuf;
@@ -93,7 +93,7 @@ async fn a_host_joins_by_a_token_and_takes_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_is_not_good_lets_nobody_in_and_says_why() {
+async fn an_invalid_token_is_refused_with_the_reason() {
     let fabric = Fabric::start(Plan::default()).await;
     let code = Some(TOKEN_REFUSED.code);
 
@@ -205,7 +205,7 @@ async fn certificates_are_renewed_before_they_end_and_work_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn coordinators_without_an_enrolment_authority_say_what_to_do() {
+async fn coordinators_without_an_enrolment_ca_report_the_remedy() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let dir = fabric.identity(Role::Coordinator, "c1");
     // A fabric of an older release, without an enrolment authority.

@@ -3,11 +3,12 @@
 use outrider_lab::GuestWrite;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::Program;
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::small_disk::SmallDisk;
 use outrider_tests::{Fabric, Plan, eventually};
 
-use crate::retention::lifecycle::{collected, done, quick};
+use crate::retention::lifecycle::{collected, quick};
 
 const VM: &str = "ledger";
 

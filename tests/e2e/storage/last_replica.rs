@@ -8,12 +8,13 @@ use outrider_lab::{Comparison, GuestWrite};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::{Program, libfaketime};
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
 use serde_json::Value;
 
-use crate::storage::layout::{VM, cli, done, refused};
+use crate::storage::layout::VM;
 
 fn plan(storage: usize, replicas: usize, min_durable: usize) -> Plan {
     Plan { storage, replicas, min_durable, hosts: vec!["alpha".to_owned()], ..Plan::default() }
@@ -129,7 +130,7 @@ async fn a_repair_does_not_take_an_emptied_node_for_a_copy_even_after_its_restar
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_three_copies_a_node_that_missed_the_backup_and_an_emptied_one_are_not_a_quorum() {
+async fn with_three_replicas_a_node_that_missed_the_backup_and_an_emptied_one_are_not_a_quorum() {
     let mut fabric = start(plan(5, 3, 2)).await;
     let [off, emptied, late] = &replicas(&fabric)[..] else { panic!("three replicas") };
     kill(&mut fabric, late).await;
@@ -214,7 +215,7 @@ async fn a_surplus_copy_is_removed_only_after_the_replicas_have_read_theirs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn layout_commands_leave_a_locked_point_its_copies_and_a_lost_machine_can_be_removed() {
+async fn layout_commands_leave_a_locked_point_its_replicas_and_a_lost_machine_can_be_removed() {
     let coordinator_settings = "retention = { second_approver = true }".to_owned();
     let mut fabric = start(Plan { coordinator_settings, ..plan(3, 3, 2) }).await;
     let second = fabric.dir().join("second");

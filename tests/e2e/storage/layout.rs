@@ -8,9 +8,9 @@ use outrider_proto::ids::ChunkId;
 use outrider_proto::layout::pg_of;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::Program;
+use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::ask;
-use outrider_tests::operator::Outcome;
 use outrider_tests::process::Process;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually, sabotage};
@@ -18,21 +18,6 @@ use rand::prelude::*;
 use serde_json::Value;
 
 pub(crate) const VM: &str = "ledger";
-
-pub(crate) fn cli(fabric: &Fabric, args: &[&str]) -> Outcome {
-    tokio::task::block_in_place(|| fabric.operator.cli(args))
-}
-
-pub(crate) fn done(fabric: &Fabric, args: &[&str]) -> Value {
-    let outcome = cli(fabric, &[args, &["--json"]].concat());
-    assert_eq!(outcome.code, Some(0), "{args:?}: {outcome:?}");
-    outcome.json()
-}
-
-pub(crate) fn refused(fabric: &Fabric, args: &[&str], words: &str) {
-    let outcome = cli(fabric, args);
-    assert!(outcome.code != Some(0) && outcome.stderr.contains(words), "{args:?}: {outcome:?}");
-}
 
 /// Waits until no data moves and `is_so` accepts the layout, and returns it.
 async fn layout(fabric: &Fabric, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
@@ -133,7 +118,7 @@ async fn a_fourth_node_gets_its_share_and_a_drained_one_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_of_a_dead_node_are_made_elsewhere_and_it_gets_its_share_again() {
+async fn replicas_of_a_dead_node_are_rebuilt_elsewhere_and_it_gets_its_share_again() {
     let plan = Plan { storage: 4, replicas: 2, min_durable: 2, coordinators: 3, ..Plan::default() };
     let settings = "repair_delay = \"1s\"";
     let mut fabric = Fabric::start(Plan { storage_settings: settings, ..plan }).await;
@@ -171,7 +156,7 @@ async fn copies_of_a_dead_node_are_made_elsewhere_and_it_gets_its_share_again() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fabric_of_one_storage_node_grows_to_three_copies_by_one_command() {
+async fn a_fabric_of_one_storage_node_grows_to_three_replicas_by_one_command() {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;

@@ -121,7 +121,7 @@ async fn jobs_go_on_when_the_leader_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_storage_nodes_and_rotten_copies_do_not_touch_a_restore() {
+async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
     let plan =
         Plan { storage: 3, replicas: 3, min_durable: 2, storage_patience: "4s", ..Plan::default() };
     let mut fabric = Fabric::start(plan).await;

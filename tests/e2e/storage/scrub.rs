@@ -38,7 +38,7 @@ async fn whole(fabric: &Fabric, point: &Point) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rot_on_one_node_is_found_and_mended_without_anybody_reading() {
+async fn corruption_on_one_node_is_found_and_repaired_without_client_reads() {
     let mut fabric = Fabric::start(two("scrub_interval = \"2s\"\n")).await;
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
@@ -62,7 +62,7 @@ async fn rot_on_one_node_is_found_and_mended_without_anybody_reading() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_has_rotted_everywhere_is_said_and_the_next_backup_stores_it_again() {
+async fn data_corrupt_on_all_nodes_is_reported_and_the_next_backup_stores_it_again() {
     let fabric = Fabric::start(two("")).await;
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
@@ -113,7 +113,7 @@ async fn pages_that_rotted_everywhere_are_made_anew_by_an_incremental_backup() {
 
 /// The bad bytes have not been read before. The check itself compares the stored data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consistency_check_finds_what_nobody_has_noticed() {
+async fn a_consistency_check_finds_undetected_corruption() {
     heals_unnoticed_rot(BackupKind::ConsistencyCheck).await;
 }
 
@@ -151,7 +151,7 @@ async fn what_an_export_finds_lost_is_shown_for_the_recovery_point() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_incremental_backup_brings_unnoticed_rot_to_light_and_a_full_one_heals_it() {
+async fn an_incremental_backup_reveals_undetected_corruption_and_a_full_one_repairs_it() {
     let fabric = Fabric::start(two("")).await;
     fabric.vm(VM, "alpha", 8 * MIB).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;

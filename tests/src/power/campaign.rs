@@ -2,9 +2,9 @@
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -57,19 +57,19 @@ impl<F> Log<F> {
 
     /// Number of acknowledged facts so far.
     pub(super) fn count(&self) -> usize {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.facts.lock().len()
     }
 
     /// All acknowledged facts.
     pub(super) fn into_facts(self) -> Vec<F> {
-        let facts = self.facts.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let facts = self.facts.into_inner();
         facts.into_iter().map(|(_, fact)| fact).collect()
     }
 
     /// Records an acknowledgement that the client has just received.
     pub fn acknowledged(&self, fact: F) {
         let now = self.history.now();
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner).push((now, fact));
+        self.facts.lock().push((now, fact));
     }
 }
 
@@ -170,7 +170,7 @@ impl<S: Subject> Round<'_, S> {
         }
         machine.pull_plug();
         drop(disks);
-        let facts = log.facts.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let facts = log.facts.into_inner();
         let (storm, end) = (self.storm, history.now());
         println!(
             "storm {storm}: {} acknowledgements, {} writes and flushes in {:.0?}",

@@ -9,10 +9,11 @@ use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -61,14 +62,14 @@ pub enum Cache {
 
 impl History {
     fn push(&self, event: Event) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        self.0.lock().push(event);
     }
 
     /// The current moment. What a process acknowledged before this call depends only on earlier
     /// events.
     #[must_use]
     pub fn now(&self) -> Moment {
-        Moment(self.0.lock().unwrap_or_else(PoisonError::into_inner).len())
+        Moment(self.0.lock().len())
     }
 
     /// Writes to `to` what a disk holds after a power cut at `moment`, if it started with the
@@ -87,7 +88,7 @@ impl History {
     ) -> io::Result<()> {
         copy_sparse(base, to)?;
         let image = File::options().write(true).open(to)?;
-        let events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.0.lock();
         let events = &events[..moment.0];
         let flushed = |e: &Event| matches!(e, Event::Flush { disk: d } if *d == disk);
         let stable = events.iter().rposition(flushed).unwrap_or(0);

@@ -40,7 +40,7 @@ impl Tools {
     /// Finds the tools. If one is missing, the test is reported as skipped.
     #[must_use]
     pub fn find() -> Option<Self> {
-        let installation = crate::real::installation()?;
+        let installation = Installation::for_test()?;
         if !have(&["busybox", "mkfs.xfs"]) {
             return None;
         }

@@ -7,7 +7,8 @@ use outrider_qemulab::{Installation, Shape};
 
 use super::members::{Away, How, Members, assert_no_panics};
 use super::plan::{MEMBERS, Member, Plan, Step, VMS};
-use crate::fabric::{MIB, Plan as Site};
+use crate::Plan as Site;
+use crate::fabric::MIB;
 use crate::real::RealFabric;
 use crate::wait::eventually;
 

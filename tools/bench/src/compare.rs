@@ -18,14 +18,13 @@ use outrider_proto::manifest::DiskManifest;
 use outrider_proto::page::Link;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
-use serde_json::json;
 
 use self::disks::Disks;
 use self::limits::Limits;
 use super::peers::{Peer, Repository};
 use super::sample::CHUNK;
 use super::tier::{IN_FLIGHT, Members, Tier};
-use super::{files, restore, stages, whole};
+use super::{end_to_end, files, restore, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
 use outrider_terminal::output::{self, bytes};
@@ -55,7 +54,7 @@ struct Row {
     busy_cores: Option<f64>,
     /// Hashing, compression and encryption alone.
     processor_seconds: Option<f64>,
-    /// Copying the disks from memory and sending each copy over QUIC, on all processors.
+    /// Copying the disks from memory and sending each replica over QUIC, on all processors.
     transfer_seconds: Option<f64>,
     /// Writing the same number of bytes alone.
     disk_seconds: f64,
@@ -77,6 +76,7 @@ impl Stopwatch {
     }
 }
 
+#[derive(serde::Serialize)]
 struct Report {
     rows: Vec<Row>,
     data_bytes: u64,
@@ -126,7 +126,7 @@ async fn measure(args: &Args, dir: &Path) -> Result<Report, CommandError> {
     let first = times(&mut peers, back_up)?;
     let mut rows = vec![
         Row { work: "first backup", peers: first.clone(), ..full },
-        Row { work: "first backup, three copies", peers: first, ..copies },
+        Row { work: "first backup, three replicas", peers: first, ..copies },
         Row { work: "first backup, one VM alone", ..alone },
     ];
     for (day, work) in (2..).zip(["day 2", "day 3", "day 4"]) {
@@ -186,8 +186,15 @@ impl Host {
                 Some((roots, changed)) => DiskPlan::incremental(size, chunk, changed, roots[n].id),
                 None => DiskPlan::full(size, chunk, &source.allocated()?),
             };
-            whole::capture(tier, &self.agent, self.sealer.clone(), self.pool.clone(), source, plan)
-                .await
+            end_to_end::capture(
+                tier,
+                &self.agent,
+                self.sealer.clone(),
+                self.pool.clone(),
+                source,
+                plan,
+            )
+            .await
         });
         let jobs = try_join_all(jobs).await?;
         let mut row = watch.row();
@@ -247,12 +254,11 @@ impl Host {
     }
 }
 
-fn show(Report { rows, data_bytes, stored_bytes, left_bytes }: &Report, json: bool) {
+fn show(report: &Report, json: bool) {
     if json {
-        return output::json(
-            &json!({ "ok": true, "rows": rows, "data_bytes": data_bytes, "stored_bytes": stored_bytes, "left_bytes": left_bytes }),
-        );
+        return output::result(true, report);
     }
+    let Report { rows, data_bytes, stored_bytes, left_bytes } = report;
     let time = |seconds: f64| format!("{seconds:.2} s");
     let rows = rows.iter().map(|row| {
         let best = row.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use outrider_coordinator::sizing::MadeUp;
 use outrider_process::identity::Identity;
 use outrider_process::io::fs;
 use outrider_proto::role::Role;
-use serde_json::json;
 
 use self::fleet::Fleet;
 use self::members::Members;
@@ -66,10 +66,10 @@ pub struct Args {
     /// VMs that are backed up once
     #[arg(long, default_value_t = 500, value_name = "N")]
     backups: u32,
-    /// Recovery points of each VM in a made-up state that is measured by itself; 0: none is made
+    /// Recovery points of each VM in a synthetic state that is measured by itself; 0: none is made
     #[arg(long, default_value_t = 30, value_name = "N")]
     points: u32,
-    /// Measure the made-up state only
+    /// Measure the synthetic state only
     #[arg(long)]
     state_only: bool,
     /// How long VMs migrate
@@ -96,7 +96,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         .hint("Name a folder on the disk that coordinators will use: --dir DIR."));
     }
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
-    let mut measures = if args.points > 0 { made_up(&args) } else { Vec::new() };
+    let mut measures = if args.points > 0 { synthetic_state(&args) } else { Vec::new() };
     if args.state_only {
         return Ok(measure::show(measures, args.check, json, NOTE));
     }
@@ -140,18 +140,18 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let a_vm = full.resident.saturating_sub(empty.resident) / u64::from(args.vms) / count;
     let rate = f64::from(args.backups.min(args.vms)) / commits.as_secs_f64().max(1e-9);
-    measures.push(Measure::plain("one append and sync, the disk alone", disk.text(), disk.json()));
+    measures.push(Measure::plain("one append and sync, the disk alone", disk.text(), disk.facts()));
     measures.push(Measure::time("all VMs reported and placed", placed, None));
     measures.push(Measure::plain(
         "backups a second, seven changes each",
         format!("{rate:.1}"),
-        json!({ "per_second": rate }),
+        Facts::Rate { per_second: rate },
     ));
-    measures.push(Measure::plain("one commit", commit.text(), commit.json()));
+    measures.push(Measure::plain("one commit", commit.text(), commit.facts()));
     measures.push(Measure {
         goal: format!("99% in {} ms", DECISION.as_millis()),
         kept: decisions.lost() == 0 && decisions.share(0.99) < DECISION,
-        ..Measure::plain("a VM moved: claim to decision", decisions.text(), decisions.json())
+        ..Measure::plain("a VM moved: claim to decision", decisions.text(), decisions.facts())
     });
     if let Some((served, attached)) = take_over {
         measures.push(Measure::time("leader killed: another one serves", served, Some(TAKE_OVER)));
@@ -160,19 +160,19 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     measures.push(Measure::plain(
         "memory of a member",
         format!("{}, at most {}", bytes(busy.resident / count), bytes(busy.peak)),
-        json!({ "resident_bytes": busy.resident / count, "peak_bytes": busy.peak }),
+        Facts::Memory { resident_bytes: busy.resident / count, peak_bytes: busy.peak },
     ));
     measures.push(Measure::plain(
         "memory of a member for each VM",
         bytes(a_vm),
-        json!({ "bytes": a_vm }),
+        Facts::Bytes { bytes: a_vm },
     ));
     measures.extend(of_consoles);
     Ok(measure::show(measures, args.check, json, NOTE))
 }
 
 /// Measures a generated state with a long history, which a run of a few seconds could not create.
-fn made_up(args: &Args) -> Vec<Measure> {
+fn synthetic_state(args: &Args) -> Vec<Measure> {
     let before = memory::start_peak();
     let state = MadeUp::new(args.vms, args.hosts, args.points);
     let used = before.map(memory::peak_above).unwrap_or_default();
@@ -180,25 +180,25 @@ fn made_up(args: &Args) -> Vec<Measure> {
     let things = u64::from(args.vms) * u64::from(args.points.max(1));
     vec![
         Measure::plain(
-            "made-up state: memory, and for each point",
+            "synthetic state: memory, and for each point",
             format!("{}, {}", bytes(used), bytes(used / things)),
-            json!({ "bytes": used, "points": things }),
+            Facts::StateSize { bytes: used, points: things },
         ),
         Measure::plain(
-            "made-up state: snapshot, and for each point",
+            "synthetic state: snapshot, and for each point",
             format!("{}, {}", bytes(costs.snapshot_bytes), bytes(costs.snapshot_bytes / things)),
-            json!({ "bytes": costs.snapshot_bytes, "points": things }),
+            Facts::StateSize { bytes: costs.snapshot_bytes, points: things },
         ),
-        Measure::time("made-up state: copy for a snapshot", costs.copy, None),
-        Measure::time("made-up state: writing the snapshot", costs.encode, None),
-        Measure::time("made-up state: a look at what is due", costs.decide, Some(TICK)),
+        Measure::time("synthetic state: copy for a snapshot", costs.copy, None),
+        Measure::time("synthetic state: writing the snapshot", costs.encode, None),
+        Measure::time("synthetic state: scheduling decision", costs.decide, Some(TICK)),
         Measure::time(
-            "made-up state: the same when all groups are due",
+            "synthetic state: the same when all groups are due",
             costs.decide_due,
             Some(TICK),
         ),
         Measure::time(
-            "made-up state: the same while all VMs wait",
+            "synthetic state: the same while all VMs wait",
             costs.decide_queued,
             Some(TICK),
         ),

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
+use crate::measure::BenchOutput;
 use outrider_disk::block_file::{BlockFile, ByteSource};
 use outrider_disk::{ByteRange, DiskChain, Origin, RangeSet, ReadDisk};
-use serde_json::json;
+use serde::Serialize;
 
 use super::memory;
 use super::sample::synthesize;
@@ -48,12 +50,13 @@ pub struct Args {
 }
 
 /// One measurement with its limit.
-struct Measure {
+#[derive(Serialize)]
+struct DiskMeasure {
     name: String,
     value: String,
     limit: String,
     kept: bool,
-    facts: serde_json::Value,
+    facts: Facts,
 }
 
 pub(super) fn run(args: &Args, json: bool) -> CommandResult {
@@ -67,14 +70,10 @@ pub(super) fn run(args: &Args, json: bool) -> CommandResult {
     for huge in [Huge::full(1 << 20), Huge::every_second(1 << 20), Huge::every_second(32 << 20)] {
         measures.push(map(&huge, scratch.path())?);
     }
-    measures.extend(maths());
+    measures.extend(range_operations());
     let kept = measures.iter().all(|measure| measure.kept);
     if json {
-        let all: Vec<_> = measures
-            .iter()
-            .map(|m| json!({ "name": m.name, "value": m.value, "limit": m.limit, "kept": m.kept, "facts": m.facts }))
-            .collect();
-        output::json(&json!({ "ok": kept || !args.check, "kept": kept, "measures": all }));
+        output::result(kept || !args.check, &BenchOutput { kept, measures: &measures });
     } else {
         let rows = measures.into_iter().map(|m| {
             let kept = if m.kept { "yes" } else { "NO" };
@@ -87,7 +86,7 @@ pub(super) fn run(args: &Args, json: bool) -> CommandResult {
 }
 
 /// Reads guest bytes through the disk, and the same bytes directly from their places in the files.
-fn sequential(path: &Path) -> Result<Measure, CommandError> {
+fn sequential(path: &Path) -> Result<DiskMeasure, CommandError> {
     let chain = DiskChain::open(path)?;
     let files = chain.files().iter().map(|f| BlockFile::open(f)).collect::<Result<Vec<_>, _>>()?;
     let mut stored: Vec<Origin> = Vec::new();
@@ -128,19 +127,22 @@ fn sequential(path: &Path) -> Result<Measure, CommandError> {
     }
     let ratio = plain.as_secs_f64() / guest.as_secs_f64().max(1e-9);
     let rate = |took: Duration| total as f64 / 1e6 / took.as_secs_f64().max(1e-9);
-    Ok(Measure {
+    Ok(DiskMeasure {
         name: format!("guest read of {}, against a plain read", bytes(total)),
         value: format!("{:.1}%  ({:.0} and {:.0} MB/s)", ratio * 100.0, rate(guest), rate(plain)),
         limit: format!("at least {:.0}%", LEAST_RATIO * 100.0),
         kept: ratio >= LEAST_RATIO,
-        facts: json!({
-            "ratio": ratio, "bytes": total, "guest_mb_per_s": rate(guest), "plain_mb_per_s": rate(plain),
-        }),
+        facts: Facts::GuestRead {
+            ratio,
+            bytes: total,
+            guest_mb_per_s: rate(guest),
+            plain_mb_per_s: rate(plain),
+        },
     })
 }
 
 /// Reads the allocation map of a 64 TiB disk that was just opened.
-fn map(huge: &Huge, dir: &Path) -> Result<Measure, CommandError> {
+fn map(huge: &Huge, dir: &Path) -> Result<DiskMeasure, CommandError> {
     let source = huge.source(dir)?;
     let before = memory::start_peak();
     let began = Instant::now();
@@ -149,20 +151,22 @@ fn map(huge: &Huge, dir: &Path) -> Result<Measure, CommandError> {
     let took = began.elapsed();
     let used = before.map(memory::peak_above);
     let memory = used.map_or_else(|| "memory not known here".to_owned(), bytes);
-    Ok(Measure {
+    Ok(DiskMeasure {
         name: format!("map of 64 TiB, {huge}"),
         value: format!("{:.3} s, {memory}, {} ranges", took.as_secs_f64(), allocated.len()),
         limit: format!("{} s, {}", MOST_MAP_TIME.as_secs(), bytes(MOST_MAP_BYTES)),
         kept: took < MOST_MAP_TIME && used.is_none_or(|used| used < MOST_MAP_BYTES),
-        facts: json!({
-            "seconds": took.as_secs_f64(), "memory_bytes": used, "ranges": allocated.len(),
-            "allocated_bytes": allocated.total_len(),
-        }),
+        facts: Facts::AllocationMap {
+            seconds: took.as_secs_f64(),
+            memory_bytes: used,
+            ranges: allocated.len(),
+            allocated_bytes: allocated.total_len(),
+        },
     })
 }
 
 /// The operations that a backup performs on change lists, with sets of a million ranges.
-fn maths() -> Vec<Measure> {
+fn range_operations() -> Vec<DiskMeasure> {
     let set = |shift: u64| -> RangeSet {
         (0..RANGES).map(|i| ByteRange::new(i * 65536 + shift, 20_000 + i % 7 * 4096)).collect()
     };
@@ -185,12 +189,12 @@ fn maths() -> Vec<Measure> {
             ranges = std::hint::black_box(work()).len();
             best = best.min(began.elapsed());
         }
-        Measure {
+        DiskMeasure {
             name: format!("{name} of 1 M ranges"),
             value: format!("{:.1} ms, {ranges} ranges", best.as_secs_f64() * 1e3),
             limit: format!("{} ms", MOST_MATHS_TIME.as_millis()),
             kept: best < MOST_MATHS_TIME,
-            facts: json!({ "seconds": best.as_secs_f64(), "ranges": ranges }),
+            facts: Facts::RangeOperation { seconds: best.as_secs_f64(), ranges },
         }
     };
     works.into_iter().map(measure).collect()

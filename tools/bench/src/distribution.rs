@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use crate::facts::Facts;
 
 /// Durations of one kind of operation.
 #[derive(Debug, Default)]
@@ -42,9 +42,9 @@ impl Distribution {
         format!("half in {:.1} ms, 99% in {:.1} ms{lost}", ms(0.5), ms(0.99))
     }
 
-    pub(super) fn json(&self) -> serde_json::Value {
+    pub(super) fn facts(&self) -> Facts {
         let ms = |share| self.share(share).as_secs_f64() * 1e3;
-        json!({ "p50": ms(0.5), "p99": ms(0.99), "count": self.times.len() })
+        Facts::Latency { p50: ms(0.5), p99: ms(0.99), count: self.times.len() }
     }
 }
 

@@ -1,8 +1,9 @@
-//! `outrider bench index`: the chunk index of a storage node with made-up chunks.
+//! `outrider bench index`: the chunk index of a storage node with synthetic chunks.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use outrider_format::segment::SegmentNumber;
 use outrider_proto::digest::IdRange;
 use outrider_proto::ids::{ChunkId, FabricId};
@@ -10,7 +11,6 @@ use outrider_proto::seal::Sealer;
 use outrider_storage::index::{
     ChunkIndex, FULLY_INDEXED, IndexError, Location, LsmTable, SledTable,
 };
-use serde_json::json;
 
 use super::measure::{self, Measure};
 use super::{files, memory, stages};
@@ -88,7 +88,7 @@ fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, CommandError> {
     all.push(per_second("finding chunks to read", rate));
     let size = |name, total: u64| {
         let value = format!("{}, {:.1} bytes a chunk", bytes(total), total as f64 / chunks as f64);
-        Measure::plain(name, value, json!({ "bytes": total }))
+        Measure::plain(name, value, Facts::Bytes { bytes: total })
     };
     all.push(size("files", files::size_of(dir)));
     if let Some(peak) = before.map(memory::peak_above) {
@@ -100,7 +100,7 @@ fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, CommandError> {
     Ok(all)
 }
 
-/// The id of a made-up chunk. Those numbered below `ordered` ascend, which saves the index hours of
+/// The id of a synthetic chunk. Those numbered below `ordered` ascend, which saves the index hours of
 /// merging.
 pub(super) fn made_up_id(sealer: &Sealer, n: u64, ordered: u64) -> ChunkId {
     let mut id = sealer.chunk_id(&n.to_le_bytes());
@@ -146,7 +146,7 @@ fn timed<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<(Duration, T
 }
 
 fn per_second(name: &'static str, rate: f64) -> Measure {
-    Measure::plain(name, format!("{rate:.0}/s"), json!({ "per_second": rate }))
+    Measure::plain(name, format!("{rate:.0}/s"), Facts::Rate { per_second: rate })
 }
 
 #[cfg(test)]

@@ -3,12 +3,14 @@
 #[macro_use]
 extern crate outrider_terminal;
 
-mod collect;
 mod compare;
 mod coordinator;
 mod disk;
 mod distribution;
+mod end_to_end;
+mod facts;
 mod files;
+mod gc;
 mod index;
 mod link;
 mod measure;
@@ -21,7 +23,6 @@ mod sample;
 mod stages;
 mod storage;
 mod tier;
-mod whole;
 mod year;
 
 use clap::Subcommand;
@@ -33,21 +34,21 @@ use outrider_terminal::CommandResult;
 pub enum Command {
     /// Backups and restores of five disks, beside other backup programs and the limits of this machine
     Compare(compare::Args),
-    /// The backup pipeline: each stage alone, then the whole
+    /// The backup pipeline: each stage alone, then end to end
     Pipeline(pipeline::Args),
     /// Restores: one, several at once, after many backups, and reading from a recovery point as a VM does
     Restore(restore::Args),
-    /// Virtual disks: reading through one, mapping the largest, reckoning with ranges
+    /// Virtual disks: reading through one, mapping the largest, operations on range sets
     Disk(disk::Args),
-    /// Coordinators under load: simulated agents, migrations, commits, and a leader that dies
+    /// Coordinators under load: simulated agents, migrations, commits, and leader failover
     Coordinator(coordinator::Args),
     /// Storage nodes: writing and reading, as shares of what the disk and QUIC do alone
     Storage(storage::Args),
     /// The chunk index of a storage node: memory, disk space, lookups, and time to open
     Index(index::Args),
-    /// One collection of space in a store with millions of tiny chunks: time and memory
-    Collect(collect::Args),
-    /// A year of backups, retention and collections of space, on a real store
+    /// Garbage collection in a store with millions of tiny chunks: time and memory
+    Collect(gc::Args),
+    /// A year of backups, retention and garbage collection, on a real store
     Year(year::Args),
 }
 
@@ -61,7 +62,7 @@ pub async fn run(command: Command, json: bool) -> CommandResult {
         Command::Disk(args) => disk::run(&args, json),
         Command::Coordinator(args) => Box::pin(coordinator::run(args, json)).await,
         Command::Storage(args) => Box::pin(storage::run(args, json)).await,
-        Command::Collect(args) => Box::pin(collect::run(args, json)).await,
+        Command::Collect(args) => Box::pin(gc::run(args, json)).await,
         Command::Year(args) => Box::pin(year::run(args, json)).await,
     }
 }

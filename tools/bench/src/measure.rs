@@ -3,21 +3,23 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use serde_json::json;
+use crate::facts::Facts;
+use serde::Serialize;
 
 use outrider_terminal::output;
 
 /// One measurement, with its target if it has one.
+#[derive(Serialize)]
 pub(super) struct Measure {
     pub(super) name: &'static str,
     pub(super) value: String,
     pub(super) goal: String,
     pub(super) kept: bool,
-    pub(super) facts: serde_json::Value,
+    pub(super) facts: Facts,
 }
 
 impl Measure {
-    pub(super) fn plain(name: &'static str, value: String, facts: serde_json::Value) -> Self {
+    pub(super) fn plain(name: &'static str, value: String, facts: Facts) -> Self {
         Self { name, value, goal: String::new(), kept: true, facts }
     }
 
@@ -31,7 +33,7 @@ impl Measure {
             true => format!("{:.2} ms", time.as_secs_f64() * 1e3),
             false => format!("{:.2} s", time.as_secs_f64()),
         };
-        let measure = Self::plain(name, value, json!({ "seconds": time.as_secs_f64() }));
+        let measure = Self::plain(name, value, Facts::Time { seconds: time.as_secs_f64() });
         match goal {
             Some(goal) => measure.goal(format!("{} s", goal.as_secs_f64()), time < goal),
             None => measure,
@@ -39,15 +41,19 @@ impl Measure {
     }
 }
 
+/// The result of a benchmark in `--json` output.
+#[derive(Serialize)]
+pub(super) struct BenchOutput<'a, M> {
+    /// Whether all goals were met.
+    pub(super) kept: bool,
+    pub(super) measures: &'a [M],
+}
+
 /// Prints the measurements. With `check`, a missed goal makes the command fail.
 pub(super) fn show(measures: Vec<Measure>, check: bool, json: bool, note: &str) -> ExitCode {
     let kept = measures.iter().all(|measure| measure.kept);
     if json {
-        let all: Vec<_> = measures
-            .iter()
-            .map(|m| json!({ "name": m.name, "value": m.value, "goal": m.goal, "kept": m.kept, "facts": m.facts }))
-            .collect();
-        output::json(&json!({ "ok": kept || !check, "kept": kept, "measures": all }));
+        output::result(kept || !check, &BenchOutput { kept, measures: &measures });
     } else {
         let rows = measures.into_iter().map(|m| {
             let kept = match (m.goal.is_empty(), m.kept) {

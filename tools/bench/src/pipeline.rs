@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_process::io::fs;
-use serde_json::json;
+use serde::Serialize;
 
+use super::end_to_end::Whole;
 use super::sample::{Sample, read_through, synthesize};
 use super::tier::Members;
-use super::whole::Whole;
 use super::{network, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
@@ -41,6 +41,27 @@ struct Stage {
     bytes: u64,
     took: Duration,
     note: String,
+}
+
+#[derive(Serialize)]
+struct PipelineOutput<'a> {
+    workers: usize,
+    allocated_bytes: u64,
+    sample_bytes: u64,
+    stages: Vec<StageOutput<'a>>,
+    slowest: &'static str,
+    whole_mb_per_s: f64,
+    whole_of_slowest: f64,
+    shared_mb_per_s: f64,
+    whole_of_shared: f64,
+}
+
+#[derive(Serialize)]
+struct StageOutput<'a> {
+    name: &'static str,
+    mb_per_s: f64,
+    bytes: u64,
+    note: &'a str,
 }
 
 impl Stage {
@@ -119,18 +140,26 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     // the expected rate is the reciprocal of the sum of reciprocals.
     let shared = 1.0 / all.iter().map(|s| 1.0 / s.rate()).sum::<f64>();
     if json {
-        let rates: Vec<_> = all
-            .iter()
-            .map(|s| json!({ "name": s.name, "mb_per_s": s.rate(), "bytes": s.bytes, "note": s.note }))
-            .collect();
-        output::json(&json!({
-            "ok": true, "workers": workers, "allocated_bytes": sample.allocated, "sample_bytes": sample.bytes,
-            "stages": rates, "slowest": all[slowest].name,
-            "whole_mb_per_s": whole.rate(),
-            "whole_of_slowest": whole.rate() / all[slowest].rate(),
-            "shared_mb_per_s": shared,
-            "whole_of_shared": whole.rate() / shared,
-        }));
+        let stages = all.iter().map(|s| StageOutput {
+            name: s.name,
+            mb_per_s: s.rate(),
+            bytes: s.bytes,
+            note: &s.note,
+        });
+        output::result(
+            true,
+            &PipelineOutput {
+                workers,
+                allocated_bytes: sample.allocated,
+                sample_bytes: sample.bytes,
+                stages: stages.collect(),
+                slowest: all[slowest].name,
+                whole_mb_per_s: whole.rate(),
+                whole_of_slowest: whole.rate() / all[slowest].rate(),
+                shared_mb_per_s: shared,
+                whole_of_shared: whole.rate() / shared,
+            },
+        );
         return Ok(ExitCode::SUCCESS);
     }
     let rows = all.iter().enumerate().map(|(i, s)| {
@@ -139,7 +168,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     });
     println!("{}", output::right(output::table(["stage", "MB/s", "note"], rows.collect()), &[1]));
     println!(
-        "\nthe whole: {:.0} MB/s, {:.0}% of its slowest stage ({}), {:.0}% of what the stages could do sharing the \
+        "\nend to end: {:.0} MB/s, {:.0}% of its slowest stage ({}), {:.0}% of what the stages could do sharing the \
          processors ({shared:.0} MB/s)",
         whole.rate(),
         100.0 * whole.rate() / all[slowest].rate(),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use futures::future::try_join_all;
 use outrider_disk::vhdx::VhdxWriter;
 use outrider_disk::{DiskInfo, RangeSet, ReadDisk, compare, open_disk};
@@ -21,12 +22,11 @@ use outrider_proto::manifest::{
 };
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
-use serde_json::json;
 
 use super::measure::{self, Measure};
 use super::sample::{CHUNK, fill, synthesize};
 use super::tier::{IN_FLIGHT, Members, Tier};
-use super::{peers, stages, whole};
+use super::{end_to_end, peers, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
 use outrider_terminal::output::bytes;
@@ -119,13 +119,16 @@ impl World {
         if let Some(at) = compare::first_difference(&*original, &*copy)? {
             return Err(CommandError::new(format!("the restored disk differs at byte {at}")));
         }
-        let measure = rated("one restore", one, json!({ "bytes": data }));
+        let measure = rated("one restore", one, Facts::Restore { bytes_per_s: one, bytes: data });
         let mut all = vec![measure.goal(format!("{:.0} MiB/s", RATE / MIB), one >= RATE)];
 
         let (data, took) = self.restore(&disk, args.at_once).await?;
         let sum = data as f64 / took.as_secs_f64();
-        let several =
-            rated("several restores at once, in sum", sum, json!({ "restores": args.at_once }));
+        let several = rated(
+            "several restores at once, in sum",
+            sum,
+            Facts::ParallelRestores { bytes_per_s: sum, restores: args.at_once },
+        );
         all.push(share(several, sum, one, AT_ONCE));
 
         let (first, through) = self.read_as_a_vm(&disk).await?;
@@ -133,7 +136,11 @@ impl World {
             Measure::time("first read from a recovery point", first, None)
                 .goal(format!("{} ms", FIRST_READ.as_millis()), first < FIRST_READ),
         );
-        let read = rated("reading through a recovery point, as a VM does", through, json!({}));
+        let read = rated(
+            "reading through a recovery point, as a VM does",
+            through,
+            Facts::InstantRecovery { bytes_per_s: through },
+        );
         all.push(share(read, through, one, THROUGH));
 
         for peer in &args.beside {
@@ -146,7 +153,11 @@ impl World {
             repository.back_up(&source)?;
             let took = repository.restore()?;
             let rate = data as f64 / f64::from(args.at_once) / took.as_secs_f64();
-            let peer = rated(peer.name(), rate, json!({ "seconds": took.as_secs_f64() }));
+            let peer = rated(
+                peer.name(),
+                rate,
+                Facts::PeerRestore { bytes_per_s: rate, seconds: took.as_secs_f64() },
+            );
             let goal = format!("at most 1/{BESIDE_PEERS:.0} of one restore");
             all.push(peer.goal(goal, rate * BESIDE_PEERS <= one));
         }
@@ -156,8 +167,11 @@ impl World {
             let disk = described(open_disk(&path)?.info(), root);
             let (data, took) = self.restore(&disk, 1).await?;
             let old = data as f64 / took.as_secs_f64();
-            let after =
-                rated("one restore, after the daily backups", old, json!({ "days": args.days }));
+            let after = rated(
+                "one restore, after the daily backups",
+                old,
+                Facts::AgedRestore { bytes_per_s: old, days: args.days },
+            );
             all.push(share(after, old, one, AFTER_DAYS));
         }
         Ok(all)
@@ -176,7 +190,7 @@ impl World {
             None => DiskPlan::full(size, chunk, &source.allocated()?),
         };
         let (sealer, pool) = (self.sealer.clone(), Pool::new(self.workers, IN_FLIGHT));
-        let captured = whole::capture(&self.tier, &self.agent, sealer, pool, source, plan);
+        let captured = end_to_end::capture(&self.tier, &self.agent, sealer, pool, source, plan);
         Ok(captured.await?.root)
     }
 
@@ -284,9 +298,7 @@ fn read_through(disk: &PointDisk) -> Result<u64, CommandError> {
     })
 }
 
-fn rated(name: &'static str, rate: f64, facts: serde_json::Value) -> Measure {
-    let mut facts = facts;
-    facts["bytes_per_s"] = json!(rate);
+fn rated(name: &'static str, rate: f64, facts: Facts) -> Measure {
     Measure::plain(name, format!("{}/s", bytes(rate as u64)), facts)
 }
 

@@ -16,7 +16,7 @@ use outrider_proto::record::Record;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 use ring::rand::{SecureRandom, SystemRandom};
-use serde_json::json;
+use serde::Serialize;
 
 use super::link::{self, Link};
 use super::sample::{CHUNK, Sample};
@@ -55,7 +55,7 @@ pub struct Args {
 }
 
 /// A measured rate, with its share of what is possible.
-struct Measure {
+struct RateMeasure {
     name: &'static str,
     /// Bytes per second.
     rate: f64,
@@ -65,22 +65,22 @@ struct Measure {
 struct Share {
     of: &'static str,
     /// The rate that would be 100%.
-    whole: f64,
+    baseline: f64,
     /// The least share that is good enough.
     goal: f64,
 }
 
-impl Measure {
+impl RateMeasure {
     fn alone(name: &'static str, rate: f64) -> Self {
         Self { name, rate, share: None }
     }
 
     fn share(&self) -> Option<f64> {
-        self.share.as_ref().map(|share| self.rate / share.whole.max(1.0))
+        self.share.as_ref().map(|share| self.rate / share.baseline.max(1.0))
     }
 
     fn is_kept(&self) -> bool {
-        self.share.as_ref().is_none_or(|share| self.rate >= share.whole * share.goal)
+        self.share.as_ref().is_none_or(|share| self.rate >= share.baseline * share.goal)
     }
 }
 
@@ -116,31 +116,31 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let (of, slower) = if disk < quic { ("the disk", disk) } else { ("QUIC", quic) };
     let mut measures = vec![
-        Measure::alone("disk alone: write, with the syncs of a storage node", disk),
-        Measure::alone("disk alone: read", read),
-        Measure::alone("QUIC alone", quic),
-        Measure {
+        RateMeasure::alone("disk alone: write, with the syncs of a storage node", disk),
+        RateMeasure::alone("disk alone: read", read),
+        RateMeasure::alone("QUIC alone", quic),
+        RateMeasure {
             name: "one storage node: durable write",
             rate: put,
-            share: Some(Share { of, whole: slower, goal: 0.8 }),
+            share: Some(Share { of, baseline: slower, goal: 0.8 }),
         },
-        Measure {
-            name: "three copies on this disk: write, durable on two",
+        RateMeasure {
+            name: "three replicas on this disk: write, durable on two",
             rate: put_three,
-            share: Some(Share { of: "a third of that", whole: put / 3.0, goal: 0.7 }),
+            share: Some(Share { of: "a third of that", baseline: put / 3.0, goal: 0.7 }),
         },
-        Measure {
+        RateMeasure {
             name: "one storage node: read",
             rate: get,
-            share: Some(Share { of: "the disk", whole: read, goal: 0.8 }),
+            share: Some(Share { of: "the disk", baseline: read, goal: 0.8 }),
         },
-        Measure {
+        RateMeasure {
             name: "the same after 30 backups and two compactions",
             rate: get_aged,
-            share: Some(Share { of: "the disk", whole: read, goal: 0.5 }),
+            share: Some(Share { of: "the disk", baseline: read, goal: 0.5 }),
         },
     ];
-    let uncached = uncached.map(|rate| Measure::alone("disk alone: read past the cache", rate));
+    let uncached = uncached.map(|rate| RateMeasure::alone("disk alone: read past the cache", rate));
     measures.extend(uncached);
     let links = [
         ("write over 1 Gbit/s with 150 ms", 0.0, 0.8),
@@ -153,31 +153,45 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         tier.reach_at(link.address);
         let rate = run.steady_rate(&tier).await?;
         tier.stop().await?;
-        measures.push(Measure {
+        measures.push(RateMeasure {
             name,
             rate,
-            share: Some(Share { of: "the link", whole: link::RATE, goal }),
+            share: Some(Share { of: "the link", baseline: link::RATE, goal }),
         });
     }
     Ok(show(&args, &measures, memory, json))
 }
 
-fn show(args: &Args, measures: &[Measure], memory: Option<u64>, json: bool) -> ExitCode {
-    let kept = measures.iter().all(Measure::is_kept);
+#[derive(Serialize)]
+struct StorageOutput {
+    kept: bool,
+    measures: Vec<RateOutput>,
+    memory_bytes: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct RateOutput {
+    name: &'static str,
+    mb_per_s: f64,
+    share: Option<f64>,
+    of: Option<&'static str>,
+    goal: Option<f64>,
+    kept: bool,
+}
+
+fn show(args: &Args, measures: &[RateMeasure], memory: Option<u64>, json: bool) -> ExitCode {
+    let kept = measures.iter().all(RateMeasure::is_kept);
     if json {
-        let all: Vec<_> = measures
-            .iter()
-            .map(|m| {
-                json!({
-                    "name": m.name, "mb_per_s": m.rate / 1e6, "share": m.share(),
-                    "of": m.share.as_ref().map(|s| s.of), "goal": m.share.as_ref().map(|s| s.goal),
-                    "kept": m.is_kept(),
-                })
-            })
-            .collect();
-        output::json(&json!({
-            "ok": kept || !args.check, "kept": kept, "measures": all, "memory_bytes": memory,
-        }));
+        let measures = measures.iter().map(|m| RateOutput {
+            name: m.name,
+            mb_per_s: m.rate / 1e6,
+            share: m.share(),
+            of: m.share.as_ref().map(|s| s.of),
+            goal: m.share.as_ref().map(|s| s.goal),
+            kept: m.is_kept(),
+        });
+        let result = StorageOutput { kept, measures: measures.collect(), memory_bytes: memory };
+        output::result(kept || !args.check, &result);
     } else {
         let rows = measures.iter().map(|m| {
             let (share, goal) = match (m.share(), &m.share) {

@@ -54,7 +54,7 @@ impl Members {
     }
 }
 
-/// Running storage nodes. Each keeps a copy of everything.
+/// Running storage nodes. Each keeps a replica of everything.
 pub(super) struct Tier {
     fabric: FabricId,
     servers: Vec<StorageServer>,
@@ -203,7 +203,7 @@ pub(super) fn page(sealer: &Sealer, links: &Links) -> Result<Record, CommandErro
     Ok(sealer.seal(Kind::Page, sealer.id_of(Kind::Page, &clear, &[]), &clear, &[])?)
 }
 
-/// Lets a node take one step of a collection, and waits for it. The first step begins a new
+/// Lets a node take one step of a GC run, and waits for it. The first step begins a new
 /// collection.
 pub(super) async fn collect(
     server: &StorageServer,
@@ -226,7 +226,7 @@ pub(super) async fn collect(
     match now.problem.is_empty() {
         true => Ok(now),
         false => {
-            Err(CommandError::new("the collection of space makes no progress").because(now.problem))
+            Err(CommandError::new("garbage collection makes no progress").because(now.problem))
         }
     }
 }

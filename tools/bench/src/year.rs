@@ -1,16 +1,16 @@
 //! `outrider bench year`: a year of backups on a real store, in minutes.
 //!
-//! The storage node, its collections of space and the rules of retention are those of the product.
+//! The storage node, its garbage collection and the rules of retention are those of the product.
 //! Time is an input: an hour lasts as long as its work.
 //!
 //! | file | idea |
 //! | --- | --- |
 //! | `guest` | what VMs write |
-//! | `storage` | the storage node, with backups, removals, collections and restores |
-//! | `spent` | time and bytes that a part of the work takes |
+//! | `storage` | the storage node, with backups, removals, GC and restores |
+//! | `meter` | time and bytes that a part of the work takes |
 
 mod guest;
-mod spent;
+mod meter;
 mod storage;
 
 use std::collections::VecDeque;
@@ -18,12 +18,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use outrider_coordinator::sizing::{Keep, collection_interval, expired};
 use outrider_storage::gc::GcStep;
-use serde_json::json;
 
 use self::guest::{Contents, Dice, Guest};
-use self::spent::Spent;
+use self::meter::Spent;
 use self::storage::{Backup, Point, Storage};
 use super::measure::{self, Measure};
 use super::memory;
@@ -45,7 +45,7 @@ const DELETE_DELAY: u64 = 72;
 const REPLACE: u64 = 30 * 24;
 /// How much more than the live data may be stored.
 const SPACE: f64 = 1.15;
-/// How much more a collection may cost for the same change when the store has grown, and how much
+/// How much more a GC run may cost for the same change when the store has grown, and how much
 /// more memory the process may take.
 const GROWTH: f64 = 1.5;
 const LONGEST: Duration = Duration::from_secs(600);
@@ -113,7 +113,7 @@ struct Quarter {
 }
 
 impl Quarter {
-    /// Bytes that collections read and wrote for each byte that backups added or that no point
+    /// Bytes that GC runs read and wrote for each byte that backups added or that no point
     /// referred to any more.
     fn cost(&self) -> f64 {
         self.spent.bytes as f64 / (self.added + self.removed).max(1) as f64
@@ -340,48 +340,51 @@ impl Year {
             Measure::plain(
                 "backups; recovery points at the end",
                 format!("{}; {points}", self.backups),
-                json!({ "backups": self.backups, "points": points }),
+                Facts::Backups { backups: self.backups, points },
             ),
             Measure::plain(
                 "added by backups; stored at the end",
                 format!("{}; {}", bytes(self.storage.added), bytes(last.stored)),
-                json!({ "added_bytes": self.storage.added, "stored_bytes": last.stored }),
+                Facts::Stored { added_bytes: self.storage.added, stored_bytes: last.stored },
             ),
             Measure::plain(
                 "stored for each byte of live data",
                 format!("{mean:.2}, at most {worst:.2}"),
-                json!({ "mean": mean, "worst": worst }),
+                Facts::SpaceAmplification { mean, worst },
             )
             .goal(format!("at most {SPACE}"), worst <= SPACE),
             Measure::plain(
-                "collections; time of one",
+                "GC runs; time of one",
                 format!(
                     "{}; {:.0} ms",
                     self.collections,
                     spent.time.as_secs_f64() * 1e3 / self.collections.max(1) as f64
                 ),
-                json!({ "collections": self.collections, "seconds": spent.time.as_secs_f64() }),
+                Facts::GcRuns { collections: self.collections, seconds: spent.time.as_secs_f64() },
             ),
             Measure::plain(
-                "bytes that collections move for each byte that comes or goes",
+                "bytes that GC moves for each byte that comes or goes",
                 format!(
                     "{:.1}, then {:.1} in a store {grown:.1} times as large",
                     first.cost(),
                     last.cost()
                 ),
-                json!({ "by_quarter": each(Quarter::cost), "stored_by_quarter": each(|q| q.stored as f64) }),
+                Facts::GcCost {
+                    by_quarter: each(Quarter::cost),
+                    stored_by_quarter: each(|q| q.stored as f64),
+                },
             )
             .goal(format!("grows at most {GROWTH} times"), last.cost() <= first.cost() * GROWTH),
             Measure::plain(
                 "highest memory use",
                 bytes(highest),
-                json!({ "bytes_by_quarter": peaks }),
+                Facts::PeakMemory { bytes_by_quarter: peaks },
             )
             .goal("flat", flat),
             Measure::plain(
                 "restores that are exact",
                 format!("{} of {}", self.compared - self.different.len() as u64, self.compared),
-                json!({ "compared": self.compared, "different": self.different }),
+                Facts::Comparisons { compared: self.compared, different: self.different.clone() },
             )
             .goal("all", self.different.is_empty()),
             Measure::time("all of it", took, Some(LONGEST)),
@@ -407,7 +410,7 @@ mod tests {
         let measures = Box::pin(simulate(&args)).await.expect("it runs");
         for name in ["stored for each byte of live data", "restores that are exact"] {
             let measure = measures.iter().find(|measure| measure.name == name).expect("measured");
-            assert!(measure.kept, "{name}: {} {}", measure.value, measure.facts);
+            assert!(measure.kept, "{name}: {} {:?}", measure.value, measure.facts);
         }
     }
 }

@@ -18,7 +18,7 @@ fn two_disks(name: &str, shape: Shape) -> NewVm {
 }
 
 #[tokio::test]
-async fn a_guest_keeps_its_word_across_migration_and_power_cut() {
+async fn committed_writes_of_a_guest_survive_migration_and_power_cut() {
     let Some(installation) = Installation::for_test() else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster =
@@ -133,7 +133,7 @@ async fn a_migration_that_fails_returns_and_every_command_line_works() {
 }
 
 #[tokio::test]
-async fn a_guest_at_rest_writes_nothing() {
+async fn an_idle_guest_writes_nothing() {
     let Some(installation) = Installation::for_test() else { return };
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::new(dir.path(), &["alpha"], &installation).await.expect("a cluster");

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_problems_of_a_file_are_looked_for() {
+    fn only_the_first_problems_of_a_file_are_reported() {
         for line in ["unknown_N = 1\n", "key_N = = \n"] {
             let text: String = (0..5_000).map(|n| line.replace('N', &n.to_string())).collect();
             let problems = check::<outrider_storage::Config>(

@@ -154,7 +154,7 @@ mod tests {
                              # How long.\n[times]\n# A wait.\n#wait = \"5s\"\n";
 
     #[test]
-    fn a_comment_says_meaning_and_default() {
+    fn a_comment_gives_meaning_and_default() {
         let found = sections(REFERENCE);
         let [top, times] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!(

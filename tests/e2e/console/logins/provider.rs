@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as URL_SAFE;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
@@ -95,12 +96,12 @@ impl Provider {
     }
 
     pub(crate) fn next(&self, next: Next) {
-        *self.0.next.lock().expect("no panic") = next;
+        *self.0.next.lock() = next;
     }
 
     /// Replaces the signing key by one with this id.
     pub(crate) fn rotate_key(&self, id: u32) {
-        *self.0.key.lock().expect("no panic") = (id, new_key());
+        *self.0.key.lock() = (id, new_key());
     }
 
     fn answer(&self, mut stream: TcpStream) -> Option<()> {
@@ -125,7 +126,7 @@ impl Provider {
             "/v1.0/me/getMemberObjects"
                 if head.starts_with("POST") && head.contains("Bearer x") =>
             {
-                let groups = self.0.next.lock().expect("no panic").groups.clone();
+                let groups = self.0.next.lock().groups.clone();
                 let status = if groups.is_null() { "403 Forbidden" } else { "200 OK" };
                 (status, String::new(), json!({ "value": groups }))
             }
@@ -165,7 +166,7 @@ impl Provider {
 
     fn keys(&self) -> Value {
         // An uncompressed point: 4, x, y.
-        let (id, key) = &*self.0.key.lock().expect("no panic");
+        let (id, key) = &*self.0.key.lock();
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);
         let (x, y) = (URL_SAFE.encode(x), URL_SAFE.encode(y));
         json!({ "keys": [{ "kty": "EC", "crv": "P-256", "use": "sig", "kid": id.to_string(), "x": x, "y": y }] })
@@ -179,7 +180,7 @@ impl Provider {
             ("code", "openid profile")
         );
         assert_eq!(asked["code_challenge_method"], "S256", "PKCE is required");
-        let mut codes = self.0.codes.lock().expect("no panic");
+        let mut codes = self.0.codes.lock();
         let code = format!("code-{}", codes.len());
         codes.insert(code.clone(), asked.clone());
         format!("{}?code={code}&state={}", asked["redirect_uri"], asked["state"])
@@ -191,8 +192,7 @@ impl Provider {
         if !head.contains(&format!("Basic {basic}")) {
             return Err("the client is unknown");
         }
-        let asked =
-            self.0.codes.lock().expect("no panic").insert(sent["code"].clone(), HashMap::new());
+        let asked = self.0.codes.lock().insert(sent["code"].clone(), HashMap::new());
         let asked = asked.filter(|asked| !asked.is_empty()).ok_or("the code is unknown or used")?;
         if sent["redirect_uri"] != asked["redirect_uri"] {
             return Err("the browser was sent elsewhere");
@@ -201,7 +201,7 @@ impl Provider {
         if URL_SAFE.encode(verifier) != asked["code_challenge"] {
             return Err("the verifier is wrong");
         }
-        let next = self.0.next.lock().expect("no panic").clone();
+        let next = self.0.next.lock().clone();
         let now =
             SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a time").as_secs();
         let mut claims = json!({
@@ -211,7 +211,7 @@ impl Provider {
         for (name, lie) in next.lies.as_object().expect("an object") {
             claims[name] = lie.clone();
         }
-        let (id, key) = &*self.0.key.lock().expect("no panic");
+        let (id, key) = &*self.0.key.lock();
         let header = json!({ "alg": "ES256", "kid": id.to_string(), "typ": "JWT" });
         let text = [header, claims].map(|part| URL_SAFE.encode(part.to_string())).join(".");
         let key = if next.forged { &self.0.other_key } else { key };

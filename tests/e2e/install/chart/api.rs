@@ -5,10 +5,11 @@ use std::collections::btree_map::Entry;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "/api/v1/namespaces/backup/";
@@ -42,21 +43,21 @@ impl ApiServer {
     }
 
     pub(super) fn add(&self, kind: &str, name: &str) {
-        self.objects.lock().expect("no panic").insert(format!("{kind}/{name}"), json!({}));
+        self.objects.lock().insert(format!("{kind}/{name}"), json!({}));
     }
 
     pub(super) fn remove(&self, secret: &str) -> Value {
-        let removed = self.objects.lock().expect("no panic").remove(&format!("secrets/{secret}"));
+        let removed = self.objects.lock().remove(&format!("secrets/{secret}"));
         removed.expect("it exists")["data"].take()
     }
 
     pub(super) fn secrets(&self) -> BTreeMap<String, Value> {
-        self.objects.lock().expect("no panic").clone()
+        self.objects.lock().clone()
     }
 
     /// Content of a file of a Secret.
     pub(super) fn file(&self, secret: &str, file: &str) -> Vec<u8> {
-        let objects = self.objects.lock().expect("no panic");
+        let objects = self.objects.lock();
         let data = &objects[&format!("secrets/{secret}")]["data"][file];
         STANDARD.decode(data.as_str().expect("a file")).expect("Base64")
     }
@@ -92,7 +93,7 @@ fn answer(stream: &TcpStream, objects: &Objects) -> std::io::Result<()> {
     let mut words = request.split(' ');
     let (method, path) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
     let path = path.strip_prefix(NAMESPACE).unwrap_or_default();
-    let mut objects = objects.lock().expect("no panic");
+    let mut objects = objects.lock();
     let problem = |why: &str| json!({ "kind": "Status", "message": why });
     let (status, content) = match method {
         "GET" => match objects.get(path) {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use futures::future::try_join_all;
 use outrider_process::identity::Identity;
 use serde_json::json;
@@ -80,7 +81,12 @@ pub(super) async fn measure(
     let (cost, loads) = (with - without, loads.into_inner());
     let text =
         format!("{cost:.1}% of a core ({with:.1}% with, {without:.1}% without), {loads} loads");
-    let facts = json!({ "consoles": args.consoles, "percent": cost, "without_percent": without, "loads": loads });
+    let facts = Facts::ConsoleLoad {
+        consoles: args.consoles,
+        percent: cost,
+        without_percent: without,
+        loads,
+    };
     measures.push(
         Measure::plain("open consoles: cost to all coordinators", text, facts)
             .goal(format!("{OPEN}%"), cost < OPEN),
@@ -102,7 +108,7 @@ async fn timed(
         times.add(began.elapsed());
         tokio::time::sleep(GAP).await;
     }
-    let measure = Measure::plain(name, times.text(), times.json());
+    let measure = Measure::plain(name, times.text(), times.facts());
     Ok(measure.goal(format!("95% in {} ms", goal.as_millis()), times.share(0.95) < goal))
 }
 

@@ -1,5 +1,5 @@
 //! A storage node in this process, and what agents and the leader do with it: backups, removals,
-//! collections of space, and restores that are compared with the VM's disk.
+//! garbage collection, and restores that are compared with the VM's disk.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use outrider_storage::gc::removal::RootRemover;
 use outrider_storage::{Append, Store};
 
 use super::guest::{CHUNKS, ZEROS};
-use super::spent::{Meter, Spent};
+use super::meter::{Meter, Spent};
 use crate::sample;
 use crate::stages::sealer;
 use crate::tier::{self, Tier};
@@ -78,7 +78,7 @@ pub(super) struct Storage {
     compared: HashSet<ChunkId>,
     /// What backups have added, bytes.
     pub(super) added: u64,
-    /// What the collections have cost.
+    /// What garbage collection has cost.
     pub(super) spent: Spent,
 }
 
@@ -244,7 +244,7 @@ impl Storage {
         }
     }
 
-    /// Takes one step of a collection. Returns the bytes that no point refers to.
+    /// Takes one step of a GC run. Returns the bytes that no point refers to.
     pub(super) async fn collect<'a>(
         &mut self,
         step: GcStep,

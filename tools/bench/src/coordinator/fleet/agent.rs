@@ -1,7 +1,7 @@
 //! One simulated agent.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use outrider_process::identity::Identity;
@@ -12,6 +12,7 @@ use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::job_lease::Work;
 use outrider_proto::rpc::{self, agent_up, vm_change};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -58,7 +59,7 @@ impl Agent {
                     self.leader.learn(&status);
                 }
             }
-            self.lock().take();
+            self.up.lock().take();
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -89,7 +90,7 @@ impl Agent {
         };
         let inventory = agent_up::What::Inventory(inventory);
         up.send(rpc::AgentUp { what: Some(inventory) }).await.map_err(closed)?;
-        *self.lock() = Some((up, Instant::now()));
+        *self.up.lock() = Some((up, Instant::now()));
         Ok(down)
     }
 
@@ -119,7 +120,7 @@ impl Agent {
     }
 
     async fn say(&self, what: agent_up::What) {
-        let up = self.lock().as_ref().map(|(up, _)| up.clone());
+        let up = self.up.lock().as_ref().map(|(up, _)| up.clone());
         if let Some(up) = up {
             // Without a stream, the next inventory reports it.
             let _ = up.send(rpc::AgentUp { what: Some(what) }).await;
@@ -127,7 +128,7 @@ impl Agent {
     }
 
     pub(super) fn attached_since(&self, moment: Instant) -> bool {
-        self.lock().as_ref().is_some_and(|(up, at)| *at >= moment && !up.is_closed())
+        self.up.lock().as_ref().is_some_and(|(up, at)| *at >= moment && !up.is_closed())
     }
 
     /// Reports that the VM now runs on this host. Returns how long the leader took to accept that,
@@ -269,9 +270,5 @@ impl Agent {
             realized: true,
             ..rpc::VmFacts::default()
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(mpsc::Sender<rpc::AgentUp>, Instant)>> {
-        self.up.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

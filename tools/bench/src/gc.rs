@@ -1,19 +1,19 @@
-//! `outrider bench collect`: one collection of space in a real store whose chunks are empty. What
+//! `outrider bench collect`: one garbage collection in a real store whose chunks are empty. What
 //! grows with a store is the number of its chunks and pages, not their size.
 
-mod beside;
+mod during_backup;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use outrider_format::entry::Provenance;
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::{JobId, LayoutEpoch, PgId};
 use outrider_proto::page::{FANOUT, Link, Links};
 use outrider_proto::record::{Kind, Record};
 use outrider_storage::{Append, Store};
-use serde_json::json;
 
 use super::index::made_up_id;
 use super::measure::{self, Measure};
@@ -37,7 +37,7 @@ pub struct Args {
     /// Where the store is written: about 400 bytes for each chunk
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Also measure what a second collection costs a backup. Writes several GiB
+    /// Also measure what a second GC run costs a backup. Writes several GiB
     #[arg(long)]
     backup: bool,
     /// Fail when a goal is missed
@@ -91,7 +91,7 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
     let mut all = vec![Measure::time("until the space is back", began.elapsed(), Some(TIME))];
     if let Some(peak) = before.map(memory::peak_above) {
         all.push(
-            Measure::plain("additional memory", bytes(peak), json!({ "bytes": peak }))
+            Measure::plain("additional memory", bytes(peak), Facts::Bytes { bytes: peak })
                 .goal(bytes(MEMORY), peak <= MEMORY),
         );
     }
@@ -99,15 +99,15 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
         (chunks..chunks + garbage).filter(|n| store.contains(&id(*n)) == Ok(false)).count() as u64;
     // The collection has added its manifest.
     if store.status().chunks + removed != stored + 1 {
-        return Err(CommandError::new("the collection has removed chunks that are in use"));
+        return Err(CommandError::new("garbage collection has removed chunks that are in use"));
     }
     let value = format!("{removed} of {garbage}, {}", bytes(freed));
     all.push(
-        Measure::plain("garbage removed", value, json!({ "chunks": removed, "bytes": freed }))
+        Measure::plain("garbage removed", value, Facts::Garbage { chunks: removed, bytes: freed })
             .goal("99%", removed * 100 >= garbage * 99),
     );
     if backup {
-        all.extend(beside::measure(&tier, &agent, &sealer.into(), trees).await?);
+        all.extend(during_backup::measure(&tier, &agent, &sealer.into(), trees).await?);
     }
     tier.stop().await?;
     Ok(all)
@@ -135,6 +135,7 @@ mod tests {
     async fn the_garbage_goes_and_nothing_else() {
         let dir = tempfile::tempdir().expect("a folder");
         let all = super::measure(2000, false, dir.path()).await.expect("nothing in use is removed");
-        assert_eq!(all.last().expect("the garbage").facts["chunks"], 20);
+        let facts = &all.last().expect("the garbage").facts;
+        assert!(matches!(facts, super::Facts::Garbage { chunks: 20, .. }), "{facts:?}");
     }
 }

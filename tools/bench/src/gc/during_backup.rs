@@ -1,8 +1,9 @@
-//! What each phase of a collection costs a backup that keeps all processors busy.
+//! What each phase of garbage collection costs a backup that keeps all processors busy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::facts::Facts;
 use futures::StreamExt;
 use outrider_process::identity::Identity;
 use outrider_proto::ids::ChunkId;
@@ -10,7 +11,6 @@ use outrider_proto::page::{FANOUT, Link, Links};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
-use serde_json::json;
 
 use crate::measure::Measure;
 use crate::tier::{self, Tier};
@@ -56,7 +56,7 @@ pub(super) async fn measure(
     }?;
     if rates.len() < PHASES.len() {
         return Err(CommandError::new(
-            "the collection was too short to measure a backup in each phase",
+            "garbage collection was too short to measure a backup in each phase",
         )
         .hint("Raise --chunks."));
     }
@@ -64,11 +64,11 @@ pub(super) async fn measure(
     let alone = Measure::plain(
         "backup alone, before and after",
         format!("{:.0} and {:.0} MB/s", before / 1e6, after / 1e6),
-        json!({ "mb_per_s": [before / 1e6, after / 1e6] }),
+        Facts::BackupRates { mb_per_s: [before / 1e6, after / 1e6] },
     );
     let beside = rates.into_iter().map(|(name, rate)| {
         let share = rate / before.midpoint(after);
-        Measure::plain(name, format!("{:.0}%", share * 100.0), json!({ "share": share }))
+        Measure::plain(name, format!("{:.0}%", share * 100.0), Facts::Share { share })
             .goal("95%", share >= 0.95)
     });
     Ok([alone].into_iter().chain(beside).collect())
