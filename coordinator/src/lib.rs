@@ -52,7 +52,7 @@ pub use config::Config;
 pub use folder::{FolderError, Owner};
 pub use keys::KeysError;
 pub use outrider_raft::space::SpaceError;
-pub use outrider_raft::{Damage, StartError, StoreError};
+pub use outrider_raft::{Damage, RaftStoreError, StartError};
 pub use run::{CoordinatorError, run};
 
 /// Maximum number of VMs and points that one request to restore may name, as the rows of a map do.

@@ -17,7 +17,9 @@ use outrider_process::secret::kek::{KekError, KeyEncryptionKey, load_kek};
 use outrider_process::telemetry::metrics::Metrics as ProcessMetrics;
 use outrider_process::telemetry::observability::{self, Readiness};
 use outrider_raft::space::{Space, SpaceError};
-use outrider_raft::{Member, RaftService, RaftTimes, Setup, StartError, Store, StoreError, settle};
+use outrider_raft::{
+    Member, RaftService, RaftStoreError, RaftTimes, Setup, StartError, Store, settle,
+};
 use outrider_state::Change;
 use outrider_state::access::enrolment::Authority;
 use outrider_storage_client::quic::QuicTransport;
@@ -105,7 +107,7 @@ pub enum CoordinatorError {
     Folder(#[from] FolderError),
     /// The database cannot be opened or written.
     #[error("the database cannot be used")]
-    Store(#[from] StoreError),
+    Store(#[from] RaftStoreError),
     /// Raft could not be started.
     #[error("Raft did not start")]
     Raft(#[from] StartError),

@@ -86,7 +86,7 @@ pub struct Limits {
     /// Memory for answering which chunks are stored without reading the index.
     pub index_memory: ByteSize,
     /// Memory for garbage collection. With less than two bytes per chunk, some garbage remains
-    /// until a later collection.
+    /// until a later GC run.
     pub collect_memory: ByteSize,
     /// Maximum write rate of compaction, bytes per second.
     pub compact_rate: ByteSize,

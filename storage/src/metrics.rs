@@ -52,7 +52,7 @@ pub struct StorageMetrics {
     pub commits: Gauge<i64, AtomicI64>,
     /// Bytes of garbage, as of the last count.
     pub reclaimable: Gauge<i64, AtomicI64>,
-    /// Bytes that the last collection freed.
+    /// Bytes that the last GC run freed.
     pub freed: Gauge<i64, AtomicI64>,
     /// Free space on the disk, bytes.
     pub free_bytes: Gauge<i64, AtomicI64>,

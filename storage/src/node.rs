@@ -229,7 +229,7 @@ impl StorageServer {
         let peer_limits = PeerLimits {
             queue_bytes: bytes(limits.forward_queue),
             queue_timeout: limits.forward_patience,
-            pauses: (client.first_pause, client.longest_pause),
+            pauses: (client.first_pause, client.max_pause),
         };
         let peers = Arc::new(Peers::new(
             Arc::new(transport),
@@ -291,7 +291,7 @@ impl StorageServer {
             metrics: storage_metrics.clone(),
             rate: limits.catch_up_rate.as_u64(),
         };
-        tasks.spawn("mender", repairer.run(tasks.token()));
+        tasks.spawn("repair", repairer.run(tasks.token()));
         let checks = EarlyChecks {
             name: config.name.clone(),
             store: Arc::clone(&store),

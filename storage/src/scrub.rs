@@ -4,7 +4,7 @@
 //! | part | purpose |
 //! | --- | --- |
 //! | `Scrubber` | reads all segments within `scrub_interval`, or immediately when an operator requests it |
-//! | `pace`, `place` | the read rate, and the position from which to continue after a restart |
+//! | `pace`, `position` | the read rate, and the position from which to continue after a restart |
 //! | `part` | reads a part of a segment and finds the records in damaged ranges |
 //! | [`early`] | looks for missing root records after a start, and samples new recovery points |
 //! | [`repair`] | fetches damaged records from other replicas; finds the recovery points that need lost ones |

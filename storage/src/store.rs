@@ -250,7 +250,7 @@ impl Store {
     }
 
     /// Whether a chunk is durable on this node and will remain so. Chunks that the current
-    /// collection is about to remove do not count.
+    /// GC run is about to remove do not count.
     ///
     /// # Errors
     /// [`StoreError::Tables`].

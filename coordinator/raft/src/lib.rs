@@ -45,7 +45,7 @@ use outrider_state::{Command, Outcome};
 pub use peers::PeerView;
 pub use replica::{Applied, Replica, assert_not_reading};
 pub use service::RaftService;
-pub use store::{Store, StoreError};
+pub use store::{RaftStoreError, Store};
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.

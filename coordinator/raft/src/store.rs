@@ -36,7 +36,7 @@ const MIGRATION_BATCH: usize = 64;
 
 /// Why a database cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum RaftStoreError {
     /// An I/O error.
     #[error("the coordinator's database cannot be used")]
     Fs(#[from] FsError),
@@ -103,8 +103,8 @@ impl Store {
     /// database is set aside and this member gets the data from them. It votes only afterwards.
     ///
     /// # Errors
-    /// [`StoreError`]. A retry does not help until an operator has acted.
-    pub fn open(data_dir: &Path, members: usize) -> Result<Self, StoreError> {
+    /// [`RaftStoreError`]. A retry does not help until an operator has acted.
+    pub fn open(data_dir: &Path, members: usize) -> Result<Self, RaftStoreError> {
         Self::open_on(&system_disk(), data_dir, members)
     }
 
@@ -112,12 +112,12 @@ impl Store {
         disk: &Arc<dyn Disk>,
         data_dir: &Path,
         members: usize,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, RaftStoreError> {
         let dir = data_dir.join(DIR);
         remove_unfinished(data_dir)?;
         let begin_anew = |damage: Damage, what: &str| {
             if members < 2 {
-                return Err(StoreError::Damaged(damage));
+                return Err(RaftStoreError::Damaged(damage));
             }
             let kept = set_aside(data_dir, what, "damaged")?;
             tracing::error!(
@@ -139,7 +139,7 @@ impl Store {
             Ok(opened) => opened,
             Err(damage) => {
                 begin_anew(damage, DIR)?;
-                OpenedFolder::read(disk, &dir)?.map_err(StoreError::Damaged)?
+                OpenedFolder::read(disk, &dir)?.map_err(RaftStoreError::Damaged)?
             }
         };
         let opened = if opened.kept == Some(StoredParticipation::Contradicted) {
@@ -171,12 +171,12 @@ impl Store {
     /// Everything is on disk when this returns. A crash leaves all of it or nothing.
     ///
     /// # Errors
-    /// [`StoreError::Exists`] unless the folder has no database; [`StoreError::Fs`].
-    pub fn create(data_dir: &Path, applied: Applied) -> Result<(), StoreError> {
+    /// [`RaftStoreError::Exists`] unless the folder has no database; [`RaftStoreError::Fs`].
+    pub fn create(data_dir: &Path, applied: Applied) -> Result<(), RaftStoreError> {
         for name in [DIR, sled_migration::DIR] {
             let path = data_dir.join(name);
             if exists(&path)? {
-                return Err(StoreError::Exists { path });
+                return Err(RaftStoreError::Exists { path });
             }
         }
         remove_unfinished(data_dir)?;
@@ -197,8 +197,8 @@ impl Store {
     /// coordinator may be running on it.
     ///
     /// # Errors
-    /// [`StoreError`]. [`StoreError::Damaged`] if no state can be read.
-    pub fn look(data_dir: &Path) -> Result<FolderState, StoreError> {
+    /// [`RaftStoreError`]. [`RaftStoreError::Damaged`] if no state can be read.
+    pub fn look(data_dir: &Path) -> Result<FolderState, RaftStoreError> {
         let dir = data_dir.join(DIR);
         if !exists(&dir)? {
             return inspect_sled(data_dir);
@@ -212,7 +212,7 @@ impl Store {
         let mut damage = replay.damage;
         let next = applied.last.map_or(0, |id| id.index + 1);
         if replay.index.heard.purged.is_some_and(|purged| purged.index >= next) {
-            return Err(StoreError::Damaged(no_snapshot(&dir)));
+            return Err(RaftStoreError::Damaged(no_snapshot(&dir)));
         }
         for found in replay.index.find(next..) {
             match found.read() {
@@ -232,8 +232,8 @@ impl Store {
     /// Nothing is deleted. `why` becomes part of the names.
     ///
     /// # Errors
-    /// [`StoreError::Fs`].
-    pub fn set_aside(data_dir: &Path, why: &str) -> Result<Vec<PathBuf>, StoreError> {
+    /// [`RaftStoreError::Fs`].
+    pub fn set_aside(data_dir: &Path, why: &str) -> Result<Vec<PathBuf>, RaftStoreError> {
         let mut kept = Vec::new();
         for name in [DIR, sled_migration::DIR] {
             if exists(&data_dir.join(name))? {
@@ -253,7 +253,7 @@ struct OpenedFolder {
 }
 
 impl OpenedFolder {
-    fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Result<Self, Damage>, StoreError> {
+    fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Result<Self, Damage>, RaftStoreError> {
         let mut replay = read_log(dir)?;
         if let Some(damage) = replay.damage.take() {
             return Ok(Err(damage));
@@ -289,10 +289,10 @@ impl OpenedFolder {
     }
 }
 
-fn read_log(dir: &Path) -> Result<ReplayedLog, StoreError> {
+fn read_log(dir: &Path) -> Result<ReplayedLog, RaftStoreError> {
     replay(dir).map_err(|error| match error {
         ReplayError::Io(error) => FsError::io("read the Raft log in", dir)(error).into(),
-        ReplayError::Newer(found) => StoreError::Newer { path: dir.to_owned(), found },
+        ReplayError::Newer(found) => RaftStoreError::Newer { path: dir.to_owned(), found },
     })
 }
 
@@ -302,12 +302,12 @@ fn no_snapshot(dir: &Path) -> Damage {
 }
 
 /// Converts a snapshot error into damage, or into an error that does not mean damage.
-fn snapshot_error(dir: &Path, error: SnapshotError) -> Result<Damage, StoreError> {
+fn snapshot_error(dir: &Path, error: SnapshotError) -> Result<Damage, RaftStoreError> {
     match error {
         SnapshotError::Damaged(path) => {
             Ok(Damage { path, offset: 0, what: "it does not read back as it was written" })
         }
-        SnapshotError::Newer { path, .. } => Err(StoreError::Newer { path, found: FORMAT + 1 }),
+        SnapshotError::Newer { path, .. } => Err(RaftStoreError::Newer { path, found: FORMAT + 1 }),
         SnapshotError::Fs(error) => Err(error.into()),
         SnapshotError::Io(error) => Err(FsError::io("use the snapshot in", dir)(error).into()),
         error @ (SnapshotError::Received(_) | SnapshotError::Contradicts) => {
@@ -316,7 +316,7 @@ fn snapshot_error(dir: &Path, error: SnapshotError) -> Result<Damage, StoreError
     }
 }
 
-impl From<Damage> for StoreError {
+impl From<Damage> for RaftStoreError {
     fn from(damage: Damage) -> Self {
         Self::Damaged(damage)
     }
@@ -337,7 +337,7 @@ fn create(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
     content: InitialContent<'_>,
-) -> Result<(), StoreError> {
+) -> Result<(), RaftStoreError> {
     let dir = data_dir.join(STAGING_DIR);
     let io = |error| FsError::io("write", &dir)(error);
     fs::create_dir_durable(&dir)?;
@@ -384,7 +384,7 @@ fn create(
 fn migrate_from_sled(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-) -> Result<Result<Option<SledDatabase>, Damage>, StoreError> {
+) -> Result<Result<Option<SledDatabase>, Damage>, RaftStoreError> {
     let path = data_dir.join(sled_migration::DIR);
     if !exists(&path)? {
         return create(disk, data_dir, InitialContent::default()).map(|()| Ok(None));
@@ -424,7 +424,7 @@ fn migrate_from_sled(
         },
     );
     match moved {
-        Err(StoreError::Damaged(damage)) => return Ok(Err(damage)),
+        Err(RaftStoreError::Damaged(damage)) => return Ok(Err(damage)),
         moved => moved?,
     }
     tracing::info!(from = %path.display(), snapshot = ?applied, "moved the database of an older release over");
@@ -433,7 +433,7 @@ fn migrate_from_sled(
 
 /// Ensures that older programs refuse the data folder, and that the migrated data no longer takes
 /// space.
-fn guard(data_dir: &Path, dir: &Path, old: Option<SledDatabase>) -> Result<(), StoreError> {
+fn guard(data_dir: &Path, dir: &Path, old: Option<SledDatabase>) -> Result<(), RaftStoreError> {
     let guarded = dir.join(GUARD_FILE);
     if exists(&guarded)? {
         return Ok(());
@@ -448,11 +448,11 @@ fn guard(data_dir: &Path, dir: &Path, old: Option<SledDatabase>) -> Result<(), S
     Ok(fs::write_atomic(&guarded, b"")?)
 }
 
-fn inspect_sled(data_dir: &Path) -> Result<FolderState, StoreError> {
+fn inspect_sled(data_dir: &Path) -> Result<FolderState, RaftStoreError> {
     let path = data_dir.join(sled_migration::DIR);
     let missing = || {
         let what = "there is no database of a coordinator";
-        StoreError::Damaged(Damage { path: data_dir.to_owned(), offset: 0, what })
+        RaftStoreError::Damaged(Damage { path: data_dir.to_owned(), offset: 0, what })
     };
     if !exists(&path)? {
         return Err(missing());
@@ -475,13 +475,13 @@ fn inspect_sled(data_dir: &Path) -> Result<FolderState, StoreError> {
     read().map_err(|error| sled_error(data_dir, error))?.ok_or_else(missing)
 }
 
-fn sled_error(data_dir: &Path, error: SledError) -> StoreError {
+fn sled_error(data_dir: &Path, error: SledError) -> RaftStoreError {
     let path = data_dir.join(sled_migration::DIR);
     match error {
         SledError::Fs(error) => error.into(),
-        SledError::Sled(source) => StoreError::Old { path, source },
+        SledError::Sled(source) => RaftStoreError::Old { path, source },
         SledError::Damaged(what) => Damage { path, offset: 0, what }.into(),
-        SledError::Newer(found) => StoreError::Newer { path, found },
+        SledError::Newer(found) => RaftStoreError::Newer { path, found },
     }
 }
 
@@ -489,7 +489,7 @@ fn system_disk() -> Arc<dyn Disk> {
     Arc::new(SystemDisk)
 }
 
-fn set_aside(data_dir: &Path, name: &str, why: &str) -> Result<PathBuf, StoreError> {
+fn set_aside(data_dir: &Path, name: &str, why: &str) -> Result<PathBuf, RaftStoreError> {
     let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
     let path = data_dir.join(name);
     for number in now.. {
@@ -503,7 +503,7 @@ fn set_aside(data_dir: &Path, name: &str, why: &str) -> Result<PathBuf, StoreErr
     unreachable!("there are more numbers than folders")
 }
 
-fn remove_unfinished(data_dir: &Path) -> Result<(), StoreError> {
+fn remove_unfinished(data_dir: &Path) -> Result<(), RaftStoreError> {
     let dir = data_dir.join(STAGING_DIR);
     match std::fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -17,7 +17,7 @@ use outrider_state::{Change, Command};
 use crate::log_store::LogStore;
 use crate::replica::Applied;
 use crate::state_machine::StateMachine;
-use crate::store::{Store, StoreError};
+use crate::store::{RaftStoreError, Store};
 use crate::{Entry, LogId, StorageError, Types};
 
 struct Builder;
@@ -155,7 +155,7 @@ async fn a_database_that_was_made_from_a_state_continues_behind_it() {
     let last = Some(LogId::new(CommittedLeaderId::new(1000, 2), 10));
     Store::create(to.path(), Applied { last, ..found.applied.clone() }).expect("created");
     let again = Store::create(to.path(), found.applied.clone()).expect_err("one is there");
-    assert!(matches!(again, StoreError::Exists { .. }), "{again}");
+    assert!(matches!(again, RaftStoreError::Exists { .. }), "{again}");
     let mut store = open(to.path());
     let state = store.log.get_log_state().await.expect("read");
     assert_eq!((state.last_purged_log_id, state.last_log_id), (last, last));

@@ -13,7 +13,7 @@ use outrider_process::secret::kek::{KekError, load_kek};
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
-use outrider_raft::{Applied, LogId, Store, StoreError};
+use outrider_raft::{Applied, LogId, RaftStoreError, Store};
 use outrider_state::State;
 use tonic::transport::Endpoint;
 
@@ -106,7 +106,7 @@ pub enum RebuildError {
     Fs(#[from] FsError),
     /// The database cannot be used.
     #[error("the coordinator's database cannot be used")]
-    Store(#[from] StoreError),
+    Store(#[from] RaftStoreError),
 }
 
 /// What a rebuild created.

@@ -33,10 +33,10 @@ pub struct Limits {
     pub window_ids: usize,
     /// How long writes of named records wait for more than `min_durable` nodes.
     pub laggards: Duration,
-    /// First pause before a lost node is tried again. It doubles up to `longest_pause`.
+    /// First pause before a lost node is tried again. It doubles up to `max_pause`.
     pub first_pause: Duration,
     /// Maximum pause before a lost node is tried again.
-    pub longest_pause: Duration,
+    pub max_pause: Duration,
 }
 
 impl Default for Limits {
@@ -56,7 +56,7 @@ impl Default for Limits {
             window_ids: 1 << 18,
             laggards: Duration::from_millis(300),
             first_pause: Duration::from_millis(50),
-            longest_pause: Duration::from_secs(2),
+            max_pause: Duration::from_secs(2),
         }
     }
 }

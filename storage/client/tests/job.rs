@@ -47,7 +47,7 @@ fn fixture(nodes: usize, replicas: u8, min_durable: u8) -> (Fixture, JobStore) {
     let (sender, layout) = watch::channel(tier.layout());
     let limits = Limits {
         first_pause: Duration::from_millis(1),
-        longest_pause: Duration::from_millis(4),
+        max_pause: Duration::from_millis(4),
         laggards: Duration::from_millis(1),
         barrier_attempts: 2,
         ..Limits::default()

@@ -110,7 +110,7 @@ async fn knock(transport: &QuicTransport, at: &[&str]) -> (IpAddr, usize) {
             opened = transport.open(&node, opening) => Err(opened.map(drop)),
         }
     });
-    received.await.expect("somebody knocks").unwrap_or_else(|e| panic!("nobody knocked: {e:?}"))
+    received.await.expect("a packet in time").unwrap_or_else(|e| panic!("no packet arrived: {e:?}"))
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn connections_leave_from_the_preferred_network_and_never_through_a_forbid
             answer = dial("source = [\"10.78.0.0/16\"]", address) => panic!("{answer:?}"),
         }
     });
-    assert_eq!(received.await.expect("somebody calls"), from("10.78.0.1"));
+    assert_eq!(received.await.expect("a connection in time"), from("10.78.0.1"));
     let refused = dial("source = [\"10.99.0.0/16\"]", address).await.expect_err("no such address");
     assert!(refused.message().contains("10.99.0.0/16"), "{refused}");
 }

@@ -1,7 +1,7 @@
 //! A set of marked ids in limited memory.
 //!
 //! This is a Bloom filter. It always returns true for marked ids, and also for about one in two
-//! thousand others. Those remain until a later collection, which uses another salt.
+//! thousand others. Those remain until a later GC run, which uses another salt.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +11,7 @@ use outrider_proto::ids::ChunkId;
 const BITS_PER_ID: u64 = 16;
 const PROBES: u64 = 8;
 /// Minimum size in 64-bit words, so that small stores have room for ids that are added during a
-/// collection.
+/// GC run.
 const MIN_WORDS: u64 = 1 << 13;
 
 /// The marked ids. Ids can be marked while other threads read.

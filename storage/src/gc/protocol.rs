@@ -85,7 +85,7 @@ pub struct GcProgress {
     pub retained_bytes: u64,
     /// The largest share of a placement group that is to be removed, in thousandths.
     pub worst_permille: u32,
-    /// Why the collection makes no progress; empty: no problem.
+    /// Why the GC run makes no progress; empty: no problem.
     pub problem: String,
 }
 

@@ -129,7 +129,7 @@ impl Committer {
                 // The reader may be gone, but the damage that it found still has to be recorded.
                 let _ = done.send(self.forget(&found_by, at, &why));
             }
-            // A canceled collection does not need an answer.
+            // A canceled GC run does not need an answer.
             Command::Boundary { done } => drop(done.send(self.boundary())),
             Command::Sweep { entries, done } => drop(done.send(self.sweep(&entries))),
             Command::ForgetNames { space, names, done } => {

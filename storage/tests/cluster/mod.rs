@@ -66,7 +66,7 @@ pub fn record(n: u32) -> Record {
 pub fn client_limits() -> outrider_storage_client::Limits {
     outrider_storage_client::Limits {
         first_pause: Duration::from_millis(5),
-        longest_pause: Duration::from_millis(50),
+        max_pause: Duration::from_millis(50),
         barrier_attempts: 3,
         ..Default::default()
     }

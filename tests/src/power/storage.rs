@@ -84,7 +84,7 @@ impl StorageNodes {
         // Long timeouts, because the emulated processor is slow.
         let limits = Limits {
             connect: Duration::from_secs(15),
-            longest_pause: Duration::from_millis(200),
+            max_pause: Duration::from_millis(200),
             ..Limits::default()
         };
         let identity = site.identity(Role::Node, "host");

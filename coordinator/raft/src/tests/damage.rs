@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 
 use super::{entry, log_id, open};
 use crate::admission::Participation;
-use crate::store::{Store, StoreError};
+use crate::store::{RaftStoreError, Store};
 
 /// A closed folder with a vote, a snapshot of 30 entries, and 40 entries after the 20 that were
 /// purged.
@@ -52,7 +52,7 @@ fn copy(from: &Path, to: &Path) {
 /// must be reported, and the member must not vote.
 async fn judge(dir: &Path, what: &str) -> bool {
     if let Err(error) = Store::open(dir, 1) {
-        assert!(matches!(error, StoreError::Damaged(_)), "{what}: {error}");
+        assert!(matches!(error, RaftStoreError::Damaged(_)), "{what}: {error}");
         assert!(error.to_string().contains("coordinator force-new"), "{error}");
         // If there are other members, they refill this one, and the damaged files are kept.
         let store = open(dir);

@@ -10,7 +10,7 @@ use super::log_id;
 use super::lossy::LossyDisk;
 use crate::admission::{Participation, ReturnBounds};
 use crate::sled_migration::SledDatabase;
-use crate::store::{Store, StoreError};
+use crate::store::{RaftStoreError, Store};
 
 const HOSTS: u64 = 1500;
 
@@ -64,11 +64,13 @@ fn write_old(dir: &Path) {
 }
 
 /// sled releases its lock a moment after its last handle is dropped, without a notification.
-fn released<T>(mut open: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn released<T>(mut open: impl FnMut() -> Result<T, RaftStoreError>) -> Result<T, RaftStoreError> {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         match open() {
-            Err(StoreError::Old { .. }) if Instant::now() < deadline => std::thread::yield_now(),
+            Err(RaftStoreError::Old { .. }) if Instant::now() < deadline => {
+                std::thread::yield_now()
+            }
             opened => return opened,
         }
     }
@@ -92,9 +94,9 @@ async fn assert_moved(dir: &Path, when: &str) {
     assert!(guard.expect("opens").is_guard().expect("read"), "{when}: older programs refuse it");
 }
 
-fn locked(dir: &Path) -> StoreError {
+fn locked(dir: &Path) -> RaftStoreError {
     let source = sled::Error::Unsupported("locked".to_owned());
-    StoreError::Old { path: dir.to_owned(), source }
+    RaftStoreError::Old { path: dir.to_owned(), source }
 }
 
 #[tokio::test]
@@ -167,7 +169,7 @@ async fn a_new_folder_is_refused_by_the_release_before_and_missed_when_it_is_gon
     drop(Store::open(dir.path(), 1).expect("a new one"));
     std::fs::remove_dir_all(dir.path().join("raft")).expect("removed");
     let error = released(|| Store::open(dir.path(), 1)).map(drop).expect_err("it had one");
-    assert!(matches!(error, StoreError::Damaged(_)), "{error}");
+    assert!(matches!(error, RaftStoreError::Damaged(_)), "{error}");
     let store = released(|| Store::open(dir.path(), 3)).expect("the others fill it");
     assert_eq!(store.admission.participation(), Participation::Empty);
 }
@@ -179,6 +181,6 @@ fn a_database_of_a_later_release_is_refused_and_stays_as_it_is() {
     db.open_tree("meta").expect("a tree").insert("format", "999").expect("written");
     drop(db);
     let error = released(|| Store::open(dir.path(), 3)).map(drop).expect_err("refused");
-    assert!(matches!(error, StoreError::Newer { found: 999, .. }), "{error}");
+    assert!(matches!(error, RaftStoreError::Newer { found: 999, .. }), "{error}");
     assert!(!dir.path().join("raft").exists());
 }

@@ -118,7 +118,7 @@ pub enum KitError {
     OtherKey,
     /// The CA cannot be recreated.
     #[error("the CA in the recovery kit cannot be used")]
-    Authority(#[from] IdentityError),
+    Ca(#[from] IdentityError),
 }
 
 fn does_not_add_up(lines: &[u32]) -> String {
@@ -143,7 +143,7 @@ impl RecoveryKit {
     /// The text of the sheet.
     ///
     /// # Errors
-    /// [`KitError::OtherKey`], [`KitError::Authority`].
+    /// [`KitError::OtherKey`], [`KitError::Ca`].
     pub fn to_text(&self) -> Result<SecretBytes, KitError> {
         let (from, until) = self.ca.validity()?;
         let mut fields = vec![

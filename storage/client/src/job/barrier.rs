@@ -27,8 +27,7 @@ impl JobStore {
         // the receipts.
         let _turn = self.inner.barrier.acquire().await.map_err(|_| ClientError::Closed)?;
         let limits = &self.inner.limits;
-        let mut pauses =
-            Backoff::new(limits.first_pause, limits.longest_pause, Backoff::any_seed());
+        let mut pauses = Backoff::new(limits.first_pause, limits.max_pause, Backoff::any_seed());
         let mut reason = None;
         self.inner.check_unblocked().await?;
         for attempt in 0.. {

@@ -226,7 +226,7 @@ impl JobSessions {
                 slot: SessionState::Connecting(self.connect(node, epoch), None),
                 backoff: Backoff::new(
                     self.limits.first_pause,
-                    self.limits.longest_pause,
+                    self.limits.max_pause,
                     Backoff::any_seed(),
                 ),
             });
@@ -250,7 +250,7 @@ impl JobSessions {
                     if error.refusal().is_some() {
                         // The node is full, read-only or behind, so it would refuse again
                         // immediately.
-                        let until = Instant::now() + self.limits.longest_pause;
+                        let until = Instant::now() + self.limits.max_pause;
                         place.slot = SessionState::Down { until, error: error.clone() };
                         return Err(error);
                     }

@@ -48,7 +48,7 @@ async fn play(index: IndexKind, acts: Vec<Action>) {
         }
     }
     world.check().await;
-    // Without running jobs, a complete collection leaves little more than the data that points
+    // Without running jobs, a complete GC run leaves little more than the data that points
     // refer to.
     world.jobs.clear();
     while world.stage != GcStep::None {
