@@ -288,10 +288,13 @@ async fn alive(members: &BTreeMap<u64, String>, identity: &Identity) -> Vec<Stri
     futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Whether a data folder has nothing to lose: it does not exist, or its coordinator never found a
-/// fabric.
+/// Whether a data folder has nothing to lose: it does not exist, it is a new volume, or its
+/// coordinator never found a fabric.
 fn is_empty(dir: &Path) -> Result<bool, RebuildError> {
-    if !dir.exists() {
+    let is_new_volume = std::fs::read_dir(dir).is_ok_and(|mut entries| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+    });
+    if !dir.exists() || is_new_volume {
         return Ok(true);
     }
     match Store::look(dir) {
