@@ -29,7 +29,12 @@ pub(crate) enum ServiceCommand {
     /// The entry point for the Windows service manager
     #[cfg(windows)]
     #[command(hide = true)]
-    Run(RoleArg),
+    Run {
+        #[command(flatten)]
+        role: RoleArg,
+        config: PathBuf,
+        log_file: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -76,11 +81,9 @@ pub(crate) async fn run(command: ServiceCommand, json: bool) -> Done {
             server.report(status)
         }
         #[cfg(windows)]
-        ServiceCommand::Run(RoleArg { role }) => {
+        ServiceCommand::Run { role: RoleArg { role }, config, log_file } => {
             use crate::roles::service::{Launch, dispatch};
-            let ServerReport { config, log, .. } =
-                Server::open(role)?.report(ServiceStatus::Changing);
-            return dispatch(Launch { role: Some(role), config, log_file: log }).await;
+            return dispatch(Launch { role: Some(role), config, log_file }).await;
         }
     };
     if json {

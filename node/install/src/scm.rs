@@ -165,7 +165,12 @@ fn failed(action: &'static str, error: Error) -> InstallError {
 fn info(machine: &Windows, program: &Path, config: &Path) -> ServiceInfo {
     let launch_arguments: Vec<OsString> = match machine.role {
         None => vec!["node".into(), "service".into(), "--config".into(), config.into()],
-        Some(role) => vec!["service".into(), "run".into(), role.as_str().into()],
+        // The paths are given, because a service has another environment than its installer.
+        Some(role) => {
+            let head = ["service", "run", role.as_str()].map(OsString::from);
+            let log = machine.paths.log.iter().map(OsString::from);
+            head.into_iter().chain([config.into()]).chain(log).collect()
+        }
     };
     ServiceInfo {
         name: machine.names.name.into(),

@@ -270,7 +270,7 @@ async fn one_service_runs_a_whole_fabric() {
             assert_eq!(machine.service(&["start", "up"], 0), "running");
         }
         eventually("the storage node is online", async || {
-            let status = machine.outrider(&["status", "--config", operator]);
+            let status = machine.outrider(&["status", "--operator-config", operator]);
             let is_online =
                 status.code == Some(0) && status.json()["status"]["storage"][0]["online"] == true;
             if is_online { Ok(()) } else { Err(format!("{status:?}")) }
