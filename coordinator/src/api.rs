@@ -47,9 +47,10 @@ pub(crate) fn proposal(leader: &Leader, error: ProposeError) -> Status {
         ProposeError::Behind(behind) => {
             status::status(&error_code::MIXED_RELEASES, format!("this {behind}"))
         }
+        // Every shutdown passes through this state, and the next leader may have the change.
         ProposeError::Stopped(fatal) => status::status(
-            &error_code::INTERNAL,
-            format!("Raft has stopped on this coordinator ({fatal}); restart it"),
+            &error_code::NO_LEADER,
+            format!("Raft has stopped on this coordinator ({fatal}); ask another one"),
         ),
     }
 }
