@@ -50,6 +50,8 @@ struct Reports {
 #[derive(Debug)]
 struct Report {
     realized: bool,
+    /// Whether it is only the definition of a libvirt domain, which several hosts may have.
+    stopped: bool,
     clustered: bool,
     owner: Option<String>,
     /// An owner event named another host after this instance appeared. The instance's own reading
@@ -57,6 +59,13 @@ struct Report {
     disowned: bool,
     /// When the host's claim began. In a cluster, the latest claim wins.
     since: Option<u64>,
+}
+
+impl Reports {
+    /// Rule F19: a stopped instance gives way to one that runs on another host.
+    fn gives_way(&self, report: &Report) -> bool {
+        report.stopped && self.by.iter().any(|(host, other)| !other.stopped && other.claims(host))
+    }
 }
 
 impl Report {
@@ -228,6 +237,7 @@ impl Follow {
         let (clustered, realized) = (facts.clustered, instance.realized);
         let report = reports.by.entry(host.to_owned()).or_insert_with(|| Report {
             realized: false,
+            stopped: false,
             clustered,
             owner: None,
             disowned: false,
@@ -235,6 +245,8 @@ impl Follow {
         });
         let appeared = realized && !report.realized;
         report.realized = realized;
+        report.stopped =
+            !facts.traits.images.is_empty() && matches!(facts.state.as_str(), "off" | "saved");
         report.clustered = clustered;
         report.owner = instance.owner;
         if appeared || fresh {
@@ -426,7 +438,8 @@ impl Follow {
         // Nearly all VMs run once, and the leader asks at each of its steps.
         let all = self.vms.iter().filter(|(key, reports)| reports.by.len() > 1 && is_placed(key));
         let twice = all.filter_map(|(key, _)| {
-            let claims = self.claims(key).filter(|(_, report)| !report.clustered);
+            let claims =
+                self.claims(key).filter(|(_, report)| !report.clustered && !report.stopped);
             let mut heard = claims.map(|(host, _)| host).filter(|host| self.heard.contains(*host));
             let (first, second) = (heard.next()?, heard.next()?);
             let hosts = [first, second].into_iter().chain(heard).map(str::to_owned);
@@ -439,7 +452,7 @@ impl Follow {
         self.vms
             .get(key)
             .into_iter()
-            .flat_map(|reports| &reports.by)
+            .flat_map(|reports| reports.by.iter().filter(|(_, report)| !reports.gives_way(report)))
             .filter(|(host, report)| report.claims(host))
             .map(|(host, report)| (host.as_str(), report))
     }
@@ -519,7 +532,9 @@ impl Follow {
     }
 
     fn instance_at(&self, key: &VmKey, host: &str) -> bool {
-        self.vms.get(key).is_some_and(|r| r.by.get(host).is_some_and(|report| report.realized))
+        self.vms.get(key).is_some_and(|r| {
+            r.by.get(host).is_some_and(|report| report.realized && !r.gives_way(report))
+        })
     }
 
     /// The original VM is gone, so a duplicate in another realm takes its place.

@@ -187,3 +187,23 @@ fn f18_a_vm_that_is_restored_with_its_uuid_is_not_a_clone() {
     l.seen("hv2", with_images(&[20], "restored"));
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
 }
+
+#[test]
+fn f19_a_definition_that_is_off_gives_way_to_the_host_that_runs_the_vm() {
+    let in_state = |state: &str| {
+        let mut instance = with_images(&[10, 1], "libvirt");
+        instance.facts.state = state.into();
+        instance
+    };
+    let mut l = production();
+    l.inventory("hv2", vec![in_state("off")]);
+    assert_eq!((l.at(&key(1)), l.follow.twice()), (Some(("hv1", 1)), vec![]));
+    l.seen("hv1", in_state("off"));
+    assert_eq!((l.at(&key(1)), l.follow.twice()), (Some(("hv1", 1)), vec![]), "off on both");
+    l.seen("hv2", in_state("running"));
+    assert_eq!(l.at(&key(1)), Some(("hv2", 2)));
+    l.seen("hv1", in_state("running"));
+    assert_eq!(l.at(&key(1)), Some(("hv2", 2)), "the holder keeps it while it runs it");
+    l.seen("hv2", in_state("saved"));
+    assert_eq!(l.at(&key(1)), Some(("hv1", 3)));
+}
