@@ -1,11 +1,12 @@
 //! Writes the disks of a recovery point into a folder, for people and tools. No VM is made of them.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use outrider_disk::DiskError;
 use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 use outrider_proto::ids::CheckpointId;
-use outrider_proto::manifest::{DiskManifest, Manifest};
+use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 
 use super::DISKS;
 use super::Reader;
@@ -16,8 +17,8 @@ use super::disk_files;
 use super::remove_file;
 use super::safe_name;
 
-/// Writes the disks of a recovery point into a folder, in manifest order. Fails if a file exists. Removes
-/// what it has written when it fails.
+/// Writes the disks of a recovery point into a folder, in manifest order, and then the files that define
+/// a libvirt domain. Fails if a file exists. Removes what it has written when it fails.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -52,7 +53,49 @@ async fn write_disks(
         }
         names.push(name);
     }
+    // Only this kind of definition is of use without Outrider.
+    let is_domain = manifest.config.iter().any(|file| file.name.ends_with(".xml"));
+    for file in manifest.config.iter().filter(|_| is_domain) {
+        let name = disk_files::unlike(&names, safe_name(&file.name, "configuration"));
+        if let Err(e) = write_config(reader, file, manifest.chunk_size, dir.join(&name)).await {
+            remove_files(names.iter().map(|name| dir.join(name)).collect()).await;
+            return Err(e);
+        }
+        names.push(name);
+    }
     Ok(names.iter().map(|name| dir.join(name)).collect())
+}
+
+/// Writes a small configuration file. Only its owner may read it, because it may hold keys.
+async fn write_config(
+    reader: &Reader,
+    file: &ConfigFile,
+    chunk_size: u32,
+    path: PathBuf,
+) -> Result<(), RestoreError> {
+    let mut content = Vec::new();
+    for id in &file.chunks {
+        match id.is_hole() {
+            true => content
+                .resize(file.size.min(content.len() as u64 + u64::from(chunk_size)) as usize, 0),
+            false => content.extend_from_slice(&disk::open_chunk(reader, *id).await?),
+        }
+    }
+    if content.len() as u64 != file.size {
+        return Err(RestoreError::Configuration { name: file.name.clone() });
+    }
+    let write = move || {
+        let mut options = std::fs::File::options();
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let written = options.write(true).create_new(true).open(&path).and_then(|mut file| {
+            file.write_all(&content)
+                .and_then(|()| file.sync_all())
+                .inspect_err(|_| _ = remove_file(&path))
+        });
+        written.map_err(|source| DiskError::Io { path, op: "write", source })
+    };
+    Ok(blocking(write).await??)
 }
 
 /// A disk file of [`export_tree`].
