@@ -58,9 +58,13 @@ pub(crate) fn plan(
     let disk_bytes = size(point);
     let mut all = flaws::obstacles(state, point, &live.storage_outage);
     all.extend(obstacles(state, live, point, &restore, in_the_way));
+    let converted = conversion(state, point, &restore.host).unwrap_or_else(|obstacle| {
+        all.push(obstacle);
+        Vec::new()
+    });
     Ok(rpc::RestorePlan {
         point: Some(view::point(state, point)),
-        remarks: [flaws::warnings(state, point), remarks(point)].concat(),
+        remarks: [flaws::warnings(state, point), remarks(point), converted].concat(),
         replaces: in_the_way
             .filter(|_| restore.options.overwrite)
             .map(|(_, vm)| vm.name.clone())
@@ -74,6 +78,25 @@ pub(crate) fn plan(
         name: restore.name,
         folder: restore.folder,
     })
+}
+
+/// What is lost if the host has to convert the point from another hypervisor, or why it cannot.
+fn conversion(state: &State, point: &Point, host: &str) -> Result<Vec<String>, String> {
+    let source = point.hosts.last().and_then(|source| state.hosts.get(source));
+    let (Some(source), Some(target)) = (source, state.hosts.get(host)) else {
+        return Ok(Vec::new());
+    };
+    let (from, to) = (&source.hypervisor, &target.hypervisor);
+    match target.capabilities().restore_rank(from) {
+        Some(0) => Ok(Vec::new()),
+        Some(_) => Ok(vec![
+            format!("The VM is converted from {from} to {to}. It keeps its firmware type, memory and processors, and gets emulated disks and adapters, for which its guest needs drivers."),
+            "Lost, if it has them: its virtual TPM, Secure Boot, UEFI boot entries, checkpoints, saved state, dynamic memory, VLAN settings and DVD drives.".into(),
+        ]),
+        None => Err(format!(
+            "host {host} runs {to} and cannot make a VM of a recovery point of {from}: choose another host, or use `outrider export`"
+        )),
+    }
 }
 
 fn size(point: &Point) -> u64 {
