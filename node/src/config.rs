@@ -37,7 +37,7 @@ pub struct Config {
     /// Address of the simulated cluster; only with `hypervisor = "lab"`.
     #[serde(default)]
     pub lab: Option<LabConfig>,
-    /// QEMU settings; only for `hypervisor = "qemu"`.
+    /// QEMU settings; only for `hypervisor = "qemu"` and `"libvirt"`.
     #[serde(default)]
     pub qemu: QemuConfig,
     /// Upper bounds on memory and concurrency.
@@ -79,6 +79,8 @@ pub enum HypervisorKind {
     Lab,
     /// QEMU and KVM of this machine, through QMP (Unix only).
     Qemu,
+    /// QEMU and KVM under the libvirt of this machine (Unix only).
+    Libvirt,
 }
 
 impl Default for HypervisorKind {

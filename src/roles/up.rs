@@ -77,8 +77,13 @@ impl SiteArgs {
                 MemberSpec { name: host.clone(), host: own.map(|ip| ip.to_string()), port: None }
             }
         };
-        let site_options =
-            SiteOptions { dir, storage: &self.storage, host: &host, address: &address };
+        let site_options = SiteOptions {
+            dir,
+            storage: &self.storage,
+            host: &host,
+            address: &address,
+            libvirt: outrider_backends::has_libvirt(),
+        };
         Ok(prepare(&site_options)?)
     }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn connect(
 ) -> Result<Arc<dyn Hypervisor>, NodeError> {
     match config.hypervisor {
         HypervisorKind::Hyperv => this_host(config),
-        HypervisorKind::Qemu => connect_qemu(config, fabric, tasks).await,
+        HypervisorKind::Qemu | HypervisorKind::Libvirt => connect_qemu(config, fabric, tasks).await,
         HypervisorKind::Lab => {
             let lab = config.lab.as_ref().ok_or_else(|| NodeError::Config {
                 key: "[lab] address",
@@ -54,6 +54,15 @@ async fn connect_qemu(
     fabric: FabricId,
     tasks: &TaskGroup,
 ) -> Result<Arc<dyn Hypervisor>, NodeError> {
+    if config.hypervisor == HypervisorKind::Libvirt {
+        let (settings, tasks) = (config.qemu.clone(), tasks.child("libvirt"));
+        return Ok(Arc::new(outrider_libvirt::Libvirt::start(
+            settings,
+            &config.scratch_dir,
+            fabric,
+            tasks,
+        )));
+    }
     let started = outrider_qemu::Qemu::start(
         config.qemu.clone(),
         &config.scratch_dir,

@@ -48,6 +48,9 @@ pub(crate) async fn examine(config: &Config) -> Vec<Finding> {
 /// Checks a hypervisor without WMI.
 #[cfg(unix)]
 async fn hypervisor(config: &Config, out: &mut Vec<Finding>) {
+    if config.hypervisor == HypervisorKind::Libvirt {
+        return out.extend(outrider_libvirt::examine(&config.qemu).await);
+    }
     let status = config.status_file.as_deref().and_then(Status::read).filter(|s| !s.ended);
     // A killed agent could not record its end in the file, so check its process.
     let agent = status.map(|s| s.pid).filter(|pid| Path::new(&format!("/proc/{pid}")).exists());
@@ -81,7 +84,7 @@ async fn transport(config: &Config) -> Result<Option<Transport>, Finding> {
         }
         #[cfg(not(windows))]
         HypervisorKind::Hyperv => Err(stops(outrider_node::NodeError::NoHyperV.to_string())),
-        HypervisorKind::Qemu => Ok(None),
+        HypervisorKind::Qemu | HypervisorKind::Libvirt => Ok(None),
     }
 }
 

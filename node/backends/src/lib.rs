@@ -20,6 +20,15 @@ pub use outrider_qemu::{Gateway, image::writer::create as create_image};
 #[cfg(not(unix))]
 pub use without_qemu::{Gateway, create_image};
 
+/// Whether this machine runs libvirt, so that a new agent should use it.
+#[must_use]
+pub fn has_libvirt() -> bool {
+    #[cfg(unix)]
+    return outrider_libvirt::is_available();
+    #[cfg(not(unix))]
+    false
+}
+
 /// All backends of this build.
 pub struct BuiltIn;
 

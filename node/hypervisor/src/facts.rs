@@ -35,6 +35,8 @@ pub struct VmFacts {
     pub checkpoints_beside_disks: Option<bool>,
     /// Its cluster group; `None` for a VM that is not highly available.
     pub group: Option<ClusterGroupState>,
+    /// Why changes of its disks cannot be tracked now, as a sentence for the recovery point.
+    pub untracked: Option<&'static str>,
     /// The host it runs on.
     pub host: HostState,
 }

@@ -13,6 +13,10 @@ pub struct NewVm {
     pub definition: PathBuf,
     /// The properties that the VM had at the recovery point, whichever hypervisor ran it.
     pub machine: Machine,
+    /// The GUID of the VM of the recovery point.
+    pub original: Option<VmGuid>,
+    /// The slots of the disks whose logical sectors have 4,096 bytes.
+    pub disks_with_4k_sectors: Vec<String>,
     /// Folder with all files of the VM.
     pub folder: PathBuf,
     /// Display name.

@@ -115,7 +115,7 @@ impl Machine for Linux {
     }
 
     fn hypervisor(&self) -> &'static str {
-        "qemu"
+        if self.is_live() && outrider_backends::has_libvirt() { "libvirt" } else { "qemu" }
     }
 
     fn cluster(&self) -> Option<String> {

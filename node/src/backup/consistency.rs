@@ -187,6 +187,17 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
                 unmet: vec![],
             };
         }
+        PowerState::Saved if state.facts.guest.kind == GuestKind::QemuAgent => {
+            return only(
+                way(
+                    Method::AsItIs,
+                    Consistency::Crash,
+                    "the VM was saved, and its memory is not part of the point",
+                ),
+                "it is saved",
+                "start it, or accept crash consistency",
+            );
+        }
         PowerState::Saved => {
             return only(
                 way(
@@ -373,8 +384,8 @@ fn service_obstacle(
 
 fn of_qemu(service: ServiceState) -> Option<(&'static str, &'static str)> {
     (!service.answers()).then_some((
-        "its QEMU guest agent is unreachable: there is no socket NAME.qga beside the monitor",
-        "install qemu-guest-agent in the guest and give the VM its port and socket (docs/qemu.md), or accept crash consistency",
+        "its QEMU guest agent is not connected",
+        "install qemu-guest-agent in the guest and give the VM its channel (docs/libvirt.md, docs/qemu.md), or accept crash consistency",
     ))
 }
 

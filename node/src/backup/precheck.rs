@@ -103,6 +103,9 @@ pub fn check(state: &VmState, situation: Situation<'_>) -> (Option<Obstacle>, Ve
 /// reference point; `None` if it can.
 #[must_use]
 pub fn untracked(state: &VmState) -> Option<String> {
+    if let Some(reason) = state.facts.untracked {
+        return Some(reason.into());
+    }
     let vm = &state.vm;
     if vm.replica != outrider_hypervisor::ReplicaRole::None {
         return Some(

@@ -25,9 +25,11 @@ impl Config {
         }
         match self.hypervisor {
             HypervisorKind::Hyperv if cfg!(not(windows)) => Err(NodeError::NoHyperV),
-            HypervisorKind::Qemu if cfg!(not(unix)) => Err(NodeError::Qemu(
-                "its monitors are Unix sockets, which this system does not have".into(),
-            )),
+            HypervisorKind::Qemu | HypervisorKind::Libvirt if cfg!(not(unix)) => {
+                Err(NodeError::Qemu(
+                    "its monitors are Unix sockets, which this system does not have".into(),
+                ))
+            }
             HypervisorKind::Lab if self.lab.is_none() => {
                 wrong("[lab] address", "", "it is needed with hypervisor = \"lab\"")
             }

@@ -193,9 +193,10 @@ impl<'a> Restore<'a> {
             }
         }
         let definition = definition.ok_or_else(|| {
-            JobError::Unrestorable(format!(
-                "recovery point {} holds no VM definition of this hypervisor; restore its disks alone",
-                self.manifest.point
+            JobError::Unfit(format!(
+                "recovery point {} holds no VM definition that {} can use: restore it on a host with the hypervisor that it \
+                 was made on, or write its disks to a folder with `outrider export`",
+                self.manifest.point, context.hypervisor.name()
             ))
         })?;
         // Check now: writing the disks may take hours before the VM is defined.
@@ -252,6 +253,11 @@ impl<'a> Restore<'a> {
         let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
         NewVm {
             definition,
+            original: Some(self.manifest.vm.guid),
+            disks_with_4k_sectors: {
+                let disks = self.manifest.disks.iter().filter(|disk| disk.logical_sector == 4096);
+                disks.map(|disk| disk.slot.clone()).collect()
+            },
             machine: self.manifest.machine.clone(),
             folder: self.target.folder.clone(),
             name: self.target.name.clone(),

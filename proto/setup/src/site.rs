@@ -40,6 +40,8 @@ pub struct SiteOptions<'a> {
     pub host: &'a str,
     /// Address under which other machines reach this one.
     pub address: &'a MemberSpec,
+    /// Whether libvirt runs this host's VMs.
+    pub libvirt: bool,
 }
 
 /// Configuration files of the members that run on this machine.
@@ -183,7 +185,9 @@ fn make(options: &SiteOptions<'_>, dir: &Path) -> Result<(), SetupError> {
         storage.push(write(Role::Storage, name, listen, &more)?);
     }
     let mut more = Vec::new();
-    if cfg!(unix) {
+    if options.libvirt {
+        more.push(("hypervisor", quoted("libvirt")));
+    } else if cfg!(unix) {
         let base = absolute(options.dir);
         // Restores use the folder only if it exists.
         fs::create_dir_durable(&base.join("images"))?;
@@ -223,8 +227,13 @@ mod tests {
         let (base, disk) = (dir.path().join("site"), dir.path().join("disk"));
         let address = crate::member::member("x=127.0.0.9:7000").expect("an address");
         let storage = [disk.clone()];
-        let options =
-            SiteOptions { dir: &base, storage: &storage, host: "kvm 1", address: &address };
+        let options = SiteOptions {
+            dir: &base,
+            storage: &storage,
+            host: "kvm 1",
+            address: &address,
+            libvirt: false,
+        };
         std::fs::create_dir_all(base.join("fabric.unfinished/ca")).expect("an interrupted start");
         let (made, first) = prepare(&options).expect("made");
         let second = prepare(&options).expect_err("the first start may still be rolled back");

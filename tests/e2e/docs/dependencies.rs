@@ -85,8 +85,21 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "outrider-libvirt",
+        &[
+            "outrider-disk",
+            "outrider-export",
+            "outrider-hypervisor",
+            "outrider-process",
+            "outrider-proto",
+            "outrider-qemu",
+            "outrider-wmi",
+        ],
+    ),
+    (
         "outrider-backends",
         &[
+            "outrider-libvirt",
             "outrider-disk",
             "outrider-files",
             "outrider-hyperv",

@@ -1,0 +1,197 @@
+//! The backing chain of a disk, with its dirty bitmaps. QEMU reports it while the domain runs, and
+//! `qemu-img` while it is off.
+
+use std::path::Path;
+
+use outrider_hypervisor::history::{ImageFile, ImageHistory};
+use outrider_qemu::image::overlay::qemu_img;
+use outrider_qemu::{BitmapNames, OwnBitmap};
+use outrider_qemu::{DirtyBitmap, identify_image};
+use serde_json::{Value, json};
+
+use crate::domain::{Disk, Domain, Image};
+use crate::error::LibvirtError;
+use crate::{Host, blocking};
+
+/// A disk with its images.
+#[derive(Debug, Clone)]
+pub(crate) struct Chain {
+    pub(crate) disk: Disk,
+    /// The image that the guest writes to.
+    pub(crate) top: Layer,
+    pub(crate) backing: Vec<Layer>,
+}
+
+/// An image of a chain.
+#[derive(Debug, Clone)]
+pub(crate) struct Layer {
+    pub(crate) path: String,
+    pub(crate) format: String,
+    /// Its block node; `None` while the domain is off.
+    pub(crate) node: Option<String>,
+    pub(crate) bitmaps: Vec<DirtyBitmap>,
+    /// QEMU's `ImageInfo`.
+    info: Value,
+}
+
+impl Chain {
+    pub(crate) fn layers(&self) -> impl Iterator<Item = &Layer> {
+        std::iter::once(&self.top).chain(&self.backing)
+    }
+
+    /// Reads the identities of the files.
+    pub(crate) async fn history(&self, names: &BitmapNames) -> ImageHistory {
+        let ours = |layer: &Layer| {
+            let parsed = layer.bitmaps.iter().filter_map(|bitmap| names.parse(&bitmap.name));
+            let ids = parsed.filter_map(|ours| match ours {
+                OwnBitmap::Since(id) => Some(id.to_string()),
+                OwnBitmap::Changes(_) => None,
+            });
+            (layer.path.clone(), ids.collect::<Vec<_>>())
+        };
+        let layers: Vec<_> = self.layers().map(ours).collect();
+        let images = blocking(|| {
+            let image = |(depth, (path, bitmaps)): (usize, (String, _))| ImageFile {
+                modified_ns: if depth > 0 {
+                    outrider_qemu::modified_ns(Path::new(&path))
+                } else {
+                    0
+                },
+                bitmaps,
+                ..identify_image(Path::new(&path))
+            };
+            layers.into_iter().enumerate().map(image).collect()
+        });
+        // Block jobs are not counted, so a merge that changes the tracked image ends the base.
+        ImageHistory {
+            images: images.await,
+            raw: self.top.format == "raw",
+            ..ImageHistory::default()
+        }
+    }
+}
+
+impl Layer {
+    /// The size that the guest sees, in bytes.
+    pub(crate) fn size(&self) -> u64 {
+        self.info["virtual-size"].as_u64().unwrap_or(0)
+    }
+
+    pub(crate) fn cluster_size(&self) -> Option<u32> {
+        self.info["cluster-size"].as_u64().and_then(|size| size.try_into().ok())
+    }
+
+    pub(crate) fn stores_bitmaps(&self) -> bool {
+        self.format == "qcow2" && self.info["format-specific"]["data"]["compat"] != "0.10"
+    }
+
+    pub(crate) fn has_internal_snapshots(&self) -> bool {
+        self.info["snapshots"].as_array().is_some_and(|all| !all.is_empty())
+    }
+
+    /// From `query-named-block-nodes`. Newer libvirt has no format node for a raw image.
+    fn of_node(image: &Image, nodes: &Value) -> Option<Self> {
+        let index = image.index?;
+        let names = ["format", "storage"].map(|kind| format!("libvirt-{index}-{kind}"));
+        let find =
+            |name: &String| nodes.as_array()?.iter().find(|node| node["node-name"] == **name);
+        let (name, node) = names.iter().find_map(|name| Some((name, find(name)?)))?;
+        Some(Self {
+            path: image.path.clone(),
+            format: image.format.clone(),
+            node: Some(name.clone()),
+            bitmaps: outrider_qemu::bitmaps(node),
+            info: node["image"].clone(),
+        })
+    }
+
+    /// From `qemu-img info`.
+    fn of_file(info: Value) -> Self {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let stored = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
+        let bitmaps = stored.map(|bitmap| {
+            let has = |flag: &str| {
+                bitmap["flags"].as_array().is_some_and(|all| all.iter().any(|f| f == flag))
+            };
+            DirtyBitmap {
+                name: text(&bitmap["name"]),
+                recording: has("auto"),
+                inconsistent: has("in-use"),
+            }
+        });
+        Self {
+            path: text(&info["filename"]),
+            format: text(&info["format"]),
+            node: None,
+            bitmaps: bitmaps.collect(),
+            info,
+        }
+    }
+}
+
+impl Host {
+    /// The chains of the disks that a backup reads.
+    pub(crate) async fn chains(&self, domain: &Domain) -> Result<Vec<Chain>, LibvirtError> {
+        if domain.run_id.is_none() {
+            let mut chains = Vec::new();
+            for disk in domain.captured_disks() {
+                chains.push(chain_at_rest(domain, disk).await?);
+            }
+            return Ok(chains);
+        }
+        let nodes =
+            self.client.qmp(domain.vm, "query-named-block-nodes", json!({ "flat": true })).await?;
+        let chain = |disk: &Disk| {
+            let backing = disk.backing.iter().map(|image| Layer::of_node(image, &nodes));
+            let (top, backing) =
+                (Layer::of_node(&disk.top, &nodes)?, backing.collect::<Option<_>>()?);
+            Some(Chain { disk: disk.clone(), top, backing })
+        };
+        let changed =
+            || LibvirtError::Busy { name: domain.name.clone(), reason: "its disks are changing" };
+        domain.captured_disks().map(chain).collect::<Option<_>>().ok_or_else(changed)
+    }
+}
+
+/// The images that a disk's own files name, top first. Takes no lock.
+pub(crate) async fn layers_in_files(top: &Image) -> Result<Vec<Layer>, LibvirtError> {
+    let arguments =
+        ["info", "-U", "--backing-chain", "--output=json", "-f", &top.format, &top.path];
+    let output = qemu_img(arguments).await;
+    let infos = output.and_then(|json| Ok(serde_json::from_slice::<Vec<Value>>(&json)?));
+    Ok(infos
+        .map_err(LibvirtError::file("inspect", &top.path))?
+        .into_iter()
+        .map(Layer::of_file)
+        .collect())
+}
+
+async fn chain_at_rest(domain: &Domain, disk: &Disk) -> Result<Chain, LibvirtError> {
+    let needs_running = |reason| LibvirtError::NeedsRunning {
+        name: domain.name.clone(),
+        target: disk.target.clone(),
+        reason,
+    };
+    if !disk.images().all(|image| image.is_plain) {
+        return Err(needs_running("it is on the network, encrypted, or in an inactive pool"));
+    }
+    let mut layers = layers_in_files(&disk.top).await?;
+    if !layers.iter().all(|layer| layer.path.starts_with('/')) {
+        return Err(needs_running("one of its backing images is not a local file"));
+    }
+    // libvirt follows the XML where it differs from the files; the tools follow the files.
+    let listed: Vec<(String, String)> =
+        disk.images().map(|i| (i.path.clone(), i.format.clone())).collect();
+    let found: Vec<(String, String)> =
+        layers.iter().map(|l| (l.path.clone(), l.format.clone())).collect();
+    let fits =
+        if disk.chain_complete { found.len() == listed.len() } else { found.len() >= listed.len() };
+    let agree = blocking(move || {
+        let real = |path: &str| std::fs::canonicalize(path).ok();
+        listed.iter().zip(&found).all(|(a, b)| a.1 == b.1 && real(&a.0) == real(&b.0))
+    });
+    if !fits || !agree.await {
+        return Err(needs_running("its XML names other backing images than its files do"));
+    }
+    Ok(Chain { disk: disk.clone(), top: layers.remove(0), backing: layers })
+}

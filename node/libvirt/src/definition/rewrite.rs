@@ -1,0 +1,349 @@
+//! Turns the XML of a recovery point into that of the restored domain. Pure.
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::NewVm;
+use outrider_proto::ids::VmGuid;
+use roxmltree::{Document, Node};
+
+use super::{DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
+use crate::domain::Disk;
+use crate::error::LibvirtError;
+use crate::xml::{XmlEdits, child, child_attribute, child_text, children, escape};
+
+/// What a domain is restored as.
+pub(crate) struct RewriteRequest<'a> {
+    pub(crate) new: &'a NewVm,
+    pub(crate) vm: VmGuid,
+    /// Where the domain keeps its UEFI variables.
+    pub(crate) nvram: &'a Path,
+    pub(crate) host: &'a TargetHost,
+    pub(crate) file_exists: &'a dyn Fn(&Path) -> bool,
+}
+
+struct Rewriter<'a> {
+    request: &'a RewriteRequest<'a>,
+    /// Whether the domain takes the original's place, so that it may use the original's other disks.
+    in_place: bool,
+    edits: XmlEdits,
+    notes: Vec<String>,
+}
+
+pub(crate) fn rewrite(xml: &str, request: &RewriteRequest<'_>) -> Result<DomainPlan, LibvirtError> {
+    let document = Document::parse(xml)?;
+    let root = document.root_element();
+    let devices = child(root, "devices").ok_or(LibvirtError::NotADomain)?;
+    let original = child_text(root, "uuid").and_then(|uuid| uuid.trim().parse::<VmGuid>().ok());
+    let new = request.new;
+    let in_place = new.keep_guid && new.replaces == original;
+    let mut rewriter =
+        Rewriter { request, in_place, edits: XmlEdits::default(), notes: Vec::new() };
+    rewriter.identity(root);
+    let slots: Vec<String> = children(devices, "disk").filter_map(|d| rewriter.disk(d)).collect();
+    if let Some((slot, _)) = new.disks.iter().find(|(slot, _)| !slots.contains(slot)) {
+        return Err(LibvirtError::DiskNotInDefinition { slot: slot.clone() });
+    }
+    children(devices, "interface").for_each(|interface| rewriter.interface(interface));
+    if !new.keep_guid {
+        devices.children().for_each(|device| rewriter.separate_from_original(device));
+        for passed in children(root, "commandline") {
+            rewriter.edits.remove(passed);
+            rewriter.notes.push(
+                "its <qemu:commandline> was left out, because it may name files and sockets of the original".into(),
+            );
+        }
+    }
+    Ok(DomainPlan { xml: rewriter.edits.apply(xml), notes: rewriter.notes })
+}
+
+impl Rewriter<'_> {
+    fn identity(&mut self, root: Node<'_, '_>) {
+        let RewriteRequest { new, vm, nvram, .. } = self.request;
+        self.edits.remove_attribute(root, "id");
+        for node in root.children() {
+            match node.tag_name().name() {
+                "name" => self.edits.replace(node, format!("<name>{}</name>", escape(&new.name))),
+                "uuid" => self.edits.replace(node, format!("<uuid>{vm}</uuid>")),
+                // A new generation id tells the guest that it was taken back in time.
+                "genid" => self.edits.replace(node, "<genid/>".into()),
+                // libvirt assigns these labels at each start.
+                "seclabel" if node.attribute("type") == Some("dynamic") => self.edits.remove(node),
+                "sysinfo" => {
+                    for entry in node.descendants().filter(|n| n.attribute("name") == Some("uuid"))
+                    {
+                        self.edits.replace(entry, format!("<entry name='uuid'>{vm}</entry>"));
+                    }
+                }
+                _ => {}
+            }
+        }
+        if let Some(node) = child(root, "os").and_then(|os| child(os, "nvram")) {
+            let kept = node.attributes().filter(|a| a.name() != "type");
+            let kept: String =
+                kept.map(|a| format!(" {}='{}'", a.name(), escape(a.value()))).collect();
+            self.edits.replace(node, format!("<nvram{kept}>{}</nvram>", escape(nvram.display())));
+        }
+    }
+
+    /// Returns the disk's slot if the recovery point holds it.
+    fn disk(&mut self, node: Node<'_, '_>) -> Option<String> {
+        let disk = Disk::parse(node);
+        let new = self.request.new;
+        let held = disk.as_ref().and_then(|d| new.disks.iter().find(|(slot, _)| *slot == d.slot));
+        if let Some((slot, file)) = held {
+            self.restored_disk(node, file);
+            return Some(slot.clone());
+        }
+        let source = child(node, "source")?;
+        let target = child_attribute(node, "target", "dev").unwrap_or_default();
+        let file = source.attribute("file").or(source.attribute("dev"));
+        let is_missing = file.is_some_and(|file| !(self.request.file_exists)(Path::new(file)));
+        if !is_missing && (self.in_place || child(node, "readonly").is_some()) {
+            return None;
+        }
+        if disk.is_some() {
+            self.edits.remove(node);
+            self.notes
+                .push(format!("disk {target} was left out: the recovery point does not hold it"));
+        } else {
+            self.edits.remove(source);
+            let medium = file.unwrap_or("its medium");
+            self.notes.push(format!(
+                "drive {target} is empty: the recovery point does not hold {medium}"
+            ));
+        }
+        None
+    }
+
+    fn restored_disk(&mut self, node: Node<'_, '_>, file: &Path) {
+        self.edits.set_attribute(node, "type", "file");
+        if node.descendants().any(|n| n.has_tag_name("encryption")) {
+            self.notes
+                .push(format!("{} is not encrypted, although the original was", file.display()));
+        }
+        for part in node.children() {
+            match part.tag_name().name() {
+                "source" => {
+                    self.edits
+                        .replace(part, format!("<source file='{}'/>", escape(file.display())));
+                }
+                "driver" => {
+                    self.edits.set_attribute(part, "type", image_format(file));
+                    for (name, value) in
+                        PAUSE_ON_ERROR.into_iter().filter(|_| self.request.new.exported)
+                    {
+                        self.edits.set_attribute(part, name, value);
+                    }
+                }
+                "backingStore" | "mirror" | "auth" | "encryption" => self.edits.remove(part),
+                _ => {}
+            }
+        }
+    }
+
+    fn interface(&mut self, node: Node<'_, '_>) {
+        let RewriteRequest { new, host, .. } = self.request;
+        let kind = node.attribute("type").unwrap_or_default();
+        let source = child(node, "source");
+        let attached = source.and_then(|s| s.attribute("network").or(s.attribute("bridge")));
+        let choice = attached.and_then(|name| chosen_network(&new.networks, &[name]));
+        let wanted = choice.or(attached);
+        // Such an adapter has a device, a socket or a port that only one VM can use.
+        let is_exclusive = wanted.is_none() && !matches!(kind, "direct" | "user");
+        let replacement = match wanted {
+            _ if new.networks.disconnect => Some(None),
+            Some(name) if choice.is_none() && host.attachment(name).is_some() => None,
+            Some(name) => Some(host.attachment(name)),
+            None => (is_exclusive && !new.keep_guid).then_some(None),
+        };
+        let Some(attachment) = replacement else {
+            let own = node.children().filter(|n| n.has_tag_name("mac") || n.has_tag_name("target"));
+            own.filter(|_| !new.keep_guid).for_each(|part| self.edits.remove(part));
+            source.into_iter().for_each(|source| self.edits.remove_attribute(source, "portid"));
+            return;
+        };
+        if attachment.is_none() && !new.networks.disconnect {
+            self.notes.push(match wanted {
+                Some(name) => format!(
+                    "an adapter is disconnected: this host has no active network or bridge {name:?}; choose one with --switch"
+                ),
+                None => format!("an adapter of type {kind} is disconnected: its device belongs to the original"),
+            });
+        }
+        let is_kept = |part: &Node<'_, '_>| match part.tag_name().name() {
+            "mac" => new.keep_guid,
+            name => matches!(name, "model" | "address" | "boot" | "rom"),
+        };
+        let text = node.document().input_text();
+        let parts: String =
+            node.children().filter(is_kept).map(|part| &text[part.range()]).collect();
+        self.edits.replace(node, super::interface(attachment, &parts));
+    }
+
+    /// Keeps a copy away from the files, sockets, ports and devices of the original.
+    fn separate_from_original(&mut self, device: Node<'_, '_>) {
+        let name = device.tag_name().name();
+        match name {
+            "serial" | "console" | "parallel" | "channel" => self.character_device(device),
+            "graphics" => {
+                for attribute in ["port", "tlsPort", "websocket", "socket"] {
+                    self.edits.remove_attribute(device, attribute);
+                }
+                if device.has_attribute("autoport") {
+                    self.edits.set_attribute(device, "autoport", "yes");
+                }
+                children(device, "listen").for_each(|l| self.edits.remove_attribute(l, "socket"));
+            }
+            "vsock" => {
+                children(device, "cid")
+                    .for_each(|cid| self.edits.replace(cid, "<cid auto='yes'/>".into()));
+            }
+            "tpm" if child_attribute(device, "backend", "type") == Some("emulator") => {
+                let sources = device.descendants().filter(|n| n.has_tag_name("source"));
+                sources.for_each(|source| self.edits.remove(source));
+            }
+            "memory" if !device.descendants().any(|n| n.has_tag_name("path")) => {}
+            "redirdev" | "smartcard" if device.attribute("type") == Some("spicevmc") => {}
+            "input" if child(device, "source").is_none() => {}
+            "hostdev" | "filesystem" | "shmem" | "lease" | "tpm" | "memory" | "redirdev"
+            | "smartcard" | "input" | "pstore" => {
+                self.edits.remove(device);
+                self.notes
+                    .push(format!("its <{name}> device was left out: it belongs to the original"));
+            }
+            _ => {}
+        }
+    }
+
+    fn character_device(&mut self, device: Node<'_, '_>) {
+        let folder = &self.request.new.folder;
+        let own = |path: &str| -> PathBuf {
+            folder.join(Path::new(path).file_name().unwrap_or_default())
+        };
+        for log in children(device, "log") {
+            self.edits.set_attribute(
+                log,
+                "file",
+                own(log.attribute("file").unwrap_or_default()).display(),
+            );
+        }
+        let Some(source) = child(device, "source") else { return };
+        let path = source.attribute("path").unwrap_or_default();
+        let is_server = source.attribute("mode") == Some("bind");
+        match device.attribute("type").unwrap_or_default() {
+            "pty" | "spiceport" | "qemu-vdagent" | "dbus" => {}
+            "file" => self.edits.set_attribute(source, "path", own(path).display()),
+            // libvirt chooses the socket of a channel itself.
+            "unix" if is_server && child_attribute(device, "target", "type") == Some("virtio") => {
+                self.edits.remove(source);
+            }
+            "unix" if is_server => self.edits.set_attribute(source, "path", own(path).display()),
+            kind => {
+                self.edits.set_attribute(device, "type", "pty");
+                children(device, "source").for_each(|source| self.edits.remove(source));
+                self.notes.push(format!("a character device of type {kind} became a pty: its peer belongs to the original"));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::tests::host;
+    use crate::domain::Domain;
+    use crate::domain::tests::SAMPLE;
+
+    fn restore() -> NewVm {
+        let disk = |slot: &str, file: &str| (slot.to_owned(), Path::new("/new").join(file));
+        NewVm {
+            name: "<copy> & 'co'".into(),
+            folder: "/new".into(),
+            disks: vec![
+                disk("virtio-disk0", "web.qcow2"),
+                disk("virtio-disk27", "data.raw"),
+                disk("scsi0-0-0-2", "logs.raw"),
+            ],
+            ..NewVm::default()
+        }
+    }
+
+    fn rewritten(new: &NewVm, vm: VmGuid, files_exist: bool) -> Result<DomainPlan, LibvirtError> {
+        let (nvram, host) = (Path::new("/new/nvram.fd"), &host());
+        rewrite(SAMPLE, &RewriteRequest { new, vm, nvram, host, file_exists: &|_| files_exist })
+    }
+
+    #[test]
+    fn a_copy_shares_nothing_with_the_original() {
+        let mut new = restore();
+        new.networks.choices = vec![("dmz".into(), "br0".into())];
+        let vm = VmGuid::random();
+        let plan = rewritten(&new, vm, true).expect("rewritten");
+        for shared in [
+            "d113fd7c",
+            "43dc0cf8",
+            "/images/web",
+            "base.raw",
+            "'lvm'",
+            "pool/logs",
+            "admin",
+            "/dev/quorum",
+            "/srv/share",
+            "52:54:00:60",
+            "web0",
+            "/var/log",
+            "4555",
+            "domain-7",
+            "5911",
+            "hostdev",
+            "'33'",
+            "web.qmp",
+            "web_VARS",
+            "dmz",
+        ] {
+            assert!(!plan.xml.contains(shared), "{shared} in {}", plan.xml);
+        }
+        for kept in [
+            "install.iso",
+            "shop</app:owner>",
+            "discard='unmap'",
+            "bridge='br0'",
+            "/new/web.console",
+        ] {
+            assert!(plan.xml.contains(kept), "no {kept} in {}", plan.xml);
+        }
+        let domain = Domain::parse(&plan.xml).expect("a domain");
+        assert_eq!((domain.vm, domain.name), (vm, new.name));
+        let disks = domain.disks.into_iter().map(|d| (d.slot, PathBuf::from(d.top.path)));
+        assert_eq!(disks.collect::<Vec<_>>(), new.disks);
+        assert_eq!(plan.notes.len(), 5, "{:?}", plan.notes);
+    }
+
+    #[test]
+    fn only_a_domain_in_its_own_place_keeps_disks_that_the_point_lacks() {
+        let vm = Domain::parse(SAMPLE).expect("a domain").vm;
+        let mut new = NewVm { keep_guid: true, replaces: Some(vm), ..restore() };
+        let xml = rewritten(&new, vm, true).expect("rewritten").xml;
+        for kept in ["/dev/quorum", "52:54:00:60:10:a6", "hostdev", "5911", "<genid/>"] {
+            assert!(xml.contains(kept), "no {kept} in {xml}");
+        }
+        new.replaces = None;
+        assert!(!rewritten(&new, vm, true).expect("rewritten").xml.contains("/dev/quorum"));
+    }
+
+    #[test]
+    fn what_the_host_lacks_is_left_out_and_reported() {
+        let plan = rewritten(&restore(), VmGuid::random(), false).expect("rewritten");
+        assert!(plan.xml.contains("<link state='down'/>") && !plan.xml.contains("install.iso"));
+        let notes = plan.notes.join("; ");
+        assert!(notes.contains("\"dmz\"") && notes.contains("install.iso"), "{notes}");
+    }
+
+    #[test]
+    fn a_disk_that_the_xml_lacks_is_an_error() {
+        let mut new = restore();
+        new.disks.push(("virtio-disk9".into(), "/new/other.raw".into()));
+        let refused = rewritten(&new, VmGuid::random(), true).expect_err("it would be lost");
+        assert!(refused.to_string().contains("virtio-disk9"), "{refused}");
+    }
+}

@@ -1,0 +1,92 @@
+//! What the agent reads from an image file itself, while QEMU may be writing to it. Blocks.
+
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::time::SystemTime;
+
+use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
+
+use crate::domain::Image;
+
+/// The byte that QEMU locks while it may write to an image.
+const WRITER_LOCK_OFFSET: u64 = 101;
+/// The qcow2 specification's bound on the name of a backing file.
+const MAX_BACKING_NAME_BYTES: u64 = 1023;
+
+/// The facts in an image's header. QEMU writes them through at once.
+#[derive(Debug, Default)]
+pub(crate) struct ImageHeader {
+    /// The size that the guest sees, in bytes; 0: unknown.
+    pub(crate) size: u64,
+    pub(crate) has_internal_snapshots: bool,
+    /// Whether dirty bitmaps were stored. A running QEMU stores new ones only when it closes the image.
+    pub(crate) has_stored_bitmaps: bool,
+    /// Whether the image still reads from a recovery point.
+    pub(crate) is_hydrating: bool,
+}
+
+impl ImageHeader {
+    /// Knows nothing of an image that is not a local raw or qcow2 image, or cannot be read.
+    pub(crate) fn read(image: &Image) -> Self {
+        let header = match image.format.as_str() {
+            _ if !image.path.starts_with('/') => return Self::default(),
+            "qcow2" => Self::of_qcow2(&image.path),
+            "raw" => File::open(&image.path)
+                .and_then(|mut file| file.seek(SeekFrom::End(0)))
+                .map(|size| Self { size, ..Self::default() }),
+            _ => return Self::default(),
+        };
+        header.unwrap_or_default()
+    }
+
+    fn of_qcow2(path: &str) -> io::Result<Self> {
+        let file = File::open(path)?;
+        let mut header = [0_u8; 96];
+        file.read_exact_at(&mut header, 0)?;
+        let number = |offset: usize, length: usize| {
+            header[offset..offset + length].iter().fold(0, |n, byte| n << 8 | u64::from(*byte))
+        };
+        let mut backing = vec![0; number(16, 4).min(MAX_BACKING_NAME_BYTES) as usize];
+        file.read_exact_at(&mut backing, number(8, 8))?;
+        Ok(Self {
+            size: number(24, 8),
+            has_internal_snapshots: number(60, 4) > 0,
+            has_stored_bitmaps: number(4, 4) >= 3 && number(88, 8) & 1 != 0,
+            is_hydrating: outrider_qemu::image::overlay::is_export(&String::from_utf8_lossy(
+                &backing,
+            )),
+        })
+    }
+}
+
+/// Changes when a file is replaced, written to, or opened for writing by QEMU.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FileStamp {
+    inode: u64,
+    length: u64,
+    modified: SystemTime,
+    pub(crate) has_writer: bool,
+}
+
+impl FileStamp {
+    /// Opens the file, so that a network file system asks its server. Takes no lock.
+    pub(crate) fn read(path: &str) -> io::Result<Self> {
+        let file = File::open(path)?;
+        let lock = Flock {
+            start: WRITER_LOCK_OFFSET,
+            length: 1,
+            pid: None,
+            typ: FlockType::WriteLock,
+            offset_type: FlockOffsetType::Set,
+        };
+        let has_writer = matches!(fcntl_getlk(&file, &lock), Ok(Some(_)));
+        let metadata = file.metadata()?;
+        Ok(Self {
+            inode: metadata.ino(),
+            length: metadata.len(),
+            modified: metadata.modified()?,
+            has_writer,
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! QEMU and KVM under libvirt (docs/libvirt.md). Unix only.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `rpc`, `client` | libvirt's protocol, and the calls that the agent uses |
+//! | `xml`, `domain`, `image` | the facts in a domain's XML and in the headers of its images |
+//! | `inventory` | the domains of this host, and how they change |
+//! | `backup` | checkpoints, dirty bitmaps, and how both yield to the administrator |
+//! | `definition` | a domain's files in a recovery point, and the XML of a restored domain |
+//! | `restore` | defines and replaces domains; instant recovery; boot tests |
+//! | `doctor` | problems that would prevent backups |
+
+#![cfg(unix)]
+
+mod backup;
+mod client;
+mod definition;
+mod doctor;
+mod domain;
+mod error;
+mod image;
+mod inventory;
+mod restore;
+mod rpc;
+mod xml;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use outrider_hypervisor::config::QemuConfig;
+use outrider_hypervisor::{BootTest, DirtyBitmaps, Hypervisor, InstantRecovery};
+use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
+use outrider_proto::ids::{FabricId, VmGuid};
+use outrider_qemu::BitmapNames;
+use outrider_qemu::image::overlay::ExportServers;
+
+pub use doctor::examine;
+
+use crate::backup::Checkpoints;
+use crate::backup::contention::AdminClient;
+use crate::client::Client;
+use crate::inventory::DomainTable;
+
+/// Where libvirt keeps its state.
+const STATE_DIR: &str = "/var/lib/libvirt";
+
+/// Whether a system-wide libvirt runs on this machine or starts on demand, and this process may use it.
+#[must_use]
+pub fn is_available() -> bool {
+    rustix::process::geteuid().is_root() && client::find_socket().is_some()
+}
+
+/// The domains of this host's libvirt.
+pub struct Libvirt {
+    host: Arc<Host>,
+    /// Lets the threads that read disks call libvirt.
+    runtime: tokio::runtime::Handle,
+    /// Dropping this value ends the tasks.
+    _tasks: TaskGroup,
+}
+
+/// What the backend shares with its tasks.
+struct Host {
+    client: Client,
+    admin: tokio::sync::Mutex<Option<AdminClient>>,
+    config: QemuConfig,
+    /// The agent's folder for records and definitions of domains.
+    work_dir: PathBuf,
+    bitmaps: BitmapNames,
+    domains: DomainTable,
+    checkpoints: Checkpoints,
+    /// Domains that a task is going to thaw.
+    thawing: parking_lot::Mutex<BTreeSet<VmGuid>>,
+    exports: ExportServers,
+    tasks: TaskSpawner,
+}
+
+impl Libvirt {
+    /// Starts to follow the domains. libvirt may start later than the agent.
+    #[must_use]
+    pub fn start(
+        config: QemuConfig,
+        agent_scratch: &Path,
+        fabric: FabricId,
+        tasks: TaskGroup,
+    ) -> Self {
+        let host = Arc::new(Host {
+            client: Client::default(),
+            admin: tokio::sync::Mutex::default(),
+            config,
+            work_dir: agent_scratch.join("libvirt"),
+            bitmaps: BitmapNames::of(fabric),
+            domains: DomainTable::default(),
+            checkpoints: Checkpoints::default(),
+            thawing: parking_lot::Mutex::default(),
+            exports: ExportServers::default(),
+            tasks: tasks.spawner(),
+        });
+        tasks.spawn("events", host.clone().follow_events());
+        tasks.spawn("backup jobs", host.clone().supervise_jobs());
+        tasks.spawn("snapshots", host.clone().guard_snapshots());
+        tasks.spawn("orphans", host.clone().remove_orphans());
+        Self { host, runtime: tokio::runtime::Handle::current(), _tasks: tasks }
+    }
+}
+
+impl Hypervisor for Libvirt {
+    fn instant_recovery(&self) -> Option<&dyn InstantRecovery> {
+        Some(self)
+    }
+
+    fn boot_test(&self) -> Option<&dyn BootTest> {
+        Some(self)
+    }
+
+    fn dirty_bitmaps(&self) -> Option<&dyn DirtyBitmaps> {
+        Some(self)
+    }
+}
+
+impl Host {
+    /// The agent's folder for one domain. It exists once the domain was backed up on this host.
+    fn domain_dir(&self, vm: VmGuid) -> PathBuf {
+        self.work_dir.join(vm.to_string())
+    }
+
+    /// Runs `work` until it ends or the agent stops.
+    async fn until_stopped(&self, work: impl Future<Output = ()>) {
+        self.tasks.token().run_until_cancelled(work).await;
+    }
+}
+
+/// The folders that VMs may be restored to.
+fn restore_roots(config: &QemuConfig) -> Vec<PathBuf> {
+    match config.images.as_slice() {
+        [] => vec![Path::new(STATE_DIR).join("images")],
+        configured => configured.to_vec(),
+    }
+}
+
+/// Runs file operations on another thread, because a volume may not answer.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,310 @@
+//! Defines, starts, replaces and removes domains.
+
+mod boot;
+mod instant_recovery;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use outrider_disk::{DiskError, ReadDisk};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{
+    BackendError, DefinedVm, DiskToReplace, HypervisorError, NewDisk, NewVm, RestoreTarget, VmDisk,
+    VmToReplace,
+};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::{DiskManifest, ImageFormat};
+use outrider_qemu::disk_id;
+use outrider_qemu::image::{reader, writer};
+
+use crate::backup::chain::layers_in_files;
+use crate::client::{DomainState, NO_DOMAIN, OPERATION_INVALID};
+use crate::definition::files::{AUTOSTART, DOMAIN_XML, NVRAM, install_state};
+use crate::definition::rewrite::{RewriteRequest, rewrite};
+use crate::definition::{DomainPlan, hyperv};
+use crate::domain::Domain;
+use crate::error::LibvirtError;
+use crate::{Host, Libvirt, blocking};
+
+/// Begins the name of a domain that is defined only to see whether libvirt accepts it.
+pub(crate) const REHEARSAL_PREFIX: &str = "outrider-rehearsal-";
+/// qcow2's default, for disks that were VHDX or VHD files.
+const CLUSTER_BYTES: u32 = 64 << 10;
+
+impl Host {
+    /// The XML of a restored domain that has this UUID, and its UEFI variables in `nvram`.
+    async fn plan(
+        &self,
+        new: &NewVm,
+        vm: VmGuid,
+        nvram: PathBuf,
+    ) -> Result<DomainPlan, LibvirtError> {
+        if new.name.contains(['/', '\n']) {
+            return Err(LibvirtError::InvalidName { name: new.name.clone() });
+        }
+        let (host, new) = (self.target_host().await?, new.clone());
+        blocking(move || {
+            if !new.definition.ends_with(DOMAIN_XML) {
+                return hyperv::convert(&new, vm, &host);
+            }
+            let xml = fs::read_to_string(&new.definition)
+                .map_err(LibvirtError::file("read", &new.definition))?;
+            if new.from_own_files {
+                return Ok(DomainPlan { xml, notes: Vec::new() });
+            }
+            rewrite(
+                &xml,
+                &RewriteRequest {
+                    new: &new,
+                    vm,
+                    nvram: &nvram,
+                    host: &host,
+                    file_exists: &Path::exists,
+                },
+            )
+        })
+        .await
+    }
+
+    /// Gives the restored files to QEMU's user, and keeps others out. libvirt sets security labels
+    /// when the domain starts.
+    async fn set_owners(&self, new: &NewVm) -> Result<(), LibvirtError> {
+        let owner = self.target_host().await?.qemu_owner;
+        let new = new.clone();
+        blocking(move || {
+            let definitions = fs::read_dir(folder_of(&new.definition)).into_iter().flatten().flatten();
+            let disks = new.disks.iter().map(|(_, file)| file.clone()).filter(|file| file.exists());
+            let definitions = definitions.map(|entry| (entry.path(), entry.file_name() == NVRAM));
+            allow_traversal(&new.folder)?;
+            for (file, is_for_qemu) in definitions.chain(disks.map(|file| (file, true))) {
+                allow_traversal(folder_of(&file))?;
+                let (user, group) = owner.filter(|_| is_for_qemu).unzip();
+                fs::set_permissions(&file, Permissions::from_mode(0o600)).map_err(LibvirtError::file("set the mode of", &file))?;
+                // A share may refuse this, and then usually maps all users to one.
+                if let Err(error) = std::os::unix::fs::chown(&file, user, group) {
+                    tracing::warn!(file = %file.display(), %error, "cannot give a file to QEMU's user");
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The files of all images of other domains. `None` if some are unknown.
+    async fn images_of_others(&self, vm: VmGuid) -> Option<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        for other in self.client.domains().await.ok()?.into_iter().filter(|other| *other != vm) {
+            for disk in self.read_domain(other).await.ok()?.disks {
+                files.extend(disk.images().map(|image| PathBuf::from(&image.path)));
+                let last = disk.images().last()?;
+                if !disk.chain_complete && last.format != "raw" && Path::new(&last.path).exists() {
+                    files.extend(
+                        layers_in_files(last)
+                            .await
+                            .ok()?
+                            .into_iter()
+                            .map(|layer| layer.path.into()),
+                    );
+                }
+            }
+        }
+        Some(
+            blocking(|| files.into_iter().filter_map(|file| file.canonicalize().ok()).collect())
+                .await,
+        )
+    }
+
+    /// Turns a domain off; one that is off or missing is not an error.
+    async fn destroy(&self, vm: VmGuid) -> Result<(), LibvirtError> {
+        match self.client.destroy(vm).await {
+            Err(error) if matches!(error.code(), Some(NO_DOMAIN | OPERATION_INVALID)) => Ok(()),
+            destroyed => destroyed,
+        }
+    }
+}
+
+#[async_trait]
+impl RestoreTarget for Libvirt {
+    fn create_disk(
+        &self,
+        path: &Path,
+        disk: &DiskManifest,
+        _keep_disk_id: bool,
+    ) -> Result<Box<dyn NewDisk>, DiskError> {
+        let block_size =
+            if disk.format == ImageFormat::Raw { disk.block_size } else { CLUSTER_BYTES };
+        let created = writer::create(path, &DiskManifest { block_size, ..disk.clone() })?;
+        let private = fs::set_permissions(path, Permissions::from_mode(0o600));
+        private.map_err(|source| DiskError::Io {
+            path: path.to_owned(),
+            op: "set the mode of",
+            source,
+        })?;
+        Ok(created)
+    }
+
+    fn continue_disk(&self, path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
+        writer::resume(path)
+    }
+
+    fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
+        let opened = reader::open(Path::new(&disk.path), disk.size);
+        opened.inspect_err(|error| tracing::info!(%error, "an old disk is not used")).ok()
+    }
+
+    fn disk_extension(&self, disk: &DiskManifest) -> &'static str {
+        if disk.file_name.ends_with(".raw") { "raw" } else { "qcow2" }
+    }
+
+    fn is_definition(&self, file: &Path) -> bool {
+        file.ends_with(DOMAIN_XML)
+            || file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
+    }
+
+    async fn precheck_vm(&self, new: &NewVm) -> Result<(), HypervisorError> {
+        self.host.set_owners(new).await?;
+        Ok(self.host.plan(new, VmGuid::random(), PathBuf::new()).await.map(drop)?)
+    }
+
+    async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
+        let vm = VmGuid::random();
+        let name = format!("{REHEARSAL_PREFIX}{vm}");
+        // libvirt removes this file with the domain.
+        let nvram = new.folder.join(&name);
+        let plan = self.host.plan(&NewVm { name, ..new.clone() }, vm, nvram).await?;
+        lease.may_mutate()?;
+        self.host.client.define(vm, &plan.xml).await?;
+        Ok(self.host.client.undefine(vm).await?)
+    }
+
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
+        let folder = folder_of(&new.definition).to_owned();
+        let vm = new.original.filter(|_| new.keep_guid).unwrap_or_else(VmGuid::random);
+        let plan = self.host.plan(new, vm, folder.join(NVRAM)).await?;
+        let domain = Domain::parse(&plan.xml)?;
+        let vm = domain.vm;
+        if !new.from_own_files {
+            self.host.set_owners(new).await?;
+        }
+        lease.may_mutate()?;
+        // First, because a domain that starts without its TPM state gets a new TPM.
+        let autostart = blocking(move || {
+            install_state(&folder, &domain).map(|()| folder.join(AUTOSTART).exists())
+        })
+        .await?;
+        self.host.client.define(vm, &plan.xml).await?;
+        if autostart && new.keep_guid {
+            self.host.client.enable_autostart(vm).await?;
+        }
+        self.host.refresh(vm).await?;
+        Ok(DefinedVm { vm, adjustments: plan.notes })
+    }
+
+    async fn prepare_replacement(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        lost: &mut Vec<String>,
+    ) -> Result<VmToReplace, HypervisorError> {
+        let (host, client) = (&self.host, &self.host.client);
+        let was_running = client.state(vm).await? == DomainState::Running;
+        lease.may_mutate()?;
+        if !client.is_persistent(vm).await? {
+            // Turning it off would remove it.
+            client.define(vm, &client.migratable_xml(vm).await?).await?;
+        }
+        let running = host.read_domain(vm).await?;
+        host.destroy(vm).await?;
+        let domain = host.read_domain(vm).await?;
+        if let snapshots @ 1.. = client.snapshot_count(vm).await? {
+            lost.push(format!("the {snapshots} snapshots of the replaced VM are lost; backing files of its disks were kept"));
+        }
+        if client.has_managed_save(vm).await? {
+            lost.push("the saved state of the replaced VM is lost".into());
+        }
+        let (config, others) =
+            (host.save_definition(&domain).await?, host.images_of_others(vm).await);
+        let disks = blocking(move || {
+            let aside = |disk: &crate::domain::Disk| {
+                let file = PathBuf::from(&disk.top.path);
+                // A disk without an id is kept: a device, or an image that another domain builds on.
+                let is_own = file.is_file()
+                    && others
+                        .as_ref()
+                        .zip(file.canonicalize().ok())
+                        .is_some_and(|(others, real)| !others.contains(&real));
+                DiskToReplace {
+                    slot: disk.slot.clone(),
+                    id: is_own.then(|| disk_id(vm, &disk.slot)),
+                    file,
+                }
+            };
+            running.disks.iter().map(aside).collect()
+        });
+        Ok(VmToReplace { config, was_running, disks: disks.await, name: domain.name, group: None })
+    }
+
+    async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        let state = self.host.client.state(vm).await?;
+        lease.may_mutate()?;
+        match state {
+            DomainState::Off | DomainState::MigratedAway => {
+                self.host.client.start(vm, false).await?
+            }
+            DomainState::Paused | DomainState::IoError => self.host.client.resume(vm).await?,
+            DomainState::Running
+            | DomainState::Saving
+            | DomainState::InTransit
+            | DomainState::Crashed => {}
+        }
+        Ok(self.host.refresh(vm).await.map(drop)?)
+    }
+
+    async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        Ok(self.host.destroy(vm).await?)
+    }
+
+    async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        match self.host.client.undefine(vm).await {
+            Err(error) if error.is_absent() => Ok(()),
+            undefined => Ok(undefined?),
+        }
+    }
+
+    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.stop_vm(lease, vm).await?;
+        self.host.exports.end(lease.job());
+        let domain = match self.host.read_domain(vm).await {
+            Err(error) if error.is_absent() => return Ok(()),
+            domain => domain?,
+        };
+        // The restore put the files of its consoles beside the folder of its disks.
+        let folder = domain
+            .captured_disks()
+            .next()
+            .and_then(|disk| Path::new(&disk.top.path).ancestors().nth(2));
+        for file in domain.character_files.iter().filter(|file| file.parent() == folder) {
+            // The restore reports files that stay.
+            let _ = tokio::fs::remove_file(file).await;
+        }
+        self.remove_vm(lease, vm).await
+    }
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
+}
+
+/// Lets QEMU's user reach the files of a folder, whatever the agent's umask is. Blocks.
+pub(crate) fn allow_traversal(folder: &Path) -> Result<(), LibvirtError> {
+    let mode = fs::metadata(folder).map(|metadata| metadata.permissions().mode());
+    let changed = mode.and_then(|mode| match mode & 0o011 {
+        0o011 => Ok(()),
+        _ => fs::set_permissions(folder, Permissions::from_mode(mode | 0o011)),
+    });
+    changed.map_err(LibvirtError::file("set the mode of", folder))
+}
