@@ -12,6 +12,7 @@ mod docs;
 mod faults;
 mod hyperv;
 mod install;
+mod libvirt;
 mod monitoring;
 mod offsite;
 mod qemu;

@@ -1,0 +1,11 @@
+//! Real domains under a real libvirtd, made by `virt-install`.
+#![cfg(target_os = "linux")]
+
+mod administration;
+mod boot_disk;
+mod daemon;
+mod fixture;
+mod hyperv_points;
+mod migration;
+mod restore;
+mod tracked_vm;

@@ -1,0 +1,286 @@
+//! The administrator's tools work before, during and after a backup, and each next point equals what
+//! was written to the disk.
+
+use outrider_proto::rpc::{BackupKind, Consistency};
+use outrider_tests::eventually;
+use rand::Rng;
+
+use super::daemon::IMAGES;
+use super::fixture::{LibvirtFabric, SLOW};
+use super::tracked_vm::TrackedVm;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    Nothing,
+    ExternalSnapshot,
+    /// Merges the top image into the one below it.
+    Commit,
+    Pull,
+    /// Takes an internal snapshot, writes, reverts to it, and deletes it.
+    InternalSnapshotAndRevert,
+    Resize,
+    ManagedSave,
+    /// Turns the domain off if it runs, and starts it otherwise.
+    TogglePower,
+    KillQemu,
+    Clone,
+    Redefine,
+    RestartDaemon,
+    Migrate,
+}
+
+use Operation::*;
+
+impl TrackedVm<'_> {
+    async fn perform(&mut self, operation: Operation) {
+        println!("{operation:?}");
+        let (name, daemon, tag) = (self.name, self.daemon(), self.random.random::<u32>());
+        let needs_running = matches!(operation, Commit | Pull | ManagedSave | KillQemu | Migrate);
+        if needs_running && !self.is_running() {
+            self.virsh("start VM");
+        }
+        match operation {
+            Nothing => {}
+            ExternalSnapshot => {
+                drop(self.virsh(&format!("snapshot-create-as VM s{tag} --disk-only --no-metadata")))
+            }
+            Commit if self.virsh("dumpxml VM").contains("<backingStore type") => {
+                self.virsh("blockcommit VM vda --active --shallow --pivot");
+            }
+            Commit => {}
+            Pull => drop(self.virsh("blockpull VM vda --wait")),
+            InternalSnapshotAndRevert => {
+                let then = self.content.clone();
+                self.virsh("snapshot-create-as VM internal");
+                if !self.is_running() {
+                    self.until_untracked().await;
+                }
+                self.write();
+                self.virsh("snapshot-revert VM internal");
+                self.content = then;
+                self.virsh("snapshot-delete VM internal");
+            }
+            Resize => {
+                let size = self.content.len() + (1 << 20);
+                self.content.resize(size, 0);
+                match self.is_running() {
+                    true => self.virsh(&format!("blockresize VM vda {size}B")),
+                    false => daemon.run(&[
+                        "qemu-img",
+                        "resize",
+                        &daemon.disk(name, "vda"),
+                        &size.to_string(),
+                    ]),
+                };
+            }
+            ManagedSave => {
+                self.virsh("managedsave VM");
+                self.virsh("start VM");
+            }
+            TogglePower => {
+                drop(self.virsh(if self.is_running() { "destroy VM" } else { "start VM" }))
+            }
+            KillQemu => {
+                daemon.run(&[
+                    "sh",
+                    "-c",
+                    &format!("kill -KILL $(cat /run/libvirt/qemu/{name}.pid)"),
+                ]);
+                eventually("libvirt sees the end", async || {
+                    daemon.try_virsh(&format!("start {name}"))
+                })
+                .await;
+            }
+            Clone => {
+                self.turn_off();
+                daemon.run(&[
+                    "virt-clone",
+                    "--connect",
+                    "qemu:///system",
+                    "-o",
+                    name,
+                    "-n",
+                    "clone",
+                    "--auto-clone",
+                ]);
+                self.fabric.known("clone", self.host, "off").await;
+                self.virsh("undefine clone --remove-all-storage");
+            }
+            Redefine => {
+                let file = format!("{IMAGES}/{name}.xml");
+                std::fs::write(self.fabric.image(&file), self.virsh("dumpxml VM --inactive"))
+                    .expect("written");
+                self.virsh("undefine VM");
+                self.virsh(&format!("define {file}"));
+            }
+            RestartDaemon => daemon.restart().await,
+            Migrate => self.migrate(if tag % 2 == 0 { "--undefinesource" } else { "" }),
+        }
+        self.fabric.known(name, self.host, if self.is_running() { "running" } else { "off" }).await;
+    }
+
+    fn turn_off(&self) {
+        if self.is_running() {
+            self.virsh("destroy VM");
+        }
+    }
+
+    /// Waits until the agent has noticed an internal snapshot of a domain that is off.
+    async fn until_untracked(&self) {
+        eventually("the bitmaps are removed", async || {
+            let daemon = self.daemon();
+            let state = daemon.run(&["qemu-img", "info", "-U", &daemon.disk(self.name, "vda")]);
+            if state.contains("outrider-") { Err(state) } else { Ok(()) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_point_after_an_operation_equals_the_disk() {
+    let Some(fabric) = LibvirtFabric::start(1, "").await else { return };
+    let mut vm = TrackedVm::install(&fabric, "web", 8, 1).await;
+    let definition = vm.virsh("dumpxml VM --inactive");
+    vm.back_up().await;
+    assert_eq!(vm.virsh("dumpxml VM --inactive"), definition, "a backup does not change the VM");
+    for (operations, stays_incremental) in [
+        (&[Nothing][..], true),
+        (&[ExternalSnapshot, Commit], true),
+        (&[ExternalSnapshot], true),
+        (&[Commit], false),
+        (&[ManagedSave, Redefine, RestartDaemon], true),
+        (&[InternalSnapshotAndRevert], false),
+        (&[Clone], true),
+        (&[ExternalSnapshot], true),
+        (&[InternalSnapshotAndRevert], false),
+        (&[TogglePower], true),
+        (&[ExternalSnapshot, Pull], false),
+        (&[Resize], false),
+        (&[KillQemu], false),
+        (&[Nothing], true),
+    ] {
+        for operation in operations {
+            vm.write();
+            vm.perform(*operation).await;
+        }
+        vm.write();
+        match stays_incremental {
+            true => vm.back_up_incrementally(&format!("{operations:?}")).await,
+            false => drop(vm.back_up().await),
+        }
+    }
+
+    // A revert works right after a backup, too.
+    let then = vm.content.clone();
+    vm.virsh("snapshot-create-as VM kept");
+    vm.write();
+    let point = vm.back_up().await;
+    assert!(point.reasons.iter().any(|reason| reason.contains("internal snapshots")), "{point:?}");
+    vm.virsh("snapshot-revert VM kept");
+    vm.content = then;
+    vm.virsh("managedsave VM");
+    assert_eq!(vm.back_up().await.consistency(), Consistency::Crash, "the point lacks the memory");
+    vm.virsh("start VM");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_yields_to_the_administrator_and_continues() {
+    let Some(fabric) = LibvirtFabric::start(1, SLOW).await else { return };
+    let mut vm = TrackedVm::install(&fabric, "web", 14, 2).await;
+
+    // Without an interruption, the point shows the disk as it was when the job began.
+    let then = vm.content.clone();
+    let job = fabric.in_mid_backup("web").await;
+    vm.write();
+    vm.perform(RestartDaemon).await;
+    vm.write();
+    let job = fabric.operator().done(&job.job_id).await;
+    assert!(vm.disk_of(&job.point_id) == then, "{job:?}");
+
+    for operation in
+        [ExternalSnapshot, ManagedSave, InternalSnapshotAndRevert, TogglePower, TogglePower]
+    {
+        vm.write();
+        let job = fabric.in_mid_backup("web").await;
+        vm.perform(operation).await;
+        let job = fabric.operator().done(&job.job_id).await;
+        assert!(vm.disk_of(&job.point_id) == vm.content, "{operation:?}: {job:?}");
+    }
+    assert!(vm.virsh("domjobinfo VM").contains("None"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_agent_ends_the_backup_job_of_its_predecessor() {
+    let Some(mut fabric) = LibvirtFabric::start(1, SLOW).await else { return };
+    let content = TrackedVm::install(&fabric, "web", 12, 3).await.content;
+    let job = fabric.in_mid_backup("web").await;
+    fabric.agents[0].restart();
+    let job = fabric.operator().done(&job.job_id).await;
+    assert!(
+        std::fs::read(fabric.export(&job.point_id).join("web.raw")).expect("a disk") == content
+    );
+    assert!(fabric.hosts[0].virsh("domjobinfo web").contains("None"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vm_that_was_backed_up_through_a_second_monitor_keeps_its_history() {
+    let Some(mut fabric) = LibvirtFabric::start(1, "").await else { return };
+    let monitor = format!(
+        "socket,id=outrider,path={}/web.qmp,server=on,wait=off",
+        fabric.socket_folder("sockets")
+    );
+    let TrackedVm { content, random, .. } = TrackedVm::install(&fabric, "web", 8, 4).await;
+    let arguments =
+        format!("--qemu-commandline=-chardev {monitor} -mon chardev=outrider,mode=control");
+    fabric.hosts[0].virsh("destroy web");
+    fabric.hosts[0].run(&["virt-xml", "--connect", "qemu:///system", "web", "--edit", &arguments]);
+    let [through_monitor, through_libvirt] =
+        ["qemu", "libvirt"].map(|kind| fabric.agent_config("kvm1", kind, ""));
+    fabric.known("web", 0, "off").await;
+    fabric.agents[0].restart_with(&through_monitor);
+    fabric.hosts[0].virsh("start web");
+    fabric.known("web", 0, "running").await;
+    fabric.operator().backed_up("web", BackupKind::Full).await;
+
+    fabric.agents[0].restart_with(&through_libvirt);
+    fabric.agents[0].ready().await;
+    let mut vm = TrackedVm { fabric: &fabric, name: "web", host: 0, content, random };
+    vm.write();
+    vm.back_up_incrementally("the change of the backend").await;
+    assert_eq!(fabric.operator().points("web").await.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes; .ci/full runs it"]
+async fn random_operations_never_lead_to_a_wrong_point() {
+    const OPERATIONS: [Operation; 13] = [
+        Nothing,
+        ExternalSnapshot,
+        Commit,
+        Pull,
+        InternalSnapshotAndRevert,
+        Resize,
+        ManagedSave,
+        TogglePower,
+        KillQemu,
+        Clone,
+        Redefine,
+        RestartDaemon,
+        Migrate,
+    ];
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let seed = number("OUTRIDER_TEST_SEED").unwrap_or_else(rand::random);
+    println!("OUTRIDER_TEST_SEED={seed}");
+    let Some(fabric) = LibvirtFabric::start(2, "").await else { return };
+    let mut vm = TrackedVm::install(&fabric, "web", 8, seed).await;
+    for _ in 0..number("OUTRIDER_TEST_ROUNDS").unwrap_or(100) {
+        for _ in 0..vm.random.random_range(1..=3) {
+            vm.write();
+            let operation = OPERATIONS[vm.random.random_range(0..OPERATIONS.len())];
+            vm.perform(operation).await;
+        }
+        vm.write();
+        let point = vm.back_up().await;
+        println!("{:?} {:?}", point.kind(), point.reasons.get(1..));
+    }
+}

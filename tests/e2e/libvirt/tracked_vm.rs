@@ -1,0 +1,119 @@
+//! A domain without an operating system, whose disk the test writes to and remembers. Writes of a
+//! running domain go through its disk device, like a guest's.
+
+use std::io::Write;
+
+use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::fabric::MIB;
+use rand::rngs::StdRng;
+use rand::{Rng, RngCore, SeedableRng};
+
+use super::daemon::{Daemon, IMAGES};
+use super::fixture::LibvirtFabric;
+
+pub(super) struct TrackedVm<'a> {
+    pub(super) fabric: &'a LibvirtFabric,
+    pub(super) name: &'static str,
+    pub(super) host: usize,
+    /// What the disk must hold.
+    pub(super) content: Vec<u8>,
+    pub(super) random: StdRng,
+}
+
+impl<'a> TrackedVm<'a> {
+    /// A running domain whose disk has a backing file with so many MiB of data.
+    pub(super) async fn install(
+        fabric: &'a LibvirtFabric,
+        name: &'static str,
+        data_mib: usize,
+        seed: u64,
+    ) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut content = vec![0; 48 << 20];
+        random.fill_bytes(&mut content[..data_mib << 20]);
+        let base = format!("{IMAGES}/{name}-base.raw");
+        let mut file = std::fs::File::create(fabric.image(&base)).expect("created");
+        file.write_all(&content[..data_mib << 20]).expect("written");
+        file.set_len(content.len() as u64).expect("extended");
+        let size_gib = content.len() as f64 / f64::from(1 << 30);
+        fabric.hosts[0].install(
+            name,
+            64,
+            &format!("--disk size={size_gib},backing_store={base},backing_format=raw"),
+        );
+        fabric.known(name, 0, "running").await;
+        Self { fabric, name, host: 0, content, random }
+    }
+
+    pub(super) fn daemon(&self) -> &'a Daemon {
+        &self.fabric.hosts[self.host]
+    }
+
+    /// Runs a command of virsh in which `VM` stands for this domain.
+    pub(super) fn virsh(&self, command: &str) -> String {
+        self.daemon().virsh(&command.replace("VM", self.name))
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.virsh("domstate VM") != "shut off"
+    }
+
+    /// Writes random bytes at a random place.
+    pub(super) fn write(&mut self) {
+        let length = 512 * self.random.random_range(1..200);
+        let offset = 512 * self.random.random_range(1..(self.content.len() - length) / 512);
+        let data = &mut self.content[offset..offset + length];
+        self.random.fill_bytes(data);
+        let source = format!("{IMAGES}/{}.data", self.name);
+        std::fs::write(self.fabric.image(&source), data).expect("written");
+        let write = format!("write -q -f -s {source} {offset} {length}");
+        let output = match self.is_running() {
+            true => self.virsh(&format!(
+                "qemu-monitor-command VM --hmp 'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"{write}\"'"
+            )),
+            false => self.daemon().run(&["qemu-io", "-c", &write, &self.daemon().disk(self.name, "vda")]),
+        };
+        assert_eq!(output, "");
+    }
+
+    /// Backs the VM up, and compares the point with what was written.
+    pub(super) async fn back_up(&self) -> rpc::Point {
+        let point = self.fabric.operator().backed_up(self.name, BackupKind::Incremental).await;
+        assert!(
+            self.disk_of(&point.point_id) == self.content,
+            "the point differs from the disk: {point:?}"
+        );
+        point
+    }
+
+    /// Like [`Self::back_up`], and change tracking must have served.
+    pub(super) async fn back_up_incrementally(&self, after: &str) {
+        let point = self.back_up().await;
+        let read = point.stats.unwrap_or_default().read_bytes;
+        assert!(
+            point.kind() == BackupKind::Incremental && read < 6 * MIB,
+            "after {after}: {point:?}"
+        );
+    }
+
+    pub(super) fn disk_of(&self, point: &str) -> Vec<u8> {
+        let folder = self.fabric.export(point);
+        let mut files =
+            std::fs::read_dir(&folder).expect("a folder").map(|file| file.expect("a file").path());
+        let disk = files.find(|file| file.extension().is_some_and(|extension| extension == "raw"));
+        let content = std::fs::read(disk.expect("a disk")).expect("read");
+        std::fs::remove_dir_all(folder).expect("removed");
+        content
+    }
+
+    /// Migrates the running domain to the other host.
+    pub(super) fn migrate(&mut self, options: &str) {
+        let socket =
+            format!("{}/{}", self.fabric.socket_folder("migration"), self.random.next_u32());
+        let to = self.fabric.hosts[1 - self.host].uri();
+        self.virsh(&format!(
+            "migrate VM {to} --live --unsafe --persistent --migrateuri unix://{socket} {options}"
+        ));
+        self.host = 1 - self.host;
+    }
+}
