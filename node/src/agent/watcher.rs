@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_hypervisor::{HypervisorError, InventoryEvent};
+use outrider_hypervisor::{HypervisorError, InventoryEvent, ReplicaRole};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_process::telemetry::observability::Readiness;
+use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::agent_up::What;
 use tokio::sync::{mpsc, watch};
 
@@ -50,11 +51,13 @@ async fn watch_once(
 ) -> Result<(), HypervisorError> {
     // Subscribe before taking the inventory, so that no change is missed in between.
     let mut changes = agent.hypervisor.watch().await?;
-    if !send_inventory(agent, wire, up).await? {
+    let mut realized = Vec::new();
+    if !send_inventory(agent, wire, up, &mut realized).await? {
         return Ok(());
     }
     readiness.send_replace(Readiness::Ready);
     loop {
+        agent.metrics.vms.set(i64::try_from(realized.len()).unwrap_or(i64::MAX));
         let change = tokio::select! {
             () = up.closed() => return Ok(()),
             change = changes.recv() => change,
@@ -62,10 +65,19 @@ async fn watch_once(
         let Some(change) = change else { return Ok(()) };
         let going_on = match wire.change(&change) {
             Some(message) => up.send(What::Change(message)).await.is_ok(),
-            None => send_inventory(agent, wire, up).await?,
+            None => send_inventory(agent, wire, up, &mut realized).await?,
         };
-        if let InventoryEvent::VmRemoved(vm, _) = change {
-            tracing::info!(%vm, "a VM left this host");
+        match change {
+            InventoryEvent::VmChanged(vm)
+                if vm.realized && !realized.contains(&(vm.guid, vm.replica)) =>
+            {
+                realized.push((vm.guid, vm.replica));
+            }
+            InventoryEvent::VmRemoved(vm, role) => {
+                realized.retain(|known| *known != (vm, role));
+                tracing::info!(%vm, "a VM left this host");
+            }
+            _ => {}
         }
         if !going_on {
             return Ok(());
@@ -87,10 +99,11 @@ async fn send_inventory(
     agent: &Agent,
     wire: &Wire,
     up: &mpsc::Sender<What>,
+    realized: &mut Vec<(VmGuid, ReplicaRole)>,
 ) -> Result<bool, HypervisorError> {
     let inventory = agent.hypervisor.inventory().await?;
     keep_off_cluster_networks(agent).await;
-    let realized = inventory.vms.iter().filter(|vm| vm.realized).count();
-    agent.metrics.vms.set(i64::try_from(realized).unwrap_or(i64::MAX));
+    *realized =
+        inventory.vms.iter().filter(|vm| vm.realized).map(|vm| (vm.guid, vm.replica)).collect();
     Ok(up.send(What::Inventory(wire.inventory(&inventory))).await.is_ok())
 }
