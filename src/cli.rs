@@ -40,7 +40,6 @@ mod without_coordinators;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-pub(crate) use outrider_proto::json as view;
 pub(crate) use outrider_terminal::duration;
 
 pub(crate) use self::storage::StorageCommand;

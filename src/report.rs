@@ -50,7 +50,7 @@ pub(crate) fn classify(report: Failure, error: &(dyn Error + 'static)) -> Failur
             let report = hint.iter().fold(report, Failure::hint);
             code.iter().fold(report, |report, code| report.with_code(code))
         }
-        Some(ApiError::Malformed(_)) | None => report,
+        Some(ApiError::Malformed(_) | ApiError::Query(_)) | None => report,
     }
 }
 
@@ -107,7 +107,7 @@ fn code_of_disk(error: &DiskError) -> Option<ErrorCode> {
 /// Warns before an operator relies on a recovery point that is damaged or lacks disks. Reads of a
 /// damaged point fail only where they reach the lost data.
 pub(crate) fn warn_of(point: Option<&rpc::Point>) {
-    for missing in point.into_iter().flat_map(outrider_proto::json::missing) {
+    for missing in point.into_iter().flat_map(outrider_api::text::missing_disks) {
         eprintln!("warning: {missing}");
     }
     if let Some(point) = point.filter(|point| !point.damage.is_empty()) {

@@ -6,23 +6,21 @@
 use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
-use outrider_control::schedule::Decision;
-use outrider_control::schedule::Live;
-use outrider_control::schedule::Planner;
-use outrider_control::settings::Limits;
-use outrider_control::settings::RetentionConfig;
+use outrider_control::gc::interval;
+use outrider_control::schedule::{Decision, Live, Planner};
+use outrider_control::settings::{Limits, RetentionConfig};
 use outrider_proto::ids::{
     ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
+use outrider_settings::retention::RetentionRule;
 use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
 use outrider_state::groups::{NewGroup, Policy};
 use outrider_state::inventory::vms::{Traits, Vm};
 use outrider_state::points::Point;
-use outrider_state::retention::policy::{Candidate, Rule, Verdict, judge};
+use outrider_state::retention::policy::{Candidate, Verdict, judge};
 use outrider_state::{Change, Command, State};
 
 use crate::leader::backup;
-use outrider_control::gc::interval;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -138,25 +136,10 @@ fn run_of(decision: Decision) -> Option<Change> {
     Some(Change::RunGroup { group, jobs, skipped, next_run_ms })
 }
 
-/// How many points of a VM to keep, as in `outrider group retention set`.
-#[derive(Debug, Clone, Copy)]
-pub struct Keep {
-    /// Hours of which the newest point is kept.
-    pub hourly: u32,
-    /// Days.
-    pub daily: u32,
-    /// Weeks.
-    pub weekly: u32,
-    /// Months.
-    pub monthly: u32,
-}
-
 /// Whether each point of a VM expires. The points are given by their times, Unix milliseconds,
 /// oldest first.
 #[must_use]
-pub fn expired(taken_ms: &[u64], keep: Keep) -> Vec<bool> {
-    let Keep { hourly, daily, weekly, monthly } = keep;
-    let rule = Rule { hourly, daily, weekly, monthly, ..Rule::default() };
+pub fn expired(taken_ms: &[u64], rule: RetentionRule) -> Vec<bool> {
     let id = PointId::from_bytes([0; 16]);
     let candidate =
         |&taken_ms| Candidate { id, taken_ms, good: true, full: false, protected: None };

@@ -5,13 +5,12 @@
 //! reads no clock. `docs/formats.md` and `docs/protocol.md` describe the encodings byte by byte;
 //! `tests/golden/` pins them.
 
-pub mod backup_options;
 pub mod digest;
 pub mod error_code;
 pub mod frame;
 pub mod ids;
 pub mod journal;
-pub mod json;
+
 pub mod layout;
 pub mod manifest;
 pub mod model;

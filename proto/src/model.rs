@@ -10,6 +10,9 @@ mod omitted;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+pub use capabilities::Capabilities;
+pub use omitted::{OmittedDisk, disks_only};
+
 use crate::ids::{
     ChunkId, DiskId, DomainId, KeyEpoch, LayoutEpoch, NodeIncarnation, PgId, PointId, VmKey, VmRole,
 };
@@ -17,8 +20,8 @@ use crate::layout::{Layout, Move, Source, StorageNode};
 use crate::rpc;
 use crate::seal::{DomainKeys, Key32};
 
-pub use capabilities::Capabilities;
-pub use omitted::{OmittedDisk, disks_only};
+/// Default period within which incremental backups compare every allocated byte with its source.
+pub const DEFAULT_COMPARE_WITHIN_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// Phase of a restore whose VM runs from the recovery point.
 pub const RUNS_FROM_POINT: &str = "copying disks while the VM runs";

@@ -4,7 +4,10 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Args;
-use serde_json::{Value, json};
+use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
+use outrider_api::general::ListFormat;
+use outrider_api::reports::{ProtectionReport, ReportQuery, VmProtection};
+use serde::Serialize;
 
 use super::Done;
 use super::connect::Connection;
@@ -37,84 +40,77 @@ pub(super) struct ReportArgs {
     connection: Connection,
 }
 
-pub(super) fn rows<const N: usize>(
-    list: &Value,
-    row: fn(&Value) -> [String; N],
-) -> Vec<[String; N]> {
-    list.as_array().into_iter().flatten().map(row).collect()
+#[derive(Serialize)]
+struct ReportOutput {
+    report: ProtectionReport,
 }
 
-pub(super) fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
-pub(super) async fn print_csv(connection: &Connection, path: &str) -> Done {
-    let sheet = connection.open()?.http("GET", path, None).await?;
+pub(super) async fn print_csv(connection: &Connection, path: &str, query: &impl Serialize) -> Done {
+    let sheet = connection.open()?.get_bytes(path, query).await?;
     std::io::stdout().lock().write_all(&sheet)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn audit(args: AuditArgs, json: bool) -> Done {
+    let query =
+        AuditQuery { before: args.before, limit: args.limit as usize, format: ListFormat::Json };
     if args.csv {
-        return print_csv(&args.connection, "/audit?format=csv").await;
+        return print_csv(
+            &args.connection,
+            "/audit",
+            &AuditQuery { format: ListFormat::Csv, ..query },
+        )
+        .await;
     }
-    let before = args.before.map(|number| format!("&before={number}")).unwrap_or_default();
-    let path = format!("/audit?limit={}{before}", args.limit);
-    let found = args.connection.open()?.http_json("GET", &path, None).await?;
+    let log: AuditLog = args.connection.open()?.get("/audit", &query).await?;
     if json {
-        output::json(&json!({ "ok": true, "entries": found["entries"] }));
+        output::result(true, &log);
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = rows(&found["entries"], |entry| {
-        let refused = match text(&entry["refused"]) {
-            why if why.is_empty() => String::new(),
-            why => format!("refused: {why}"),
-        };
-        let at = output::time(entry["unix_ms"].as_u64().unwrap_or_default());
-        let number = entry["number"].to_string();
-        let (by, action, object) =
-            (text(&entry["by"]), text(&entry["action"]), text(&entry["object"]));
-        [number, at, by, action, object, text(&entry["from"]), refused]
-    });
+    let row = |AuditEntry { number, unix_ms, by, from, action, object, refused, .. }| {
+        let result = if refused.is_empty() { refused } else { format!("refused: {refused}") };
+        [number.to_string(), output::time(unix_ms), by, action, object, from, result]
+    };
+    let rows = log.entries.into_iter().map(row).collect();
     let headers = ["number", "time", "who", "did", "what", "from", "result"];
     println!("{}", output::right(output::table(headers, rows), &[0]));
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn report(args: ReportArgs, json: bool) -> Done {
+    let query = ReportQuery { days: Some(args.days), format: ListFormat::Json };
     if args.csv {
-        let path = format!("/report?format=csv&days={}", args.days);
-        return print_csv(&args.connection, &path).await;
+        return print_csv(
+            &args.connection,
+            "/report",
+            &ReportQuery { format: ListFormat::Csv, ..query },
+        )
+        .await;
     }
-    let path = format!("/report?days={}", args.days);
-    let found = args.connection.open()?.http_json("GET", &path, None).await?;
+    let report: ProtectionReport = args.connection.open()?.get("/report", &query).await?;
     if json {
-        output::json(&json!({ "ok": true, "report": found }));
+        output::result(true, &ReportOutput { report });
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = rows(&found["vms"], |vm| {
-        let throughout = match vm["throughout"].as_bool() {
-            Some(true) => "throughout".to_owned(),
-            Some(false) => match vm["protected_since_unix_ms"].as_u64() {
-                Some(since) => format!("only since {}", output::time(since)),
-                None if vm["had_gap"] == false => format!("not now: {}", text(&vm["condition"])),
-                None => {
-                    let gap = vm["longest_gap_ms"].as_u64().unwrap_or_default();
-                    format!("gap of {}", output::millis(gap))
-                }
-            },
-            None => "not scheduled".to_owned(),
+    let row = |vm: VmProtection| {
+        let throughout = match (vm.throughout, vm.protected_since_unix_ms) {
+            (Some(true), _) => "throughout".to_owned(),
+            (Some(false), Some(since)) => format!("only since {}", output::time(since)),
+            (Some(false), None) if vm.had_gap == Some(false) => {
+                format!("not now: {}", vm.condition)
+            }
+            (Some(false), None) => format!("gap of {}", output::millis(vm.longest_gap_ms)),
+            (None, _) => "not scheduled".to_owned(),
         };
-        let proven = vm["proven_unix_ms"].as_u64().map(output::time);
-        let count = |name: &str| vm[name].to_string();
-        let (good, bad) = (count("succeeded"), count("failed"));
-        [text(&vm["name"]), throughout, proven.unwrap_or_default(), good, bad, text(&vm["group"])]
-    });
+        let proven = vm.proven_unix_ms.map(output::time).unwrap_or_default();
+        [vm.name, throughout, proven, vm.succeeded.to_string(), vm.failed.to_string(), vm.group]
+    };
+    let rows = report.vms.into_iter().map(row).collect();
     let headers = ["vm", "protected", "proven restorable", "completed", "failed", "group"];
     println!("{}", output::right(output::table(headers, rows), &[3, 4]));
     println!(
         "{} of {} VMs on a schedule were protected throughout; {} were proven restorable",
-        found["throughout"], found["scheduled"], found["proven"]
+        report.throughout, report.scheduled, report.proven
     );
     Ok(ExitCode::SUCCESS)
 }

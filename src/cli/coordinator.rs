@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use outrider_api::coordinators::{NewLeader, RaftMembership};
 use outrider_setup::config::ProcessRole;
-use serde_json::json;
+use serde::Serialize;
 
 use super::Done;
 use super::connect::Connection;
@@ -16,7 +17,7 @@ use crate::output;
 use crate::report::Failure;
 
 /// Polling interval while a new coordinator catches up.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CoordinatorCommand {
@@ -30,7 +31,7 @@ pub(crate) enum CoordinatorCommand {
     TransferLeader(TransferLeader),
     /// Rebuild a coordinator from the storage nodes and the recovery kit, when all are lost
     Recover(Recover),
-    /// Go on from this coordinator alone, when the majority never comes back
+    /// Go on from this coordinator alone, when the quorum is lost for good
     ForceNew(ForceNew),
     /// Send a test message to each receiver of `[alerts]`. Exits with 1 if one does not take it
     TestAlerts(TestAlerts),
@@ -74,6 +75,28 @@ pub(crate) struct TransferLeader {
     connection: Connection,
 }
 
+#[derive(Serialize)]
+struct AddedOutput {
+    added: u64,
+}
+
+#[derive(Serialize)]
+struct RemovedOutput {
+    removed: u64,
+}
+
+#[derive(Serialize)]
+struct AlertTestOutput {
+    receivers: Vec<AlertTestResult>,
+}
+
+#[derive(Serialize)]
+struct AlertTestResult {
+    receiver: String,
+    ok: bool,
+    error: Option<String>,
+}
+
 pub(super) async fn run(command: CoordinatorCommand, json: bool) -> Done {
     match command {
         CoordinatorCommand::List(connection) => list(&connection, json).await,
@@ -90,20 +113,20 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> Done {
                 "coordinator {} is removed; stop its process, and take it out of `members` and of the lists of coordinators",
                 args.id
             );
-            Ok(describe(json, &text, &json!({ "ok": true, "removed": args.id })))
+            Ok(describe(json, &text, &RemovedOutput { removed: args.id }))
         }
         CoordinatorCommand::TransferLeader(args) => {
             let to = args.id.unwrap_or_default();
             let leader = args.connection.open()?.transfer_leader(to).await?;
             let text = format!("coordinator {leader} leads");
-            Ok(describe(json, &text, &json!({ "ok": true, "leader": leader })))
+            Ok(describe(json, &text, &NewLeader { leader }))
         }
     }
 }
 
-fn describe(json: bool, text: &str, object: &serde_json::Value) -> ExitCode {
+fn describe(json: bool, text: &str, object: &impl Serialize) -> ExitCode {
     if json {
-        output::json(object);
+        output::result(true, object);
     } else {
         eprintln!("{text}");
     }
@@ -113,16 +136,7 @@ fn describe(json: bool, text: &str, object: &serde_json::Value) -> ExitCode {
 async fn list(connection: &Connection, json: bool) -> Done {
     let all = connection.open()?.coordinators().await?;
     if json {
-        let all: Vec<_> = all
-            .iter()
-            .map(|c| {
-                json!({
-                    "id": c.id, "name": c.name, "address": c.address, "role": c.role, "votes": c.votes,
-                    "release": c.release, "applied": c.applied, "round_trip_us": c.round_trip_us,
-                })
-            })
-            .collect();
-        output::json(&json!({ "ok": true, "coordinators": all }));
+        output::result(true, &RaftMembership { coordinators: outrider_api::list(&all) });
         return Ok(ExitCode::SUCCESS);
     }
     let voters = all.iter().filter(|c| c.votes).count();
@@ -165,7 +179,7 @@ async fn add(args: Add, json: bool) -> Done {
                  operators",
                 args.id, args.address
             );
-            return Ok(describe(json, &text, &json!({ "ok": true, "added": args.id })));
+            return Ok(describe(json, &text, &AddedOutput { added: args.id }));
         }
         if Instant::now() >= until {
             return Err(Failure::unfinished(format!("coordinator {} does not vote yet", args.id))
@@ -178,7 +192,7 @@ async fn add(args: Add, json: bool) -> Done {
             }
             shown = waits;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -197,10 +211,12 @@ async fn test_alerts(args: &TestAlerts, json: bool) -> Done {
     }
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
     if json {
-        let all = results.iter().map(|(receiver, result)| {
-            json!({ "receiver": receiver, "ok": result.is_ok(), "error": result.as_ref().err() })
+        let receivers = results.iter().map(|(receiver, result)| AlertTestResult {
+            receiver: receiver.clone(),
+            ok: result.is_ok(),
+            error: result.as_ref().err().map(ToString::to_string),
         });
-        output::json(&json!({ "receivers": all.collect::<Vec<_>>() }));
+        output::json(&AlertTestOutput { receivers: receivers.collect() });
     } else {
         for (receiver, result) in &results {
             match result {

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::{Args as ClapArgs, ValueEnum};
 use outrider_node::restore::ImageKind;
-use serde_json::json;
+use serde::Serialize;
 
 use super::Done;
 use super::connect::Connection;
@@ -62,6 +62,12 @@ impl From<Format> for ImageKind {
     }
 }
 
+#[derive(Serialize)]
+pub(super) struct ExportOutput {
+    pub(super) point_id: String,
+    pub(super) files: Vec<PathBuf>,
+}
+
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let kind = args.format.map_or(ImageKind::Original, ImageKind::from);
     let what = match &args.checkpoint {
@@ -79,7 +85,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         }
     };
     if json {
-        output::json(&json!({ "ok": true, "point_id": args.point, "files": files }));
+        output::result(true, &ExportOutput { point_id: args.point, files });
     } else {
         for file in files {
             println!("{}", file.display());

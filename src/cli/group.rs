@@ -1,27 +1,26 @@
 //! `outrider group`
 
-mod choice;
 pub(super) mod effect;
-mod keep;
-mod policy;
+mod options;
 pub(super) mod retention;
 mod shown;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Subcommand;
+use options::GroupOptions;
+use outrider_api::groups::Group;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
-use serde_json::json;
+use outrider_settings::group::policy_of_member;
+use serde::Serialize;
+use shown::changed;
 
+use super::Done;
 use super::connect::Connection;
-use super::{Done, view};
 use crate::operator::Operator;
 use crate::output;
 use crate::report::Failure;
-use choice::{Choice, Times};
-use policy::PolicyArgs;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -29,22 +28,9 @@ pub(super) enum Command {
     Create {
         /// Its name
         name: String,
-        /// A VM by name or id; may be given several times
-        #[arg(long = "vm", value_name = "VM")]
-        vms: Vec<String>,
         #[command(flatten)]
-        choice: Box<Choice>,
-        #[command(flatten)]
-        times: Box<Times>,
-        #[command(flatten)]
-        policy: Box<PolicyArgs>,
-        /// Lock each new recovery point for this time, such as 30d; it cannot be removed before. 0s for none
-        #[arg(long, value_parser = super::duration, value_name = "TIME")]
-        lock_for: Option<Duration>,
-        /// Encrypt the backups with keys of their own. A host then gets only the keys of the groups that it works for, but
-        /// the group shares no stored data with others, and changing this reads and stores everything again
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-        own_keys: Option<bool>,
+        options: Box<GroupOptions>,
+
         #[command(flatten)]
         connection: Connection,
     },
@@ -55,16 +41,11 @@ pub(super) enum Command {
         /// New name of the group
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Add a VM by name or id; may be given several times
-        #[arg(long = "vm", value_name = "VM")]
-        vms: Vec<String>,
+
         /// Remove a VM that was added by name, or confirm that a VM has left the group
         #[arg(long = "remove-vm", value_name = "VM")]
         removed: Vec<String>,
-        #[command(flatten)]
-        choice: Box<Choice>,
-        #[command(flatten)]
-        times: Box<Times>,
+
         /// Apply the options of the policy (--consistency to --checkpoints) to this VM alone, by name or id
         #[arg(long, value_name = "VM")]
         only_for: Option<String>,
@@ -72,38 +53,29 @@ pub(super) enum Command {
         #[arg(long, value_name = "VM", conflicts_with = "only_for")]
         like_group: Option<String>,
         #[command(flatten)]
-        policy: Box<PolicyArgs>,
-        /// Lock each new recovery point for this time, such as 30d; it cannot be removed before. 0s for none
-        #[arg(long, value_parser = super::duration, value_name = "TIME")]
-        lock_for: Option<Duration>,
-        /// Encrypt the backups with keys of their own. A host then gets only the keys of the groups that it works for, but
-        /// the group shares no stored data with others, and changing this reads and stores everything again
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
-        own_keys: Option<bool>,
+        options: Box<GroupOptions>,
+
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show who is in a group and when it runs; with options, what they would change. Changes nothing
+    /// Show the members and runs of a group; with options, what they would change. Changes nothing
     Preview {
         /// Its name or id; none: a new group with these options
         group: Option<String>,
         /// How many days of runs to list
         #[arg(long, default_value_t = 30)]
         days: u32,
-        /// Add a VM by name or id; may be given several times
-        #[arg(long = "vm", value_name = "VM")]
-        vms: Vec<String>,
+
         /// Remove a VM that was added by name
         #[arg(long = "remove-vm", value_name = "VM")]
         removed: Vec<String>,
         #[command(flatten)]
-        choice: Box<Choice>,
-        #[command(flatten)]
-        times: Box<Times>,
+        options: Box<GroupOptions>,
+
         #[command(flatten)]
         connection: Connection,
     },
-    /// How many recovery points groups keep
+    /// Retention policies: how many recovery points groups keep
     #[command(subcommand)]
     Retention(retention::Command),
     /// Stop the runs of a group until it is resumed; jobs that have been created go on
@@ -137,20 +109,20 @@ pub(super) enum Command {
     List(Connection),
 }
 
+#[derive(Serialize)]
+struct GroupListOutput {
+    groups: Vec<Group>,
+}
+
 pub(super) async fn run(command: Command, json: bool) -> Done {
     match command {
-        Command::Create { name, vms, choice, times, policy, lock_for, own_keys, connection } => {
-            if vms.is_empty() && choice.is_empty() {
+        Command::Create { name, mut options, connection } => {
+            if !options.settings.selects_vms() {
                 return Err(Failure::usage(format!("the group {name:?} would protect nothing"))
                     .hint("Name its VMs with --vm, or a pattern with --match '*'."));
             }
-            let mut wanted = rpc::Policy::default();
-            policy.apply(&mut wanted)?;
-            let mut changes = choice.changes();
-            times.apply(&mut changes, None);
-            (changes.name, changes.add_vms, changes.policy) = (Some(name), vms, Some(wanted));
-            changes.lock_for_ms = lock_for.map(policy::millis);
-            changes.own_keys = own_keys;
+            options.settings.name = Some(name);
+            let changes = options.into_changes(None, None)?;
             let request = rpc::ChangeGroupRequest { changes: Some(changes), ..Default::default() };
             let reply = connection.open()?.change_group(request).await?;
             let group = reply.group.clone().unwrap_or_default();
@@ -164,46 +136,24 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 eprintln!("created; run it now with `outrider backup run --group {}`", quote(name));
             }
         }
-        Command::Edit {
-            group,
-            name,
-            vms,
-            removed,
-            choice,
-            times,
-            only_for,
-            like_group,
-            policy,
-            lock_for,
-            own_keys,
-            connection,
-        } => {
+        Command::Edit { group, name, removed, only_for, like_group, mut options, connection } => {
             let operator = connection.open()?;
             let known = known(&operator, &group).await?;
-            let mut changes = choice.changes();
-            times.apply(&mut changes, Some(&known));
-            (changes.name, changes.add_vms, changes.remove_vms) = (name, vms, removed);
-            changes.lock_for_ms = lock_for.map(policy::millis);
-            changes.own_keys = own_keys;
+            let mut policy = known.policy.clone();
             if let Some(vm) = &only_for {
-                policy.suits_one_vm()?;
-                changes.policy_of_vm.clone_from(vm);
+                options.check_for_one_vm()?;
+                let vms = operator.vms(vm).await?;
+                policy = policy_of_member(known.clone(), |key| {
+                    vms.iter().any(|vm| vm.key.as_ref() == Some(key))
+                });
             }
-            if policy.is_given() {
-                let mut wanted = match &only_for {
-                    Some(vm) => policy_of(&operator, known, vm).await?,
-                    None => known.policy.unwrap_or_default(),
-                };
-                policy.apply(&mut wanted)?;
-                changes.policy = Some(wanted);
+            if like_group.is_some() && !options.settings.policy.is_empty() {
+                return Err(Failure::usage("--like-group takes no options of the policy")
+                    .hint("Change the policy of the group in a command of its own."));
             }
-            if let Some(vm) = like_group {
-                if changes.policy.is_some() {
-                    return Err(Failure::usage("--like-group takes no options of the policy")
-                        .hint("Change the policy of the group in a command of its own."));
-                }
-                changes.policy_of_vm = vm;
-            }
+            (options.settings.name, options.settings.remove_vms) = (name, removed);
+            options.settings.only_for = only_for.or(like_group).unwrap_or_default();
+            let changes = options.into_changes(Some(&known), policy)?;
             let request =
                 rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
             let reply = operator.change_group(request).await?;
@@ -214,18 +164,16 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 eprintln!("changed; this applies to runs that begin from now on");
             }
         }
-        Command::Preview { group, days, vms, removed, choice, times, connection } => {
+        Command::Preview { group, days, removed, mut options, connection } => {
             let operator = connection.open()?;
             let known = match &group {
                 Some(group) => Some(known(&operator, group).await?),
                 None => None,
             };
-            let mut changes = choice.changes();
-            times.apply(&mut changes, known.as_ref());
-            (changes.add_vms, changes.remove_vms) = (vms, removed);
-            if group.is_none() {
-                changes.name = Some("preview".to_owned());
-            }
+            options.settings.remove_vms = removed;
+            options.settings.name = group.is_none().then(|| "preview".to_owned());
+            let policy = known.as_ref().and_then(|known| known.policy.clone());
+            let changes = options.into_changes(known.as_ref(), policy)?;
             let group = group.unwrap_or_default();
             let request = rpc::ChangeGroupRequest {
                 group,
@@ -272,8 +220,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::List(connection) => {
             let groups = connection.open()?.groups().await?;
             if json {
-                let groups: Vec<_> = groups.iter().map(view::group).collect();
-                output::json(&json!({ "ok": true, "groups": groups }));
+                output::result(true, &GroupListOutput { groups: outrider_api::list(&groups) });
             } else {
                 shown::list(&groups);
             }
@@ -325,32 +272,4 @@ async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, Failure> 
         Failure::refused(format!("no protection group {group:?} is known"))
             .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
     })
-}
-
-/// The present policy of a VM in the group.
-async fn policy_of(
-    operator: &Operator,
-    group: rpc::Group,
-    vm: &str,
-) -> Result<rpc::Policy, Failure> {
-    let keys: Vec<_> = operator.vms(vm).await?.into_iter().filter_map(|found| found.key).collect();
-    let own = group.own_policies.into_iter();
-    let own = own.filter(|own| own.vm.as_ref().is_some_and(|key| keys.contains(key)));
-    Ok(own.filter_map(|own| own.policy).next().or(group.policy).unwrap_or_default())
-}
-
-/// Shows the changed group, and the VMs that moved to another group as a result.
-fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
-    let Some(group) = &reply.group else { return };
-    if json {
-        let moves: Vec<_> = reply.moves.iter().map(shown::moved_json).collect();
-        let answer = json!({ "ok": true, "group": view::group(group), "moved": moves, "changed": !reply.unchanged });
-        output::json(&effect::added(answer, reply.retention.as_ref()));
-        return;
-    }
-    println!("{}  {}", group.group_id, group.name);
-    for moved in reply.moves.iter().filter(|moved| !moved.from.is_empty()) {
-        eprintln!("{}", shown::moved(moved));
-    }
-    effect::print(reply.retention.as_ref());
 }

@@ -3,10 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use serde_json::{Value, json};
+use outrider_api::general::{Empty, ListFormat};
+use outrider_api::inventory::MigrationList;
+use outrider_api::jobs::JobQuery;
+use outrider_api::reports::{BackupTotals, StatisticsAnswer, StatisticsQuery};
 
 use super::Done;
-use super::audit::{print_csv, rows, text};
+use super::audit::print_csv;
 use super::connect::Connection;
 use crate::output;
 
@@ -46,26 +49,28 @@ pub(super) struct JobsArgs {
     connection: Connection,
 }
 
+/// The jobs are passed through, with the keys of whichever release the coordinators run.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct ExportedJobs {
+    jobs: Vec<serde_json::Value>,
+}
+
 pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> Done {
-    let path = format!("/statistics?{}", query([("vm", args.vm), ("group", args.group)]));
-    let found = &args.connection.open()?.http_json("GET", &path, None).await?["statistics"];
+    let query =
+        StatisticsQuery { vm: args.vm.unwrap_or_default(), group: args.group.unwrap_or_default() };
+    let answer: StatisticsAnswer = args.connection.open()?.get("/statistics", &query).await?;
     if json {
-        output::json(&json!({ "ok": true, "statistics": found }));
+        output::result(true, &answer);
         return Ok(ExitCode::SUCCESS);
     }
-    let row = |sum: &Value| {
-        let bytes = |name: &str| output::bytes(sum[name].as_u64().unwrap_or_default());
-        let period = sum["period"].as_str().unwrap_or("ever").to_owned();
-        [
-            period,
-            sum["succeeded"].to_string(),
-            sum["failed"].to_string(),
-            bytes("read_bytes"),
-            bytes("sent_bytes"),
-        ]
+    let row = |period: &str, totals: &BackupTotals| {
+        let (read, sent) = (output::bytes(totals.read_bytes), output::bytes(totals.sent_bytes));
+        [period.to_owned(), totals.succeeded.to_string(), totals.failed.to_string(), read, sent]
     };
-    let mut rows = rows(&found[if args.months { "months" } else { "days" }], row);
-    rows.push(row(&found["ever"]));
+    let statistics = answer.statistics;
+    let periods = if args.months { statistics.months } else { statistics.days };
+    let mut rows: Vec<_> = periods.iter().map(|one| row(&one.period, &one.totals)).collect();
+    rows.push(row("ever", &statistics.ever));
     let headers = ["period (UTC)", "completed", "failed", "read", "sent"];
     println!("{}", output::right(output::table(headers, rows), &[1, 2, 3, 4]));
     Ok(ExitCode::SUCCESS)
@@ -73,37 +78,35 @@ pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> Done {
 
 pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> Done {
     let JobsArgs { vm, state, host, group, days, connection } = args;
-    let days = days.map(|days| days.to_string());
-    let filters =
-        query([("vm", vm), ("state", state), ("host", host), ("group", group), ("days", days)]);
+    let [vm, state, host, group] = [vm, state, host, group].map(Option::unwrap_or_default);
+    let query = JobQuery {
+        vm,
+        state,
+        host,
+        group,
+        days,
+        limit: u32::MAX as usize,
+        format: ListFormat::Json,
+    };
     if !json {
-        return print_csv(&connection, &format!("/jobs?format=csv&{filters}")).await;
+        return print_csv(&connection, "/jobs", &JobQuery { format: ListFormat::Csv, ..query })
+            .await;
     }
-    let path = format!("/jobs?limit={}&{filters}", u32::MAX);
-    let found = connection.open()?.http_json("GET", &path, None).await?;
-    output::json(&json!({ "ok": true, "jobs": found["jobs"] }));
+    output::result(true, &connection.open()?.get::<ExportedJobs>("/jobs", &query).await?);
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn moves(connection: &Connection, json: bool) -> Done {
-    let found = connection.open()?.http_json("GET", "/moves", None).await?;
+    let list: MigrationList = connection.open()?.get("/moves", &Empty {}).await?;
     if json {
-        output::json(&json!({ "ok": true, "moves": found["moves"] }));
+        output::result(true, &list);
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = rows(&found["moves"], |one| {
-        let at = output::time(one["unix_ms"].as_u64().unwrap_or_default());
-        [at, text(&one["name"]), text(&one["from"]), text(&one["to"])]
-    });
+    let rows = list
+        .moves
+        .into_iter()
+        .map(|one| [output::time(one.unix_ms), one.name, one.from, one.to])
+        .collect();
     println!("{}", output::table(["time", "vm", "from", "to"], rows));
     Ok(ExitCode::SUCCESS)
-}
-
-/// A query string of the values that are set.
-fn query<const N: usize>(values: [(&str, Option<String>); N]) -> String {
-    let pairs = values.into_iter().filter_map(|(name, value)| {
-        let encoded: String = value?.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        Some(format!("{name}={encoded}"))
-    });
-    pairs.collect::<Vec<_>>().join("&")
 }

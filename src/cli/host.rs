@@ -4,34 +4,34 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use outrider_api::inventory::{ForgottenHost, HostList, HostRetirement, OrphanList};
 use outrider_proto::rpc;
-use serde_json::json;
 use tokio::time::Instant;
 
 use super::connect::Connection;
-use super::{Done, duration, view};
+use super::{Done, duration};
 use crate::output;
 use crate::report::Failure;
 
 /// Polling interval while a host is being cleaned.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// List hosts with an agent
     List(Connection),
-    /// Checkpoints, child files and reference points on hosts that no job of this fabric explains, other products' included.
-    /// Only looks. Exits with 1 when a host could not be looked at
+    /// List orphaned checkpoints, differencing disks and reference points on hosts, other products' included. Changes nothing.
+    /// Exits with 1 if a host could not be scanned
     Orphans(Orphans),
     /// Drain a host: schedule no new jobs and remove Outrider's checkpoints
     Retire(Retire),
-    /// Remove a host that has left: frees its name, refuses its certificate
+    /// Remove a host that has left: frees its name, revokes its certificate
     Forget(Forget),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Orphans {
-    /// Look at this host only
+    /// Scan this host only
     host: Option<String>,
     #[command(flatten)]
     connection: Connection,
@@ -74,8 +74,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
 async fn list(connection: &Connection, json: bool) -> Done {
     let hosts = connection.open()?.hosts().await?;
     if json {
-        let hosts: Vec<_> = hosts.iter().map(view::host).collect();
-        output::json(&json!({ "ok": true, "hosts": hosts }));
+        output::result(true, &HostList { hosts: outrider_api::list(&hosts) });
         return Ok(ExitCode::SUCCESS);
     }
     let rows = hosts.into_iter().map(|h| {
@@ -103,13 +102,7 @@ async fn orphans(args: Orphans, json: bool) -> Done {
     let reply = args.connection.open()?.orphans(args.host.as_deref().unwrap_or_default()).await?;
     let blind = reply.looked.iter().filter(|l| !l.failure.is_empty()).count();
     if json {
-        let orphans: Vec<_> = reply.orphans.iter().map(view::orphan).collect();
-        let looked: Vec<_> = reply
-            .looked
-            .iter()
-            .map(|l| json!({ "host": l.host, "failure": l.failure, "explained": l.explained }))
-            .collect();
-        output::json(&json!({ "ok": blind == 0, "orphans": orphans, "hosts": looked }));
+        output::result(blind == 0, &OrphanList::from(&reply));
     } else {
         show(&reply);
     }
@@ -174,7 +167,7 @@ async fn retire(args: Retire, json: bool) -> Done {
             }
             return Err(not_clean(&args.host, &reply.waits));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         reply = operator.retire_host(&args.host, false).await?;
     }
     describe(&reply, json, "is clean; it gets no work any more")
@@ -183,9 +176,7 @@ async fn retire(args: Retire, json: bool) -> Done {
 fn describe(reply: &rpc::RetireHostReply, json: bool, what: &str) -> Done {
     let host = reply.host.clone().unwrap_or_default();
     if json {
-        output::json(
-            &json!({ "ok": true, "host": view::host(&host), "clean": reply.waits.is_empty(), "waits": reply.waits }),
-        );
+        output::result(true, &HostRetirement::from(reply));
     } else {
         eprintln!("host {} {what}", host.name);
     }
@@ -201,7 +192,7 @@ fn not_clean(host: &str, waits: &[String]) -> Failure {
 async fn forget(args: Forget, json: bool) -> Done {
     let reply = args.connection.open()?.forget_host(&args.host, args.force).await?;
     if json {
-        output::json(&json!({ "ok": true, "host": args.host, "left": reply.left }));
+        output::result(true, &ForgottenHost { host: args.host, left: reply.left });
         return Ok(ExitCode::SUCCESS);
     }
     for left in &reply.left {

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
+use outrider_api::jobs::JobList;
 use outrider_proto::rpc;
-use serde_json::json;
 
 use super::connect::Connection;
-use super::{Done, job, restore, view};
+use super::{Done, job, restore};
 use crate::operator::{Operator, has_ended};
 use crate::output::{self, bytes};
 use crate::report::Failure;
@@ -57,8 +57,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::List(connection) => {
             let jobs = running(&connection.open()?).await?;
             if json {
-                let jobs: Vec<_> = jobs.iter().map(view::job).collect();
-                output::json(&json!({ "ok": true, "jobs": jobs }));
+                output::result(true, &JobList::new(&jobs));
             } else {
                 show(&jobs);
             }
@@ -73,7 +72,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             };
             if ids.is_empty() {
                 if json {
-                    output::json(&json!({ "ok": true, "jobs": [] }));
+                    output::result(true, &JobList::new([]));
                 } else {
                     println!("no VM needs its recovery point");
                 }
@@ -87,8 +86,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             operator.discard_instant(&id).await?;
             let job::Watched { seen, stopped } = job::watch(&operator, &[id], None, json).await?;
             if json {
-                let jobs: Vec<_> = seen.iter().map(view::job).collect();
-                output::json(&json!({ "ok": stopped.is_none(), "jobs": jobs }));
+                output::result(stopped.is_none(), &JobList::new(&seen));
             }
             for job in seen.iter().filter(|_| !json) {
                 let done = if has_ended(job) { "ended" } else { "continues" };

@@ -8,16 +8,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
+use outrider_api::jobs::{Job, JobAnswer, JobList, PrunedJobs};
+use outrider_api::text;
 use outrider_proto::rpc;
-use serde_json::{Value, json};
+use serde::Serialize;
+pub(super) use wait::{Watched, follow, wait, watch};
 
+use super::Done;
 use super::connect::Connection;
-use super::{Done, view};
 use crate::operator::has_ended;
 use crate::output::{self, bytes};
 use crate::report::Failure;
-
-pub(super) use wait::{Watched, follow, wait, watch};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -67,6 +68,12 @@ pub(super) enum Command {
 const STATES: [&str; 6] =
     ["pending", "running", "completed", "completed with warnings", "failed", "cancelled"];
 
+#[derive(Serialize)]
+struct JobListOutput {
+    jobs: Vec<Job>,
+    removed: PrunedJobs,
+}
+
 fn is_state(text: &str) -> bool {
     STATES.contains(&text) || text == "completed, not booted"
 }
@@ -90,11 +97,14 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 ));
             }
             if json {
-                let jobs: Vec<_> = reply.jobs.iter().map(view::job).collect();
-                let removed = json!({
-                    "jobs": reply.removed, "ended_until_unix_ms": reply.removed_until_unix_ms,
-                });
-                output::json(&json!({ "ok": true, "jobs": jobs, "removed": removed }));
+                let removed = PrunedJobs {
+                    jobs: reply.removed,
+                    ended_until_unix_ms: reply.removed_until_unix_ms,
+                };
+                output::result(
+                    true,
+                    &JobListOutput { jobs: outrider_api::list(&reply.jobs), removed },
+                );
                 return Ok(ExitCode::SUCCESS);
             }
             show(&reply.jobs);
@@ -115,8 +125,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             let request = rpc::ListJobsRequest { job_id: job, ..Default::default() };
             let jobs = connection.open()?.jobs(request).await?;
             if json {
-                let job = jobs.first().map(view::job);
-                output::json(&json!({ "ok": true, "job": job }));
+                output::result(true, &JobAnswer { job: jobs.first().map(Into::into) });
                 return Ok(ExitCode::SUCCESS);
             }
             for line in jobs.iter().flat_map(details::all) {
@@ -127,7 +136,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Cancel { job, connection } => {
             let job = connection.open()?.cancel_job(&job).await?;
             if json {
-                output::json(&summary(true, &[job], &[]));
+                output::result(true, &JobList::new([&job]));
             } else {
                 show(&[job]);
             }
@@ -147,7 +156,7 @@ pub(super) struct Began {
 /// Prints the created jobs.
 pub(super) fn started(began: &Began, json: bool) -> Done {
     if json {
-        output::json(&summary(true, &began.jobs, &began.skipped));
+        output::result(true, &JobList::with_skipped(&began.jobs, &began.skipped));
         return Ok(ExitCode::SUCCESS);
     }
     show(&began.jobs);
@@ -157,25 +166,12 @@ pub(super) fn started(began: &Began, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Jobs as JSON. `skipped` is included only for commands that can skip VMs.
-fn summary(ok: bool, jobs: &[rpc::Job], skipped: &[rpc::SkippedVm]) -> Value {
-    let jobs: Vec<_> = jobs.iter().map(view::job).collect();
-    let mut summary = json!({ "ok": ok, "jobs": jobs });
-    if !skipped.is_empty() {
-        let skipped = skipped.iter().map(|vm| {
-            json!({ "vm": view::vm_key(vm.vm.as_ref()), "name": vm.name, "reason": vm.reason })
-        });
-        summary["skipped"] = skipped.collect();
-    }
-    summary
-}
-
 fn show(jobs: &[rpc::Job]) {
     let rows = jobs.iter().map(|j| {
         let stats = j.stats.unwrap_or_default();
         // An incremental backup may have had to read everything.
-        let done = Some(view::kind(j.point_kind())).filter(|kind| !kind.is_empty());
-        let kind = match done.unwrap_or(view::kind(j.backup_kind())) {
+        let done = Some(text::backup_kind(j.point_kind())).filter(|kind| !kind.is_empty());
+        let kind = match done.unwrap_or(text::backup_kind(j.backup_kind())) {
             "" => j.kind.clone(),
             kind => format!("{} ({kind})", j.kind),
         };

@@ -10,12 +10,16 @@ mod serve;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use outrider_api::points::{RecoveryPoint, ReplicaCount};
+use outrider_api::retention::{RetainedPoints, RetentionEffect};
+use outrider_api::text;
 use outrider_proto::rpc;
-use serde_json::json;
+use outrider_settings::policy::consistency_name;
+use serde::Serialize;
 
+use super::Done;
 use super::connect::Connection;
 use super::without_coordinators::Offline;
-use super::{Done, view};
 use crate::operator::begins;
 use crate::output::{self, bytes};
 use crate::report::Failure;
@@ -56,6 +60,24 @@ pub(super) enum Command {
     Keeping(keeping::Keeping),
 }
 
+#[derive(Serialize)]
+struct PointListOutput {
+    points: Vec<RecoveryPoint>,
+}
+
+#[derive(Serialize)]
+struct PointOutput {
+    point: PointWithReplicas,
+}
+
+#[derive(Serialize)]
+struct PointWithReplicas {
+    #[serde(flatten)]
+    point: RecoveryPoint,
+    /// Null if they could not be counted.
+    copies: Option<ReplicaCount>,
+}
+
 pub(super) async fn run(command: Command, json: bool) -> Done {
     let (vm, deleted, offline, connection) = match command {
         Command::List { vm, deleted, offline, connection } => (vm, deleted, offline, connection),
@@ -70,8 +92,13 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
     if deleted {
         let points = connection.open()?.deleted_points(&vm).await?;
         if json {
-            let points: Vec<_> = points.iter().map(super::group::retention::kept).collect();
-            output::json(&json!({ "ok": true, "points": points }));
+            output::result(
+                true,
+                &RetainedPoints {
+                    points: outrider_api::list(&points),
+                    effect: RetentionEffect::default(),
+                },
+            );
         } else {
             super::group::retention::print(&points);
         }
@@ -82,19 +109,18 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         None => connection.open()?.points(&vm).await?,
     };
     if json {
-        let points: Vec<_> = points.iter().map(view::point).collect();
-        output::json(&json!({ "ok": true, "points": points }));
+        output::result(true, &PointListOutput { points: outrider_api::list(&points) });
         return Ok(ExitCode::SUCCESS);
     }
     let rows = points.iter().map(|p| {
         let stats = p.stats.unwrap_or_default();
-        let kind = view::kind(p.kind());
+        let kind = text::backup_kind(p.kind());
         [
             p.point_id.clone(),
             p.vm_name.clone(),
             output::time(p.taken_unix_ms),
             remarks(kind, p),
-            view::consistency(p.consistency()).to_owned(),
+            consistency_name(p.consistency()).to_owned(),
             bytes(p.disks.iter().map(|d| d.size_bytes).sum()),
             bytes(stats.read_bytes),
             bytes(stats.sent_bytes),
@@ -131,7 +157,7 @@ fn remarks(kind: &str, p: &rpc::Point) -> String {
     if left_out > 0 {
         text.push_str(&format!(", {} left out", bytes(left_out)));
     }
-    match view::missing(p).len() {
+    match text::missing_disks(p).len() {
         0 => {}
         1 => text.push_str(", 1 disk missing"),
         disks => text.push_str(&format!(", {disks} disks missing")),
@@ -172,9 +198,9 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     };
     let copies = operator.count_copies(&p.point_id).await;
     if json {
-        let mut point = view::point(p);
-        point["copies"] = reachable::json(&copies);
-        output::json(&json!({ "ok": true, "point": point }));
+        let point =
+            PointWithReplicas { point: p.into(), copies: copies.as_ref().ok().map(Into::into) };
+        output::result(true, &PointOutput { point });
         return Ok(ExitCode::SUCCESS);
     }
     let stats = p.stats.unwrap_or_default();
@@ -182,7 +208,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     println!("vm          {}", p.vm_name);
     println!("taken       {}", output::time(p.taken_unix_ms));
     println!("committed   {}", output::time(p.committed_unix_ms));
-    println!("kind        {}", remarks(view::kind(p.kind()), p));
+    println!("kind        {}", remarks(text::backup_kind(p.kind()), p));
     println!("copies      {}", reachable::text(&copies));
     if !p.damage.is_empty() {
         println!("damaged     {}", p.damage);
@@ -198,7 +224,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
         let (age, result) = (output::ago(v.unix_ms), super::verify::verdict(&v.failure));
         println!("verified    {}, {age} by {}: {result}", v.level, v.by);
     }
-    println!("consistency {}", view::consistency(p.consistency()));
+    println!("consistency {}", consistency_name(p.consistency()));
     println!("hosts       {}", p.hosts.join(" -> "));
     println!("read        {}, sent {}", bytes(stats.read_bytes), bytes(stats.sent_bytes));
     if stats.excluded_bytes > 0 {
@@ -210,7 +236,7 @@ async fn show(id: &str, connection: Connection, json: bool) -> Done {
     for disk in &p.disks {
         println!("disk        {} {}", disk.slot, bytes(disk.size_bytes));
     }
-    let missing = view::missing(p);
+    let missing = text::missing_disks(p);
     for reason in &p.reasons {
         let what = if missing.contains(reason) { "missing" } else { "because" };
         println!("{what:<12}{reason}");

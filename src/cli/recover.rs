@@ -11,13 +11,13 @@ use outrider_process::identity::Identity;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::shell::quote;
-use serde_json::json;
+use outrider_setup::config::{self, load_as_service};
+use serde::Serialize;
 
 use super::Done;
 use super::fabric::address;
 use crate::output;
 use crate::report::Failure;
-use outrider_setup::config::{self, load_as_service};
 
 /// Validity of an identity that is issued for one recovery.
 const VALID: Duration = Duration::from_secs(24 * 3600);
@@ -56,6 +56,33 @@ impl Guest {
     }
 }
 
+#[derive(Serialize)]
+struct RecoveryOutput<'a> {
+    fabric: String,
+    data_dir: &'a Path,
+    copy_unix_ms: u64,
+    storage: &'a [String],
+    points: usize,
+    newer_points: Vec<NewerPoint<'a>>,
+    remarks: &'a [String],
+    identity_dir: Option<&'a Path>,
+    kek_file: Option<&'a Path>,
+}
+
+#[derive(Serialize)]
+struct NewerPoint<'a> {
+    vm: &'a str,
+    taken_unix_ms: u64,
+}
+
+#[derive(Serialize)]
+struct ForceNewOutput<'a> {
+    data_dir: &'a Path,
+    points: usize,
+    damaged: Option<String>,
+    former: &'a [PathBuf],
+}
+
 /// Searches the storage nodes for the fabric.
 pub(super) async fn search(
     kit: &RecoveryKit,
@@ -77,13 +104,21 @@ pub(crate) async fn recover(args: Recover, json: bool) -> Done {
     let (nodes, newer, remarks) = (found.nodes.clone(), found.newer.clone(), found.remarks.clone());
     let made = recovery::rebuild(&config, &kit, found).map_err(refusal)?;
     if json {
-        let newer: Vec<_> =
-            newer.iter().map(|(vm, taken)| json!({ "vm": vm, "taken_unix_ms": taken })).collect();
-        output::json(&json!({
-            "ok": true, "fabric": kit.fabric.to_string(), "data_dir": config.data_dir, "copy_unix_ms": copy_ms,
-            "storage": nodes, "points": points, "newer_points": newer, "remarks": remarks,
-            "identity_dir": made.identity, "kek_file": made.kek,
-        }));
+        let newer = newer.iter().map(|(vm, taken)| NewerPoint { vm, taken_unix_ms: *taken });
+        output::result(
+            true,
+            &RecoveryOutput {
+                fabric: kit.fabric.to_string(),
+                data_dir: &config.data_dir,
+                copy_unix_ms: copy_ms,
+                storage: &nodes,
+                points,
+                newer_points: newer.collect(),
+                remarks: &remarks,
+                identity_dir: made.identity.as_deref(),
+                kek_file: made.kek.as_deref(),
+            },
+        );
         return Ok(ExitCode::SUCCESS);
     }
     println!("fabric     {}", kit.fabric);
@@ -114,10 +149,15 @@ pub(crate) async fn force_new(args: ForceNew, json: bool) -> Done {
     let config: Config = load_as_service(config::ProcessRole::Coordinator, &args.config)?;
     let forced = recovery::force_new(&config).await.map_err(refusal)?;
     if json {
-        output::json(&json!({
-            "ok": true, "data_dir": config.data_dir, "points": forced.points, "damaged": forced.damaged,
-            "former": forced.former,
-        }));
+        output::result(
+            true,
+            &ForceNewOutput {
+                data_dir: &config.data_dir,
+                points: forced.points,
+                damaged: forced.damaged,
+                former: &forced.former,
+            },
+        );
         return Ok(ExitCode::SUCCESS);
     }
     println!("points     {}", forced.points);

@@ -10,14 +10,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use outrider_api::jobs::JobList;
+use outrider_api::restores::RestorePlanAnswer;
 use outrider_node::restore::ImageKind;
 use outrider_proto::rpc;
-use serde_json::json;
 
 use super::connect::Connection;
 use super::which::Which;
 use super::without_coordinators::Offline;
-use super::{Done, job, view};
+use super::{Done, job};
 use crate::cli::export::local::{ExportScope, export_from};
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
 use crate::output;
@@ -229,7 +230,7 @@ async fn to_dir(args: Args, json: bool) -> Done {
     let point = reading.id.to_string();
     let files = Box::pin(export_from(reading, what, to)).await?;
     if json {
-        output::json(&json!({ "ok": true, "point_id": point, "files": files }));
+        output::result(true, &super::export::ExportOutput { point_id: point, files });
     } else {
         for file in files {
             println!("{}", file.display());
@@ -278,7 +279,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
         return Err(jobs.first().map_or_else(|| Failure::new("the job is gone"), Failure::of_job));
     };
     if json {
-        output::json(&json!({ "ok": true, "jobs": [view::job(job)] }));
+        output::result(true, &JobList::new([job]));
         return Ok(ExitCode::SUCCESS);
     }
     println!("{} runs on {}", output::plain(&job.target_name), job.host);
@@ -307,7 +308,7 @@ async fn choose_point(
 
 fn show(plan: &rpc::RestorePlan, json: bool) {
     if json {
-        output::json(&json!({ "ok": plan.obstacles.is_empty(), "plan": view::restore_plan(plan) }));
+        output::result(plan.obstacles.is_empty(), &RestorePlanAnswer { plan: plan.into() });
         return;
     }
     let taken = plan.point.as_ref().map_or(0, |point| point.taken_unix_ms);

@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use outrider_api::status::StatusAnswer;
+use outrider_api::text;
 use outrider_proto::rpc;
-use serde_json::json;
 
+use super::Done;
 use super::connect::Connection;
-use super::{Done, view};
 use crate::operator::{NO_MAJORITY, Operator};
 use crate::output::{self, bytes};
 use crate::report::Exit;
@@ -36,7 +37,7 @@ pub(super) async fn run(options: &Options, json: bool) -> Done {
     if json {
         let ok = !options.check || alarms.is_empty();
         let status = rpc::StatusReply { alarm_list: alarms, ..status };
-        output::json(&json!({ "ok": ok, "status": view::status(&status) }));
+        output::result(ok, &StatusAnswer { status: (&status).into() });
     } else if options.check {
         for alarm in &alarms {
             println!("{} {}: {}", alarm.code, alarm.object, sentence(alarm));
@@ -167,7 +168,7 @@ fn show(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
 fn protection(s: &rpc::StatusReply) -> String {
     let mut text = format!("{} protected", s.vms_protected);
     for found in s.conditions.iter().filter(|found| found.condition != "protected") {
-        text.push_str(&format!(", {} {}", found.vms, view::condition(&found.condition)));
+        text.push_str(&format!(", {} {}", found.vms, text::condition(&found.condition)));
     }
     text
 }
@@ -185,7 +186,7 @@ fn unprotected(s: &rpc::StatusReply, alarms: &[rpc::Alarm]) {
             true => vm.condition_why.clone(),
             false => format!("{}; {}", vm.condition_why, vm.condition_next),
         };
-        [vm.name.clone(), view::condition(&vm.condition).to_owned(), why]
+        [vm.name.clone(), text::condition(&vm.condition).to_owned(), why]
     });
     println!("\n{}", output::table(["not protected", "condition", "why"], rows.collect()));
     if s.unprotected.len() > SHOWN {

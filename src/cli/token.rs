@@ -3,24 +3,26 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use outrider_api::access::{ApiTokenList, CreatedApiToken, NewApiToken};
+use outrider_api::general::Empty;
 use outrider_process::io::text::url_encoded;
-use serde_json::json;
+use outrider_settings::role::UserRole;
+use serde::Serialize;
 
 use super::Done;
 use super::connect::Connection;
-use super::user::UserRole;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Make a token for the HTTP API, and print it
+    /// Create a token for the HTTP API, and print it
     Create {
         /// Name, as the audit log shows it
         name: String,
         /// What the script may do
         #[arg(long, value_enum, default_value_t = UserRole::Viewer)]
         role: UserRole,
-        /// Days after which the token ends
+        /// Days after which the token expires
         #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..=366))]
         days: u64,
         /// Let the script see and change only the VMs of this group; may be given several times
@@ -29,7 +31,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List tokens that have not ended
+    /// List tokens that have not expired
     List(Connection),
     /// Remove a token; scripts that use it are refused from now on
     Remove {
@@ -40,40 +42,43 @@ pub(super) enum Command {
     },
 }
 
+#[derive(Serialize)]
+struct TokenOutput {
+    token: CreatedApiToken,
+}
+
 pub(super) async fn run(command: Command, json: bool) -> Done {
     match command {
         Command::Create { name, role, days, groups, connection } => {
-            let wanted =
-                json!({ "name": name, "role": role.name(), "valid_days": days, "groups": groups });
-            let made = connection.open()?.http_json("POST", "/tokens", Some(&wanted)).await?;
+            let request = NewApiToken { name: name.clone(), role, valid_days: days, groups };
+            let token: CreatedApiToken =
+                connection.open()?.send("POST", "/tokens", &request).await?;
             if json {
-                output::json(&json!({ "ok": true, "token": made }));
+                output::result(true, &TokenOutput { token });
             } else {
-                println!("{}", made["token"].as_str().unwrap_or_default());
+                println!("{}", token.token);
                 eprintln!("that is the token {name:?}; it is not shown again");
             }
         }
         Command::List(connection) => {
-            let found = connection.open()?.http_json("GET", "/tokens", None).await?;
+            let list: ApiTokenList = connection.open()?.get("/tokens", &Empty {}).await?;
             if json {
-                output::json(&json!({ "ok": true, "tokens": found["tokens"] }));
+                output::result(true, &list);
                 return Ok(ExitCode::SUCCESS);
             }
-            let tokens = found["tokens"].as_array().cloned().unwrap_or_default();
-            let rows = tokens.iter().map(|token| {
-                let text = |name: &str| token[name].as_str().unwrap_or_default().to_owned();
-                let time = |name: &str| output::time(token[name].as_u64().unwrap_or_default());
-                let (ends, created) = (time("expires_unix_ms"), time("created_unix_ms"));
-                [text("name"), text("role"), ends, created, text("created_by")]
+            let rows = list.tokens.into_iter().map(|token| {
+                let (expires, created) =
+                    (output::time(token.expires_unix_ms), output::time(token.created_unix_ms));
+                [token.name, token.role.to_string(), expires, created, token.created_by]
             });
-            let headers = ["token", "role", "ends", "created", "by"];
+            let headers = ["token", "role", "expires", "created", "by"];
             println!("{}", output::table(headers, rows.collect()));
         }
         Command::Remove { name, connection } => {
             let path = format!("/tokens/{}", url_encoded(&name));
-            connection.open()?.http_json("DELETE", &path, Some(&json!({}))).await?;
+            connection.open()?.send::<Empty>("DELETE", &path, &Empty {}).await?;
             if json {
-                output::json(&json!({ "ok": true }));
+                output::result(true, &Empty {});
             } else {
                 eprintln!("the token {name:?} is removed");
             }

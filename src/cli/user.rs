@@ -3,12 +3,16 @@
 use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
-use clap::{Subcommand, ValueEnum};
+use clap::Subcommand;
+use outrider_api::access::{User, UserAnswer, UserList};
+use outrider_api::general::Empty;
+use outrider_api::list;
 use outrider_proto::rpc;
-use serde_json::json;
+use outrider_settings::role::UserRole;
+use serde::Serialize;
 
+use super::Done;
 use super::connect::Connection;
-use super::{Done, view};
 use crate::operator::new_password;
 use crate::output;
 use crate::report::Failure;
@@ -19,7 +23,7 @@ pub(super) enum Command {
     Add {
         /// Name to log in with
         name: String,
-        /// What the person may do; each role includes those before it
+        /// What the user may do; each role includes those before it
         #[arg(long, value_enum, default_value_t = UserRole::Viewer)]
         role: UserRole,
         /// Read the password from standard input instead of making one
@@ -79,25 +83,11 @@ pub(super) enum Command {
     },
 }
 
-/// Roles of the console.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(super) enum UserRole {
-    /// Sees everything, changes nothing
-    Viewer,
-    /// Also reads the audit log
-    Auditor,
-    /// Also starts backups and cancels jobs
-    Operator,
-    /// Also restores VMs
-    RestoreOperator,
-    /// Also manages users and API tokens
-    Admin,
-}
-
-impl UserRole {
-    pub(super) fn name(self) -> String {
-        self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
-    }
+#[derive(Serialize)]
+struct PasswordOutput<'a> {
+    user: User,
+    /// Null unless it was generated.
+    password: Option<&'a str>,
 }
 
 /// Reads or generates a password. The flag is `true` if it was generated and must be shown.
@@ -120,7 +110,7 @@ fn password(from_stdin: bool) -> Result<(String, bool), Failure> {
 fn with_password(user: &rpc::User, password: &str, made: bool, json: bool) {
     if json {
         let password = made.then_some(password);
-        output::json(&json!({ "ok": true, "user": view::user(user), "password": password }));
+        output::result(true, &PasswordOutput { user: user.into(), password });
         return;
     }
     if made {
@@ -135,7 +125,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Add { name, role, password_stdin, connection } => {
             let (password, made) = password(password_stdin)?;
             let request =
-                rpc::AddUserRequest { name, role: role.name(), password: password.clone() };
+                rpc::AddUserRequest { name, role: role.to_string(), password: password.clone() };
             let user = connection.open()?.add_user(request).await?;
             with_password(&user, &password, made, json);
         }
@@ -148,10 +138,11 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             with_password(&user, &password, made, json);
         }
         Command::Role { name, role, connection } => {
-            let request = rpc::ChangeUserRequest { name, role: role.name(), ..Default::default() };
+            let request =
+                rpc::ChangeUserRequest { name, role: role.to_string(), ..Default::default() };
             let user = connection.open()?.change_user(request).await?;
             if json {
-                output::json(&json!({ "ok": true, "user": view::user(&user) }));
+                output::result(true, &UserAnswer::from(&user));
             } else {
                 eprintln!("{:?} has the role {} now", user.name, user.role);
             }
@@ -161,7 +152,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 rpc::ChangeUserRequest { name, remove_second_factor: true, ..Default::default() };
             let user = connection.open()?.change_user(request).await?;
             if json {
-                output::json(&json!({ "ok": true, "user": view::user(&user) }));
+                output::result(true, &UserAnswer::from(&user));
             } else {
                 eprintln!("{:?} logs in with the password alone now", user.name);
             }
@@ -171,7 +162,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             let request = rpc::ChangeUserRequest { name, groups, all_groups, ..Default::default() };
             let user = connection.open()?.change_user(request).await?;
             if json {
-                output::json(&json!({ "ok": true, "user": view::user(&user) }));
+                output::result(true, &UserAnswer::from(&user));
             } else if all_groups {
                 eprintln!("the role of {:?} holds for all groups now", user.name);
             } else {
@@ -182,7 +173,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Remove { name, connection } => {
             connection.open()?.remove_user(&name).await?;
             if json {
-                output::json(&json!({ "ok": true }));
+                output::result(true, &Empty {});
             } else {
                 eprintln!("{name:?} is removed");
             }
@@ -190,8 +181,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::List(connection) => {
             let users = connection.open()?.users().await?;
             if json {
-                let users: Vec<_> = users.iter().map(view::user).collect();
-                output::json(&json!({ "ok": true, "users": users }));
+                output::result(true, &UserList { users: list(&users) });
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = users.into_iter().map(|u| {

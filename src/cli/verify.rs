@@ -11,7 +11,6 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use outrider_proto::model::vm_key;
 use serde::Serialize;
-use serde_json::json;
 
 use super::Done;
 use super::connect::Connection;
@@ -83,6 +82,13 @@ impl Finding {
     }
 }
 
+#[derive(Serialize)]
+struct VerifyOutput<'a> {
+    level: &'a str,
+    took_ms: u64,
+    points: &'a [Finding],
+}
+
 pub(super) async fn run(command: Command, json: bool) -> Done {
     let began = Instant::now();
     let (level, findings) = match command {
@@ -97,7 +103,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
     let passed = findings.iter().filter(|finding| finding.failure.is_empty()).count();
     let (ok, took_ms) = (passed > 0 && passed == findings.len(), millis_since(began));
     if json {
-        output::json(&json!({ "ok": ok, "level": level, "took_ms": took_ms, "points": findings }));
+        output::result(ok, &VerifyOutput { level, took_ms, points: &findings });
     } else {
         let rows = findings.iter().map(|f| {
             let (vm, point) = (output::or_dash(&f.vm_name), output::or_dash(&f.point_id));

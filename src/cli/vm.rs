@@ -4,18 +4,20 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use outrider_api::inventory::{ForgottenVm, InheritedHistory, StartedVm, Vm, VmAnswer};
+use outrider_api::text;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
-use serde_json::json;
+use serde::Serialize;
 
+use super::Done;
 use super::connect::Connection;
-use super::{Done, view};
 use crate::output;
 use crate::report::Failure;
 
 /// How long a host has to remove change tracking, and how often the command looks.
-const RELEASE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(500);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -27,7 +29,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List the latest moves of VMs between hosts
+    /// List the latest migrations of VMs between hosts
     Moves {
         #[command(flatten)]
         connection: Connection,
@@ -74,6 +76,11 @@ pub(super) enum Command {
     },
 }
 
+#[derive(Serialize)]
+struct VmListOutput {
+    vms: Vec<Vm>,
+}
+
 pub(super) async fn run(command: Command, json: bool) -> Done {
     match command {
         Command::List { name, connection } => list(name, &connection, json).await,
@@ -82,14 +89,11 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             let forgotten = connection.open()?.forget_vm(&vm).await?;
             let (name, points) = (&forgotten.name, forgotten.points);
             if json {
-                let successor = view::vm_key(forgotten.successor.as_ref());
-                output::json(&json!({
-                    "ok": true, "name": name, "points": points, "successor": successor,
-                }));
+                output::result(true, &ForgottenVm::from(&forgotten));
             } else {
                 eprintln!("VM {name:?} is forgotten; its {points} recovery points are kept");
                 if let Some(successor) = &forgotten.successor {
-                    let successor = view::vm_key(Some(successor));
+                    let successor = text::vm_key(Some(successor));
                     eprintln!(
                         "{successor}, which was restored from it, has its place in the group"
                     );
@@ -101,8 +105,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             let heir = connection.open()?.inherit_vm(&vm, &from).await?;
             let (name, points, group) = (&heir.name, heir.points, &heir.group);
             if json {
-                let answer = json!({ "ok": true, "name": name, "points": points, "group": group });
-                output::json(&super::group::effect::added(answer, heir.retention.as_ref()));
+                output::result(true, &InheritedHistory::from(&heir));
             } else {
                 let place = match group.as_str() {
                     "" => "it is in no protection group".to_owned(),
@@ -118,7 +121,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Start { vm, connection } => {
             let started = connection.open()?.start_vm(&vm).await?;
             if json {
-                output::json(&json!({ "ok": true, "name": started.name, "host": started.host }));
+                output::result(true, &StartedVm::from(&started));
             } else {
                 eprintln!("VM {:?} runs on host {}", started.name, started.host);
             }
@@ -128,9 +131,9 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
         Command::Settle { vm, connection } => {
             let settled = connection.open()?.settle_vm(&vm).await?;
             if json {
-                output::json(&json!({ "ok": true, "vm": view::vm(&settled) }));
+                output::result(true, &VmAnswer { vm: (&settled).into() });
             } else {
-                eprintln!("nothing is owed any more for what VM {} left", settled.name);
+                eprintln!("the cleanup alarm of VM {} is dismissed", settled.name);
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -140,8 +143,8 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
 async fn release(name: &str, connection: &Connection, json: bool) -> Done {
     let operator = connection.open()?;
     let mut vm = operator.release_vm(name).await?;
-    let id = view::vm_key(vm.key.as_ref());
-    let until = Instant::now() + RELEASE;
+    let id = text::vm_key(vm.key.as_ref());
+    let until = Instant::now() + RELEASE_TIMEOUT;
     while !vm.duties.is_empty() {
         if Instant::now() >= until {
             return Err(Failure::unfinished(format!(
@@ -150,12 +153,12 @@ async fn release(name: &str, connection: &Connection, json: bool) -> Done {
             ))
             .hint(format!("See `outrider job list --vm {}`.", quote(&id))));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let found = operator.vms(&id).await?;
         vm = found.into_iter().next().unwrap_or_default();
     }
     if json {
-        output::json(&json!({ "ok": true, "vm": view::vm(&vm) }));
+        output::result(true, &VmAnswer { vm: (&vm).into() });
     } else {
         eprintln!(
             "VM {:?} is free of Outrider's change tracking until its next backup, which reads everything",
@@ -168,8 +171,7 @@ async fn release(name: &str, connection: &Connection, json: bool) -> Done {
 async fn list(name: Option<String>, connection: &Connection, json: bool) -> Done {
     let vms = connection.open()?.vms(&name.unwrap_or_default()).await?;
     if json {
-        let vms: Vec<_> = vms.iter().map(view::vm).collect();
-        output::json(&json!({ "ok": true, "vms": vms }));
+        output::result(true, &VmListOutput { vms: outrider_api::list(&vms) });
         return Ok(ExitCode::SUCCESS);
     }
     let rows = vms.iter().map(|v| {
@@ -178,7 +180,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Done
             v.name.clone(),
             output::or_dash(&v.host),
             v.state.clone(),
-            view::condition(&v.condition).to_owned(),
+            text::condition(&v.condition).to_owned(),
             output::bytes(size),
             output::or_dash(&v.group_name),
             v.points.to_string(),
@@ -186,7 +188,7 @@ async fn list(name: Option<String>, connection: &Connection, json: bool) -> Done
             proof(v),
             if v.compared_unix_ms == 0 { "-".to_owned() } else { output::ago(v.compared_unix_ms) },
             note(v),
-            view::vm_key(v.key.as_ref()),
+            text::vm_key(v.key.as_ref()),
         ]
     });
     let headers = [

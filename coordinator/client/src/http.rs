@@ -1,8 +1,10 @@
 //! The HTTP API of the console, by the operator's certificate.
 
+use outrider_api::general::{ErrorAnswer, ErrorDetails};
 use outrider_proto::rpc;
 use outrider_proto::rpc::passing_client::PassingClient;
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::{MAX_ANSWER, Operator};
 
@@ -25,26 +27,53 @@ pub enum ApiError {
     /// The answer is not the expected JSON.
     #[error("the coordinator's answer cannot be parsed")]
     Malformed(#[from] serde_json::Error),
+    /// The query is not a flat list of values.
+    #[error("the query cannot be encoded")]
+    Query(#[from] serde_urlencoded::ser::Error),
 }
 
 impl Operator {
-    /// Makes a call of `docs/console.md` and returns the body of the answer. `path` is the part after
-    /// `/api/v1`.
+    /// Makes a `GET` of `docs/api.md`. `path` is the part after `/api/v1`.
     ///
     /// # Errors
     /// The coordinators do not answer, or refuse.
-    pub async fn http(
+    pub async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &impl Serialize,
+    ) -> Result<T, ApiError> {
+        Ok(serde_json::from_slice(&self.get_bytes(path, query).await?)?)
+    }
+
+    /// Like [`Self::get`], for answers that are not JSON.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn get_bytes(&self, path: &str, query: &impl Serialize) -> Result<Vec<u8>, ApiError> {
+        self.http("GET", &format!("{path}?{}", serde_urlencoded::to_string(query)?), Vec::new())
+            .await
+    }
+
+    /// Makes a call with a body.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn send<T: DeserializeOwned>(
         &self,
         method: &str,
         path: &str,
-        body: Option<&Value>,
-    ) -> Result<Vec<u8>, ApiError> {
+        body: &impl Serialize,
+    ) -> Result<T, ApiError> {
+        Ok(serde_json::from_slice(&self.http(method, path, serde_json::to_vec(body)?).await?)?)
+    }
+
+    async fn http(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Vec<u8>, ApiError> {
         let json = b"application/json".to_vec();
         let request = rpc::PassRequest {
             method: method.to_owned(),
             uri: format!("/api/v1{path}"),
             headers: vec![rpc::Header { name: "content-type".to_owned(), value: json }],
-            body: body.map(|body| body.to_string().into_bytes()).unwrap_or_default(),
+            body,
             from: String::new(),
         };
         let call = |channel| {
@@ -60,30 +89,16 @@ impl Operator {
         }
         if (200..300).contains(&status) { Ok(answer) } else { Err(refused(&answer)) }
     }
-
-    /// Like [`Self::http`], for calls that answer with JSON.
-    ///
-    /// # Errors
-    /// As for [`Self::http`].
-    pub async fn http_json(
-        &self,
-        method: &str,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<Value, ApiError> {
-        Ok(serde_json::from_slice(&self.http(method, path, body).await?)?)
-    }
 }
 
 /// The error that the HTTP API reports.
 fn refused(answer: &[u8]) -> ApiError {
-    let answer: Value = serde_json::from_slice(answer).unwrap_or_default();
-    let text = |name: &str| {
-        answer["error"][name].as_str().filter(|text| !text.is_empty()).map(str::to_owned)
-    };
+    let answer = serde_json::from_slice(answer).map(|ErrorAnswer { error }| error);
+    let ErrorDetails { message, hint, code } = answer.unwrap_or_default();
+    let given = |text: String| (!text.is_empty()).then_some(text);
     let message =
-        text("message").unwrap_or_else(|| "the coordinator refused without a message".to_owned());
-    ApiError::Refused { message, hint: text("hint"), code: text("code") }
+        given(message).unwrap_or_else(|| "the coordinator refused without a message".to_owned());
+    ApiError::Refused { message, hint: given(hint), code: given(code) }
 }
 
 #[cfg(test)]

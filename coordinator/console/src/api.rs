@@ -1,14 +1,82 @@
-//! The calls of the HTTP API, by feature.
+//! The calls of the HTTP API, by feature. `CONTRIBUTING.md` explains how to add one.
+//!
+//! The router, the OpenAPI document and `docs/api.md` all come from [`ROUTE_GROUPS`].
 
-pub(crate) mod access;
-pub(crate) mod alerts;
+mod access;
+mod coordinators;
 pub(crate) mod events;
-pub(crate) mod files;
-pub(crate) mod groups;
-pub(crate) mod inventory;
-pub(crate) mod jobs;
-pub(crate) mod report;
-pub(crate) mod restores;
-pub(crate) mod statistics;
-pub(crate) mod status;
-pub(crate) mod table;
+mod groups;
+mod inventory;
+mod jobs;
+mod points;
+#[cfg(test)]
+mod reference;
+mod reports;
+mod restores;
+mod retention;
+mod status;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::sync::LazyLock;
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+
+use crate::error::ApiResult;
+use crate::http::call::Call;
+use crate::http::openapi;
+use crate::http::output::{JSON, MediaTypes, Output, SchemaSet};
+use crate::http::route::{Route, RouteGroup};
+
+static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
+    let document =
+        Route::get("/openapi.json", "the OpenAPI document of this API", openapi).public();
+    let groups = [
+        ("Sessions", access::sessions::routes()),
+        ("Status", status::routes()),
+        ("Events", events::routes()),
+        ("VMs", inventory::vms::routes()),
+        ("Hosts", inventory::hosts::routes()),
+        ("Protection groups", groups::routes()),
+        ("Jobs", jobs::routes()),
+        ("Recovery points", points::routes()),
+        ("Retention", retention::routes()),
+        ("Restores", restores::routes()),
+        ("Files", restores::files::routes()),
+        ("Reports", reports::routes()),
+        ("Storage", storage::routes()),
+        ("Storage layout", storage::layout::routes()),
+        ("Coordinators", coordinators::routes()),
+        ("Enrolment", access::enrolment::routes()),
+        ("Users and API tokens", access::users::routes()),
+        ("Audit log", access::audit::routes()),
+        ("OpenAPI", vec![document]),
+    ];
+    groups.into_iter().map(|(title, routes)| RouteGroup { title, routes }).collect()
+});
+
+static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| {
+    openapi::document(&ROUTE_GROUPS).to_pretty_json().expect("its keys are text") + "\n"
+});
+
+pub(crate) fn routes() -> impl Iterator<Item = &'static Route> {
+    ROUTE_GROUPS.iter().flat_map(|group| &group.routes)
+}
+
+async fn openapi(_: Call) -> ApiResult<OpenApiDocument> {
+    Ok(OpenApiDocument)
+}
+
+struct OpenApiDocument;
+
+impl Output for OpenApiDocument {
+    fn respond(self) -> Response {
+        ([(header::CONTENT_TYPE, JSON)], OPENAPI_JSON.as_str()).into_response()
+    }
+
+    fn describe(_: &mut SchemaSet) -> MediaTypes {
+        vec![(JSON, None)]
+    }
+}

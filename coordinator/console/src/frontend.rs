@@ -12,12 +12,12 @@ use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 
-use crate::ConsoleSetup;
+use crate::console::Console;
 use crate::guest_files::GuestFiles;
-use crate::server::certificate::Shown;
-use crate::server::forward::PassingService;
+use crate::server::certificate::ConsoleCertificate;
 use crate::server::listener;
 use crate::server::site::Site;
+use crate::server::tunnel::TunnelService;
 
 /// The console and the HTTP API, for [`outrider_coordinator::run`].
 pub struct ConsoleFrontend {
@@ -37,7 +37,7 @@ impl Frontend for ConsoleFrontend {
         let listener = listener::bind(config).await?;
         let certificate = match (&config.console.certificate, &config.console.key) {
             (Some(certificate), Some(key)) => Some(
-                Shown::load(certificate, key)
+                ConsoleCertificate::load(certificate, key)
                     .map_err(|error| FrontendError::Certificate(error.into()))?,
             ),
             _ => None,
@@ -50,7 +50,7 @@ struct BoundConsole {
     files: Arc<dyn GuestFiles>,
     /// Without a port, the member still answers requests that other members forward.
     listener: Option<TcpListener>,
-    certificate: Option<Arc<Shown>>,
+    certificate: Option<Arc<ConsoleCertificate>>,
 }
 
 impl BoundFrontend for BoundConsole {
@@ -58,16 +58,10 @@ impl BoundFrontend for BoundConsole {
         self: Box<Self>,
         context: FrontendContext<'_>,
     ) -> Result<RunningFrontend, IdentityError> {
-        let FrontendContext { config, leader, identity, kek, tasks } = context;
-        let setup = ConsoleSetup {
-            kek: kek.clone(),
-            provider: config.console.openid.clone(),
-            alerts: config.alerts.clone(),
-            proxy: config.proxy.clone(),
-        };
-        let site =
-            Site::new(Arc::clone(leader), self.files, Arc::clone(identity), setup, tasks.spawner());
-        let routes = Routes::new(PassingService::server(site.clone(), tasks.spawner()));
+        let FrontendContext { identity, tasks, .. } = context;
+        let console = Arc::new(Console::new(&context, self.files));
+        let site = Site::new(Arc::clone(&console));
+        let routes = Routes::new(TunnelService::server(site.clone(), tasks.spawner()));
         let Some(listener) = self.listener else {
             return Ok(RunningFrontend { routes, address: None });
         };
@@ -76,10 +70,13 @@ impl BoundFrontend for BoundConsole {
         let tls = identity.public_server(resolver, &[b"h2", b"http/1.1"])?;
         if let Some(certificate) = self.certificate {
             let stop = tasks.token();
-            tasks.spawn("console certificate", async move { certificate.keep_fresh(stop).await });
+            tasks.spawn(
+                "console certificate",
+                async move { certificate.reload_on_change(stop).await },
+            );
         }
-        let (watching, stop) = (site.clone(), tasks.token());
-        tasks.spawn("console events", async move { watching.watch(stop).await });
+        let stop = tasks.token();
+        tasks.spawn("console events", async move { console.watch(stop).await });
         let (spawner, stop) = (tasks.spawner(), tasks.token());
         tasks.spawn("console", async move {
             tokio::select! {

@@ -6,20 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use outrider_api::files::FileResults;
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
-use serde_json::Value;
 
 /// Reads the files of guests from storage.
 pub trait GuestFiles: Send + Sync + 'static {
-    /// Lists volumes or a directory, or searches. Returns JSON with the keys of
-    /// `outrider files --json`.
-    fn look(
+    /// Lists volumes or a directory, or searches.
+    fn select(
         &self,
         access: PointAccess,
         place: GuestPlace,
-        question: Question,
-    ) -> BoxFuture<'static, Result<Value, GuestFilesError>>;
+        selection: FileSelection,
+    ) -> BoxFuture<'static, Result<FileResults, GuestFilesError>>;
 
     /// Writes a file, or a folder as a zip archive. If this fails after [`Download::begin`], what
     /// was written is incomplete.
@@ -53,20 +52,20 @@ pub struct GuestPlace {
 
 /// What to list.
 #[derive(Debug, Clone)]
-pub enum Question {
+pub enum FileSelection {
     /// The volumes, or the entries of a directory.
     List {
         /// Maximum number of entries.
-        most: usize,
+        limit: usize,
     },
     /// Files and directories by name, below the place.
-    Find {
+    Search {
         /// Part of the name, or the whole name with `*` and `?`.
         name: String,
         /// Maximum number of results.
-        most: usize,
+        limit: usize,
         /// The search ends after this time with what it has found.
-        within: Duration,
+        timeout: Duration,
     },
 }
 

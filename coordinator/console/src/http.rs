@@ -1,7 +1,9 @@
-//! What all calls have in common.
+//! What a route is. One declaration gives its handler, who may call it, and its OpenAPI operation.
 
 pub(crate) mod call;
 pub(crate) mod dispatch;
 pub(crate) mod download;
-pub(crate) mod error;
+pub(crate) mod openapi;
+pub(crate) mod output;
+pub(crate) mod route;
 pub(crate) mod spreadsheet;

@@ -10,9 +10,9 @@ pub mod points;
 mod refusals;
 mod restores;
 mod retention;
-mod sight;
 mod storage;
-pub use sight::Sight;
+mod visible;
+pub use visible::VisibleState;
 mod view;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use outrider_state::access::users::UserRole;
+use outrider_settings::role::UserRole;
 use serde::Deserialize;
 
 /// Default port of the console.

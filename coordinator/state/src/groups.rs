@@ -9,8 +9,8 @@ pub mod roster;
 use std::collections::{BTreeMap, BTreeSet};
 
 use change::{Only, Paused};
-use outrider_proto::backup_options::BackupOptions;
 use outrider_proto::ids::{DomainId, GroupId, VmKey};
+use outrider_settings::policy::BackupOptions;
 use patterns::Looks;
 use roster::Roster;
 use serde::{Deserialize, Serialize};

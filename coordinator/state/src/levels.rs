@@ -11,8 +11,10 @@
 //! command instead, or give the command a higher level when the field is set, as [`of_policy`] does:
 //! members of the old release would ignore the field and diverge.
 
+use outrider_settings::role::UserRole;
+
 use crate::Change;
-use crate::access::users::{PeopleChange, UserRole};
+use crate::access::users::PeopleChange;
 use crate::groups::Policy;
 use crate::jobs::{Restore, RestoreKind, Work};
 use crate::retention::KeepingChange;

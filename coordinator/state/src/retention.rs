@@ -15,13 +15,14 @@ use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
+use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::{End, Job, Stage, Work};
 use crate::points::{Point, order};
 use crate::retention::approvals::Approvals;
 use crate::retention::locks::{FoundLock, Lock};
-use crate::retention::policy::{Candidate, LEAST, Rule};
+use crate::retention::policy::{Candidate, LEAST};
 use crate::{Outcome, Refusal, State, levels};
 
 /// Who deletes points that have expired.
@@ -36,7 +37,7 @@ pub struct Keeping {
     /// Number of the last commit. It orders points independently of clocks.
     pub commits: u64,
     /// Retention rules. A group without a rule keeps everything.
-    pub rules: BTreeMap<GroupId, Rule>,
+    pub rules: BTreeMap<GroupId, RetentionRule>,
     pub holds: BTreeMap<PointId, Hold>,
     pub locks: OrdMap<PointId, Lock>,
     /// Grows with each lock that is set.
@@ -140,7 +141,7 @@ pub enum KeepingChange {
     },
     SetRule {
         group: GroupId,
-        rule: Rule,
+        rule: RetentionRule,
     },
     /// Records that an operator asks for something that a second one has to ask for, too.
     Ask {

@@ -14,7 +14,10 @@ view! {
     /// A backup, restore or cleanup, with its attempts, progress and results.
     Job from |job: rpc::Job| {
         job_id: String,
-        /// `backup`, `restore` or `cleanup`.
+        /// `backup`, `cleanup`, `restore`, `instant_recovery`, `test_restore` or `file_restore`.
+        #[serde(rename = "type")]
+        job_type: &'static str = text::job_type(job.job_type()),
+        /// `backup`, `cleanup`, or `restore` for all other types.
         kind: String,
         /// As requested.
         backup_kind: &'static str = text::backup_kind(job.backup_kind()),
@@ -129,9 +132,20 @@ pub struct JobList {
     pub skipped: Vec<SkippedVm>,
 }
 
+impl From<&rpc::Job> for JobAnswer {
+    fn from(job: &rpc::Job) -> Self {
+        Self { job: Some(job.into()) }
+    }
+}
+
 impl JobList {
     pub fn new<'j>(jobs: impl IntoIterator<Item = &'j rpc::Job>) -> Self {
         Self { jobs: list(jobs), skipped: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn with_skipped(jobs: &[rpc::Job], skipped: &[rpc::SkippedVm]) -> Self {
+        Self { jobs: list(jobs), skipped: list(skipped) }
     }
 }
 

@@ -76,6 +76,17 @@ pub struct ApplyLayoutRequest {
     pub min_durable: u8,
 }
 
+impl From<ApplyLayoutRequest> for rpc::ChangeLayoutRequest {
+    fn from(request: ApplyLayoutRequest) -> Self {
+        Self {
+            action: rpc::LayoutAction::Apply.into(),
+            copies: request.copies.into(),
+            min_durable: request.min_durable.into(),
+            ..Self::default()
+        }
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DrainRequest {

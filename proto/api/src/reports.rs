@@ -81,7 +81,7 @@ pub struct StatisticsAnswer {
 }
 
 /// Days and months are those of UTC, the current one last.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupStatistics {
     /// They count only the jobs that are still kept.
     pub days: Vec<PeriodTotals>,
@@ -89,7 +89,7 @@ pub struct BackupStatistics {
     pub ever: BackupTotals,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PeriodTotals {
     /// `2026-12-24` or `2026-12`.
     pub period: String,
@@ -97,7 +97,7 @@ pub struct PeriodTotals {
     pub totals: BackupTotals,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupTotals {
     pub succeeded: u64,
     pub failed: u64,

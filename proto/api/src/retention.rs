@@ -143,6 +143,14 @@ pub struct RetentionPreview {
     pub expiring: usize,
 }
 
+impl RetentionPreview {
+    #[must_use]
+    pub fn new(points: &[rpc::KeptPoint]) -> Self {
+        let expiring = points.iter().filter(|point| point.state == "expires").count();
+        Self { points: crate::list(points), expiring }
+    }
+}
+
 view! {
     GroupRetention from |group: rpc::GroupRetention| {
         group_id: String,

@@ -20,6 +20,20 @@ pub fn backup_kind(kind: rpc::BackupKind) -> &'static str {
     }
 }
 
+/// Empty if the type is unknown.
+#[must_use]
+pub fn job_type(job_type: rpc::JobType) -> &'static str {
+    match job_type {
+        rpc::JobType::Unspecified => "",
+        rpc::JobType::Backup => "backup",
+        rpc::JobType::Cleanup => "cleanup",
+        rpc::JobType::Restore => "restore",
+        rpc::JobType::InstantRecovery => "instant_recovery",
+        rpc::JobType::TestRestore => "test_restore",
+        rpc::JobType::FileRestore => "file_restore",
+    }
+}
+
 /// Empty if the state is unknown.
 #[must_use]
 pub fn cleanup_state(state: rpc::DutyState) -> &'static str {

@@ -5,16 +5,15 @@
 mod choices;
 mod test_restore;
 
+pub use choices::{CheckpointMode, ConsistencyLevel, TestRestoreMode, consistency_name};
 use clap::Args;
-use outrider_proto::backup_options::COMPARE_WITHIN_MS as DEFAULT_COMPARE_WITHIN_MS;
+use outrider_proto::model::DEFAULT_COMPARE_WITHIN_MS;
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
+pub use test_restore::{TestRestoreChanges, TestRestorePolicy};
 use utoipa::ToSchema;
 
 use crate::value::{ValueError, bytes, millis, null_as_default, set};
-
-pub use choices::{CheckpointMode, ConsistencyLevel, TestRestoreMode, consistency_name};
-pub use test_restore::{TestRestoreChanges, TestRestorePolicy};
 
 /// An option's name is its stored name, its JSON key, and the name of its field in the messages
 /// `Policy` (`groups.proto`) and `BackupWork` (`agent.proto`). The settings that are written out

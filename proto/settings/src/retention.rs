@@ -119,3 +119,21 @@ impl RetentionChanges {
         self == Self::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_number_keeps_everything_and_omitted_numbers_keep_their_values() {
+        let now = RetentionRule { last: 5, daily: 7, ..RetentionRule::default() };
+        let applied = |json| {
+            serde_json::from_str::<RetentionChanges>(json)
+                .expect("valid")
+                .applied_to(now)
+                .to_string()
+        };
+        assert_eq!(applied("{}"), "all");
+        assert_eq!(applied(r#"{"daily": 14, "cycles": 2}"#), "5 last, 14 daily, 2 full cycles");
+    }
+}

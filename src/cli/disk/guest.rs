@@ -273,7 +273,7 @@ fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> Done {
 fn one(open: &Open, at: &OsStr, id: FileId, stat: &Stat, json: bool) -> Done {
     let extents = open.fs.extents(id);
     if json {
-        let mut value = stat_json(stat);
+        let mut value = json!(stat_json(stat));
         value["ok"] = json!(true);
         value["volume"] = json!(open.volume.number);
         value["path"] = json!(at.to_string_lossy());

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use outrider_api::enrolment::{RevocationList, RevocationResult};
 use outrider_process::identity::certificate_at;
 use outrider_process::identity::enrolment::key_id_of;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use serde_json::json;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
@@ -64,9 +64,10 @@ pub(super) async fn revoke(options: Revoke, json: bool) -> Done {
     let last = options.connection.open()?.revoke(request).await?.last_action_unix_ms;
     if json {
         let last = (last != 0).then_some(last);
-        output::json(&json!({
-            "ok": true, "member": who, "revoked": !accept, "last_action_unix_ms": last,
-        }));
+        output::result(
+            true,
+            &RevocationResult { member: who, revoked: !accept, last_action_unix_ms: last },
+        );
         return Ok(ExitCode::SUCCESS);
     }
     match (accept, whole) {
@@ -93,17 +94,7 @@ pub(super) async fn revoked(connection: Connection, json: bool) -> Done {
     let revoked = connection.open()?.revoked().await?;
     let key = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     if json {
-        let revoked: Vec<_> = revoked
-            .iter()
-            .map(|r| {
-                json!({
-                    "member": format!("{}/{}", r.role, r.name),
-                    "key": (!r.key.is_empty()).then(|| key(&r.key)),
-                    "at_unix_ms": r.at_unix_ms, "by": r.by,
-                })
-            })
-            .collect();
-        output::json(&json!({ "ok": true, "revoked": revoked }));
+        output::result(true, &RevocationList { revoked: outrider_api::list(&revoked) });
         return Ok(ExitCode::SUCCESS);
     }
     let rows = revoked.into_iter().map(|r| {

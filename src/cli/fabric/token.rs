@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand, ValueEnum};
+use outrider_api::enrolment::{CreatedJoinToken, JoinTokenAnswer, JoinTokenList};
 use outrider_process::identity::token::JoinToken;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use serde_json::json;
 
 use crate::cli::connect::Connection;
 use crate::cli::{Done, duration};
@@ -19,7 +19,7 @@ pub(crate) enum Command {
     Create(Create),
     /// List join tokens and the machines that used them
     List(Connection),
-    /// Take a token back; machines that joined by it stay
+    /// Revoke a token; machines that joined by it stay
     Revoke {
         /// The token's id, or its beginning
         id: String,
@@ -65,8 +65,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
         Command::List(connection) => {
             let tokens = connection.open()?.join_tokens().await?;
             if json {
-                let tokens: Vec<_> = tokens.iter().map(view).collect();
-                output::json(&json!({ "ok": true, "tokens": tokens }));
+                output::result(true, &JoinTokenList { tokens: outrider_api::list(&tokens) });
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = tokens.into_iter().map(|t| {
@@ -101,7 +100,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
         Command::Revoke { id, connection } => {
             let token = connection.open()?.revoke_join_token(&id).await?;
             if json {
-                output::json(&json!({ "ok": true, "token": view(&token) }));
+                output::result(true, &JoinTokenAnswer::from(&token));
             } else {
                 eprintln!(
                     "token {} is revoked; no machine can join with it any more",
@@ -143,7 +142,7 @@ async fn create(options: Create, json: bool) -> Done {
     let made = operator.create_join_token(request).await?;
     let text = token.to_text();
     if json {
-        output::json(&json!({ "ok": true, "join": text, "token": view(&made) }));
+        output::result(true, &CreatedJoinToken { join: text, token: (&made).into() });
         return Ok(ExitCode::SUCCESS);
     }
     println!("{text}");
@@ -157,15 +156,4 @@ async fn create(options: Create, json: bool) -> Done {
         addresses.join(", ")
     );
     Ok(ExitCode::SUCCESS)
-}
-
-fn view(token: &rpc::JoinToken) -> serde_json::Value {
-    let used: Vec<_> =
-        token.used.iter().map(|u| json!({ "name": u.name, "at_unix_ms": u.at_unix_ms })).collect();
-    json!({
-        "id": token.token_id, "role": token.role, "name": token.name, "state": token.state,
-        "uses": token.uses, "used": used, "replace": token.replace,
-        "created_unix_ms": token.created_unix_ms, "created_by": token.created_by,
-        "expires_unix_ms": token.expires_unix_ms, "revoked_by": token.revoked_by,
-    })
 }

@@ -4,8 +4,9 @@ use std::io::{BufWriter, Write};
 use std::time::Instant;
 
 use futures::future::BoxFuture;
+use outrider_api::files::{DirectoryListing, FileResults, GuestVolumes, SearchResults};
 use outrider_console::guest_files::{
-    Download, GuestFiles, GuestFilesError, GuestPlace, PointAccess, Question,
+    Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
 };
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::archive::Zip;
@@ -13,7 +14,6 @@ use outrider_files::names::Pattern;
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{VolumeSelector, Volumes, transfer};
 use outrider_repository::OpenPoint;
-use serde_json::{Value, json};
 
 use super::source::with_volumes;
 use crate::cli::files::failure;
@@ -31,17 +31,17 @@ const PROBLEMS: &str = "_files that could not be read.txt";
 pub(crate) struct ConsoleFiles;
 
 impl GuestFiles for ConsoleFiles {
-    fn look(
+    fn select(
         &self,
         access: PointAccess,
         place: GuestPlace,
-        question: Question,
-    ) -> BoxFuture<'static, Result<Value, GuestFilesError>> {
-        Box::pin(read(access, move |volumes| match question {
-            Question::List { most } => list(volumes, place, most),
-            Question::Find { name, most, within } => {
-                let until = Instant::now() + within;
-                find(volumes, place, &Pattern::new(&name), most, until)
+        selection: FileSelection,
+    ) -> BoxFuture<'static, Result<FileResults, GuestFilesError>> {
+        Box::pin(read(access, move |volumes| match selection {
+            FileSelection::List { limit } => list(volumes, place, limit),
+            FileSelection::Search { name, limit, timeout } => {
+                let until = Instant::now() + timeout;
+                find(volumes, place, &Pattern::new(&name), limit, until)
             }
         }))
     }
@@ -71,10 +71,13 @@ fn choice(place: &GuestPlace) -> VolumeSelector {
     VolumeSelector { disk: place.disk, volume: place.volume.clone() }
 }
 
-fn list(volumes: &Volumes, wanted: GuestPlace, most: usize) -> Result<Value, Failure> {
+fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResults, Failure> {
     let Some(path) = &wanted.path else {
-        let shown: Vec<Value> = volumes.volumes.iter().map(volume_json).collect();
-        return Ok(json!({ "volumes": shown, "doubts": volumes.doubts }));
+        let shown = volumes.volumes.iter().map(volume_json).collect();
+        return Ok(FileResults::Volumes(GuestVolumes {
+            volumes: shown,
+            doubts: volumes.doubts.clone(),
+        }));
     };
     let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
     if place.found.kind != FileKind::Directory {
@@ -82,11 +85,15 @@ fn list(volumes: &Volumes, wanted: GuestPlace, most: usize) -> Result<Value, Fai
     }
     let mut listing = outrider_files::list(&place);
     let total = listing.items.len();
-    listing.items.truncate(most);
-    Ok(json!({
-        "disk": place.volume.disk, "volume": place.volume.name, "path": place.path(), "total": total,
-        "entries": entries_json(&listing), "trouble": listing.trouble.as_ref().map(ToString::to_string),
-        "doubt": Some(place.doubts().join("; ")).filter(|doubts| !doubts.is_empty()),
+    listing.items.truncate(limit);
+    Ok(FileResults::Directory(DirectoryListing {
+        disk: place.volume.disk,
+        volume: place.volume.name.clone(),
+        path: place.path(),
+        total,
+        entries: entries_json(&listing),
+        trouble: listing.trouble.as_ref().map(ToString::to_string),
+        doubt: Some(place.doubts().join("; ")).filter(|doubts| !doubts.is_empty()),
     }))
 }
 
@@ -97,9 +104,9 @@ fn find(
     volumes: &Volumes,
     wanted: GuestPlace,
     pattern: &Pattern,
-    most: usize,
+    limit: usize,
     until: Instant,
-) -> Result<Value, Failure> {
+) -> Result<FileResults, Failure> {
     let choice = choice(&wanted);
     let places = match &wanted.path {
         Some(path) => vec![volumes.locate(&choice, path.as_bytes(), true).map_err(failure)?],
@@ -111,7 +118,7 @@ fn find(
     let (mut found, mut troubles, mut whole) = (Vec::new(), 0_u64, true);
     for place in &places {
         let mut each = |_: &[Name], step: WalkStep<'_>| {
-            if found.len() >= most || Instant::now() > until {
+            if found.len() >= limit || Instant::now() > until {
                 return Err(Ended);
             }
             match step {
@@ -125,7 +132,7 @@ fn find(
         };
         whole &= walk(place, &mut each).is_ok();
     }
-    Ok(json!({ "found": found, "whole": whole, "troubles": troubles }))
+    Ok(FileResults::Search(SearchResults { found, whole, troubles }))
 }
 
 fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result<(), Failure> {

@@ -10,11 +10,11 @@ use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
 use outrider_files::transfer::{FileOutcome, Target};
 use outrider_files::{Content, ContentError, GuestFile};
-use serde_json::json;
+use serde::Serialize;
 
 use super::source::{Opened, Source, failure, warn};
 use crate::cli::Done;
-use crate::output::{self, bytes};
+use crate::output::bytes;
 use crate::report::Failure;
 
 #[derive(Debug, clap::Args)]
@@ -29,6 +29,13 @@ pub(crate) struct Args {
     overwrite: bool,
     #[command(flatten)]
     source: Source,
+}
+
+#[derive(Serialize)]
+struct GetOutput {
+    file: PathBuf,
+    size_bytes: u64,
+    unchanged: bool,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -73,10 +80,10 @@ fn get(opened: &Opened, path: &OsStr, to: Option<&Path>, overwrite: bool, json: 
     };
     let (file, made) = make(&place, &stat, &content, to, overwrite)?;
     if json {
-        output::json(&json!({
-            "ok": true, "point_id": opened.point(), "file": file, "size_bytes": content.size,
-            "unchanged": made == FileOutcome::Same, "fetched_bytes": opened.fetched(),
-        }));
+        opened.print_json(
+            true,
+            &GetOutput { file, size_bytes: content.size, unchanged: made == FileOutcome::Same },
+        );
     } else {
         let was = if made == FileOutcome::Same { ", was there already" } else { "" };
         println!("{}: {}{was}", file.display(), bytes(content.size));

@@ -3,8 +3,9 @@
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
+use outrider_api::files::{FileEntry, GuestVolumes};
 use outrider_disk::guest::FileKind;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::shown::{entries_json, volume_json};
 use super::source::{Opened, Source, warn};
@@ -19,6 +20,32 @@ pub(crate) struct Args {
     path: Option<OsString>,
     #[command(flatten)]
     source: Source,
+}
+
+#[derive(Serialize)]
+struct AtPath<T> {
+    disk: usize,
+    volume: String,
+    path: String,
+    #[serde(flatten)]
+    found: T,
+}
+
+impl<T> AtPath<T> {
+    fn new(place: &outrider_files::GuestFile<'_>, found: T) -> Self {
+        Self {
+            disk: place.volume.disk,
+            volume: place.volume.name.clone(),
+            path: place.path(),
+            found,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Directory {
+    entries: Vec<FileEntry>,
+    trouble: Option<String>,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -39,11 +66,11 @@ fn volumes(opened: &Opened, json: bool) -> Done {
     }
     let volumes = &opened.volumes.volumes;
     if json {
-        let shown: Vec<Value> = volumes.iter().map(volume_json).collect();
-        output::json(&json!({
-            "ok": true, "point_id": opened.point(), "doubts": opened.volumes.doubts, "volumes": shown,
-            "fetched_bytes": opened.fetched(),
-        }));
+        let volumes = GuestVolumes {
+            volumes: volumes.iter().map(volume_json).collect(),
+            doubts: opened.volumes.doubts.clone(),
+        };
+        opened.print_json(true, &volumes);
         return Ok(ExitCode::SUCCESS);
     }
     if volumes.is_empty() {
@@ -71,13 +98,11 @@ fn volumes(opened: &Opened, json: bool) -> Done {
 fn directory(opened: &Opened, path: &OsStr, json: bool) -> Done {
     let place = opened.locate(path.as_encoded_bytes(), true)?;
     warn(&place);
-    let about = json!({
-        "point_id": opened.point(), "disk": place.volume.disk, "volume": place.volume.name, "path": place.path(),
-    });
+
     if place.found.kind != FileKind::Directory {
         let stat = place.stat().map_err(super::source::failure)?;
         if json {
-            output::json(&merged(about, opened, true, stat_json(&stat)));
+            opened.print_json(true, &AtPath::new(&place, stat_json(&stat)));
         } else {
             show(vec![row(&place.path(), &stat)]);
         }
@@ -88,8 +113,7 @@ fn directory(opened: &Opened, path: &OsStr, json: bool) -> Done {
     if json {
         let entries = entries_json(&listing);
         let trouble = listing.trouble.as_ref().map(ToString::to_string);
-        let rest = json!({ "entries": entries, "trouble": trouble });
-        output::json(&merged(about, opened, whole, rest));
+        opened.print_json(whole, &AtPath::new(&place, Directory { entries, trouble }));
     } else {
         show(
             listing
@@ -106,16 +130,6 @@ fn directory(opened: &Opened, path: &OsStr, json: bool) -> Done {
         eprintln!("error: entries may be missing: {trouble}");
     }
     Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// One JSON object with the place, the command's success, and its results.
-fn merged(mut about: Value, opened: &Opened, ok: bool, found: Value) -> Value {
-    if let (Value::Object(about), Value::Object(found)) = (&mut about, found) {
-        about.extend(found);
-    }
-    about["ok"] = json!(ok);
-    about["fetched_bytes"] = json!(opened.fetched());
-    about
 }
 
 fn show(rows: Vec<[String; 4]>) {

@@ -11,13 +11,13 @@ use outrider_files::archive::{Tar, Zip};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{GuestFile, TransferReport, transfer};
-use serde_json::json;
+use serde::Serialize;
 
 use super::remote::Remote;
 use super::source::{Opened, Source, warn};
 use crate::cli::Done;
 use crate::cli::unfinished::Unfinished;
-use crate::output::{self, bytes};
+use crate::output::bytes;
 use crate::report::Failure;
 
 /// Maximum number of notes and problems that are printed; JSON has all.
@@ -57,6 +57,35 @@ struct To {
     /// A tar archive to make instead, with owners and all kinds of links; - for standard output
     #[arg(long, value_name = "FILE")]
     tar: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct RestoreOutput<'a> {
+    to: &'a Path,
+    files: u64,
+    bytes: u64,
+    unchanged: u64,
+    directories: u64,
+    links: u64,
+    links_out: u64,
+    special: u64,
+    streams: u64,
+    renamed: Vec<RenamedFile<'a>>,
+    problems: Vec<FileProblem<'a>>,
+    problem_count: u64,
+    mounts: &'a [String],
+}
+
+#[derive(Serialize)]
+struct RenamedFile<'a> {
+    path: &'a str,
+    name: &'a str,
+}
+
+#[derive(Serialize)]
+struct FileProblem<'a> {
+    path: &'a str,
+    why: &'a str,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -158,16 +187,22 @@ fn archive(
 fn summarize(opened: &Opened, to: &Path, report: &TransferReport, json: bool) -> Done {
     let whole = report.problem_count == 0;
     if json {
-        let pairs = |pairs: &[(String, String)], second: &str| -> Vec<serde_json::Value> {
-            pairs.iter().map(|(path, text)| json!({ "path": path, second: text })).collect()
+        let restored = RestoreOutput {
+            to,
+            files: report.files,
+            bytes: report.bytes,
+            unchanged: report.same,
+            directories: report.directories,
+            links: report.links,
+            links_out: report.links_out,
+            special: report.special,
+            streams: report.streams,
+            renamed: report.renamed.iter().map(|(path, name)| RenamedFile { path, name }).collect(),
+            problems: report.problems.iter().map(|(path, why)| FileProblem { path, why }).collect(),
+            problem_count: report.problem_count,
+            mounts: &report.mounts,
         };
-        output::json(&json!({
-            "ok": whole, "point_id": opened.point(), "to": to, "files": report.files, "bytes": report.bytes,
-            "unchanged": report.same, "directories": report.directories, "links": report.links,
-            "links_out": report.links_out, "special": report.special, "streams": report.streams,
-            "renamed": pairs(&report.renamed, "name"), "problems": pairs(&report.problems, "why"),
-            "problem_count": report.problem_count, "mounts": report.mounts, "fetched_bytes": opened.fetched(),
-        }));
+        opened.print_json(whole, &restored);
         return Ok(if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
     let mut parts = vec![format!("{} files ({})", report.files, bytes(report.bytes))];

@@ -4,18 +4,18 @@ use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
+use outrider_api::files::SearchMatch;
 use outrider_disk::guest::Name;
 use outrider_files::names::Pattern;
 use outrider_files::volumes::path_of;
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{GuestFile, Volume};
-use serde_json::json;
+use serde::Serialize;
 
 use super::shown::found_json;
 use super::source::{Opened, Source, failure, warn};
 use crate::cli::Done;
 use crate::cli::disk::guest::shown::row;
-use crate::output;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -27,6 +27,12 @@ pub(crate) struct Args {
     under: Option<OsString>,
     #[command(flatten)]
     source: Source,
+}
+
+#[derive(Serialize)]
+struct SearchOutput {
+    found: Vec<SearchMatch>,
+    troubles: u64,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -53,9 +59,8 @@ fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool)
                 WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
                     let stat = fs.stat(entry.id);
                     if json {
-                        let mut value = found_json(volume, on_volume, entry, &stat);
-                        value["full_path"] = json!(path_of(path));
-                        found.push(value);
+                        let one = found_json(volume, on_volume, entry, &stat);
+                        found.push(SearchMatch { full_path: Some(path_of(path)), ..one });
                     } else {
                         let [kind, size, time, name] = match &stat {
                             Ok(stat) => row(&path_of(path), stat),
@@ -83,10 +88,7 @@ fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool)
         let Ok(()) = walk(place, &mut each);
     }
     if json {
-        output::json(&json!({
-            "ok": troubles == 0, "point_id": opened.point(), "found": found, "troubles": troubles,
-            "fetched_bytes": opened.fetched(),
-        }));
+        opened.print_json(troubles == 0, &SearchOutput { found, troubles });
     }
     Ok(if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

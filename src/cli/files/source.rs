@@ -4,11 +4,11 @@ use clap::Args;
 use outrider_coordinator::latest_point;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
 use outrider_proto::shell::quote;
+use outrider_repository::OpenPoint;
 
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
 use crate::report::{Failure, announce};
-use outrider_repository::OpenPoint;
 
 /// Cache size for disk content, in bytes.
 const MEMORY: usize = 128 << 20;
@@ -92,6 +92,21 @@ impl Source {
 }
 
 impl Opened {
+    /// Prints the result of a command, with the recovery point and the bytes that were fetched for it.
+    pub(super) fn print_json(&self, ok: bool, result: &impl serde::Serialize) {
+        #[derive(serde::Serialize)]
+        struct FilesOutput<'a, T> {
+            point_id: String,
+            #[serde(flatten)]
+            result: &'a T,
+            fetched_bytes: u64,
+        }
+        crate::output::result(
+            ok,
+            &FilesOutput { point_id: self.point(), result, fetched_bytes: self.fetched() },
+        );
+    }
+
     pub(super) fn point(&self) -> String {
         self.reading.id.to_string()
     }

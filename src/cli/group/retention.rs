@@ -3,14 +3,15 @@
 use std::collections::{BTreeSet, HashMap};
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use outrider_api::retention::{GroupRetentionList, RetentionChange, RetentionPreview};
+use outrider_api::text;
 use outrider_proto::rpc;
-use serde_json::{Value, json};
+use outrider_settings::retention::{RetentionChanges, RetentionRule};
 
 use super::effect;
-use super::keep::{KeepArgs, words};
+use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::cli::{Done, view};
 use crate::operator::Operator;
 use crate::output;
 use crate::report::Failure;
@@ -57,6 +58,31 @@ pub(crate) enum Command {
     List(Connection),
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct KeepArgs {
+    #[command(flatten)]
+    changes: RetentionChanges,
+    /// Keep every recovery point until it is deleted by hand; the default of a new group
+    #[arg(long, conflicts_with = "RetentionChanges")]
+    keep_all: bool,
+}
+
+impl KeepArgs {
+    fn is_given(&self) -> bool {
+        self.keep_all || !self.changes.is_empty()
+    }
+
+    /// Applies the options to the rule `now`. `None` if no option was given.
+    fn rule(&self, now: Option<rpc::RetentionRule>) -> Result<Option<rpc::RetentionRule>, Failure> {
+        let rule = self.changes.applied_to(now.unwrap_or_default().into());
+        if rule.keeps_all() && !self.changes.is_empty() {
+            return Err(Failure::usage("this retention rule would keep nothing")
+                .hint("Give at least one number above 0, or --keep-all to keep every point."));
+        }
+        Ok(self.is_given().then(|| rule.into()))
+    }
+}
+
 pub(crate) async fn run(command: Command, json: bool) -> Done {
     match command {
         Command::Preview { vm, group, expiring, keep, connection } => {
@@ -71,8 +97,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
             let all = points.len();
             points.retain(|point| !expiring || point.state == "expires");
             if json {
-                let points: Vec<_> = points.iter().map(kept).collect();
-                output::json(&json!({ "ok": true, "points": points, "expiring": gone }));
+                output::result(true, &RetentionPreview::new(&points));
                 return Ok(ExitCode::SUCCESS);
             }
             print(&points);
@@ -93,12 +118,11 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
         Command::List(connection) => {
             let groups = connection.open()?.retention_rules().await?;
             if json {
-                let groups: Vec<_> = groups.iter().map(group_rule).collect();
-                output::json(&json!({ "ok": true, "groups": groups }));
+                output::result(true, &GroupRetentionList { groups: outrider_api::list(&groups) });
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = groups.into_iter().map(|g| {
-                let keeps = words(g.rule.as_ref());
+                let keeps = describe(&g);
                 [g.group_name, keeps, g.group_id]
             });
             println!("{}", output::table(["group", "keeps", "id"], rows.collect()));
@@ -117,11 +141,11 @@ async fn preview(
     if !keep.is_given() {
         return Ok(points);
     }
-    let vm = |kept: &rpc::KeptPoint| view::vm_key(kept.point.as_ref().and_then(|p| p.vm.as_ref()));
+    let vm = |kept: &rpc::KeptPoint| text::vm_key(kept.point.as_ref().and_then(|p| p.vm.as_ref()));
     let mut group_of = HashMap::new();
     for group in operator.groups().await? {
         group_of
-            .extend(group.vms.iter().map(|vm| (view::vm_key(Some(vm)), group.group_id.clone())));
+            .extend(group.vms.iter().map(|vm| (text::vm_key(Some(vm)), group.group_id.clone())));
     }
     let rules = operator.retention_rules().await?;
     let groups: BTreeSet<_> = points.iter().map(|kept| group_of.get(&vm(kept))).collect();
@@ -146,10 +170,10 @@ async fn preview(
 fn changed(group: &rpc::GroupRetention, json: bool) {
     let effect = group.effect.as_ref();
     if json {
-        output::json(&effect::added(json!({ "ok": true, "group": group_rule(group) }), effect));
+        output::result(true, &RetentionChange::from(group));
         return;
     }
-    println!("{}  keeps {}", group.group_name, words(group.rule.as_ref()));
+    println!("{}  keeps {}", group.group_name, describe(group));
     if effect.is_some_and(|effect| effect.expiring == 0) {
         eprintln!("0 recovery points expire now");
     }
@@ -167,6 +191,10 @@ async fn set(
     let Some(rule) = keep.rule(now.and_then(|g| g.rule))? else { return Ok(None) };
     let request = rpc::SetRetentionRequest { group: group.to_owned(), rule: Some(rule) };
     Ok(Some(operator.set_retention(request).await?))
+}
+
+fn describe(group: &rpc::GroupRetention) -> String {
+    RetentionRule::from(group.rule.unwrap_or_default()).to_string()
 }
 
 /// A table of points with their states.
@@ -190,23 +218,20 @@ pub(crate) fn print(points: &[rpc::KeptPoint]) {
     println!("{}", output::table(["point", "vm", "taken", "state", "why"], rows.collect()));
 }
 
-pub(crate) fn kept(kept: &rpc::KeptPoint) -> Value {
-    json!({
-        "point": kept.point.as_ref().map(view::point), "state": kept.state, "reasons": kept.reasons,
-        "held_by": kept.held_by, "held_why": kept.held_why, "locked_until_unix_ms": kept.locked_until_unix_ms,
-        "deleted_by": kept.deleted_by, "deleted_unix_ms": kept.deleted_unix_ms,
-        "removed_after_unix_ms": kept.removed_after_unix_ms,
-    })
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn group_rule(group: &rpc::GroupRetention) -> Value {
-    let rule = group.rule.unwrap_or_default();
-    json!({
-        "group_id": group.group_id, "name": group.group_name,
-        "keep": {
-            "last": rule.last, "hourly": rule.hourly, "daily": rule.daily, "weekly": rule.weekly,
-            "monthly": rule.monthly, "yearly": rule.yearly,
-            "quarterly": rule.quarterly, "cycles": rule.cycles,
-        },
-    })
+    #[test]
+    fn a_rule_of_zeros_is_refused_and_only_keep_all_keeps_everything() {
+        let now = Some(rpc::RetentionRule { last: 5, ..Default::default() });
+        let rule = |last, keep_all| {
+            KeepArgs { changes: RetentionChanges { last, ..Default::default() }, keep_all }
+                .rule(now)
+                .ok()
+        };
+        assert_eq!(rule(None, false), Some(None));
+        assert_eq!(rule(Some(0), false), None);
+        assert_eq!(rule(None, true), Some(Some(rpc::RetentionRule::default())));
+    }
 }

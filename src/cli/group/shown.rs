@@ -2,14 +2,52 @@
 
 use std::time::Duration;
 
+use outrider_api::groups::{Group, GroupMove, PlannedRun};
+use outrider_api::retention::RetentionEffect;
+use outrider_api::text;
 use outrider_proto::rpc;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::cli::view;
 use crate::output;
 
 /// Maximum number of runs in a printed preview; JSON has all.
-const RUNS: usize = 40;
+const MAX_PRINTED_RUNS: usize = 40;
+
+#[derive(Serialize)]
+struct GroupOutput {
+    group: Group,
+    moved: Vec<GroupMove>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    runs: Option<Vec<PlannedRun>>,
+    #[serde(flatten)]
+    effect: RetentionEffect,
+}
+
+impl GroupOutput {
+    fn new(group: &rpc::Group, reply: &rpc::ChangeGroupReply) -> Self {
+        let (moved, effect) = (outrider_api::list(&reply.moves), reply.retention.as_ref().into());
+        Self { group: group.into(), moved, changed: None, runs: None, effect }
+    }
+}
+
+/// Shows the changed group, and the VMs that moved to another group as a result.
+pub(super) fn changed(reply: &rpc::ChangeGroupReply, json: bool) {
+    let Some(group) = &reply.group else { return };
+    if json {
+        output::result(
+            true,
+            &GroupOutput { changed: Some(!reply.unchanged), ..GroupOutput::new(group, reply) },
+        );
+        return;
+    }
+    println!("{}  {}", group.group_id, group.name);
+    for vm in reply.moves.iter().filter(|vm| !vm.from.is_empty()) {
+        eprintln!("{}", moved(vm));
+    }
+    super::effect::print(reply.retention.as_ref());
+}
 
 pub(super) fn list(groups: &[rpc::Group]) {
     let rows = groups.iter().map(|g| {
@@ -65,7 +103,7 @@ fn schedule(g: &rpc::Group) -> String {
         text.push_str(&format!(", first full {}", schedule.first_full_hours.join("; ")));
     }
     if schedule.stop_at_end {
-        text.push_str(", stopped at the end of the hours");
+        text.push_str(", stopped when the window closes");
     }
     if !schedule.blackouts.is_empty() {
         text.push_str(&format!(", not {}", schedule.blackouts.join(", ")));
@@ -74,7 +112,7 @@ fn schedule(g: &rpc::Group) -> String {
 }
 
 /// Describes in a sentence how a VM changes its group.
-pub(super) fn moved(m: &rpc::GroupMove) -> String {
+fn moved(m: &rpc::GroupMove) -> String {
     match (m.from.as_str(), m.to.as_str()) {
         ("", to) => format!("{} comes into group {to:?}", m.name),
         (from, "") => format!(
@@ -85,22 +123,16 @@ pub(super) fn moved(m: &rpc::GroupMove) -> String {
     }
 }
 
-pub(super) fn moved_json(m: &rpc::GroupMove) -> Value {
-    json!({ "vm": view::vm_key(m.vm.as_ref()), "name": m.name, "from": m.from, "to": m.to })
-}
-
 pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool) {
     let Some(group) = &reply.group else { return };
     if json {
-        let moves: Vec<_> = reply.moves.iter().map(moved_json).collect();
-        let runs = reply
-            .runs
-            .iter()
-            .map(|run| json!({ "at_unix_ms": run.at_unix_ms, "kind": view::kind(run.kind()) }));
-        let answer = json!({
-            "ok": true, "group": view::group(group), "moved": moves, "runs": runs.collect::<Vec<_>>(),
-        });
-        output::json(&super::effect::counted(answer, reply.retention.as_ref()));
+        output::result(
+            true,
+            &GroupOutput {
+                runs: Some(outrider_api::list(&reply.runs)),
+                ..GroupOutput::new(group, reply)
+            },
+        );
         return;
     }
     let members = group.vms.iter().map(|key| {
@@ -110,7 +142,7 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
             vm.map(|vm| vm.name.clone()).unwrap_or_default(),
             vm.map(|vm| output::or_dash(&vm.host)).unwrap_or_default(),
             moved.map_or_else(|| "-".to_owned(), |moved| output::or_dash(&moved.from)),
-            view::vm_key(Some(key)),
+            text::vm_key(Some(key)),
         ]
     });
     match group.vms.len() {
@@ -140,10 +172,10 @@ pub(super) fn preview(reply: &rpc::ChangeGroupReply, vms: &[rpc::Vm], json: bool
         println!("\nencrypted with keys of its own");
     }
     println!("\nruns: {}", schedule(group));
-    for run in reply.runs.iter().take(RUNS) {
-        println!("  {}  {}", output::time(run.at_unix_ms), view::kind(run.kind()));
+    for run in reply.runs.iter().take(MAX_PRINTED_RUNS) {
+        println!("  {}  {}", output::time(run.at_unix_ms), text::backup_kind(run.kind()));
     }
-    if reply.runs.len() > RUNS {
+    if reply.runs.len() > MAX_PRINTED_RUNS {
         println!("  ... {} in all; --json lists them", reply.runs.len());
     }
     if !group.paused_by.is_empty() {

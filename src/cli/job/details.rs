@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use outrider_api::text;
 use outrider_proto::rpc;
+use outrider_settings::policy::consistency_name;
 
-use super::{results, view};
+use super::results;
 use crate::operator::has_ended;
 use crate::output::{self, bytes, millis};
 
@@ -19,7 +21,7 @@ pub(super) fn all(job: &rpc::Job) -> Vec<String> {
     };
     line("job", job.job_id.clone());
     line("kind", job.kind.clone());
-    line("vm", format!("{} ({})", job.vm_name, view::vm_key(job.vm.as_ref())));
+    line("vm", format!("{} ({})", job.vm_name, text::vm_key(job.vm.as_ref())));
     line("state", job.state.clone());
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
@@ -114,7 +116,7 @@ pub(super) fn result(job: &rpc::Job) -> Vec<String> {
 /// The recovery point of a backup with its kind and consistency.
 fn point(job: &rpc::Job) -> String {
     let id = &job.point_id;
-    match (view::kind(job.point_kind()), view::consistency(job.consistency())) {
+    match (text::backup_kind(job.point_kind()), consistency_name(job.consistency())) {
         ("", _) | (_, "") => id.clone(),
         (kind, consistency) => format!("{id} ({kind}, {consistency} consistency)"),
     }

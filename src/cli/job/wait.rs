@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use outrider_api::jobs::JobList;
 use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::rpc;
 
 use super::progress::Progress;
-use super::{Began, details, summary};
+use super::{Began, details};
 use crate::cli::Done;
 use crate::operator::{Follow, Operator, has_ended, has_succeeded};
 use crate::output;
@@ -44,7 +45,7 @@ pub(in crate::cli) async fn follow(
         && skipped.is_empty()
         && seen.iter().all(|job| job.point_damage.is_empty());
     if json {
-        output::json(&summary(ok, &seen, skipped));
+        output::result(ok, &JobList::with_skipped(&seen, skipped));
     } else {
         for line in seen.iter().filter(|job| has_succeeded(job)).flat_map(details::result) {
             println!("{line}");

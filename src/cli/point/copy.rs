@@ -7,7 +7,7 @@ use clap::Args as ClapArgs;
 use outrider_folder::{FolderRepository, OpenMode};
 use outrider_proto::{model, rpc};
 use outrider_repository::{CopyStats, OpenPoint};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
@@ -32,6 +32,20 @@ pub(crate) struct Args {
     existing: bool,
     #[command(flatten)]
     connection: Connection,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum CopyResult {
+    Copied { point_id: String, vm_name: String, ok: bool, copied_bytes: u64, known_records: u64 },
+    Failed { point_id: String, ok: bool, error: String },
+}
+
+#[derive(Serialize)]
+struct CopyOutput<'a> {
+    dir: &'a std::path::Path,
+    new_folder: bool,
+    points: Vec<CopyResult>,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -67,7 +81,11 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
                     failed += 1;
                     let failure = failure.during(format!("recovery point {id} was not copied"));
                     eprintln!("{}", failure.sentence());
-                    done.push(json!({ "point_id": id, "ok": false, "error": failure.sentence() }));
+                    done.push(CopyResult::Failed {
+                        point_id: id.to_string(),
+                        ok: false,
+                        error: failure.sentence(),
+                    });
                     continue;
                 }
             };
@@ -79,13 +97,18 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
                 bytes(new)
             );
         }
-        done.push(json!({
-            "point_id": point.point_id, "vm_name": point.vm_name, "ok": true, "copied_bytes": new, "known_records": known,
-        }));
+        done.push(CopyResult::Copied {
+            point_id: point.point_id.clone(),
+            vm_name: point.vm_name.clone(),
+            ok: true,
+            copied_bytes: new,
+            known_records: known,
+        });
     }
     if json {
-        output::json(
-            &json!({ "ok": failed == 0, "dir": args.to, "new_folder": folder.is_new(), "points": done }),
+        output::result(
+            failed == 0,
+            &CopyOutput { dir: &args.to, new_folder: folder.is_new(), points: done },
         );
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

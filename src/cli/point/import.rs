@@ -12,7 +12,7 @@ use outrider_proto::rpc;
 use outrider_repository::import::{
     ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
 };
-use serde_json::json;
+use serde::Serialize;
 use tonic::Status;
 
 use crate::cli::Done;
@@ -40,6 +40,26 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
+#[derive(Serialize)]
+struct ImportOutput<'a> {
+    dir: &'a std::path::Path,
+    points: Vec<ImportResult>,
+}
+
+#[derive(Serialize)]
+struct ImportResult {
+    source_point_id: String,
+    vm_name: String,
+    ok: bool,
+    sent_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    point_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    new: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
 pub(super) async fn run(args: Args, json: bool) -> Done {
     let operator = args.connection.open()?;
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
@@ -56,9 +76,15 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         let result = import(&mut importer, &folder, &source, kit.as_ref()).await;
         let sent = importer.sent_bytes() - before;
         let (name, taken) = (output::plain(&source.vm_name), output::time(source.taken_unix_ms));
-        let mut entry = json!({
-            "source_point_id": source.point_id, "vm_name": source.vm_name, "ok": result.is_ok(), "sent_bytes": sent,
-        });
+        let mut entry = ImportResult {
+            source_point_id: source.point_id.clone(),
+            vm_name: source.vm_name.clone(),
+            ok: result.is_ok(),
+            sent_bytes: sent,
+            point_id: None,
+            new: None,
+            error: None,
+        };
         match result {
             Ok(imported) => {
                 if !json {
@@ -69,7 +95,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
                         "{name}: the recovery point of {taken} {what} as {id}, {sent} were sent"
                     );
                 }
-                (entry["point_id"], entry["new"]) = (json!(imported.point_id), json!(imported.new));
+                (entry.point_id, entry.new) = (Some(imported.point_id), Some(imported.new));
             }
             // The other points are imported all the same.
             Err(failure) => {
@@ -77,13 +103,13 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
                 let failure =
                     failure.during(format!("recovery point {id} of {name} was not imported"));
                 eprintln!("{failure}");
-                (ok, entry["error"]) = (false, json!(failure.sentence()));
+                (ok, entry.error) = (false, Some(failure.sentence()));
             }
         }
         done.push(entry);
     }
     if json {
-        output::json(&json!({ "ok": ok, "dir": args.from, "points": done }));
+        output::result(ok, &ImportOutput { dir: &args.from, points: done });
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -5,12 +5,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
+use outrider_api::retention::{LockedPoints, RetainedPoint, RetainedPoints};
 use outrider_proto::rpc;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::connect::Connection;
 use crate::cli::group::effect;
-use crate::cli::group::retention::{kept, print};
+use crate::cli::group::retention::print;
 use crate::cli::{Done, duration};
 use crate::output;
 use crate::report::Failure;
@@ -39,7 +40,7 @@ pub(crate) enum Keeping {
     },
     /// Bring deleted recovery points back, and hold them so that retention does not delete them again
     Undelete(Points),
-    /// Keep recovery points until they are released, whatever the retention rule says
+    /// Keep recovery points until they are released, whatever the retention policy says
     Hold {
         #[command(flatten)]
         points: Points,
@@ -65,6 +66,11 @@ pub(crate) enum Keeping {
         #[command(flatten)]
         connection: Connection,
     },
+}
+
+#[derive(Serialize)]
+struct ExplanationOutput {
+    point: RetainedPoint,
 }
 
 pub(crate) async fn run(command: Keeping, json: bool) -> Done {
@@ -102,11 +108,7 @@ pub(crate) async fn run(command: Keeping, json: bool) -> Done {
         }
     };
     if json {
-        let points: Vec<_> = answer.points.iter().map(kept).collect();
-        output::json(&effect::added(
-            json!({ "ok": true, "points": points }),
-            answer.effect.as_ref(),
-        ));
+        output::result(true, &RetainedPoints::from(&answer));
     } else {
         print(&answer.points);
         effect::print(answer.effect.as_ref());
@@ -121,12 +123,7 @@ pub(crate) async fn run(command: Keeping, json: bool) -> Done {
 fn locked(answer: rpc::KeptPoints, json: bool) -> Done {
     let lacking = &answer.lacking_nodes;
     if json {
-        let points: Vec<_> = answer.points.iter().map(kept).collect();
-        let shown = json!({
-            "ok": lacking.is_empty(), "points": points, "enforced_by": answer.storage_nodes,
-            "not_yet_enforced_by": lacking,
-        });
-        output::json(&effect::added(shown, answer.effect.as_ref()));
+        output::result(lacking.is_empty(), &LockedPoints::from(&answer));
     } else {
         for kept in &answer.points {
             let id = kept.point.as_ref().map(|p| p.point_id.as_str()).unwrap_or_default();
@@ -152,7 +149,7 @@ fn explained(answer: &rpc::KeptPoints, json: bool) -> Done {
         return Err(Failure::new("the recovery point was just removed"));
     };
     if json {
-        output::json(&json!({ "ok": true, "point": kept(point) }));
+        output::result(true, &ExplanationOutput { point: point.into() });
         return Ok(ExitCode::SUCCESS);
     }
     println!("state       {}", point.state);

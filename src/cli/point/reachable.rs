@@ -1,18 +1,7 @@
 //! Shows how many copies of a recovery point are reachable.
 
 use outrider_proto::rpc::CountCopiesReply;
-use serde_json::{Value, json};
 use tonic::{Code, Status};
-
-/// `null` if the copies could not be counted.
-pub(super) fn json(counted: &Result<CountCopiesReply, Status>) -> Value {
-    counted.as_ref().map_or(Value::Null, |count| {
-        json!({
-            "reachable": count.reachable, "wanted": count.wanted, "checked_records": count.checked_records,
-            "sampled": count.sampled, "unreachable_nodes": count.unreachable,
-        })
-    })
-}
 
 pub(super) fn text(counted: &Result<CountCopiesReply, Status>) -> String {
     let count = match counted {

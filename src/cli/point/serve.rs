@@ -12,7 +12,8 @@ use outrider_backends::Gateway;
 use outrider_disk::ReadDisk;
 use outrider_export::iscsi::{self, CHAP_USER};
 use outrider_process::runtime::signals;
-use serde_json::json;
+use outrider_repository::OpenPoint;
+use serde::Serialize;
 
 use super::iscsi::offer;
 use crate::cli::Done;
@@ -21,7 +22,6 @@ use crate::cli::without_coordinators::Offline;
 use crate::operator::Operator;
 use crate::output;
 use crate::report::{Failure, announce};
-use outrider_repository::OpenPoint;
 
 /// Cache size for disk content, bytes.
 const MEMORY: usize = 256 << 20;
@@ -43,6 +43,21 @@ pub(crate) struct Args {
     offline: Offline,
     #[command(flatten)]
     connection: Connection,
+}
+
+#[derive(Serialize)]
+struct ServeOutput<'a> {
+    point_id: &'a str,
+    sockets: &'a [PathBuf],
+    iscsi: Option<IscsiLogin>,
+}
+
+#[derive(Serialize)]
+struct IscsiLogin {
+    portal: String,
+    target: String,
+    user: &'static str,
+    secret_file: PathBuf,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> Done {
@@ -81,10 +96,13 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         None => None,
     };
     if json {
-        let iscsi = target.as_ref().map(|(target, name, address)| {
-            json!({ "portal": address, "target": name, "user": CHAP_USER, "secret_file": target.secret_file() })
+        let iscsi = target.as_ref().map(|(target, name, address)| IscsiLogin {
+            portal: address.to_string(),
+            target: name.to_string(),
+            user: CHAP_USER,
+            secret_file: target.secret_file().into(),
         });
-        output::json(&json!({ "ok": true, "point_id": point, "sockets": sockets, "iscsi": iscsi }));
+        output::result(true, &ServeOutput { point_id: &point, sockets: &sockets, iscsi });
     } else {
         for socket in sockets {
             println!("{}", socket.display());

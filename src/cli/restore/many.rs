@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use outrider_api::restores::{BulkRestorePlanAnswer, StartedRestores};
 use outrider_proto::rpc;
-use serde_json::json;
 
 use super::{Args, map};
-use crate::cli::{Done, job, view};
+use crate::cli::{Done, job};
 use crate::operator::{Operator, has_succeeded};
 use crate::output;
 use crate::report::{Exit, Failure, using};
@@ -56,7 +56,7 @@ fn is_blocked(restore: &rpc::PlannedRestore) -> bool {
 fn show(plan: &rpc::RestoresPlan, json: bool) {
     if json {
         let ok = !plan.restores.iter().any(is_blocked);
-        output::json(&json!({ "ok": ok, "plan": view::restores_plan(plan) }));
+        output::result(ok, &BulkRestorePlanAnswer::from(plan));
         return;
     }
     let rows = plan.restores.iter().map(|restore| {
@@ -129,9 +129,7 @@ fn listed(vms: &[&str]) -> String {
 fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
     let ok = !plan.restores.iter().any(is_blocked);
     if json {
-        let jobs: Vec<_> =
-            plan.restores.iter().filter_map(|r| r.job.as_ref()).map(view::job).collect();
-        output::json(&json!({ "ok": ok, "jobs": jobs, "plan": view::restores_plan(plan) }));
+        output::result(ok, &StartedRestores::from(plan));
     } else {
         let rows = plan.restores.iter().map(|restore| {
             let job = restore.job.as_ref().map(|job| job.job_id.clone());
@@ -176,8 +174,10 @@ async fn follow(operator: &Operator, mut plan: rpc::RestoresPlan, json: bool) ->
     };
     let ok = watched.stopped.is_none() && plan.restores.iter().all(good);
     if json {
-        let jobs: Vec<_> = watched.seen.iter().map(view::job).collect();
-        output::json(&json!({ "ok": ok, "jobs": jobs, "plan": view::restores_plan(&plan) }));
+        output::result(
+            ok,
+            &StartedRestores { jobs: outrider_api::list(&watched.seen), plan: (&plan).into() },
+        );
     } else {
         println!(
             "{}",

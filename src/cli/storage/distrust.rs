@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use outrider_api::inventory::DistrustResult;
 use outrider_proto::rpc;
-use serde_json::json;
 
 use crate::cli::connect::Connection;
 use crate::cli::{Done, duration};
@@ -32,10 +32,10 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
         rpc::DistrustHostRequest { host: host.clone(), since_unix_ms: since, dry_run: plan };
     let reply = connection.open()?.distrust_host(request).await?;
     if json {
-        output::json(&json!({
-            "ok": true, "plan": plan, "host": host, "since_unix_ms": since, "suspect_points": reply.suspect_points,
-            "vms": reply.vms, "full_backups": reply.full_backups, "disk_bytes": reply.disk_bytes,
-        }));
+        output::result(
+            true,
+            &DistrustResult { plan, host, since_unix_ms: since, consequences: (&reply).into() },
+        );
         return Ok(ExitCode::SUCCESS);
     }
     println!("host            {host}, since {}", output::time(since));
@@ -44,7 +44,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     println!("full backups    {}, of {} of disks", reply.full_backups, bytes(reply.disk_bytes));
     if plan {
         println!(
-            "\nNothing was changed. `outrider storage stats` shows whether there is room for the full backups."
+            "\nNothing was changed. `outrider storage stats` shows whether there is free space for the full backups."
         );
     } else {
         println!("\nThe host is removed, and new backups use new keys. Next:");

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
+use outrider_api::storage::GarbageCollection;
 use outrider_proto::rpc;
-use serde_json::json;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
@@ -13,13 +13,13 @@ use crate::output::{self, bytes};
 use crate::report::Failure;
 
 /// Polling interval while a collection runs.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Gc {
-    /// What can be given back, what waits, and how far the storage nodes are
+    /// Show reclaimable space, what garbage collection waits for, and its progress
     Status(Connection),
-    /// Collect the space of removed recovery points now instead of at the next interval
+    /// Start garbage collection now instead of at the next interval
     Run {
         /// Return when it has ended
         #[arg(long)]
@@ -27,7 +27,7 @@ pub(crate) enum Gc {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Go on with a collection that would remove an unusual share of the data
+    /// Confirm a garbage collection that would remove an unusual share of the data
     Confirm(Connection),
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(command: Gc, json: bool) -> Done {
         |run, confirm| operator.collection(rpc::CollectionRequest { run, confirm, groups: false });
     let before = ask(false, false).await?;
     if confirm && before.state != "needs confirmation" {
-        return Err(Failure::refused("no collection waits for a confirmation")
+        return Err(Failure::refused("no garbage collection waits for a confirmation")
             .hint("See `outrider storage gc status`."));
     }
     let mut now = ask(run, confirm).await?;
@@ -51,7 +51,7 @@ pub(crate) async fn run(command: Gc, json: bool) -> Done {
             show(&now, json);
             return Ok(ExitCode::FAILURE);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         now = ask(false, false).await?;
     }
     show(&now, json);
@@ -60,24 +60,7 @@ pub(crate) async fn run(command: Gc, json: bool) -> Done {
 
 fn show(now: &rpc::CollectionReply, json: bool) {
     if json {
-        let nodes: Vec<_> = now
-            .nodes
-            .iter()
-            .map(|n| {
-                json!({
-                    "node": n.node, "phase": n.phase, "stored_bytes": n.stored_bytes,
-                    "reclaimable_bytes": n.reclaimable_bytes, "freed_bytes": n.freed_bytes,
-                    "locked_bytes": n.locked_bytes, "waiting_bytes": n.waiting_bytes,
-                    "done": n.done, "total": n.total, "left_ms": n.left_ms, "problem": n.problem,
-                })
-            })
-            .collect();
-        output::json(&json!({
-            "ok": true, "state": now.state, "reason": now.reason, "next": now.next,
-            "waits_for": now.waits_for, "last_unix_ms": now.last_unix_ms, "freed_bytes": now.freed_bytes,
-            "next_unix_ms": now.next_unix_ms, "deleted_points": now.deleted_points,
-            "locked_points": now.locked_points, "nodes": nodes,
-        }));
+        output::result(true, &GarbageCollection::from(now));
         return;
     }
     println!("state       {}", now.state);

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use outrider_api::layout::StorageLayout;
 use outrider_process::config::ByteSize;
 use outrider_proto::rpc::{self, LayoutAction};
-use serde_json::{Value, json};
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
@@ -15,18 +15,18 @@ use crate::output::{self, bytes};
 use crate::report::Failure;
 
 /// Polling interval while data moves.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Layout {
     /// Which storage nodes keep each placement group, and what is on its way
     Show(Connection),
     /// What `apply` would change, and how much data would move
-    Plan(Wanted),
-    /// Give each storage node its share: new ones too, and by the capacities, zones and copies of now
+    Plan(ReplicaOptions),
+    /// Rebalance data across all storage nodes, new ones included, by their capacities and zones
     Apply {
         #[command(flatten)]
-        wanted: Wanted,
+        wanted: ReplicaOptions,
         /// Return when all data has arrived
         #[arg(long)]
         wait: bool,
@@ -34,11 +34,11 @@ pub(crate) enum Layout {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Wanted {
-    /// Copies of each chunk, each on another storage node
+pub(crate) struct ReplicaOptions {
+    /// Replicas of each chunk, each on another storage node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     copies: Option<u8>,
-    /// Copies that must be on disk before a recovery point counts as complete; more than half of the copies unless it is given
+    /// Replicas that must be on disk before a recovery point counts as complete; a quorum of the replicas by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     min_durable: Option<u8>,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct Wanted {
 pub(crate) struct Drain {
     /// The storage node
     node: String,
-    /// Cancel the drain; the storage node keeps its copies
+    /// Cancel the drain; the storage node keeps its replicas
     #[arg(long, conflicts_with = "wait")]
     cancel: bool,
     /// Return when it keeps nothing any more
@@ -63,7 +63,7 @@ pub(crate) struct Drain {
 pub(crate) struct Remove {
     /// The storage node
     node: String,
-    /// Its machine is gone for good: its copies are made again from those of the others
+    /// Its machine is gone for good: its replicas are rebuilt from the others
     #[arg(long)]
     force: bool,
     /// Also when no other node has some of its data; recovery points are lost then
@@ -90,7 +90,7 @@ pub(crate) struct Replace {
 pub(crate) struct SetCapacity {
     /// The storage node
     node: String,
-    /// Its share of all copies follows from it, for example "8 TiB"
+    /// Its share of all replicas follows from it, for example "8 TiB"
     size: ByteSize,
     #[command(flatten)]
     connection: Connection,
@@ -100,7 +100,7 @@ pub(crate) struct SetCapacity {
 pub(crate) struct SetZone {
     /// The storage node
     node: String,
-    /// What fails together: a rack, a room, a site
+    /// The failure domain: a rack, a room, a site
     zone: String,
     #[command(flatten)]
     connection: Connection,
@@ -111,7 +111,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> Done {
         Layout::Show(connection) => {
             let now = connection.open()?.show_layout().await?;
             if json {
-                output::json(&view(&now));
+                output::result(true, &StorageLayout::from(&now));
             } else {
                 groups(&now);
             }
@@ -121,7 +121,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> Done {
             let request = rpc::ChangeLayoutRequest { dry_run: true, ..request(&wanted) };
             let planned = wanted.connection.open()?.change_layout(request).await?;
             if json {
-                output::json(&view(&planned));
+                output::result(true, &StorageLayout::from(&planned));
                 return Ok(ExitCode::SUCCESS);
             }
             nodes(&planned);
@@ -140,7 +140,7 @@ pub(crate) async fn layout(command: Layout, json: bool) -> Done {
     }
 }
 
-fn request(wanted: &Wanted) -> rpc::ChangeLayoutRequest {
+fn request(wanted: &ReplicaOptions) -> rpc::ChangeLayoutRequest {
     rpc::ChangeLayoutRequest {
         action: LayoutAction::Apply.into(),
         copies: wanted.copies.unwrap_or(0).into(),
@@ -261,7 +261,7 @@ pub(super) async fn wait_until(
             now.waits.iter().for_each(|why| eprintln!("waiting: {why}"));
             said.clone_from(&now.waits);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         now = operator.show_layout().await?;
     }
     Ok(now)
@@ -269,7 +269,7 @@ pub(super) async fn wait_until(
 
 pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
     if json {
-        output::json(&view(now));
+        output::result(true, &StorageLayout::from(now));
         return;
     }
     nodes(now);
@@ -326,24 +326,4 @@ fn groups(now: &rpc::LayoutReply) {
     });
     println!("{}", output::table(["group", "on", "phase", "to"], rows.collect()));
     now.waits.iter().for_each(|why| println!("waits: {why}"));
-}
-
-fn view(now: &rpc::LayoutReply) -> Value {
-    let nodes = now.nodes.iter().map(|n| {
-        json!({
-            "name": n.name, "standing": n.standing, "state": n.state, "zone": n.zone,
-            "capacity_bytes": n.capacity_bytes, "stored_bytes": n.stored_bytes, "free_bytes": n.free_bytes,
-            "groups": n.pgs, "groups_to_be": n.pgs_to_be, "left_bytes": n.left_bytes, "next": n.next,
-        })
-    });
-    let groups = now
-        .pgs
-        .iter()
-        .map(|pg| json!({ "group": pg.pg, "nodes": pg.nodes, "to": pg.to, "phase": pg.phase }));
-    json!({
-        "ok": true, "epoch": now.epoch, "copies": now.copies, "min_durable": now.min_durable,
-        "moving_groups": now.moving_pgs, "left_bytes": now.left_bytes, "waits": now.waits,
-        "unconfirmed_groups": now.unconfirmed_pgs, "lost_groups": now.lost_pgs,
-        "nodes": nodes.collect::<Vec<_>>(), "groups": groups.collect::<Vec<_>>(),
-    })
 }

@@ -8,12 +8,27 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
 use outrider_storage_client::ClientRole;
 use outrider_storage_client::quic::probe::{Prober, describe};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::output;
 use crate::report::Failure;
+
+#[derive(Serialize)]
+struct ProbeOutput {
+    paths: Vec<ProbedPath>,
+}
+
+#[derive(Serialize)]
+struct ProbedPath {
+    node: String,
+    address: String,
+    reached: bool,
+    rtt_us: Option<u64>,
+    packet_bytes: Option<u16>,
+    detail: String,
+}
 
 pub(super) async fn run(connection: &Connection, json: bool) -> Done {
     let operator = connection.open()?;
@@ -40,14 +55,17 @@ pub(super) async fn run(connection: &Connection, json: bool) -> Done {
             .iter()
             .map(|(node, at, path)| {
                 let found = path.as_ref().ok();
-                json!({
-                    "node": node.name, "address": at, "reached": found.is_some(),
-                    "rtt_us": found.map(|p| u64::try_from(p.rtt.as_micros()).unwrap_or(u64::MAX)),
-                    "packet_bytes": found.map(|p| p.packet), "detail": describe(path),
-                })
+                ProbedPath {
+                    node: node.name.clone(),
+                    address: at.to_string(),
+                    reached: found.is_some(),
+                    rtt_us: found.map(|p| u64::try_from(p.rtt.as_micros()).unwrap_or(u64::MAX)),
+                    packet_bytes: found.map(|p| p.packet),
+                    detail: describe(path),
+                }
             })
             .collect();
-        output::json(&json!({ "ok": failed == 0 && !tried.is_empty(), "paths": list }));
+        output::result(failed == 0 && !tried.is_empty(), &ProbeOutput { paths: list });
     } else {
         let rows = tried.iter().map(|(node, at, path)| {
             let rtt = path

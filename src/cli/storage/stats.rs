@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use outrider_api::text;
 use outrider_proto::rpc;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
@@ -51,6 +52,45 @@ struct Forecast {
     guessed: bool,
 }
 
+#[derive(Serialize)]
+struct StatsOutput {
+    groups: Vec<GroupSpace>,
+    stored_bytes: u64,
+    free_bytes: u64,
+    reclaimable_bytes: u64,
+    deleted_points: u64,
+    nodes: Vec<NodeSpace>,
+    new_vms: NewVmSpace,
+}
+
+#[derive(Serialize)]
+struct NodeSpace {
+    node: String,
+    stored_bytes: u64,
+    free_bytes: u64,
+    growth_bytes_per_day: Option<i64>,
+    full_in_days: Option<u32>,
+}
+
+#[derive(Serialize)]
+struct GroupSpace {
+    group: String,
+    vms: u64,
+    points: u64,
+    damaged_points: u64,
+    logical_bytes: u64,
+    unique_bytes: u64,
+    added_bytes_per_day: u64,
+    own_bytes: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct NewVmSpace {
+    vms: usize,
+    disk_bytes: u64,
+    needed_bytes: u64,
+}
+
 pub(crate) async fn run(args: &Args, json: bool) -> Done {
     let operator = args.connection.open()?;
     let (status, vms) = (operator.status().await?, operator.vms("").await?);
@@ -65,31 +105,38 @@ pub(crate) async fn run(args: &Args, json: bool) -> Done {
     let new = new_vms(&vms, &args.new_vms)?;
     let forecast = forecast(&vms, &new, stored.saturating_sub(reclaimable), copies);
     if json {
-        let nodes: Vec<Value> = status
-            .storage
-            .iter()
-            .map(|node| {
-                json!({
-                    "node": name(node), "stored_bytes": node.stored_bytes, "free_bytes": node.free_bytes,
-                    "growth_bytes_per_day": node.growth_bytes_per_day, "full_in_days": node.full_in_days,
-                })
-            })
-            .collect();
-        let groups: Vec<Value> = groups
-            .iter()
-            .map(|(name, used)| {
-                json!({
-                    "group": if name == NO_GROUP { "" } else { name }, "vms": used.vms, "points": used.points,
-                    "damaged_points": used.damaged, "logical_bytes": used.logical, "unique_bytes": used.unique,
-                    "added_bytes_per_day": used.added_per_day, "own_bytes": used.own,
-                })
-            })
-            .collect();
-        output::json(&json!({
-            "ok": true, "groups": groups, "stored_bytes": stored, "free_bytes": free,
-            "reclaimable_bytes": reclaimable, "deleted_points": collection.deleted_points, "nodes": nodes,
-            "new_vms": { "vms": forecast.vms, "disk_bytes": forecast.disk_bytes, "needed_bytes": forecast.needed },
-        }));
+        let nodes = status.storage.iter().map(|node| NodeSpace {
+            node: name(node).to_string(),
+            stored_bytes: node.stored_bytes,
+            free_bytes: node.free_bytes,
+            growth_bytes_per_day: node.growth_bytes_per_day,
+            full_in_days: node.full_in_days,
+        });
+        let groups = groups.iter().map(|(name, used)| GroupSpace {
+            group: if name == NO_GROUP { String::new() } else { name.clone() },
+            vms: used.vms,
+            points: used.points,
+            damaged_points: used.damaged,
+            logical_bytes: used.logical,
+            unique_bytes: used.unique,
+            added_bytes_per_day: used.added_per_day,
+            own_bytes: used.own,
+        });
+        let new_vms = NewVmSpace {
+            vms: forecast.vms,
+            disk_bytes: forecast.disk_bytes,
+            needed_bytes: forecast.needed,
+        };
+        let stats = StatsOutput {
+            groups: groups.collect(),
+            stored_bytes: stored,
+            free_bytes: free,
+            reclaimable_bytes: reclaimable,
+            deleted_points: collection.deleted_points,
+            nodes: nodes.collect(),
+            new_vms,
+        };
+        output::result(true, &stats);
         return Ok(ExitCode::SUCCESS);
     }
     let rows = groups.into_iter().map(|(name, used)| {
@@ -139,7 +186,7 @@ fn groups(
     // Caches the group of each VM: thousands of points belong to few VMs.
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     for point in points {
-        let vm = crate::cli::view::vm_key(point.vm.as_ref());
+        let vm = text::vm_key(point.vm.as_ref());
         let group = known.entry(vm).or_insert_with(|| group_of(&point.vm)).clone();
         let used = groups.entry(group).or_default();
         used.points += 1;

@@ -5,18 +5,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_api::storage::StorageVerification;
 use outrider_proto::rpc;
-use serde_json::json;
 use uuid::Uuid;
 
+use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::cli::{Done, view};
 use crate::operator::Operator;
 use crate::output::{self, bytes};
 use crate::report::Failure;
 
 /// Polling interval while the verification runs.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
@@ -37,11 +37,7 @@ pub(crate) async fn run(args: Verify, json: bool) -> Done {
     let all_read = !reply.nodes.is_empty() && reply.nodes.iter().all(|node| node.state == "done");
     let whole = all_read && reply.damaged.is_empty();
     if json {
-        output::json(&json!({
-            "ok": whole,
-            "nodes": reply.nodes.iter().map(node_json).collect::<Vec<_>>(),
-            "damaged_points": reply.damaged.iter().map(view::point).collect::<Vec<_>>(),
-        }));
+        output::result(whole, &StorageVerification::from(&reply));
     } else {
         show(&reply, all_read);
     }
@@ -68,7 +64,7 @@ pub(crate) async fn read_all(
             eprint!("\r\x1b[K{now}");
             reported = now;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     if shows && !reported.is_empty() {
         eprintln!();
@@ -87,14 +83,6 @@ fn progress(node: &rpc::NodeVerify) -> String {
         total => format!("{}%", read.bytes.min(total) * 100 / total),
     };
     format!("{}: {} {share}", node.node, node.state)
-}
-
-fn node_json(node: &rpc::NodeVerify) -> serde_json::Value {
-    let read = node.progress.clone().unwrap_or_default();
-    json!({
-        "node": node.node, "state": node.state, "records": read.records, "bytes": read.bytes,
-        "damaged_records": read.damaged, "lost_records": node.lost,
-    })
 }
 
 fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {

@@ -7,10 +7,11 @@ use std::process::ExitCode;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
+use outrider_api::verification::{PointVerification, VerificationReport};
 use outrider_process::io::fs;
 use outrider_proto::rpc;
 use ring::signature::{ED25519, UnparsedPublicKey};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cli::Done;
 use crate::cli::connect::Connection;
@@ -40,6 +41,13 @@ pub(crate) struct Signature {
     connection: Connection,
 }
 
+#[derive(Serialize)]
+struct ReportOutput {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    report: VerificationReport,
+}
+
 fn public_key(text: &str) -> Result<[u8; 32], &'static str> {
     let bytes = BASE64_STANDARD.decode(text).ok();
     bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("expected 44 characters of base64")
@@ -48,7 +56,7 @@ fn public_key(text: &str) -> Result<[u8; 32], &'static str> {
 pub(super) async fn make(args: Report, json: bool) -> Done {
     let request = rpc::VerificationReportRequest { group: args.group.unwrap_or_default() };
     let signed = args.connection.open()?.verification_report(request).await?;
-    let report: Value = serde_json::from_str(&signed.report)?;
+    let report: VerificationReport = serde_json::from_str(&signed.report)?;
     let key = BASE64_STANDARD.encode(&signed.public_key);
     if let Some(to) = &args.to {
         let to = std::path::absolute(to)?;
@@ -56,7 +64,7 @@ pub(super) async fn make(args: Report, json: bool) -> Done {
         fs::write_atomic(&to.with_added_extension("sig"), &signed.signature)?;
     }
     if json {
-        output::json(&json!({ "ok": true, "key": key, "report": report }));
+        output::result(true, &ReportOutput { key: Some(key), report });
     } else {
         show(&report);
         if let Some(to) = &args.to {
@@ -79,15 +87,12 @@ pub(super) async fn check(args: Signature, json: bool) -> Done {
                 "Get both files again, byte for byte, and the key of the fabric that made them.",
             ));
     }
-    let report: Value = serde_json::from_slice(&report)?;
+    let report: VerificationReport = serde_json::from_slice(&report)?;
     if json {
-        output::json(&json!({ "ok": true, "report": report }));
+        output::result(true, &ReportOutput { key: None, report });
     } else {
-        let made = output::time(report["made_unix_ms"].as_u64().unwrap_or_default());
-        println!(
-            "the signature is valid: fabric {} made this report at {made}\n",
-            text(&report["fabric"])
-        );
+        let made = output::time(report.made_unix_ms);
+        println!("the signature is valid: fabric {} made this report at {made}\n", report.fabric);
         show(&report);
     }
     Ok(ExitCode::SUCCESS)
@@ -98,42 +103,43 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         .map_err(|e| Failure::from(e).during(format!("cannot read {}", path.display())))
 }
 
-fn show(report: &Value) {
-    let rows = report["vms"].as_array().into_iter().flatten().map(|vm| {
-        let at = |level: &str| result(&vm["verified"][level]);
-        let points = match vm["damaged_points"].as_u64() {
-            Some(damaged @ 1..) => format!("{}, {damaged} DAMAGED", vm["points"]),
-            _ => vm["points"].to_string(),
+fn show(report: &VerificationReport) {
+    let rows = report.vms.iter().map(|vm| {
+        let at = |level: &str| result(vm.verified.get(level));
+        let points = match vm.damaged_points {
+            0 => vm.points.to_string(),
+            damaged => format!("{}, {damaged} DAMAGED", vm.points),
         };
-        let (name, took) = (text(&vm["name"]), time(&vm["restore_ms"]));
+        let (name, took) = (
+            output::or_dash(vm.name.as_deref().unwrap_or_default()),
+            time(vm.restore_ms.unwrap_or(0)),
+        );
         [name, points, at("presence"), at("content"), at("source"), at("restore"), at("boot"), took]
     });
     let headers =
         ["vm", "points", "presence", "content", "source", "restore", "boot", "restored in"];
     println!("{}", output::right(output::table(headers, rows.collect()), &[1, 7]));
-    let groups = report["groups"].as_object().into_iter().flatten();
-    let total = report["group"].is_null().then(|| ("(all VMs)".to_owned(), &report["total"]));
-    let rows =
-        groups.map(|(name, times)| (name.clone(), times)).chain(total).map(|(name, times)| {
-            let measured = format!("{} of {}", times["measured"], times["vms"]);
-            [name, measured, time(&times["sum_ms"]), time(&times["longest_ms"])]
-        });
+    let total = report.group.is_none().then(|| ("(all VMs)".to_owned(), &report.total));
+    let rows = report.groups.iter().map(|(name, times)| (name.clone(), times)).chain(total).map(
+        |(name, times)| {
+            [
+                name,
+                format!("{} of {}", times.measured, times.vms),
+                time(times.sum_ms),
+                time(times.longest_ms),
+            ]
+        },
+    );
     let headers = ["group", "vms measured", "one after another", "slowest vm"];
     println!("\n{}", output::right(output::table(headers, rows.collect()), &[1, 2, 3]));
 }
 
-fn result(check: &Value) -> String {
-    match check["unix_ms"].as_u64().map(output::ago) {
-        Some(age) if check["ok"] == true => age,
-        Some(age) => format!("FAILED {age}"),
-        None => "-".to_owned(),
-    }
+fn result(check: Option<&PointVerification>) -> String {
+    let Some(PointVerification { result, .. }) = check else { return "-".to_owned() };
+    let age = output::ago(result.unix_ms);
+    if result.ok { age } else { format!("FAILED {age}") }
 }
 
-fn time(ms: &Value) -> String {
-    ms.as_u64().filter(|ms| *ms > 0).map_or_else(|| "-".to_owned(), output::millis)
-}
-
-fn text(value: &Value) -> String {
-    output::or_dash(value.as_str().unwrap_or_default())
+fn time(ms: u64) -> String {
+    if ms == 0 { "-".to_owned() } else { output::millis(ms) }
 }

@@ -11,7 +11,6 @@ use std::path::Path;
 
 use outrider_tests::Plan;
 use outrider_tests::operator::run;
-
 use pins::Pins;
 use script::Script;
 
@@ -76,7 +75,7 @@ fn commands(command: &str) -> Vec<String> {
     names.flat_map(|name| commands(&format!("{command} {name}"))).collect()
 }
 
-/// A unit test of the coordinator compares the manual with the router.
+/// The manual is generated from the routes.
 #[test]
 fn routes_keep_their_paths_and_roles() {
     let routes = crate::console::http::documented().into_iter();
@@ -92,14 +91,15 @@ fn the_protobuf_schema_keeps_its_names_numbers_and_types() {
 
 /// Covers the keys that no script sees, because they occur only on other systems or in rare states.
 #[test]
-fn no_key_of_a_json_literal_disappears_from_the_source() {
+fn no_json_key_of_an_earlier_version_disappears_from_the_source() {
     let mut keys = BTreeSet::new();
-    let places =
-        "src proto/src/json.rs coordinator/src/api coordinator/console/src coordinator/src/alarms/notify";
+    let places = "src tools/demo tools/bench node/install proto/api proto/setup proto/terminal coordinator/src docs/openapi.json";
     for place in places.split(' ') {
         collect_keys(&Path::new(env!("CARGO_MANIFEST_DIR")).join(place), &mut keys);
     }
-    Pins::load("json-keys").assert_equal(&keys);
+    let pins = Pins::load("json-keys");
+    let gone: Vec<_> = pins.lines.difference(&keys).collect();
+    assert!(gone.is_empty(), "json-keys.txt: users rely on what is gone or changed: {gone:#?}");
 }
 
 fn collect_keys(path: &Path, keys: &mut BTreeSet<String>) {
@@ -110,15 +110,22 @@ fn collect_keys(path: &Path, keys: &mut BTreeSet<String>) {
     if let Ok(entries) = std::fs::read_dir(path) {
         return entries.for_each(|entry| collect_keys(&entry.expect("an entry").path(), keys));
     }
-    if path.extension().is_some_and(|extension| extension == "rs") {
+    if path.extension().is_some_and(|extension| extension == "rs" || extension == "json") {
         let source = std::fs::read_to_string(path).expect("a source file");
         let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        let before_colons = product.match_indices("\": ").map(|(at, _)| &product[..at]);
-        let words = before_colons.filter_map(|text| Some(text.rsplit_once('"')?.1));
-        let is_key = |word: &&str| {
-            !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let words_before = |text: &str, end: &str| -> Vec<String> {
+            let heads = text.match_indices(end).map(|(at, _)| &text[..at]);
+            heads.filter_map(|head| head.rsplit(is_separator).next()).map(str::to_owned).collect()
         };
-        keys.extend(words.filter(is_key).map(str::to_owned));
+        keys.extend(words_before(product, "\": "));
+        for (start, _) in product.match_indices("Serialize").chain(product.match_indices("view! {"))
+        {
+            // Up to the next empty line, which is the end of the type.
+            let declaration = product[start..].split("\n\n").next().unwrap_or_default();
+            keys.extend(words_before(declaration, ": "));
+            keys.extend(words_before(declaration, "\")]"));
+        }
     }
 }
 

@@ -16,12 +16,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "outrider-storage",
         &["outrider-proto", "outrider-process", "outrider-format", "outrider-storage-client"],
     ),
-    ("outrider-state", &["outrider-proto"]),
+    ("outrider-state", &["outrider-settings", "outrider-proto"]),
     ("outrider-control", &["outrider-proto", "outrider-process", "outrider-state"]),
     ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (
         "outrider-coordinator",
         &[
+            "outrider-api",
+            "outrider-settings",
             "outrider-state",
             "outrider-control",
             "outrider-raft",
@@ -34,6 +36,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-console",
         &[
+            "outrider-api",
+            "outrider-settings",
             "outrider-proto",
             "outrider-process",
             "outrider-state",
@@ -131,6 +135,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-bench",
         &[
+            "outrider-api",
+            "outrider-settings",
             "outrider-proto",
             "outrider-process",
             "outrider-setup",
@@ -150,6 +156,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-demo",
         &[
+            "outrider-api",
             "outrider-proto",
             "outrider-process",
             "outrider-setup",
@@ -173,7 +180,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("outrider-setup", &["outrider-proto", "outrider-process"]),
-    ("outrider-client", &["outrider-proto", "outrider-process"]),
+    ("outrider-client", &["outrider-api", "outrider-proto", "outrider-process"]),
     ("outrider-terminal", &["outrider-proto"]),
 ];
 

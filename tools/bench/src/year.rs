@@ -18,9 +18,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::facts::Facts;
-use outrider_coordinator::sizing::{Keep, collection_interval, expired};
+use outrider_coordinator::sizing::{collection_interval, expired};
+use outrider_settings::retention::RetentionRule;
 use outrider_storage::gc::GcStep;
+use outrider_terminal::output::bytes;
+use outrider_terminal::{CommandError, CommandResult};
 
 use self::guest::{Contents, Dice, Guest};
 use self::meter::Spent;
@@ -28,15 +30,22 @@ use self::storage::{Backup, Point, Storage};
 use super::measure::{self, Measure};
 use super::memory;
 use super::tier::Members;
-use outrider_terminal::CommandError;
-use outrider_terminal::CommandResult;
-use outrider_terminal::output::bytes;
+use crate::facts::Facts;
 
 /// Midnight of 1 January 2025, a Wednesday.
 const START_MS: u64 = 1_735_689_600_000;
 const HOUR_MS: u64 = 3_600_000;
 /// What each VM keeps.
-const KEEP: Keep = Keep { hourly: 24, daily: 14, weekly: 8, monthly: 12 };
+const KEEP: RetentionRule = RetentionRule {
+    last: 0,
+    hourly: 24,
+    daily: 14,
+    weekly: 8,
+    monthly: 12,
+    quarterly: 0,
+    yearly: 0,
+    cycles: 0,
+};
 /// Hours between the backups of a VM; the VMs take turns.
 const SCHEDULES: [u64; 3] = [1, 4, 24];
 /// Hours after which a deleted point is removed, as by default.

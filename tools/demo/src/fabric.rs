@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_client::{Follow, Operator, has_ended, has_succeeded};
 use outrider_lab::{Comparison, GateSpec, GuestWrite, LabControl, VmState, WaitFor};
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
+use outrider_terminal::CommandError;
 use serde::Deserialize;
 use tokio::process::Command;
 use tokio::time::Instant;
@@ -15,8 +17,6 @@ use uuid::Uuid;
 use super::configs::Configs;
 use super::processes::Processes;
 use super::progress::Progress;
-use outrider_client::{Follow, Operator, has_ended, has_succeeded};
-use outrider_terminal::CommandError;
 
 /// Timeout for operations that do not depend on the size of disks.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -132,7 +132,7 @@ impl LabDemo {
             guid,
             role: rpc::VmRole::Primary.into(),
         };
-        outrider_proto::json::vm_key(Some(&key))
+        outrider_api::text::vm_key(Some(&key))
     }
 
     /// Waits for jobs and records their points. Fails unless all jobs succeeded and left their

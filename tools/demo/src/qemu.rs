@@ -7,8 +7,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use outrider_client::{Follow, Operator, has_succeeded};
 use outrider_proto::rpc;
 use outrider_qemulab::{Cluster, Format, Installation, NewVm, Shape};
+use outrider_terminal::CommandError;
+use outrider_terminal::output::bytes;
 
 pub(super) use self::steps::QemuFigures;
 use super::configs::{self, HOSTS, Hosts, QemuHost, REALM};
@@ -18,9 +21,6 @@ use super::progress::Progress;
 use super::report::{self, DemoReport};
 use super::steps::StepFigures;
 use super::{GROUP, record_step};
-use outrider_client::{Follow, Operator, has_succeeded};
-use outrider_terminal::CommandError;
-use outrider_terminal::output::bytes;
 
 const MIB: u64 = 1 << 20;
 /// Bytes that guests write before their first backup.
@@ -160,7 +160,7 @@ impl QemuDemo {
     fn key(&mut self, vm: &str) -> Result<String, CommandError> {
         let guid = self.cluster.vm(vm)?.machine.guid.to_string();
         let role = rpc::VmRole::Primary.into();
-        Ok(outrider_proto::json::vm_key(Some(&rpc::VmKey { realm: REALM.into(), guid, role })))
+        Ok(outrider_api::text::vm_key(Some(&rpc::VmKey { realm: REALM.into(), guid, role })))
     }
 
     /// Requests a backup of a VM, or of the group.

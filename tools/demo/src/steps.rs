@@ -14,12 +14,11 @@ use std::path::PathBuf;
 
 use futures::future::LocalBoxFuture;
 use outrider_proto::rpc;
+use outrider_terminal::CommandError;
+pub(super) use restore_to::{RestoreTo, check_target, run as restore_to};
 use serde::{Serialize, Serializer};
 
 use super::fabric::LabDemo;
-use outrider_terminal::CommandError;
-
-pub(super) use restore_to::{RestoreTo, check_target, run as restore_to};
 
 /// What a step measured.
 #[derive(Debug, Serialize)]
@@ -158,6 +157,6 @@ pub(super) struct JobFigures(pub(super) rpc::JobStats);
 
 impl Serialize for JobFigures {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        outrider_proto::json::stats(Some(&self.0)).serialize(serializer)
+        outrider_api::points::BackupStats::from(&self.0).serialize(serializer)
     }
 }

@@ -1,4 +1,6 @@
-//! Sessions, users, API tokens and the audit log.
+//! Who may do what: sessions, users, API tokens, machines, and the audit log.
 
-pub(crate) mod sessions;
-pub(crate) mod users;
+pub(super) mod audit;
+pub(super) mod enrolment;
+pub(super) mod sessions;
+pub(super) mod users;

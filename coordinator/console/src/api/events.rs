@@ -6,59 +6,52 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
+use outrider_api::general::ChangeEvent;
+use outrider_api::jobs::Job;
 use outrider_control::alarm::Code;
 use outrider_control::protection::Condition;
 use outrider_coordinator::api::operator::job_view;
 use outrider_proto::ids::{GroupId, JobId};
-use outrider_proto::{json, rpc};
+use outrider_proto::rpc;
+use outrider_settings::role::UserRole;
 use outrider_state::State;
 use outrider_state::jobs::{End, Stage};
-use serde_json::json;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
-use crate::Console;
+use crate::console::Console;
+use crate::console::feed::Changes;
+use crate::error::ApiResult;
 use crate::http::call::Call;
-use crate::http::error::Answer;
+use crate::http::output::{MediaTypes, Output, SchemaSet};
+use crate::http::route::Route;
 
-/// Number of checks that a slow page may fall behind before it has to reload everything.
-const BEHIND: usize = 16;
 /// Interval between two checks. Quick enough for users, and cheap for ten thousand VMs.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of waiting jobs that have events. The run of a group may queue thousands.
-const WAITING: usize = 100;
-/// Reloading pages may take this fraction of the time (one in `SHARE`), so changes are announced
-/// less often in a large fabric. None waits longer than `LONGEST`.
-const SHARE: u32 = 100;
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_PENDING_JOBS: usize = 100;
+/// Reloading pages may take this fraction of the time (one in `RELOAD_COST_FACTOR`), so changes are announced
+/// less often in a large fabric. None waits longer than `MAX_DELAY`.
+const RELOAD_COST_FACTOR: u32 = 100;
+const MAX_DELAY: Duration = Duration::from_secs(5);
 
-/// The result of one check.
-#[derive(Debug, Default)]
-struct News {
-    /// Jobs that changed, as JSON, each with the group of its VM.
-    jobs: Vec<(Option<GroupId>, String)>,
-    /// The kinds of objects to reload.
-    topics: Vec<&'static str>,
-    /// Another coordinator leads now. The page has to reconnect.
-    moved: bool,
-}
-
-/// Broadcasts news to open pages.
-pub(crate) struct Feed(broadcast::Sender<Arc<News>>);
-
-impl Default for Feed {
-    fn default() -> Self {
-        Self(broadcast::Sender::new(BEHIND))
-    }
+pub(super) fn routes() -> Vec<Route> {
+    let summary =
+        "server-sent events: `job` with a job that changed, `changed` with what to reload";
+    vec![
+        Route::get("/events", summary, subscribe)
+            .role(UserRole::Viewer)
+            .grpc(&["Operator.WatchJobs"]),
+    ]
 }
 
 /// The fabric at the last check.
 #[derive(Default)]
-struct Seen {
+struct LastCheck {
     state: State,
     jobs: BTreeMap<JobId, rpc::Job>,
     alarms: Vec<(Code, String)>,
@@ -72,30 +65,31 @@ struct Seen {
 impl Console {
     /// Sends changes to open pages until the token is cancelled.
     pub(crate) async fn watch(&self, stop: CancellationToken) {
-        let (mut seen, mut led) = (Seen::default(), false);
+        let (mut seen, mut led) = (LastCheck::default(), false);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            self.look_for_leader();
+            self.check_for_leader();
             let leads = self.leader.member().leads().is_some();
             let moved = leads != std::mem::replace(&mut led, leads);
             if self.feed.0.receiver_count() == 0 {
-                seen = Seen::default();
-                self.shared.clear();
+                seen = LastCheck::default();
+                self.cache.clear();
                 continue;
             }
-            let news = if moved { News { moved, ..News::default() } } else { self.look(&mut seen) };
-            // Empty news is sent, too: it makes each stream check its caller. The last page may just
+            let changes =
+                if moved { Changes { moved, ..Changes::default() } } else { self.check(&mut seen) };
+            // An empty result is sent, too: it makes each stream check its caller. The last page may just
             // have closed.
-            let _ = self.feed.0.send(Arc::new(news));
+            let _ = self.feed.0.send(Arc::new(changes));
         }
     }
 
-    fn look(&self, seen: &mut Seen) -> News {
+    fn check(&self, seen: &mut LastCheck) -> Changes {
         let old = std::mem::replace(&mut seen.state, self.read(State::clone));
-        let mut news = News { jobs: self.changed_jobs(seen), ..News::default() };
+        let mut changes = Changes { jobs: self.changed_jobs(seen), ..Changes::default() };
         let alarms: Vec<_> = outrider_coordinator::alarms::active(&self.leader)
             .into_iter()
             .map(|a| (a.code, a.object))
@@ -120,16 +114,16 @@ impl Console {
             .extend(topics.into_iter().filter_map(|(topic, changed)| changed.then_some(topic)));
         let now = self.leader.member().clock().monotonic();
         if !seen.topics.is_empty()
-            && now >= seen.announced + (self.shared.cost() * SHARE).min(LONGEST)
+            && now >= seen.announced + (self.cache.cost() * RELOAD_COST_FACTOR).min(MAX_DELAY)
         {
-            self.shared.clear();
+            self.cache.clear();
             seen.announced = now;
-            news.topics.extend(std::mem::take(&mut seen.topics));
+            changes.topics.extend(std::mem::take(&mut seen.topics));
         }
-        news
+        changes
     }
 
-    fn changed_jobs(&self, seen: &mut Seen) -> Vec<(Option<GroupId>, String)> {
+    fn changed_jobs(&self, seen: &mut LastCheck) -> Vec<(Option<GroupId>, String)> {
         let (outlook, state) = (self.leader.outlook(), &seen.state);
         let before = std::mem::take(&mut seen.jobs);
         let (running, waiting): (Vec<_>, Vec<_>) =
@@ -137,7 +131,9 @@ impl Console {
         let ended =
             before.keys().filter_map(|id| state.jobs.get(*id)).filter(|job| job.has_ended());
         let mut changed = Vec::new();
-        for job in running.into_iter().chain(waiting.into_iter().take(WAITING)).chain(ended) {
+        for job in
+            running.into_iter().chain(waiting.into_iter().take(MAX_PENDING_JOBS)).chain(ended)
+        {
             let shown = job_view(state, &outlook, job);
             let before = before.get(&job.id);
             if before.is_none_or(|before| before.state != shown.state) {
@@ -145,7 +141,7 @@ impl Console {
             }
             if before != Some(&shown) {
                 let group = state.group_of(&job.vm).map(|(id, _)| id);
-                changed.push((group, json::job(&shown).to_string()));
+                changed.push((group, to_json(&Job::from(&shown))));
             }
             if !job.has_ended() {
                 seen.jobs.insert(job.id, shown);
@@ -156,45 +152,59 @@ impl Console {
 }
 
 /// An open event stream.
-struct Listener {
+struct EventStream {
     console: Arc<Console>,
     headers: HeaderMap,
-    news: broadcast::Receiver<Arc<News>>,
+    changes: broadcast::Receiver<Arc<Changes>>,
     ended: bool,
 }
 
-impl Listener {
+impl EventStream {
     /// The events of the next check. `None` when the stream, the session or the token has ended.
     async fn next(mut self) -> Option<(Vec<Event>, Self)> {
         if self.ended {
             return None;
         }
         let stop = self.console.tasks.token();
-        let news = match stop.run_until_cancelled(self.news.recv()).await? {
-            Ok(news) => news,
+        let changes = match stop.run_until_cancelled(self.changes.recv()).await? {
+            Ok(changes) => changes,
             Err(RecvError::Lagged(_)) => return Some((vec![changed(&["everything"])], self)),
             Err(RecvError::Closed) => return None,
         };
-        let scope = self.console.who(&self.headers)?.scope;
-        let jobs = news.jobs.iter().filter(|(group, _)| scope.shows(*group));
+        let scope = self.console.authenticate(&self.headers)?.scope;
+        let jobs = changes.jobs.iter().filter(|(group, _)| scope.shows(*group));
         let mut events: Vec<_> =
             jobs.map(|(_, job)| Event::default().event("job").data(job)).collect();
-        events.extend((!news.topics.is_empty()).then(|| changed(&news.topics)));
-        events.extend(news.moved.then(|| Event::default().event("moved").data("{}")));
-        self.ended = news.moved;
+        events.extend((!changes.topics.is_empty()).then(|| changed(&changes.topics)));
+        events.extend(changes.moved.then(|| Event::default().event("moved").data("{}")));
+        self.ended = changes.moved;
         Some((events, self))
     }
 }
 
-fn changed(topics: &[&str]) -> Event {
-    Event::default().event("changed").data(json!({ "topics": topics }).to_string())
+fn changed(topics: &[&'static str]) -> Event {
+    Event::default().event("changed").data(to_json(&ChangeEvent { topics: topics.to_vec() }))
 }
 
-pub(crate) async fn stream(call: Call) -> Answer {
-    let news = call.console.feed.0.subscribe();
-    let listener = Listener { console: call.console, headers: call.headers, news, ended: false };
-    // The first event tells the page that it is connected, and makes it reload what it missed.
-    let hello = stream::iter([changed(&["everything"])]);
-    let events = hello.chain(stream::unfold(listener, Listener::next).flat_map(stream::iter));
-    Ok(Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response())
+fn to_json(data: &impl serde::Serialize) -> String {
+    serde_json::to_string(data).expect("the keys of events are text")
+}
+
+async fn subscribe(call: Call) -> ApiResult<EventStream> {
+    let changes = call.console.feed.0.subscribe();
+    Ok(EventStream { console: call.console, headers: call.headers, changes, ended: false })
+}
+
+impl Output for EventStream {
+    fn respond(self) -> Response {
+        // The first event tells the page that it is connected, and makes it reload what it missed.
+        let hello = stream::iter([changed(&["everything"])]);
+        let events = hello.chain(stream::unfold(self, Self::next).flat_map(stream::iter));
+        Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response()
+    }
+
+    fn describe(schemas: &mut SchemaSet) -> MediaTypes {
+        schemas.add::<ChangeEvent>();
+        vec![("text/event-stream", None)]
+    }
 }

@@ -24,18 +24,19 @@ use outrider_coordinator::config::{OpenIdConfig, ProxyConfig};
 use outrider_coordinator::outgoing;
 use outrider_coordinator::outgoing::Trust;
 use outrider_proto::error_code::{BUSY, PROVIDER_FAILED, ROLE_TOO_LOW};
-use outrider_state::access::users::{Subject, UserRole};
+use outrider_settings::role::UserRole;
+use outrider_state::access::users::Subject;
 use serde_json::Value;
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::http::error::Failure;
+use crate::error::{ApiError, ApiResult};
 
 /// Time limit for one half of a login. Members that forward a call wait a little longer.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of halves at the same time. Anybody can begin a login.
-const LOGINS: usize = 8;
+const MAX_CONCURRENT_LOGINS: usize = 8;
 /// How long the provider's description and keys are reused.
-const FRESH_MS: u64 = 60_000;
+const METADATA_MAX_AGE_MS: u64 = 60_000;
 
 /// A client that knows where the provider's pages are.
 type Client = CoreClient<
@@ -48,52 +49,52 @@ type Client = CoreClient<
 >;
 
 /// The provider, with its description from the last login.
-pub(crate) struct Provider {
+pub(crate) struct IdentityProvider {
     config: OpenIdConfig,
-    http: Http,
-    room: Semaphore,
+    http: ProviderHttp,
+    permits: Semaphore,
     known: Mutex<Option<(u64, CoreProviderMetadata)>>,
 }
 
 /// Whom the provider vouches for.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Person {
+pub(crate) struct ProviderUser {
     pub(crate) name: String,
     pub(crate) subject: Subject,
     pub(crate) role: UserRole,
 }
 
 /// Calls the provider.
-struct Http {
+struct ProviderHttp {
     ca_file: Option<PathBuf>,
     proxy: ProxyConfig,
 }
 
-impl Http {
-    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, NoAnswer> {
+impl ProviderHttp {
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, ProviderCallError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
         let trust = Trust::file_or_system(self.ca_file.as_deref());
         let answer = outgoing::call(request, trust, &self.proxy).await;
-        answer.map_err(|why| NoAnswer(format!("{host} does not answer: {why}")))
+        answer.map_err(|why| ProviderCallError(format!("{host} does not answer: {why}")))
     }
 }
 
 /// Why a call to the provider failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct NoAnswer(String);
+struct ProviderCallError(String);
 
-impl<'c> AsyncHttpClient<'c> for Http {
-    type Error = NoAnswer;
-    type Future = BoxFuture<'c, Result<HttpResponse, NoAnswer>>;
+impl<'c> AsyncHttpClient<'c> for ProviderHttp {
+    type Error = ProviderCallError;
+    type Future = BoxFuture<'c, Result<HttpResponse, ProviderCallError>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(self.send(request))
     }
 }
 
-fn failed(why: impl fmt::Display) -> Failure {
-    Failure::new(&PROVIDER_FAILED, format!("the identity provider did not log you in: {why}"))
+fn failed(why: impl fmt::Display) -> ApiError {
+    ApiError::new(&PROVIDER_FAILED, format!("the identity provider did not log you in: {why}"))
 }
 
 /// The whole chain of causes.
@@ -108,10 +109,15 @@ fn derived(purpose: &str, secret: &str) -> String {
     hex::encode(blake3::derive_key(&context, secret.as_bytes()))
 }
 
-impl Provider {
+impl IdentityProvider {
     pub(crate) fn new(config: OpenIdConfig, proxy: ProxyConfig) -> Self {
-        let http = Http { ca_file: config.ca_file.clone(), proxy };
-        Self { config, http, room: Semaphore::new(LOGINS), known: Mutex::default() }
+        let http = ProviderHttp { ca_file: config.ca_file.clone(), proxy };
+        Self {
+            config,
+            http,
+            permits: Semaphore::new(MAX_CONCURRENT_LOGINS),
+            known: Mutex::default(),
+        }
     }
 
     /// The provider's name on the button.
@@ -119,11 +125,11 @@ impl Provider {
         &self.config.name
     }
 
-    async fn metadata(&self, now_ms: u64) -> Result<CoreProviderMetadata, Failure> {
+    async fn metadata(&self, now_ms: u64) -> ApiResult<CoreProviderMetadata> {
         // Held while asking, so that one question serves all who wait.
         let mut known = self.known.lock().await;
         if let Some((at_ms, metadata)) = &*known
-            && now_ms.saturating_sub(*at_ms) < FRESH_MS
+            && now_ms.saturating_sub(*at_ms) < METADATA_MAX_AGE_MS
         {
             return Ok(metadata.clone());
         }
@@ -136,7 +142,7 @@ impl Provider {
     }
 
     /// `host` is the console's address in the browser. The provider sends the browser back there.
-    async fn client(&self, host: &str, now_ms: u64) -> Result<Client, Failure> {
+    async fn client(&self, host: &str, now_ms: u64) -> ApiResult<Client> {
         let secret = match &self.config.client_secret_file {
             Some(path) => {
                 let secret = outgoing::read_secret(path).map_err(failed)?;
@@ -150,26 +156,18 @@ impl Provider {
         Ok(CoreClient::from_provider_metadata(metadata, id, secret).set_redirect_uri(back))
     }
 
-    async fn limited<T>(
-        &self,
-        half: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        let _place = self.room.try_acquire().map_err(|_| {
-            Failure::new(&BUSY, "too many people log in right now")
+    async fn limited<T>(&self, half: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+        let _place = self.permits.try_acquire().map_err(|_| {
+            ApiError::new(&BUSY, "too many people log in right now")
                 .hint("Try again in a moment.")
                 .retry_after(2)
         })?;
-        let late = || failed(format!("it took longer than {} s", PATIENCE.as_secs()));
-        tokio::time::timeout(PATIENCE, half).await.unwrap_or_else(|_| Err(late()))
+        let late = || failed(format!("it took longer than {} s", STEP_TIMEOUT.as_secs()));
+        tokio::time::timeout(STEP_TIMEOUT, half).await.unwrap_or_else(|_| Err(late()))
     }
 
     /// The address of the provider's login page.
-    pub(crate) async fn begin(
-        &self,
-        secret: &str,
-        host: &str,
-        now_ms: u64,
-    ) -> Result<String, Failure> {
+    pub(crate) async fn begin(&self, secret: &str, host: &str, now_ms: u64) -> ApiResult<String> {
         let client = self.limited(self.client(host, now_ms)).await?;
         let verifier = PkceCodeVerifier::new(derived("verifier", secret));
         let (state, nonce) = (derived("state", secret), derived("nonce", secret));
@@ -194,7 +192,7 @@ impl Provider {
         now_ms: u64,
         code: String,
         state: &str,
-    ) -> Result<Person, Failure> {
+    ) -> ApiResult<ProviderUser> {
         // Comparing hashes takes constant time.
         if blake3::hash(state.as_bytes()) != blake3::hash(derived("state", secret).as_bytes()) {
             return Err(failed("this browser did not begin this login").hint("Log in again."));
@@ -238,7 +236,7 @@ impl Provider {
         token: &CoreIdToken,
         nonce: &Nonce,
         access_token: &AccessToken,
-    ) -> Result<Subject, Failure> {
+    ) -> ApiResult<Subject> {
         // The verifier requires the console among the audiences. The others are checked below.
         let verifier = client.id_token_verifier().set_other_audience_verifier_fn(|_| true);
         let claims = token.claims(&verifier, nonce).map_err(|error| failed(chain(&error)))?;
@@ -255,7 +253,7 @@ impl Provider {
     }
 
     /// Other audiences are accepted if the token was issued to the console, or if they are trusted.
-    fn check_audiences(&self, claims: &CoreIdTokenClaims) -> Result<(), Failure> {
+    fn check_audiences(&self, claims: &CoreIdTokenClaims) -> ApiResult<()> {
         let OpenIdConfig { client_id, trusted_audiences, .. } = &self.config;
         if claims.authorized_party().is_some_and(|party| **party == *client_id) {
             return Ok(());
@@ -269,7 +267,7 @@ impl Provider {
     }
 
     /// Name and role from the claims of a verified token.
-    fn person(&self, claims: &Value, subject: Subject) -> Result<Person, Failure> {
+    fn person(&self, claims: &Value, subject: Subject) -> ApiResult<ProviderUser> {
         let OpenIdConfig { name_claim, role_claim, roles, .. } = &self.config;
         let Some(name) = claims[name_claim].as_str() else {
             return Err(failed(format!("it sent no {name_claim:?} to name you by"))
@@ -289,9 +287,9 @@ impl Provider {
                 "{name} has no role here: the identity provider sends {role_claim} {sent:?}"
             );
             let hint = "Ask an administrator to add one of these to `roles` in [console.openid], or to change your groups.";
-            return Err(Failure::new(&ROLE_TOO_LOW, text).hint(hint));
+            return Err(ApiError::new(&ROLE_TOO_LOW, text).hint(hint));
         };
-        Ok(Person { name: name.to_owned(), subject, role })
+        Ok(ProviderUser { name: name.to_owned(), subject, role })
     }
 }
 
@@ -302,7 +300,7 @@ fn lacks_key(client: &Client, token: &CoreIdToken, nonce: &Nonce) -> bool {
 }
 
 /// All claims of a verified token.
-fn payload(token: &CoreIdToken) -> Result<Value, Failure> {
+fn payload(token: &CoreIdToken) -> ApiResult<Value> {
     use base64::Engine;
     use base64::prelude::BASE64_URL_SAFE_NO_PAD;
     let token = token.to_string();
@@ -326,7 +324,7 @@ mod tests {
             ("admin".to_owned(), vec!["backup".to_owned(), "root".to_owned()]),
         ]);
         let config = OpenIdConfig { roles, ..OpenIdConfig::default() };
-        let provider = Provider::new(config, ProxyConfig::default());
+        let provider = IdentityProvider::new(config, ProxyConfig::default());
         let subject = || Subject { issuer: "i".into(), id: "1".into() };
         let role = |groups: Value| {
             let claims = json!({ "preferred_username": "ann", "groups": groups });

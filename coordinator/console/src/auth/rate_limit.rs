@@ -6,31 +6,34 @@ use std::collections::BTreeMap;
 
 /// Number of failures without a pause: by user and address, by address, by user. Each further
 /// failure causes a pause.
-const FREE: [u32; 3] = [5, 20, 50];
+const FREE_FAILURES: [u32; 3] = [5, 20, 50];
 /// The first pause, milliseconds. It doubles with each failure.
-const FIRST_MS: u64 = 2_000;
-/// The longest pause, milliseconds. Failures are forgotten after the same time without a new one.
-const LONGEST_MS: u64 = 15 * 60_000;
+const FIRST_PAUSE_MS: u64 = 2_000;
+/// The longest pause, milliseconds. FailureCount are forgotten after the same time without a new one.
+const MAX_PAUSE_MS: u64 = 15 * 60_000;
 /// Maximum number of entries. Beyond that, the oldest are dropped.
-const REMEMBERED: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 
 /// Failed logins.
 #[derive(Debug, Default)]
-pub(crate) struct Tries(BTreeMap<(usize, String), Failures>);
+pub(crate) struct LoginRateLimit(BTreeMap<(usize, String), FailureCount>);
 
 #[derive(Debug, Clone, Copy)]
-struct Failures {
+struct FailureCount {
     count: u32,
     last_ms: u64,
 }
 
-impl Failures {
+impl FailureCount {
     fn pause_ms(self, free: u32) -> u64 {
         let beyond = self.count.saturating_sub(free);
         if beyond == 0 {
             return 0;
         }
-        FIRST_MS.checked_shl(beyond - 1).unwrap_or(LONGEST_MS).clamp(FIRST_MS, LONGEST_MS)
+        FIRST_PAUSE_MS
+            .checked_shl(beyond - 1)
+            .unwrap_or(MAX_PAUSE_MS)
+            .clamp(FIRST_PAUSE_MS, MAX_PAUSE_MS)
     }
 }
 
@@ -40,25 +43,25 @@ fn keys(user: &str, address: &str) -> [(usize, String); 3] {
     [(0, format!("{address} {user}")), (1, address.to_owned()), (2, user)]
 }
 
-impl Tries {
+impl LoginRateLimit {
     /// How long to wait before another attempt, milliseconds; 0: no wait.
     pub(crate) fn wait_ms(&self, user: &str, address: &str, now_ms: u64) -> u64 {
         let waits = keys(user, address).into_iter().filter_map(|key| {
             let failures = self.0.get(&key)?;
-            let until = failures.last_ms.saturating_add(failures.pause_ms(FREE[key.0]));
+            let until = failures.last_ms.saturating_add(failures.pause_ms(FREE_FAILURES[key.0]));
             Some(until.saturating_sub(now_ms))
         });
         waits.max().unwrap_or(0)
     }
 
     pub(crate) fn failed(&mut self, user: &str, address: &str, now_ms: u64) {
-        self.0.retain(|_, failures| now_ms.saturating_sub(failures.last_ms) < LONGEST_MS);
-        while self.0.len() + 3 > REMEMBERED {
+        self.0.retain(|_, failures| now_ms.saturating_sub(failures.last_ms) < MAX_PAUSE_MS);
+        while self.0.len() + 3 > MAX_ENTRIES {
             let oldest = self.0.iter().min_by_key(|(_, f)| f.last_ms).map(|(key, _)| key.clone());
             self.0.remove(&oldest.unwrap_or_default());
         }
         for key in keys(user, address) {
-            let failures = self.0.entry(key).or_insert(Failures { count: 0, last_ms: now_ms });
+            let failures = self.0.entry(key).or_insert(FailureCount { count: 0, last_ms: now_ms });
             failures.count = failures.count.saturating_add(1);
             failures.last_ms = now_ms;
         }
@@ -78,46 +81,46 @@ mod tests {
 
     #[test]
     fn after_some_failures_each_further_one_costs_more_time() {
-        let mut tries = Tries::default();
+        let mut limit = LoginRateLimit::default();
         for n in 0..5 {
-            assert_eq!(tries.wait_ms("ann", "a", n), 0);
-            tries.failed("ann", "a", n);
+            assert_eq!(limit.wait_ms("ann", "a", n), 0);
+            limit.failed("ann", "a", n);
         }
-        assert_eq!(tries.wait_ms("ann", "a", 10), 0);
-        tries.failed("ann", "a", 10);
-        assert_eq!(tries.wait_ms("ann", "a", 10), FIRST_MS);
-        tries.failed("ann", "a", 10);
-        assert_eq!(tries.wait_ms("ann", "a", 10), 2 * FIRST_MS);
-        assert_eq!(tries.wait_ms("ann", "b", 10), 0, "the user is not locked out elsewhere");
-        assert_eq!(tries.wait_ms("bob", "a", 10), 0);
+        assert_eq!(limit.wait_ms("ann", "a", 10), 0);
+        limit.failed("ann", "a", 10);
+        assert_eq!(limit.wait_ms("ann", "a", 10), FIRST_PAUSE_MS);
+        limit.failed("ann", "a", 10);
+        assert_eq!(limit.wait_ms("ann", "a", 10), 2 * FIRST_PAUSE_MS);
+        assert_eq!(limit.wait_ms("ann", "b", 10), 0, "the user is not locked out elsewhere");
+        assert_eq!(limit.wait_ms("bob", "a", 10), 0);
         for _ in 0..100 {
-            tries.failed("ann", "a", 10);
+            limit.failed("ann", "a", 10);
         }
-        assert_eq!(tries.wait_ms("ann", "a", 10), LONGEST_MS);
-        tries.succeeded("ann", "a");
-        assert!(tries.wait_ms("bob", "a", 10) > 0, "one good login does not clear the address");
+        assert_eq!(limit.wait_ms("ann", "a", 10), MAX_PAUSE_MS);
+        limit.succeeded("ann", "a");
+        assert!(limit.wait_ms("bob", "a", 10) > 0, "one good login does not clear the address");
     }
 
     #[test]
     fn many_users_from_one_address_and_many_addresses_for_one_user_are_slowed_down() {
-        let mut tries = Tries::default();
+        let mut limit = LoginRateLimit::default();
         for n in 0..21 {
-            tries.failed(&format!("user{n}"), "a", 1);
+            limit.failed(&format!("user{n}"), "a", 1);
         }
-        assert!(tries.wait_ms("another", "a", 1) > 0);
+        assert!(limit.wait_ms("another", "a", 1) > 0);
         for n in 0..51 {
-            tries.failed("ann", &format!("from{n}"), 1);
+            limit.failed("ann", &format!("from{n}"), 1);
         }
-        assert!(tries.wait_ms("ann", "new", 1) > 0);
-        assert_eq!(tries.wait_ms("ann", "new", 1 + LONGEST_MS), 0);
+        assert!(limit.wait_ms("ann", "new", 1) > 0);
+        assert_eq!(limit.wait_ms("ann", "new", 1 + MAX_PAUSE_MS), 0);
     }
 
     #[test]
     fn memory_is_bounded() {
-        let mut tries = Tries::default();
+        let mut limit = LoginRateLimit::default();
         for n in 0..5_000 {
-            tries.failed(&format!("{n}"), &format!("{n}"), n);
+            limit.failed(&format!("{n}"), &format!("{n}"), n);
         }
-        assert!(tries.0.len() <= REMEMBERED);
+        assert!(limit.0.len() <= MAX_ENTRIES);
     }
 }

@@ -10,17 +10,17 @@ use qrcodegen::{QrCode, QrCodeEcc};
 use ring::hmac;
 
 /// Length of a secret, bytes: that of the hash (RFC 4226, section 4).
-const SECRET: usize = 20;
+const SECRET_BYTES: usize = 20;
 /// Time for which a code is valid, seconds.
-const STEP: u64 = 30;
+const STEP_SECONDS: u64 = 30;
 /// Number of steps by which the clocks of a phone and the coordinator may differ.
-const SKEW: u64 = 1;
+const MAX_SKEW_STEPS: u64 = 1;
 const DIGITS: u32 = 6;
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 /// A new secret, in the Base32 form that apps take.
 pub(crate) fn new_secret() -> String {
-    let secret = Secret::<SECRET>::random();
+    let secret = Secret::<SECRET_BYTES>::random();
     // 20 bytes are 32 letters of 5 bits, without padding.
     let letters = secret.expose().chunks(5).flat_map(|five| {
         let bits = five.iter().fold(0u64, |bits, byte| bits << 8 | u64::from(*byte));
@@ -31,10 +31,10 @@ pub(crate) fn new_secret() -> String {
 
 /// The bytes of a secret. `None` if it is not one of [`new_secret`].
 fn bytes_of(secret: &str) -> Option<Vec<u8>> {
-    if secret.len() != SECRET * 8 / 5 {
+    if secret.len() != SECRET_BYTES * 8 / 5 {
         return None;
     }
-    let mut bytes = Vec::with_capacity(SECRET);
+    let mut bytes = Vec::with_capacity(SECRET_BYTES);
     for eight in secret.as_bytes().chunks(8) {
         let mut bits = 0u64;
         for letter in eight {
@@ -61,8 +61,9 @@ fn code(secret: &[u8], step: u64) -> String {
 pub(crate) fn step_of(secret: &str, sent: &str, now_ms: u64) -> Option<u64> {
     let secret = bytes_of(secret)?;
     let sent: String = sent.chars().filter(|c| !c.is_whitespace()).collect();
-    let now = now_ms / 1000 / STEP;
-    (now.saturating_sub(SKEW)..=now + SKEW).find(|step| code(&secret, *step) == sent)
+    let now = now_ms / 1000 / STEP_SECONDS;
+    (now.saturating_sub(MAX_SKEW_STEPS)..=now + MAX_SKEW_STEPS)
+        .find(|step| code(&secret, *step) == sent)
 }
 
 /// The address that an authenticator app reads from a picture.
@@ -114,7 +115,7 @@ mod tests {
             (2_000_000_000, "279037"),
             (20_000_000_000, "353130"),
         ] {
-            assert_eq!(code(secret, seconds / STEP), wanted, "{seconds}");
+            assert_eq!(code(secret, seconds / STEP_SECONDS), wanted, "{seconds}");
         }
         let text = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ";
         assert_eq!(bytes_of(text).as_deref(), Some(&secret[..]));

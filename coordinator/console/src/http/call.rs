@@ -1,49 +1,62 @@
-//! The input of a handler.
+//! What a handler knows about its call.
 
 use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::Query;
-use axum::http::{HeaderMap, Uri};
-use outrider_coordinator::api::operator::Sight;
+use axum::http::{HeaderMap, Method, Uri};
+use outrider_coordinator::api::operator::{OperatorService, VisibleState};
 use outrider_process::identity::PeerName;
 use outrider_proto::role::Role;
 use outrider_raft::caller::Inside;
 use serde::de::DeserializeOwned;
 
-use crate::Console;
-use crate::http::dispatch::Who;
-use crate::http::error::Failure;
+use crate::auth::caller::Caller;
+use crate::console::Console;
+use crate::error::{ApiError, ApiResult};
+
+pub(crate) const DEFAULT_PAGE_SIZE: usize = 100;
+pub(crate) const MAX_PAGE_SIZE: usize = 1_000;
 
 /// A call whose caller is authorized.
 pub(crate) struct Call {
     pub(crate) console: Arc<Console>,
-    /// The caller. `None` on public routes.
-    pub(crate) who: Option<Who>,
+    /// `None` on public routes.
+    pub(crate) caller: Option<Caller>,
     /// Address of the client.
     pub(crate) from: String,
-    /// No coordinator leads, so the answer comes from this member's state.
-    pub(crate) stale: bool,
-    pub(crate) parameters: Vec<(String, String)>,
-    pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
+    /// No coordinator leads, so the answer comes from this member's state.
+    pub(super) stale: bool,
+    pub(super) method: Method,
+    pub(super) parameters: Vec<(String, String)>,
+    pub(super) uri: Uri,
+    pub(super) body: Bytes,
 }
 
 impl Call {
-    /// A request on behalf of this caller, for the functions that serve gRPC.
-    pub(crate) fn ask<T>(&self, message: T) -> tonic::Request<T> {
-        let name = self.who.as_ref().map(|who| who.name.clone()).unwrap_or_default();
+    /// The operations. They also serve gRPC, with the same checks, approvals and audit entries.
+    pub(crate) fn operator(&self) -> &OperatorService {
+        &self.console.operator
+    }
+
+    /// A request to [`Self::operator`] on behalf of this caller.
+    pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let fabric = self.console.leader.settings().fabric.to_string();
-        let peer = PeerName { fabric, role: Role::Operator, name };
+        let peer = PeerName { fabric, role: Role::Operator, name: self.caller_name() };
         let mut request = tonic::Request::new(message);
         request.extensions_mut().insert(Inside { peer, stale: self.stale });
         request
     }
 
     /// The part of the fabric that the caller may see.
-    pub(crate) async fn sight(&self) -> Result<Sight, Failure> {
-        Ok(self.console.operator.sight(self.ask(())).await?)
+    pub(crate) async fn visible(&self) -> ApiResult<VisibleState> {
+        Ok(self.operator().visible_state(self.request(())).await?)
+    }
+
+    /// As in the audit log. Empty on public routes.
+    pub(crate) fn caller_name(&self) -> String {
+        self.caller.as_ref().map(|caller| caller.name.clone()).unwrap_or_default()
     }
 
     /// A parameter in the path.
@@ -52,18 +65,24 @@ impl Call {
         found.map(|(_, value)| value.clone()).unwrap_or_default()
     }
 
-    /// Parses the query string.
-    pub(crate) fn query<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        let parsed = Query::<T>::try_from_uri(&self.uri);
-        parsed.map(|Query(query)| query).map_err(|error| {
-            Failure::bad(format!("the query of {} is not understood: {error}", self.uri.path()))
+    /// Parses the query of a `GET`, or the body of any other call.
+    pub(super) fn input<T: DeserializeOwned>(&self) -> ApiResult<T> {
+        if self.method != Method::GET {
+            return parse_body(&self.body);
+        }
+        Query::try_from_uri(&self.uri).map(|Query(query)| query).map_err(|error| {
+            ApiError::bad_request(format!("the query of {} is invalid: {error}", self.uri.path()))
         })
     }
+}
 
-    /// Parses the body.
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body).map_err(|error| {
-            Failure::bad(format!("the body is not the JSON that this call takes: {error}"))
-        })
-    }
+/// The number of rows for the parameter `limit`.
+pub(crate) fn page_size(limit: usize) -> usize {
+    if limit == 0 { DEFAULT_PAGE_SIZE } else { limit.min(MAX_PAGE_SIZE) }
+}
+
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
+    serde_json::from_slice(body).map_err(|error| {
+        ApiError::bad_request(format!("the body is not the JSON that this call takes: {error}"))
+    })
 }

@@ -14,42 +14,42 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::guest_files::Download;
 
 /// Number of parts that wait for a slow client, and their size in bytes.
-const WAITING: usize = 4;
-const PART: usize = 256 << 10;
-
-/// Type of a spreadsheet's file.
-pub(crate) const CSV: &str = "text/csv; charset=utf-8";
+const MAX_QUEUED_PARTS: usize = 4;
+const MAX_PART_BYTES: usize = 256 << 10;
 
 /// Name and length of a download.
-pub(crate) type Head = (String, Option<u64>);
+pub(crate) type DownloadHead = (String, Option<u64>);
 
 /// The sender of a body.
-pub(crate) type Parts = mpsc::Sender<io::Result<Bytes>>;
+pub(crate) type BodySender = mpsc::Sender<io::Result<Bytes>>;
 
 /// Passes a download from the thread that reads it to the connection.
-pub(crate) struct Pipe {
-    head: Option<oneshot::Sender<Head>>,
-    parts: Parts,
-    patience: Duration,
+pub(crate) struct DownloadPipe {
+    head: Option<oneshot::Sender<DownloadHead>>,
+    parts: BodySender,
+    timeout: Duration,
     runtime: Handle,
 }
 
-/// A pipe that fails when the client takes nothing for `patience`, with the sender and the body of
+/// A pipe that fails when the client takes nothing for `timeout`, with the sender and the body of
 /// its answer.
-pub(crate) fn pipe(head: oneshot::Sender<Head>, patience: Duration) -> (Pipe, Parts, Body) {
-    let (parts, body) = mpsc::channel(WAITING);
+pub(crate) fn pipe(
+    head: oneshot::Sender<DownloadHead>,
+    timeout: Duration,
+) -> (DownloadPipe, BodySender, Body) {
+    let (parts, body) = mpsc::channel(MAX_QUEUED_PARTS);
     let runtime = Handle::current();
-    let pipe = Pipe { head: Some(head), parts: parts.clone(), patience, runtime };
+    let pipe = DownloadPipe { head: Some(head), parts: parts.clone(), timeout, runtime };
     (pipe, parts, Body::from_stream(ReceiverStream::new(body)))
 }
 
-impl Write for Pipe {
+impl Write for DownloadPipe {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part = &bytes[..bytes.len().min(PART)];
-        let sending = self.parts.send_timeout(Ok(Bytes::copy_from_slice(part)), self.patience);
+        let part = &bytes[..bytes.len().min(MAX_PART_BYTES)];
+        let sending = self.parts.send_timeout(Ok(Bytes::copy_from_slice(part)), self.timeout);
         self.runtime.block_on(sending).map_err(|error| match error {
             mpsc::error::SendTimeoutError::Timeout(_) => {
-                let seconds = self.patience.as_secs();
+                let seconds = self.timeout.as_secs();
                 io::Error::new(
                     io::ErrorKind::TimedOut,
                     format!("the client took nothing for {seconds} s"),
@@ -65,7 +65,7 @@ impl Write for Pipe {
     }
 }
 
-impl Download for Pipe {
+impl Download for DownloadPipe {
     fn begin(&mut self, name: &str, size: Option<u64>) -> io::Result<()> {
         let head = self.head.take().ok_or_else(|| io::Error::other("the download has begun"))?;
         head.send((name.to_owned(), size)).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -73,7 +73,7 @@ impl Download for Pipe {
 }
 
 /// An answer that browsers save instead of showing it.
-pub(crate) fn attached(
+pub(crate) fn attachment(
     name: &str,
     kind: &'static str,
     size: Option<u64>,

@@ -1,38 +1,40 @@
 //! CSV (RFC 4180) that spreadsheets open without running anything in it.
 
+use csv::{QuoteStyle, Terminator, WriterBuilder};
 use jiff::Timestamp;
 
-use crate::http::error::Failure;
-
 /// Spreadsheets evaluate text that begins with one of these.
-const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
+const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 /// Tells Excel that the file is UTF-8.
-const MARK: char = '\u{feff}';
+const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// Whether the parameter `format` asks for CSV instead of JSON.
-pub(crate) fn is_wanted(format: &str) -> Result<bool, Failure> {
-    match format {
-        "" | "json" => Ok(false),
-        "csv" => Ok(true),
-        other => Err(Failure::bad(format!("`format` is `json` or `csv`, not {other:?}"))),
-    }
+/// A CSV file.
+pub(crate) struct Spreadsheet {
+    pub(super) file_name: String,
+    pub(super) content: Vec<u8>,
 }
 
-/// A file with a line of headers, which are separated by commas.
-pub(crate) fn sheet(headers: &str, rows: impl Iterator<Item = Vec<String>>) -> String {
-    let mut out = format!("{MARK}{headers}\r\n");
-    for row in rows {
-        out.push_str(&row.join(","));
-        out.push_str("\r\n");
+impl Spreadsheet {
+    /// The file `outrider-NAME-DAY.csv`. Its cells stay text: a formula gets an apostrophe in front,
+    /// which marks text in all common spreadsheets.
+    pub(crate) fn new<const COLUMNS: usize>(
+        name: &str,
+        now_ms: u64,
+        headers: [&str; COLUMNS],
+        rows: impl Iterator<Item = [String; COLUMNS]>,
+    ) -> Self {
+        const IN_MEMORY: &str = "rows of equal length are written to memory";
+        let head = format!("{BYTE_ORDER_MARK}{}\r\n", headers.join(","));
+        let mut builder = WriterBuilder::new();
+        // Quotes also hold a cell together where the list separator is a semicolon.
+        builder.terminator(Terminator::CRLF).quote_style(QuoteStyle::NonNumeric);
+        let mut writer = builder.from_writer(head.into_bytes());
+        let as_text =
+            |cell: String| if cell.starts_with(FORMULA_STARTS) { format!("'{cell}") } else { cell };
+        rows.for_each(|row| writer.write_record(row.map(as_text)).expect(IN_MEMORY));
+        let file_name = format!("outrider-{name}-{}.csv", day(now_ms));
+        Self { file_name, content: writer.into_inner().expect(IN_MEMORY) }
     }
-    out
-}
-
-/// A cell that stays text. An apostrophe in front of a formula is the sign for text in all common
-/// spreadsheets.
-pub(crate) fn text(cell: &str) -> String {
-    let sign = if cell.starts_with(FORMULA) { "'" } else { "" };
-    format!("\"{sign}{}\"", cell.replace('"', "\"\""))
 }
 
 /// A time in UTC.
@@ -52,15 +54,23 @@ mod tests {
 
     #[test]
     fn names_of_vms_stay_text_in_a_spreadsheet() {
-        assert_eq!(text("web"), "\"web\"");
+        let sheet = |cell: &str| {
+            Spreadsheet::new("vms", 1_798_100_000_000, ["VM"], [[cell.to_owned()]].into_iter())
+        };
+        let written = |cell: &str| {
+            let content = String::from_utf8(sheet(cell).content).expect("UTF-8");
+            content.strip_prefix("\u{feff}VM\r\n").expect("the headers").trim_end().to_owned()
+        };
+        assert_eq!(written("web;=1"), "\"web;=1\"");
+        assert_eq!(written("17"), "17");
         assert_eq!(
-            text("=HYPERLINK(\"http://x\",\"y\")"),
+            written("=HYPERLINK(\"http://x\",\"y\")"),
             "\"'=HYPERLINK(\"\"http://x\"\",\"\"y\"\")\""
         );
-        for begin in ["+1", "-1", "@SUM(A1)", "\t=1", "\r=1"] {
-            assert!(text(begin).starts_with("\"'"), "{begin:?}");
+        for formula in ["+1", "-1", "@SUM(A1)", "\t=1", "\r=1"] {
+            assert!(written(formula).starts_with("\"'"), "{formula:?}");
         }
-        assert_eq!(text("a,b\nc"), "\"a,b\nc\"", "quotes hold commas and lines together");
-        assert_eq!(day(1_798_100_000_000), "2026-12-24");
+        assert_eq!(written("a,b\nc"), "\"a,b\nc\"", "quotes hold commas and lines together");
+        assert_eq!(sheet("").file_name, "outrider-vms-2026-12-24.csv");
     }
 }

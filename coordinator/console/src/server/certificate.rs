@@ -1,10 +1,11 @@
 //! A certificate that browsers trust, from files that another program may renew.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use outrider_process::identity::ring_provider;
+use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -12,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between two checks whether the files were renewed.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -43,13 +44,13 @@ pub(crate) enum CertificateError {
 
 /// The certificate that is in use.
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct ConsoleCertificate {
     certificate: PathBuf,
     key: PathBuf,
     now: RwLock<Arc<CertifiedKey>>,
 }
 
-impl Shown {
+impl ConsoleCertificate {
     /// Reads the certificate and the key.
     ///
     /// # Errors
@@ -61,12 +62,12 @@ impl Shown {
 
     /// Starts to use renewed files until the token is cancelled. If the files do not match, the old
     /// certificate stays in use.
-    pub(crate) async fn keep_fresh(&self, stop: CancellationToken) {
+    pub(crate) async fn reload_on_change(&self, stop: CancellationToken) {
         let mut seen = self.changed();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             let changed = self.changed();
             if changed == seen {
@@ -74,7 +75,7 @@ impl Shown {
             }
             match read(&self.certificate, &self.key) {
                 Ok(renewed) => {
-                    *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(renewed);
+                    *self.now.write() = Arc::new(renewed);
                     tracing::info!("the console shows its renewed certificate");
                     seen = changed;
                 }
@@ -91,9 +92,9 @@ impl Shown {
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for ConsoleCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.now.read().unwrap_or_else(PoisonError::into_inner)))
+        Some(Arc::clone(&self.now.read()))
     }
 }
 

@@ -24,22 +24,22 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tower::Service;
 
-use crate::Site;
+use super::site::Site;
 
 /// Name of the address in the configuration.
 const SETTING: &str = "[console] listen";
 /// Maximum number of connections. A browser keeps one or two.
-const CONNECTIONS: usize = 1_000;
-/// Time limit for the TLS handshake, so that a silent client does not hold a connection open.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const MAX_CONNECTIONS: usize = 1_000;
+/// Time limit for the TLS handshake, so that a stalled client does not hold a connection open.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the head of a request.
-const HEAD: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of HTTP/2 pings. They detect browsers that disappeared.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent calls per connection.
-const STREAMS: u32 = 64;
+const MAX_STREAMS: u32 = 64;
 /// First byte of a TLS handshake.
-const TLS: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// Binds the console's port. If no address is configured and the default port is in use, the
 /// coordinator runs without a console.
@@ -69,10 +69,10 @@ pub(crate) async fn serve(
     site: Site,
     tasks: TaskSpawner,
 ) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let acceptor = TlsAcceptor::from(tls);
     loop {
-        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -94,16 +94,16 @@ pub(crate) async fn serve(
 
 async fn connection(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, site: Site) {
     let mut first = [0];
-    let peeked = tokio::time::timeout(HANDSHAKE, stream.peek(&mut first)).await;
+    let peeked = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
     if !matches!(peeked, Ok(Ok(1))) {
         return;
     }
-    if first != [TLS] {
-        return speak(stream, from, None).await;
+    if first != [TLS_HANDSHAKE_BYTE] {
+        return serve_http(stream, from, None).await;
     }
     let _ = stream.set_nodelay(true);
-    match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => speak(stream, from, Some(site)).await,
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => serve_http(stream, from, Some(site)).await,
         // Usually a browser that does not trust the certificate yet.
         Ok(Err(error)) => tracing::debug!(%error, %from, "no TLS with a client of the console"),
         Err(_) => tracing::debug!(%from, "a client of the console did not finish its handshake"),
@@ -112,19 +112,19 @@ async fn connection(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, 
 
 /// Serves HTTP on a connection. Without a site, the connection is unencrypted, and requests are
 /// redirected to HTTPS.
-async fn speak<S>(stream: S, from: SocketAddr, site: Option<Site>)
+async fn serve_http<S>(stream: S, from: SocketAddr, site: Option<Site>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .keep_alive_interval(PING)
-        .max_concurrent_streams(STREAMS);
+        .keep_alive_interval(PING_INTERVAL)
+        .max_concurrent_streams(MAX_STREAMS);
     let from_ip = from.ip().to_canonical().to_string();
-    let service = TowerToHyperService::new(Answers { site, from: from_ip });
+    let service = TowerToHyperService::new(ConnectionService { site, from: from_ip });
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(%error, %from, "a connection to the console ended early");
     }
@@ -132,12 +132,12 @@ where
 
 /// Answers the requests of one connection.
 #[derive(Clone)]
-struct Answers {
+struct ConnectionService {
     site: Option<Site>,
     from: String,
 }
 
-impl<B> Service<Request<B>> for Answers
+impl<B> Service<Request<B>> for ConnectionService
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
@@ -155,7 +155,7 @@ where
         let request = with_host(request.map(Body::new));
         Box::pin(async move {
             Ok(match site {
-                Some(site) => site.arrived(request, from).await,
+                Some(site) => site.answer(request, from).await,
                 None => to_https(&request),
             })
         })

@@ -1,6 +1,7 @@
 //! Reports restores that have ended, so that operators need not watch a long one.
 
-use outrider_proto::{json, rpc};
+use outrider_api::jobs::Job;
+use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::Stage;
 use serde_json::json;
@@ -48,7 +49,7 @@ fn message(jobs: &[rpc::Job], fabric: &str) -> Message {
         let rpc::Job { vm_name, target_name, state, reason, job_id, .. } = job;
         format!("{vm_name:?} as {target_name:?}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
     });
-    let restores: Vec<_> = jobs.iter().map(json::job).collect();
+    let restores: Vec<Job> = outrider_api::list(jobs);
     Message::new(
         subject,
         lines.collect(),

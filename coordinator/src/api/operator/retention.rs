@@ -10,9 +10,10 @@ use outrider_proto::ids::{DutyId, GroupId, PointId, VmKey};
 use outrider_proto::rpc::retention_server::{Retention, RetentionServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
+use outrider_settings::retention::RetentionRule;
 use outrider_state::points::Point;
 use outrider_state::retention::assignment::RetentionPolicy;
-use outrider_state::retention::policy::{Rule, Verdict};
+use outrider_state::retention::policy::Verdict;
 use outrider_state::retention::{Deleted, KeepingChange, Mode, UNDELETED, moment};
 use outrider_state::{Change, State, levels};
 use tonic::{Request, Response, Status};
@@ -218,34 +219,12 @@ fn why(request: &rpc::PointsRequest) -> Result<String, Status> {
     Ok(text.to_owned())
 }
 
-fn read_rule(rule: &rpc::RetentionRule) -> Rule {
-    Rule {
-        last: rule.last,
-        hourly: rule.hourly,
-        daily: rule.daily,
-        weekly: rule.weekly,
-        monthly: rule.monthly,
-        yearly: rule.yearly,
-        quarterly: rule.quarterly,
-        cycles: rule.cycles,
-    }
-}
-
 fn group_view(state: &State, id: GroupId) -> Option<rpc::GroupRetention> {
     let rule = state.keeping.rules.get(&id).copied().unwrap_or_default();
     Some(rpc::GroupRetention {
         group_id: id.to_string(),
         group_name: state.groups.get(&id)?.name.clone(),
-        rule: Some(rpc::RetentionRule {
-            last: rule.last,
-            hourly: rule.hourly,
-            daily: rule.daily,
-            weekly: rule.weekly,
-            monthly: rule.monthly,
-            yearly: rule.yearly,
-            quarterly: rule.quarterly,
-            cycles: rule.cycles,
-        }),
+        rule: Some(rule.into()),
         effect: None,
     })
 }
@@ -446,7 +425,7 @@ impl Retention for OperatorService {
                 state.vms.keys().cloned().collect()
             };
             let failed = state.last_run_failed();
-            let given = r.rule.as_ref().map(read_rule);
+            let given = r.rule.map(RetentionRule::from);
             let mut points = Vec::new();
             for vm in vms {
                 let mut policy = state.retention_of(&vm);
@@ -468,7 +447,7 @@ impl Retention for OperatorService {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
         let group = self.read(|state| names::group(state, &r.group)).map_err(named)?;
-        let rule = read_rule(&r.rule.unwrap_or_default());
+        let rule = RetentionRule::from(r.rule.unwrap_or_default());
         let old = self.read(|state| state.keeping.rules.get(&group).copied().unwrap_or_default());
         let what = format!("keep rule of group {group}: {rule:?}");
         let approval = rule.keeps_less_than(old).then_some(peer.name.as_str());
@@ -559,11 +538,14 @@ impl Retention for OperatorService {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
         if r.run || r.confirm {
+            let action =
+                if r.confirm { "confirm garbage collection" } else { "start garbage collection" };
+            self.note(action, "").await?;
             tracing::info!(
                 operator = peer.name,
                 run = r.run,
                 confirm = r.confirm,
-                "collection of space"
+                "garbage collection requested"
             );
             self.leader.tell(|c, _| c.request_gc(r.run, r.confirm));
         }

@@ -3,10 +3,9 @@
 //! Secrets are never stored here: passwords arrive as Argon2 hashes, cookies and tokens as digests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::str::FromStr;
 
 use outrider_proto::ids::GroupId;
+use outrider_settings::role::UserRole;
 use serde::{Deserialize, Serialize};
 
 use crate::{Outcome, Refusal, State};
@@ -27,51 +26,6 @@ pub struct People {
     pub sessions: BTreeMap<String, Session>,
     /// API tokens by the digest of the token.
     pub tokens: BTreeMap<String, ApiToken>,
-}
-
-/// What a user or a token may do. Each role includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum UserRole {
-    /// Sees everything, changes nothing.
-    Viewer,
-    /// Reads the audit log.
-    Auditor,
-    /// Starts backups and cancels jobs.
-    Operator,
-    /// Restores VMs.
-    RestoreOperator,
-    /// Manages groups and people.
-    Admin,
-}
-
-impl UserRole {
-    pub const ALL: [Self; 5] =
-        [Self::Viewer, Self::Auditor, Self::Operator, Self::RestoreOperator, Self::Admin];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Auditor => "auditor",
-            Self::Operator => "operator",
-            Self::RestoreOperator => "restore-operator",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-impl fmt::Display for UserRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for UserRole {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(())
-    }
 }
 
 /// A user.

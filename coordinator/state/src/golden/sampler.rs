@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use outrider_proto::backup_options::BackupOptions;
 use outrider_proto::ids::JobId;
+use outrider_settings::policy::BackupOptions;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 use serde_json::{Error, Value};

@@ -9,17 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::TimeZone;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
+use outrider_settings::retention::RetentionRule;
 
 use crate::groups::Group;
 use crate::groups::roster::Roster;
-use crate::retention::policy::{Rule, Verdict, Why, judge};
+use crate::retention::policy::{Verdict, Why, judge};
 use crate::{Outcome, Refusal, State, levels};
 
 /// How the points of a group's VMs are retained. The default, for VMs without a group, keeps everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetentionPolicy {
     pub group: Option<GroupId>,
-    pub rule: Rule,
+    pub rule: RetentionRule,
     /// IANA name of the time zone in which days begin. Empty: UTC.
     pub zone: String,
 }
@@ -141,7 +142,7 @@ impl State {
 
     /// Before a group gets a rule that keeps less: detaches the points of VMs that have left it, for
     /// which the new rule is not meant.
-    pub(crate) fn spare_former_members(&mut self, group: GroupId, rule: Rule) {
+    pub(crate) fn spare_former_members(&mut self, group: GroupId, rule: RetentionRule) {
         let old = self.keeping.rules.get(&group).copied().unwrap_or_default();
         if self.members.level < levels::RETENTION || !rule.keeps_less_than(old) {
             return;

@@ -10,55 +10,10 @@ use std::fmt;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use outrider_proto::ids::PointId;
-use serde::{Deserialize, Serialize};
+use outrider_settings::retention::RetentionRule;
 
 /// Number of points of a VM that are always kept, regardless of the rule and the clock.
 pub const LEAST: usize = 3;
-
-/// How many points to keep: the newest ones, and the newest one of each hour, day, week (from
-/// Monday), month, quarter and year that has a point, up to the given numbers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Rule {
-    pub last: u32,
-    pub hourly: u32,
-    pub daily: u32,
-    pub weekly: u32,
-    pub monthly: u32,
-    pub yearly: u32,
-    #[serde(skip_serializing_if = "is_zero")]
-    pub quarterly: u32,
-    /// Number of full backups that are kept together with all points after them.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub cycles: u32,
-}
-
-fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
-    *number == T::default()
-}
-
-impl Rule {
-    /// Whether the rule keeps everything, because it sets no number.
-    pub fn keeps_all(self) -> bool {
-        self == Self::default()
-    }
-
-    /// Whether points that `other` keeps may expire under this rule.
-    pub fn keeps_less_than(self, other: Self) -> bool {
-        let numbers = |rule: Self| rule.periods().into_iter().chain([rule.last, rule.cycles]);
-        let fewer = || numbers(self).zip(numbers(other)).any(|(own, other)| own < other);
-        !self.keeps_all() && (other.keeps_all() || fewer())
-    }
-
-    /// Whether the time zone influences which points the rule keeps.
-    pub fn uses_calendar(self) -> bool {
-        self.periods().iter().any(|count| *count > 0)
-    }
-
-    fn periods(self) -> [u32; 6] {
-        [self.hourly, self.daily, self.weekly, self.monthly, self.quarterly, self.yearly]
-    }
-}
 
 /// A recovery point, as retention sees it.
 #[derive(Debug, Clone)]
@@ -182,7 +137,7 @@ impl fmt::Display for Why {
 /// Decides about the points of one VM, oldest first. The result is in the same order.
 pub fn judge(
     points: &[Candidate],
-    rule: Option<Rule>,
+    rule: Option<RetentionRule>,
     last_run_failed: bool,
     zone: &TimeZone,
 ) -> Vec<Verdict> {
@@ -257,7 +212,7 @@ mod tests {
         }
     }
 
-    fn kept(points: &[Candidate], rule: Rule, zone: &TimeZone) -> Vec<usize> {
+    fn kept(points: &[Candidate], rule: RetentionRule, zone: &TimeZone) -> Vec<usize> {
         let verdicts = judge(points, Some(rule), false, zone);
         (0..points.len()).filter(|&at| verdicts[at] != Verdict::Expire).collect()
     }
@@ -275,10 +230,10 @@ mod tests {
 
     #[test]
     fn a_rule_keeps_less_if_any_of_its_numbers_is_lower() {
-        let all = Rule::default();
-        let week = Rule { daily: 7, ..all };
-        let month = Rule { daily: 30, ..all };
-        let both = Rule { weekly: 4, ..week };
+        let all = RetentionRule::default();
+        let week = RetentionRule { daily: 7, ..all };
+        let month = RetentionRule { daily: 30, ..all };
+        let both = RetentionRule { weekly: 4, ..week };
         for (old, new, expected) in [
             (all, week, true),
             (week, all, false),
@@ -297,19 +252,19 @@ mod tests {
         // 1 January to 31 March 2024: 91 days, 182 points. The last is on Sunday, 31 March, at 18:00.
         let points = twice_a_day(91, &berlin);
         let evening = |day_of_year: usize| (day_of_year - 1) * 2 + 1;
-        let rule = Rule { daily: 7, ..Rule::default() };
+        let rule = RetentionRule { daily: 7, ..RetentionRule::default() };
         // The evenings of 25 to 31 March (days 85 to 91), and the newest three: both of the 31st, the evening of the 30th.
         let mut expected: Vec<usize> = (85..=91).map(evening).collect();
         expected.push(evening(91) - 1);
         expected.sort_unstable();
         assert_eq!(kept(&points, rule, &berlin), expected);
         // Weeks end on Sunday: 10, 17, 24 and 31 March are days 70, 77, 84 and 91.
-        let rule = Rule { weekly: 4, ..Rule::default() };
+        let rule = RetentionRule { weekly: 4, ..RetentionRule::default() };
         let mut expected = vec![evening(70), evening(77), evening(84)];
         expected.extend([evening(90), evening(91) - 1, evening(91)]);
         assert_eq!(kept(&points, rule, &berlin), expected);
         // Months: 31 January (31), 29 February (60), 31 March (91). The year has one.
-        let rule = Rule { monthly: 12, yearly: 5, ..Rule::default() };
+        let rule = RetentionRule { monthly: 12, yearly: 5, ..RetentionRule::default() };
         let mut expected = vec![evening(31), evening(60)];
         expected.extend([evening(90), evening(91) - 1, evening(91)]);
         assert_eq!(kept(&points, rule, &berlin), expected);
@@ -320,7 +275,7 @@ mod tests {
         let mut points = twice_a_day(40, &TimeZone::UTC);
         // Both points of 31 January.
         (points[60].good, points[61].good) = (false, false);
-        let rule = Rule { monthly: 2, ..Rule::default() };
+        let rule = RetentionRule { monthly: 2, ..RetentionRule::default() };
         assert_eq!(kept(&points, rule, &TimeZone::UTC), [59, 61, 77, 78, 79]);
     }
 
@@ -328,9 +283,9 @@ mod tests {
     fn quarters_and_cycles_of_full_backups() {
         let mut points = twice_a_day(200, &TimeZone::UTC);
         // 31 March is day 91, and 30 June is day 182.
-        let rule = Rule { quarterly: 3, ..Rule::default() };
+        let rule = RetentionRule { quarterly: 3, ..RetentionRule::default() };
         assert_eq!(kept(&points, rule, &TimeZone::UTC), [181, 363, 397, 398, 399]);
-        let rule = Rule { cycles: 2, ..Rule::default() };
+        let rule = RetentionRule { cycles: 2, ..RetentionRule::default() };
         points[390].full = true;
         assert_eq!(kept(&points, rule, &TimeZone::UTC).len(), 400, "there is one cycle only");
         (points[370].full, points[380].full) = (true, true);
@@ -348,27 +303,27 @@ mod tests {
         };
         let mut points = vec![point(&at(0, 10)), point(&at(0, 30)), point(&at(1, 30))];
         points.extend((2..8).map(|hour| point(&at(hour, 0))));
-        let rule = Rule { hourly: 8, ..Rule::default() };
+        let rule = RetentionRule { hourly: 8, ..RetentionRule::default() };
         assert_eq!(kept(&points, rule, &berlin), [1, 2, 3, 4, 5, 6, 7, 8], "only 0:10 expires");
     }
 
     #[test]
     fn reasons_are_sentences_and_a_failed_run_stops_everything() {
         let points = twice_a_day(20, &TimeZone::UTC);
-        let rule = Rule { last: 5, ..Rule::default() };
+        let rule = RetentionRule { last: 5, ..RetentionRule::default() };
         let failed = judge(&points, Some(rule), true, &TimeZone::UTC);
         assert!(failed.iter().all(|verdict| *verdict != Verdict::Expire));
         let Verdict::Keep(why) = &failed[0] else { panic!("kept") };
         assert!(why[0].to_string().contains("nothing expires before a newer one succeeds"));
-        for rule in [None, Some(Rule::default())] {
+        for rule in [None, Some(RetentionRule::default())] {
             let all = judge(&points, rule, false, &TimeZone::UTC);
             assert!(all.iter().all(|verdict| *verdict == Verdict::Keep(vec![Why::NoRule])));
         }
     }
 
-    fn rule() -> impl Strategy<Value = Rule> {
+    fn rule() -> impl Strategy<Value = RetentionRule> {
         [0u32..6, 0u32..6, 0u32..6, 0u32..6, 0u32..4, 0u32..3, 0u32..3, 0u32..3].prop_map(
-            |[last, hourly, daily, weekly, monthly, yearly, quarterly, cycles]| Rule {
+            |[last, hourly, daily, weekly, monthly, yearly, quarterly, cycles]| RetentionRule {
                 last,
                 hourly,
                 daily,

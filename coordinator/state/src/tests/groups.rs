@@ -1,14 +1,13 @@
 //! Groups and their policies.
 
-use outrider_proto::backup_options::BackupOptions;
+use outrider_settings::policy::BackupOptions;
 
 use super::*;
 use crate::access::keys::KeysOfGroup;
 use crate::groups::Group;
 use crate::groups::calendar::Schedule;
 use crate::groups::change::{Edit, GroupChange, Only};
-use crate::inventory::vms::Sighting;
-use crate::inventory::vms::Traits;
+use crate::inventory::vms::{Sighting, Traits};
 use crate::testing;
 
 #[test]

@@ -1,5 +1,7 @@
 //! Only a change of retention expires recovery points.
 
+use outrider_settings::retention::RetentionRule;
+
 use super::*;
 use crate::coordinators::recovery::RecoveryChange;
 use crate::facts::Disk;
@@ -7,7 +9,6 @@ use crate::groups::Group;
 use crate::groups::change::{Edit, GroupChange, Only};
 use crate::levels;
 use crate::points::Point;
-use crate::retention::policy::Rule;
 use crate::retention::{KeepingChange, Mode};
 
 /// A world of this release with one VM, `vm1`.
@@ -48,7 +49,10 @@ fn back_up_disks(w: &mut World, vm: &VmKey, ids: &[&str]) -> (PointId, String) {
 }
 
 fn keep_last(w: &mut World, group: GroupId, last: u32) {
-    keep(w, KeepingChange::SetRule { group, rule: Rule { last, ..Rule::default() } });
+    keep(
+        w,
+        KeepingChange::SetRule { group, rule: RetentionRule { last, ..RetentionRule::default() } },
+    );
 }
 
 /// A group of the VMs whose names match. `last`: 0 keeps all.

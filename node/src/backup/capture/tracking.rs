@@ -10,11 +10,10 @@ use std::path::PathBuf;
 use outrider_disk::RangeSet;
 use outrider_hypervisor::history::{DiskHistory, TrackingContinuity};
 use outrider_hypervisor::{HypervisorError, ReferencePoint};
-use outrider_proto::backup_options::COMPARE_WITHIN_MS;
 use outrider_proto::ids::{ChunkId, DiskId, VmIncarnation};
 use outrider_proto::journal::JournalStart;
 use outrider_proto::manifest::Manifest;
-use outrider_proto::model::Binding;
+use outrider_proto::model::{Binding, DEFAULT_COMPARE_WITHIN_MS};
 use outrider_proto::rpc::{self, BackupKind};
 use serde::{Deserialize, Serialize};
 
@@ -132,7 +131,7 @@ impl Tracking {
             now,
             elapsed: self.bound.as_ref().map_or(0, |base| now.saturating_sub(base.taken_unix_ms)),
             next_in: work.next_run_in_ms,
-            period: work.compare_within_ms.unwrap_or(COMPARE_WITHIN_MS),
+            period: work.compare_within_ms.unwrap_or(DEFAULT_COMPARE_WITHIN_MS),
         }
     }
 

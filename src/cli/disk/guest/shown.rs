@@ -1,7 +1,7 @@
 //! Formats a guest's files as table rows and as JSON.
 
+use outrider_api::files::{AlternateStream, FileDetails, FileEntry, FileProperties};
 use outrider_disk::guest::{Entry, FileKind, GuestError, GuestTime, Stat};
-use serde_json::{Value, json};
 
 /// The columns kind, size, time and name. The name includes a link's target and the alternate
 /// streams.
@@ -31,29 +31,35 @@ pub(in crate::cli) fn kind(kind: FileKind) -> &'static str {
 }
 
 /// A directory entry with its properties, or the reason why they cannot be read.
-pub(in crate::cli) fn entry_json(entry: &Entry, stat: &Result<Stat, GuestError>) -> Value {
-    let mut value = match stat {
-        Ok(stat) => stat_json(stat),
-        Err(e) => json!({ "kind": kind(entry.kind), "error": e.to_string() }),
+pub(in crate::cli) fn entry_json(entry: &Entry, stat: &Result<Stat, GuestError>) -> FileEntry {
+    let details = match stat {
+        Ok(stat) => FileDetails::Readable(Box::new(stat_json(stat))),
+        Err(error) => FileDetails::Unreadable { kind: kind(entry.kind), error: error.to_string() },
     };
-    value["name"] = json!(entry.name.to_string());
-    value
+    FileEntry { name: entry.name.to_string(), details }
 }
 
 /// The properties of a file.
-pub(in crate::cli) fn stat_json(stat: &Stat) -> Value {
-    let streams: Vec<Value> = stat
+pub(in crate::cli) fn stat_json(stat: &Stat) -> FileProperties {
+    let streams = stat
         .streams
         .iter()
-        .map(|s| json!({ "name": s.name.to_string(), "size_bytes": s.size }))
-        .collect();
-    json!({
-        "kind": kind(stat.kind), "size_bytes": stat.size, "modified": stat.modified.map(time),
-        "created": stat.created.map(time), "accessed": stat.accessed.map(time), "links": stat.links,
-        "mode": stat.mode.map(|m| format!("{m:04o}")), "uid": stat.owner.map(|o| o.0), "gid": stat.owner.map(|o| o.1),
-        "attributes": stat.attributes, "target": stat.target.as_ref().map(ToString::to_string), "streams": streams,
-        "unreadable": stat.unreadable,
-    })
+        .map(|s| AlternateStream { name: s.name.to_string(), size_bytes: s.size });
+    FileProperties {
+        kind: kind(stat.kind),
+        size_bytes: stat.size,
+        modified: stat.modified.map(time),
+        created: stat.created.map(time),
+        accessed: stat.accessed.map(time),
+        links: stat.links,
+        mode: stat.mode.map(|mode| format!("{mode:04o}")),
+        uid: stat.owner.map(|owner| owner.0),
+        gid: stat.owner.map(|owner| owner.1),
+        attributes: stat.attributes,
+        target: stat.target.as_ref().map(ToString::to_string),
+        streams: streams.collect(),
+        unreadable: stat.unreadable.as_ref().map(ToString::to_string),
+    }
 }
 
 /// The time as in RFC 3339. The guest's local time has no zone.

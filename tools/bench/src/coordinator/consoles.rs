@@ -6,14 +6,19 @@ use std::time::{Duration, Instant};
 
 use crate::facts::Facts;
 use futures::future::try_join_all;
+use outrider_api::access::{CreatedApiToken, NewApiToken};
+use outrider_client::Operator;
 use outrider_process::identity::Identity;
-use serde_json::json;
+use outrider_proto::rpc;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::role::UserRole;
+use outrider_settings::schedule::ScheduleChanges;
+use outrider_terminal::CommandError;
+
 use tokio::sync::Notify;
 
 use super::http::Connection;
 use super::{Args, Distribution, Fleet, Measure, Members};
-use outrider_client::Operator;
-use outrider_terminal::CommandError;
 
 /// Goals for 95% of the requests.
 const OVERVIEW: Duration = Duration::from_millis(50);
@@ -38,12 +43,28 @@ pub(super) async fn measure(
 ) -> Result<Vec<Measure>, CommandError> {
     // VMs with a calendar take longer to judge. Its run is half a day away.
     let hour = (jiff::Timestamp::now().as_second() / 3600 + 12) % 24;
-    let schedule = json!({ "rules": [format!("daily at {hour:02}:00")], "zone": "UTC" });
-    let group = json!({ "name": "nightly", "name_patterns": ["*"], "schedule": schedule });
-    operator.http("POST", "/groups", Some(&group)).await?;
-    let token = json!({ "name": "bench", "role": "viewer", "valid_days": 1 });
-    let token = operator.http_json("POST", "/tokens", Some(&token)).await?;
-    let (token, identity) = (token["token"].as_str().unwrap_or_default(), operator.identity());
+    let rules = Some(vec![format!("daily at {hour:02}:00")]);
+    let schedule = ScheduleChanges { rules, zone: Some("UTC".into()), ..Default::default() };
+    let group = GroupSettings {
+        name: Some("nightly".into()),
+        name_patterns: Some(vec!["*".into()]),
+        schedule,
+        ..Default::default()
+    };
+    operator
+        .change_group(rpc::ChangeGroupRequest {
+            changes: Some(group.into_changes(None)),
+            ..Default::default()
+        })
+        .await?;
+    let token = NewApiToken {
+        name: "bench".into(),
+        role: UserRole::Viewer,
+        valid_days: 1,
+        groups: Vec::new(),
+    };
+    let created: CreatedApiToken = operator.send("POST", "/tokens", &token).await?;
+    let (token, identity) = (created.token.as_str(), operator.identity());
 
     let leader = operator.status().await?.leader_id;
     let of_leader = |service| {

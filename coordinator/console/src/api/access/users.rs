@@ -1,62 +1,58 @@
-//! Users, API tokens, and the audit log.
+//! Users and API tokens.
 
+use outrider_api::access::{
+    ApiToken, ApiTokenList, CreatedApiToken, NewApiToken, NewUser, UserAnswer, UserChanges,
+    UserList,
+};
+use outrider_api::general::Empty;
+use outrider_api::list;
 use outrider_coordinator::api::operator::access::users;
-use outrider_proto::{json, rpc};
-use outrider_state::State;
-use outrider_state::access::audit::Entry;
+use outrider_proto::rpc;
 use outrider_state::access::users::PeopleChange;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
-use crate::api::access::sessions::secret;
+use crate::auth::caller::{TOKEN_PREFIX, digest, new_secret};
+use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
-use crate::http::dispatch::TOKEN;
-use crate::http::download::{CSV, attached};
-use crate::http::error::{Answer, Failure, json_of};
-use crate::http::{dispatch, spreadsheet};
+use crate::http::route::Route;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Longest life of an API token, in days.
-const TOKEN_DAYS: u64 = 366;
-/// Default and maximum number of audit log entries in an answer.
-const ENTRIES: usize = 100;
-const MOST: usize = 1_000;
+const MAX_TOKEN_DAYS: u64 = 366;
 
-pub(crate) async fn users(call: Call) -> Answer {
-    let users = users::list(&call.console.leader);
-    Ok(json_of(json!({ "users": users.iter().map(json::user).collect::<Vec<_>>() })))
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/users", "users", list_users).grpc(&["People.ListUsers"]),
+        Route::post("/users", "add a user", add_user).grpc(&["People.AddUser"]),
+        Route::patch(
+            "/users/{user}",
+            "change a user's role, password or scope, or remove the second factor",
+            change_user,
+        )
+        .grpc(&["People.ChangeUser"])
+        .example(r#"{"role": "restore-operator", "groups": ["web"]}"#),
+        Route::delete("/users/{user}", "remove a user and end its sessions", remove_user)
+            .grpc(&["People.RemoveUser"]),
+        Route::get("/tokens", "API tokens", list_tokens),
+        Route::post("/tokens", "create an API token; only this answer shows it", create_token)
+            .example(r#"{"name": "grafana", "role": "viewer", "valid_days": 90}"#),
+        Route::delete("/tokens/{token}", "remove an API token", remove_token),
+    ]
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewUser {
-    name: String,
-    role: String,
-    password: String,
+async fn list_users(call: Call) -> ApiResult<UserList> {
+    Ok(UserList { users: list(&users::list(&call.console.leader)) })
 }
 
-pub(crate) async fn add_user(call: Call) -> Answer {
-    let NewUser { name, role, password } = call.json()?;
-    let by = call.who.as_ref().map(|who| who.name.clone()).unwrap_or_default();
+async fn add_user(call: Call, NewUser { name, role, password }: NewUser) -> ApiResult<UserAnswer> {
     let request = rpc::AddUserRequest { name, role, password };
-    let user = users::add(&call.console.leader, request, by).await?;
-    Ok(json_of(json!({ "user": json::user(&user) })))
+    Ok((&users::add(&call.console.leader, request, call.caller_name()).await?).into())
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct ChangedUser {
-    role: String,
-    password: String,
-    /// `false` removes it.
-    second_factor: Option<bool>,
-    groups: Option<Vec<String>>,
-}
-
-pub(crate) async fn change_user(call: Call) -> Answer {
-    let ChangedUser { role, password, second_factor, groups } = call.json()?;
+async fn change_user(call: Call, changes: UserChanges) -> ApiResult<UserAnswer> {
+    let UserChanges { role, password, second_factor, groups } = changes;
     if second_factor == Some(true) {
-        return Err(Failure::bad("users set their second factor themselves; `false` removes it"));
+        return Err(ApiError::bad_request(
+            "users set their second factor themselves; `false` removes it",
+        ));
     }
     let request = rpc::ChangeUserRequest {
         name: call.parameter("user"),
@@ -66,111 +62,53 @@ pub(crate) async fn change_user(call: Call) -> Answer {
         all_groups: groups.as_ref().is_some_and(Vec::is_empty),
         groups: groups.unwrap_or_default(),
     };
-    let user = users::change(&call.console.leader, request, None).await?;
-    Ok(json_of(json!({ "user": json::user(&user) })))
+    Ok((&users::change(&call.console.leader, request, None).await?).into())
 }
 
-pub(crate) async fn remove_user(call: Call) -> Answer {
+async fn remove_user(call: Call) -> ApiResult<Empty> {
     users::remove(&call.console.leader, call.parameter("user")).await?;
-    Ok(json_of(json!({})))
+    Ok(Empty {})
 }
 
-pub(crate) async fn tokens(call: Call) -> Answer {
+async fn list_tokens(call: Call) -> ApiResult<ApiTokenList> {
     let now = call.console.now_ms();
-    let tokens: Vec<Value> = call.console.read(|state| {
-        let open = state.people.tokens.values().filter(|token| now < token.expires_ms);
-        let shown = open.map(|token| {
-            json!({
-                "name": token.name, "role": token.role.as_str(), "created_unix_ms": token.created_ms,
-                "created_by": token.created_by, "expires_unix_ms": token.expires_ms,
-                "groups": users::group_names(state, &token.groups),
-            })
+    let tokens = call.console.read(|state| {
+        let valid = state.people.tokens.values().filter(|token| now < token.expires_ms);
+        let tokens = valid.map(|token| ApiToken {
+            name: token.name.clone(),
+            role: token.role,
+            created_unix_ms: token.created_ms,
+            created_by: token.created_by.clone(),
+            expires_unix_ms: token.expires_ms,
+            groups: users::group_names(state, &token.groups),
         });
-        shown.collect()
+        tokens.collect()
     });
-    Ok(json_of(json!({ "tokens": tokens })))
+    Ok(ApiTokenList { tokens })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewToken {
-    name: String,
-    role: String,
-    valid_days: u64,
-    #[serde(default)]
-    groups: Vec<String>,
-}
-
-pub(crate) async fn add_token(call: Call) -> Answer {
-    let NewToken { name, role, valid_days, groups } = call.json()?;
-    if !(1..=TOKEN_DAYS).contains(&valid_days) {
-        return Err(Failure::bad(format!("an API token is valid for 1 to {TOKEN_DAYS} days")));
+async fn create_token(call: Call, new: NewApiToken) -> ApiResult<CreatedApiToken> {
+    let NewApiToken { name, role, valid_days, groups } = new;
+    if !(1..=MAX_TOKEN_DAYS).contains(&valid_days) {
+        return Err(ApiError::bad_request(format!(
+            "an API token is valid for 1 to {MAX_TOKEN_DAYS} days"
+        )));
     }
-    let token = format!("{TOKEN}{}", secret());
+    let token = format!("{TOKEN_PREFIX}{}", new_secret());
     let add = PeopleChange::AddToken {
-        digest: dispatch::digest(&token),
-        name: users::checked(&name)?,
-        role: users::role(&role)?,
-        groups: users::groups(&call.console.leader, &groups, users::role(&role)?)?,
+        digest: digest(&token),
+        name: users::valid_name(&name)?,
+        role,
+        groups: users::scope_of(&call.console.leader, &groups, role)?,
         valid_ms: valid_days * DAY_MS,
-        by: call.who.as_ref().map(|who| who.name.clone()).unwrap_or_default(),
+        by: call.caller_name(),
     };
     users::propose(&call.console.leader, add).await?;
-    Ok(json_of(json!({ "name": name, "role": role, "token": token })))
+    Ok(CreatedApiToken { name, role, token })
 }
 
-pub(crate) async fn remove_token(call: Call) -> Answer {
+async fn remove_token(call: Call) -> ApiResult<Empty> {
     let remove = PeopleChange::RemoveToken { name: call.parameter("token") };
     users::propose(&call.console.leader, remove).await?;
-    Ok(json_of(json!({})))
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct WantedEntries {
-    /// Return entries before this number. `None` starts with the newest.
-    before: Option<u64>,
-    limit: usize,
-    /// `json`, or `csv` for all entries. Empty: JSON.
-    format: String,
-}
-
-pub(crate) async fn audit(call: Call) -> Answer {
-    let WantedEntries { before, limit, format } = call.query()?;
-    // Entries name their objects as text, so those of other people could reveal any VM.
-    let confined = call.who.as_ref().filter(|who| who.scope.is_confined());
-    let visible = |(_, entry): &(u64, &Entry)| confined.is_none_or(|who| who.name == entry.by);
-    if spreadsheet::is_wanted(&format)? {
-        let state = call.console.read(State::clone);
-        let sheet = spreadsheet(state.audit.before(u64::MAX).filter(visible).collect());
-        let name = format!("outrider-audit-{}.csv", spreadsheet::day(call.console.now_ms()));
-        return Ok(attached(&name, CSV, None, sheet));
-    }
-    let limit = if limit == 0 { ENTRIES } else { limit.min(MOST) };
-    let entries: Vec<Value> = call.console.read(|state| {
-        let entries = state.audit.before(before.unwrap_or(u64::MAX)).filter(visible).take(limit);
-        let shown = entries.map(|(number, entry)| {
-            json!({
-                "number": number, "unix_ms": entry.at_ms, "by": entry.by, "from": entry.from,
-                "action": entry.action, "object": entry.object, "refused": entry.refused,
-                "chain": entry.chain,
-            })
-        });
-        shown.collect()
-    });
-    Ok(json_of(json!({ "entries": entries })))
-}
-
-/// Takes entries with the newest first, and lists the oldest first.
-fn spreadsheet(mut all: Vec<(u64, &Entry)>) -> String {
-    all.reverse();
-    let row = |(number, entry): (u64, &Entry)| {
-        let texts = [&entry.by, &entry.from, &entry.action, &entry.object, &entry.refused];
-        let mut cells = vec![number.to_string(), spreadsheet::time(Some(entry.at_ms))];
-        cells.extend(texts.map(|cell| spreadsheet::text(cell)));
-        cells.extend([entry.at_ms.to_string(), entry.chain.clone()]);
-        cells
-    };
-    let headers = "Number,Time (UTC),Who,From,Action,What,Refused because,Unix milliseconds,Chain";
-    spreadsheet::sheet(headers, all.into_iter().map(row))
+    Ok(Empty {})
 }

@@ -6,7 +6,7 @@ use outrider_coordinator::outgoing;
 use serde_json::{Value, json};
 use url::Url;
 
-use super::Http;
+use super::ProviderHttp;
 
 /// Tokens still name this retired predecessor of Microsoft Graph.
 const RETIRED_GRAPH: &str = "graph.windows.net";
@@ -31,7 +31,7 @@ fn endpoint(claims: &Value, claim: &str) -> Option<Url> {
 
 /// The ids of the user's groups.
 pub(super) async fn groups(
-    http: &Http,
+    http: &ProviderHttp,
     claims: &Value,
     claim: &str,
     access_token: &str,

@@ -21,10 +21,11 @@ impl OperatorService {
         if !self.leader.settings().retention.second_approver {
             return Ok(());
         }
+        let by = &self.read(|state| accountable(state, by))?;
         let now = self.now();
         let asked = self.read(|state| state.keeping.approvals.waiting(what, now).cloned());
         let first = match asked {
-            Some(first) if first.by != by => {
+            Some(first) if first.by != *by => {
                 tracing::info!(operator = by, first = first.by, what, "a second operator agrees");
                 return Ok(());
             }
@@ -64,4 +65,24 @@ impl OperatorService {
         }
         self.keep(KeepingChange::Settle { what: what.to_owned() }).await
     }
+}
+
+/// The person behind a caller, so that one person cannot both ask and agree. An operator has the same
+/// name on gRPC and on HTTP, and an API token stands for whoever created it.
+fn accountable(state: &State, caller: &str) -> Result<String, Status> {
+    let person = match caller.strip_prefix("token/") {
+        Some(name) => {
+            let token = state.people.tokens.values().find(|token| token.name == name);
+            token.map(|token| token.created_by.as_str()).filter(|by| !by.starts_with("token/"))
+        }
+        None => Some(caller),
+    };
+    let person = person.ok_or_else(|| {
+        let message = format!(
+            "this needs two operators, and {caller} was created by another API token, so it stands for no operator; use a \
+             token that a user or an operator has created"
+        );
+        status(&error_code::SECOND_OPERATOR, message)
+    })?;
+    Ok(person.strip_prefix("operator/").unwrap_or(person).to_owned())
 }

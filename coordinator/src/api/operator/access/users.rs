@@ -9,7 +9,8 @@ use outrider_proto::rpc::people_server::{People, PeopleServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
-use outrider_state::access::users::{PeopleChange, User, UserRole};
+use outrider_settings::role::UserRole;
+use outrider_state::access::users::{PeopleChange, User};
 use outrider_state::{Change, Outcome, State};
 use tonic::{Request, Response, Status};
 
@@ -105,8 +106,8 @@ pub fn group_names(state: &State, groups: &BTreeSet<GroupId>) -> Vec<String> {
     groups.iter().map(name).collect()
 }
 
-/// The groups to which a user or token of this role is to be confined.
-pub fn groups(
+/// The groups to which a user or token of this role is to be scoped.
+pub fn scope_of(
     leader: &Leader,
     names: &[String],
     role: UserRole,
@@ -121,7 +122,7 @@ pub fn groups(
 
 /// Adds a user.
 pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<rpc::User, Status> {
-    let name = checked(&r.name)?;
+    let name = valid_name(&r.name)?;
     let role = role(&r.role)?;
     let password = passwords::hash(r.password).await?;
     let add = PeopleChange::AddUser { name: name.clone(), role, password, by };
@@ -139,10 +140,10 @@ pub async fn change(
     let new_role = if r.role.is_empty() { None } else { Some(role(&r.role)?) };
     let subject = |state: &State| state.people.users.get(&r.name)?.subject.clone();
     let changes = new_role.is_some() || !r.password.is_empty();
-    let confines = r.all_groups || !r.groups.is_empty();
+    let sets_scope = r.all_groups || !r.groups.is_empty();
     let role = |state: &State| state.people.users.get(&r.name).map(|user| user.role);
     let role = new_role.or(leader.member().replica().read(role)).unwrap_or(UserRole::Viewer);
-    let groups = groups(leader, &r.groups, role)?;
+    let groups = scope_of(leader, &r.groups, role)?;
     if let Some(subject) = leader.member().replica().read(subject).filter(|_| changes) {
         return Err(Status::failed_precondition(format!(
             "{:?} comes from the identity provider {}, which decides about password and role; change them there, or `roles` in \
@@ -154,7 +155,7 @@ pub async fn change(
         password if password.is_empty() => None,
         password => Some(passwords::hash(password).await?),
     };
-    if !changes && !confines && !r.remove_second_factor {
+    if !changes && !sets_scope && !r.remove_second_factor {
         return Err(Status::invalid_argument(
             "nothing would change: name a new role or a new password",
         ));
@@ -163,7 +164,7 @@ pub async fn change(
         let name = r.name.clone();
         propose(leader, PeopleChange::ChangeUser { name, role: new_role, password, keep }).await?;
     }
-    if confines {
+    if sets_scope {
         propose(leader, PeopleChange::Confine { user: r.name.clone(), groups }).await?;
     }
     if r.remove_second_factor {
@@ -193,7 +194,7 @@ fn one(leader: &Leader, name: &str) -> Result<rpc::User, Status> {
 }
 
 /// Validates the name of a user or a token.
-pub fn checked(name: &str) -> Result<String, Status> {
+pub fn valid_name(name: &str) -> Result<String, Status> {
     let fits = !name.is_empty()
         && name.trim() == name
         && name.chars().count() <= 100
@@ -212,7 +213,7 @@ pub fn checked(name: &str) -> Result<String, Status> {
 }
 
 /// Parses the name of a role.
-pub fn role(name: &str) -> Result<UserRole, Status> {
+fn role(name: &str) -> Result<UserRole, Status> {
     name.parse().map_err(|()| {
         let all = UserRole::ALL.map(UserRole::as_str).join(", ");
         Status::invalid_argument(format!("{name:?} is not a role; the roles are {all}"))

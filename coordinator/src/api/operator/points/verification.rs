@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use outrider_api::verification::{PointVerification, RestoreTimes, VerificationReport, VerifiedVm};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::{GroupId, VmKey};
+use outrider_proto::rpc;
 use outrider_proto::rpc::verifications_server::{Verifications, VerificationsServer};
-use outrider_proto::{json as shown, rpc};
 use outrider_state::points::Point;
 use outrider_state::points::verification::{Check, Level};
 use outrider_state::{Change, State};
-use serde::Serialize;
-use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
 use crate::api::operator::refusals::named;
@@ -19,7 +18,7 @@ use crate::api::operator::{OperatorService, names, no_keys};
 use crate::leader::Leader;
 
 /// Longest reason of a failure that is stored, characters.
-const LONGEST_FAILURE: usize = 500;
+const MAX_FAILURE_CHARS: usize = 500;
 
 impl OperatorService {
     pub(crate) fn verifications(
@@ -47,7 +46,7 @@ impl Verifications for OperatorService {
             at_ms: self.leader.member().clock().unix_millis(),
             took_ms: r.took_ms,
             by: peer.to_string(),
-            failure: r.failure.chars().take(LONGEST_FAILURE).collect(),
+            failure: r.failure.chars().take(MAX_FAILURE_CHARS).collect(),
         };
         self.propose(Change::Verified { point: point.map_err(named)?, level, check }).await?;
         Ok(Response::new(rpc::RecordVerificationReply {}))
@@ -64,12 +63,14 @@ impl Verifications for OperatorService {
             "" => None,
             name => Some(names::group(&state, name).map_err(named)?),
         };
+        let (fabric, now_ms) = (self.leader.settings().fabric.to_string(), self.now());
         // This takes long in a large fabric.
-        let made = tokio::task::spawn_blocking(move || report(&state, group)).await;
-        let mut report = made.map_err(|error| Status::internal(error.to_string()))?;
-        report["fabric"] = json!(self.leader.settings().fabric);
-        report["made_unix_ms"] = json!(self.leader.member().clock().unix_millis());
-        let (report, signature) = keys.sign_report(&report);
+        let made = tokio::task::spawn_blocking(move || {
+            serde_json::to_value(report(&state, group, fabric, now_ms))
+        });
+        let report = made.await.map_err(|error| Status::internal(error.to_string()))?;
+        let (report, signature) =
+            keys.sign_report(&report.map_err(|error| Status::internal(error.to_string()))?);
         Ok(Response::new(rpc::SignedReport { report, signature, public_key: keys.ticket_public() }))
     }
 }
@@ -90,33 +91,26 @@ fn wire(level: Level, check: &Check) -> rpc::Verification {
     }
 }
 
-/// Measured times to restore a set of VMs.
-#[derive(Debug, Default, Serialize)]
-struct Times {
-    vms: u64,
-    /// VMs whose restore was measured. The others are not estimated.
-    measured: u64,
-    sum_ms: u64,
-    longest_ms: u64,
-}
-
-impl Times {
-    fn add(&mut self, restore: Option<&Check>) {
-        self.vms += 1;
-        if let Some(restore) = restore {
-            self.measured += 1;
-            self.sum_ms = self.sum_ms.saturating_add(restore.took_ms);
-            self.longest_ms = self.longest_ms.max(restore.took_ms);
-        }
+fn add_restore(times: &mut RestoreTimes, restore: Option<&Check>) {
+    times.vms += 1;
+    if let Some(restore) = restore {
+        times.measured += 1;
+        times.sum_ms = times.sum_ms.saturating_add(restore.took_ms);
+        times.longest_ms = times.longest_ms.max(restore.took_ms);
     }
 }
 
 /// Describes the VMs of a group, or all VMs that have a group or a recovery point.
-fn report(state: &State, only: Option<GroupId>) -> Value {
+fn report(
+    state: &State,
+    only: Option<GroupId>,
+    fabric: String,
+    made_unix_ms: u64,
+) -> VerificationReport {
     let with_points = state.points.values().map(|point| &point.vm);
     let keys: BTreeSet<&VmKey> = state.vms.keys().chain(with_points).collect();
-    let (mut vms, mut total) = (Vec::new(), Times::default());
-    let mut groups: BTreeMap<&str, Times> = BTreeMap::new();
+    let (mut vms, mut total) = (Vec::new(), RestoreTimes::default());
+    let mut groups: BTreeMap<String, RestoreTimes> = BTreeMap::new();
     for key in keys {
         let (id, group) = state.group_of(key).map(|(id, group)| (id, group.name.as_str())).unzip();
         let history = state.history(key);
@@ -124,26 +118,31 @@ fn report(state: &State, only: Option<GroupId>) -> Value {
             continue;
         }
         let restore = state.verified.restores.get(key);
-        total.add(restore);
+        add_restore(&mut total, restore);
         if let Some(group) = group {
-            groups.entry(group).or_default().add(restore);
+            add_restore(groups.entry(group.to_owned()).or_default(), restore);
         }
         let newest = history.last();
         let name = state.vms.get(key).map(|vm| &vm.name).or(newest.map(|point| &point.vm_name));
-        vms.push(json!({
-            "vm": key.to_string(), "name": name, "group": group, "points": history.len(),
-            "damaged_points": history.iter().filter(|point| state.missing(&point.id) > 0).count(),
-            "newest_point_id": newest.map(|point| point.id), "verified": last_checks(state, &history),
-            "restore_ms": restore.map(|check| check.took_ms), "restored_unix_ms": restore.map(|check| check.at_ms),
-        }));
+        vms.push(VerifiedVm {
+            vm: key.to_string(),
+            name: name.cloned(),
+            group: group.map(str::to_owned),
+            points: history.len(),
+            damaged_points: history.iter().filter(|point| state.missing(&point.id) > 0).count(),
+            newest_point_id: newest.map(|point| point.id.to_string()),
+            verified: last_checks(state, &history),
+            restore_ms: restore.map(|check| check.took_ms),
+            restored_unix_ms: restore.map(|check| check.at_ms),
+        });
     }
-    vms.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    let only = only.and_then(|id| state.groups.get(&id)).map(|group| &group.name);
-    json!({ "format": 1, "group": only, "vms": vms, "groups": groups, "total": total })
+    vms.sort_by(|a, b| a.name.cmp(&b.name));
+    let group = only.and_then(|id| state.groups.get(&id)).map(|group| group.name.clone());
+    VerificationReport { format: 1, fabric, made_unix_ms, group, vms, groups, total }
 }
 
 /// For each level, the last result among these points.
-fn last_checks(state: &State, points: &[&Point]) -> BTreeMap<&'static str, Value> {
+fn last_checks(state: &State, points: &[&Point]) -> BTreeMap<String, PointVerification> {
     let mut all = Vec::new();
     for point in points {
         let checks = state.verified.points.get(&point.id).into_iter().flatten();
@@ -152,10 +151,11 @@ fn last_checks(state: &State, points: &[&Point]) -> BTreeMap<&'static str, Value
     all.sort_by_key(|(_, check, _)| check.at_ms);
     let mut last = BTreeMap::new();
     for (level, check, point) in all {
-        let mut result = shown::verification(&wire(level, check));
-        result["point_id"] = json!(point.id);
-        result["taken_unix_ms"] = json!(point.taken_ms);
-        last.insert(level.name(), result);
+        let (point_id, result) = (point.id.to_string(), (&wire(level, check)).into());
+        last.insert(
+            level.name().to_owned(),
+            PointVerification { point_id, taken_unix_ms: point.taken_ms, result },
+        );
     }
     last
 }

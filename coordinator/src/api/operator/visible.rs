@@ -1,7 +1,7 @@
 //! The fabric at one moment, as one caller may see it.
 //!
-//! The console reads VMs, groups, jobs and recovery points through a [`Sight`]. For a caller who is
-//! confined to groups, those of other groups do not exist: their names and ids are unknown.
+//! The console reads VMs, groups, jobs and recovery points through a [`VisibleState`]. For a caller who is
+//! scoped to groups, those of other groups do not exist: their names and ids are unknown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::{OperatorService, names, view};
 use crate::acting::scope;
 
 /// What one caller may see.
-pub struct Sight {
+pub struct VisibleState {
     pub state: State,
     /// Covers all VMs, and may be slightly older than the state.
     overview: Arc<Overview>,
@@ -31,14 +31,14 @@ impl OperatorService {
     ///
     /// # Errors
     /// This member does not lead.
-    pub async fn sight(&self, request: Request<()>) -> Result<Sight, Status> {
+    pub async fn visible_state(&self, request: Request<()>) -> Result<VisibleState, Status> {
         self.enter(&request).await?;
         let overview = self.leader.protection();
-        Ok(Sight { state: scope().visible(self.read(State::clone)), overview })
+        Ok(VisibleState { state: scope().visible(self.read(State::clone)), overview })
     }
 }
 
-impl Sight {
+impl VisibleState {
     /// The VMs with their protection. It is `None` for a VM that has just appeared.
     pub fn vms(&self) -> impl Iterator<Item = (&VmKey, &Vm, Option<&Protection>)> {
         // Both maps have the same order, so one pass over each suffices.

@@ -1,20 +1,18 @@
-//! Answers of the HTTP API: JSON, and errors with a remedy.
+//! The error of all calls: what happened, what to do, and a stable code.
 
 use std::fmt;
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use outrider_api::general::{ErrorAnswer, ErrorDetails};
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::status::detail;
-use serde_json::{Value, json};
 use tonic::{Code, Status};
-
-use crate::server::site::Leaderless;
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     /// Stable error code. May be empty.
     code: String,
@@ -26,15 +24,14 @@ pub(crate) struct Failure {
     retry_after: Option<u64>,
 }
 
-/// The result of a handler.
-pub(crate) type Answer = Result<Response, Failure>;
+pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
-/// A JSON answer.
-pub(crate) fn json_of(value: Value) -> Response {
-    Json(value).into_response()
-}
+/// Marks an answer that failed because no leader answered. The request may then be answered from
+/// this member's state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Leaderless;
 
-impl Failure {
+impl ApiError {
     pub(crate) fn new(code: &ErrorCode, message: impl Into<String>) -> Self {
         Self {
             status: http_status(code),
@@ -46,13 +43,13 @@ impl Failure {
     }
 
     /// The request is invalid.
-    pub(crate) fn bad(message: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(&error_code::BAD_REQUEST, message)
     }
 
-    /// Like [`Self::bad`], with another HTTP status.
-    pub(crate) fn bad_as(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, ..Self::bad(message) }
+    /// Like [`Self::bad_request`], with another HTTP status.
+    pub(crate) fn with_status(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, ..Self::bad_request(message) }
     }
 
     /// Puts what was being done before the message.
@@ -75,25 +72,28 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl From<Status> for Failure {
+impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         let known = detail(&status)
             .and_then(|detail| Some((error_code::find(&detail.code)?, detail.message)));
         if let Some((code, message)) = known {
             return Self::new(code, message);
         }
-        let failure = Self::bad(status.message());
+        let failure = Self::bad_request(status.message());
         match status.code() {
             // The message already says what is wrong with the request.
             Code::InvalidArgument => Self { hint: String::new(), ..failure },
             Code::FailedPrecondition => {
                 Self { status: StatusCode::CONFLICT, hint: String::new(), ..failure }
+            }
+            Code::NotFound => {
+                Self { status: StatusCode::NOT_FOUND, hint: String::new(), ..failure }
             }
             _ => Self::new(&error_code::INTERNAL, status.message()),
         }
@@ -130,14 +130,18 @@ fn http_status(code: &ErrorCode) -> StatusCode {
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         // A message that names the command of the general advice has the specific advice.
         let command = self.hint.split('`').nth(1);
         let hint = if command.is_some_and(|c| self.message.contains(c)) { "" } else { &self.hint };
-        let error = json!({ "message": self.message, "hint": hint, "code": self.code });
+        let error = ErrorDetails {
+            message: self.message.clone(),
+            hint: hint.to_owned(),
+            code: self.code.clone(),
+        };
         let leaderless = self.is_leaderless();
-        let mut response = (self.status, Json(json!({ "error": error }))).into_response();
+        let mut response = (self.status, Json(ErrorAnswer { error })).into_response();
         if leaderless {
             response.extensions_mut().insert(Leaderless);
         }
@@ -156,13 +160,14 @@ mod tests {
 
     #[test]
     fn codes_become_the_http_status_that_clients_expect() {
-        let of = |status: Status| Failure::from(status).status.as_u16();
+        let of = |status: Status| ApiError::from(status).status.as_u16();
         assert_eq!(of(status(&error_code::UNKNOWN_VM, "x")), 404);
         assert_eq!(of(status(&error_code::BUSY, "x")), 409);
         assert_eq!(of(status(&error_code::NO_LAYOUT, "x")), 503);
         assert_eq!(of(Status::invalid_argument("x")), 400);
         assert_eq!(of(Status::failed_precondition("x")), 409);
+        assert_eq!(of(Status::not_found("x")), 404);
         assert_eq!(of(Status::unknown("x")), 500);
-        assert!(Failure::from(not_leader("")).is_leaderless());
+        assert!(ApiError::from(not_leader("")).is_leaderless());
     }
 }

@@ -2,58 +2,37 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use outrider_api::reports::{
+    BackupStatistics, BackupTotals, PeriodTotals, StatisticsAnswer, StatisticsQuery,
+};
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::jobs::statistics::{MONTHS, Tally, month_of};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
+use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
-use crate::http::error::{Answer, Failure, json_of};
 use crate::http::spreadsheet;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days that are listed.
-const DAYS: u64 = 30;
+const LISTED_DAYS: u64 = 30;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Wanted {
-    vm: String,
-    group: String,
-}
-
-/// Days and months are those of UTC, the current one last.
-#[derive(Debug, PartialEq, Serialize)]
-struct Statistics {
-    /// Counts only the jobs that are still kept.
-    days: Vec<Period>,
-    months: Vec<Period>,
-    ever: Tally,
-}
-
-#[derive(Debug, PartialEq, Serialize)]
-struct Period {
-    /// `2026-12-24` or `2026-12`.
-    period: String,
-    #[serde(flatten)]
-    tally: Tally,
-}
-
-pub(crate) async fn statistics(call: Call) -> Answer {
-    let Wanted { vm, group } = call.query()?;
-    let sight = call.sight().await?;
+pub(super) async fn show(
+    call: Call,
+    StatisticsQuery { vm, group }: StatisticsQuery,
+) -> ApiResult<StatisticsAnswer> {
+    let visible = call.visible().await?;
     let vms: Option<HashSet<VmKey>> = match (vm.as_str(), group.as_str()) {
         ("", "") => None,
-        (vm, "") => Some([sight.vm(vm)?].into()),
-        ("", group) => Some(sight.state.members(sight.group(group)?).into_iter().collect()),
-        _ => return Err(Failure::bad("name a `vm` or a `group`, not both")),
+        (vm, "") => Some([visible.vm(vm)?].into()),
+        ("", group) => Some(visible.state.members(visible.group(group)?).into_iter().collect()),
+        _ => return Err(ApiError::bad_request("name a `vm` or a `group`, not both")),
     };
     let wanted = |vm: &VmKey| vms.as_ref().is_none_or(|vms| vms.contains(vm));
-    Ok(json_of(json!({ "statistics": count(&sight.state, wanted, call.console.now_ms()) })))
+    Ok(StatisticsAnswer { statistics: count(&visible.state, wanted, call.console.now_ms()) })
 }
 
-fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> Statistics {
+fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupStatistics {
     let mut days: BTreeMap<u64, Tally> = BTreeMap::new();
     for (at_ms, tally) in state.jobs.iter().filter(|job| wanted(&job.vm)).filter_map(Tally::of) {
         *days.entry(at_ms / DAY_MS).or_default() += tally;
@@ -69,17 +48,23 @@ fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> Statist
         }
         ever += removed.ever;
     }
-    let period = |period, tally: Option<&Tally>| Period {
+    let totals = |Tally { succeeded, failed, read_bytes, sent_bytes }| BackupTotals {
+        succeeded,
+        failed,
+        read_bytes,
+        sent_bytes,
+    };
+    let period = |period, tally: Option<&Tally>| PeriodTotals {
         period,
-        tally: tally.copied().unwrap_or_default(),
+        totals: totals(tally.copied().unwrap_or_default()),
     };
     let day = |day| period(spreadsheet::day(day * DAY_MS), days.get(&day));
     let month = |n: u32| period(format!("{}-{:02}", n / 12, n % 12 + 1), months.get(&n));
     let (today, this_month) = (now_ms / DAY_MS, month_of(now_ms));
-    Statistics {
-        days: (today.saturating_sub(DAYS - 1)..=today).map(day).collect(),
+    BackupStatistics {
+        days: (today.saturating_sub(LISTED_DAYS - 1)..=today).map(day).collect(),
         months: (this_month - (MONTHS - 1)..=this_month).map(month).collect(),
-        ever,
+        ever: totals(ever),
     }
 }
 
@@ -109,13 +94,13 @@ mod tests {
         }
         let before = count(&w.state, |key| *key == vm, w.now);
         assert_eq!((before.ever.succeeded, before.ever.failed), (40, 10));
-        let last = |periods: &[Period]| {
-            periods.last().map(|p| (p.period.clone(), p.tally.succeeded, p.tally.failed))
+        let last = |periods: &[PeriodTotals]| {
+            periods.last().map(|p| (p.period.clone(), p.totals.succeeded, p.totals.failed))
         };
         assert_eq!(last(&before.days), Some(("1971-05-16".to_owned(), 0, 1)));
         assert_eq!(last(&before.months), Some(("1971-05".to_owned(), 1, 1)));
 
-        let prune = outdated(&w.state, w.now - (DAYS - 1) * DAY_MS);
+        let prune = outdated(&w.state, w.now - (LISTED_DAYS - 1) * DAY_MS);
         for _ in 0..2 {
             w.apply(Change::Prune(Box::new(prune.clone())));
         }

@@ -17,16 +17,16 @@ use outrider_state::points::test_restores::{ProofResult, is_test_vm};
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// The period with its VMs, those that need attention first.
-pub(super) struct History {
+pub(super) struct ProtectionHistory {
     /// Start of the time that is covered, Unix milliseconds.
     pub(super) from_ms: u64,
-    pub(super) records: Vec<Record>,
-    pub(super) days: Vec<Day>,
+    pub(super) records: Vec<VmHistory>,
+    pub(super) days: Vec<DayTotals>,
 }
 
 /// One VM.
 #[derive(Debug, Clone)]
-pub(super) struct Record {
+pub(super) struct VmHistory {
     pub(super) vm: VmKey,
     pub(super) name: String,
     pub(super) group: String,
@@ -54,7 +54,7 @@ pub(super) struct Record {
 
 /// Backups that ended on one day in UTC.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Day {
+pub(super) struct DayTotals {
     pub(super) from_ms: u64,
     pub(super) succeeded: u32,
     pub(super) failed: u32,
@@ -62,7 +62,7 @@ pub(super) struct Day {
 
 /// Backups of one VM.
 #[derive(Debug, Default)]
-struct Runs {
+struct BackupRuns {
     succeeded: u32,
     failed: u32,
     /// When recovery points were made. Not sorted.
@@ -71,7 +71,7 @@ struct Runs {
     before: Option<u64>,
 }
 
-impl History {
+impl ProtectionHistory {
     pub(super) fn of<'s>(
         state: &'s State,
         vms: impl Iterator<Item = (&'s VmKey, &'s Vm, &'s Protection)>,
@@ -94,7 +94,7 @@ impl History {
 }
 
 /// Gaps come first, then VMs without a schedule, then those that were not proven restorable.
-fn urgency(record: &Record) -> u8 {
+fn urgency(record: &VmHistory) -> u8 {
     match (record.throughout, record.proven_ms) {
         (Some(false), _) if record.since_ms.is_none() => 0,
         (None, _) => 1,
@@ -104,12 +104,16 @@ fn urgency(record: &Record) -> u8 {
 }
 
 /// The backups that ended in the period, by VM and by day.
-fn backups(state: &State, from_ms: u64, to_ms: u64) -> (BTreeMap<&VmKey, Runs>, Vec<Day>) {
+fn backups(
+    state: &State,
+    from_ms: u64,
+    to_ms: u64,
+) -> (BTreeMap<&VmKey, BackupRuns>, Vec<DayTotals>) {
     let first = from_ms / DAY_MS * DAY_MS;
     let count = (to_ms - first) / DAY_MS + 1;
-    let day = |n: u64| Day { from_ms: first + n * DAY_MS, ..Day::default() };
-    let mut days: Vec<Day> = (0..count).map(day).collect();
-    let mut runs: BTreeMap<&VmKey, Runs> = BTreeMap::new();
+    let day = |n: u64| DayTotals { from_ms: first + n * DAY_MS, ..DayTotals::default() };
+    let mut days: Vec<DayTotals> = (0..count).map(day).collect();
+    let mut runs: BTreeMap<&VmKey, BackupRuns> = BTreeMap::new();
     for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
         let Stage::Ended { at_ms, end } = job.stage else { continue };
         if at_ms >= to_ms {
@@ -149,9 +153,9 @@ fn record(
     key: &VmKey,
     vm: &Vm,
     protection: &Protection,
-    runs: Runs,
+    runs: BackupRuns,
     period: Range<u64>,
-) -> Record {
+) -> VmHistory {
     let group = protection.group.and_then(|id| state.groups.get(&id));
     let mut made = runs.made;
     let complete = state.points.of(key).filter(|point| flaws::is_complete(point));
@@ -171,7 +175,7 @@ fn record(
         Some(ProofResult::Failed(why)) => why.clone(),
         _ => String::new(),
     };
-    Record {
+    VmHistory {
         vm: key.clone(),
         name: vm.name.clone(),
         group: group.map(|group| group.name.clone()).unwrap_or_default(),
@@ -222,10 +226,10 @@ mod tests {
         world.finish(job, epoch, true, None);
     }
 
-    fn history(world: &World, from_ms: u64) -> History {
+    fn history(world: &World, from_ms: u64) -> ProtectionHistory {
         let (state, overview) = (&world.state, Overview::of(&world.state, world.now));
         let vms = state.vms.iter().map(|(key, vm)| (key, vm, &overview.vms[key]));
-        History::of(state, vms, from_ms, world.now)
+        ProtectionHistory::of(state, vms, from_ms, world.now)
     }
 
     #[test]
@@ -242,7 +246,7 @@ mod tests {
         let record = &month.records[0];
         assert_eq!((record.throughout, record.had_gap), (Some(false), false));
         assert!(record.since_ms.is_some_and(|since| since > 100 * DAY_MS), "{record:?}");
-        let today = Day { from_ms: 100 * DAY_MS, succeeded: 1, failed: 0 };
+        let today = DayTotals { from_ms: 100 * DAY_MS, succeeded: 1, failed: 0 };
         assert_eq!(month.days.last(), Some(&today));
         assert_eq!(history(&world, world.now - 1_000).records[0].throughout, Some(true));
         world.apply(Change::VmGone { vm });

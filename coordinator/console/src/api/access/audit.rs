@@ -1,0 +1,68 @@
+//! The audit log.
+
+use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
+use outrider_api::general::ListFormat;
+use outrider_settings::role::UserRole;
+use outrider_state::State;
+
+use crate::error::ApiResult;
+use crate::http::call::{Call, page_size};
+use crate::http::output::JsonOrCsv;
+use crate::http::route::Route;
+use crate::http::spreadsheet::{self, Spreadsheet};
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/audit", "who did what, newest first; as CSV all entries, oldest first", list)
+            .role(UserRole::Auditor),
+    ]
+}
+
+async fn list(call: Call, query: AuditQuery) -> ApiResult<JsonOrCsv<AuditLog>> {
+    // Entries name their objects as text, so those of other users could reveal any VM.
+    let scoped = call.caller.as_ref().filter(|caller| caller.scope.is_confined());
+    let state = call.console.read(State::clone);
+    let before = |number| {
+        let entries = state.audit.before(number);
+        entries.filter(|(_, entry)| scoped.is_none_or(|caller| caller.name == entry.by)).map(
+            |(number, entry)| AuditEntry {
+                number,
+                unix_ms: entry.at_ms,
+                by: entry.by.clone(),
+                from: entry.from.clone(),
+                action: entry.action.clone(),
+                object: entry.object.clone(),
+                refused: entry.refused.clone(),
+                chain: entry.chain.clone(),
+            },
+        )
+    };
+    Ok(match query.format {
+        ListFormat::Csv => {
+            JsonOrCsv::Csv(to_spreadsheet(before(u64::MAX).collect(), call.console.now_ms()))
+        }
+        ListFormat::Json => {
+            let entries = before(query.before.unwrap_or(u64::MAX)).take(page_size(query.limit));
+            JsonOrCsv::Json(AuditLog { entries: entries.collect() })
+        }
+    })
+}
+
+fn to_spreadsheet(newest_first: Vec<AuditEntry>, now_ms: u64) -> Spreadsheet {
+    let headers = [
+        "Number",
+        "Time (UTC)",
+        "Who",
+        "From",
+        "Action",
+        "What",
+        "Refused because",
+        "Unix milliseconds",
+        "Chain",
+    ];
+    let row = |AuditEntry { number, unix_ms, by, from, action, object, refused, chain }| {
+        let time = spreadsheet::time(Some(unix_ms));
+        [number.to_string(), time, by, from, action, object, refused, unix_ms.to_string(), chain]
+    };
+    Spreadsheet::new("audit", now_ms, headers, newest_first.into_iter().rev().map(row))
+}

@@ -1,0 +1,96 @@
+//! The coordinators, and changes of their membership.
+
+use outrider_api::coordinators::{
+    AddCoordinatorRequest, CoordinatorAddition, CoordinatorList, NewLeader, RaftMembership,
+    RecoveryConfirmation, TransferLeaderRequest,
+};
+use outrider_api::general::Empty;
+use outrider_proto::rpc;
+use outrider_proto::rpc::operator_server::Operator;
+use outrider_settings::role::UserRole::Viewer;
+
+use crate::error::{ApiError, ApiResult};
+use crate::http::call::Call;
+use crate::http::route::Route;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/coordinators", "the coordinators, as they last reported themselves", list)
+            .role(Viewer)
+            .cached(),
+        Route::get("/membership", "the members of Raft, as the leader sees them", membership)
+            .role(Viewer)
+            .leader_only()
+            .grpc(&["Operator.ListCoordinators"]),
+        Route::post(
+            "/coordinators",
+            "add a coordinator that runs and waits; repeat it until nothing is waited for",
+            add,
+        )
+        .grpc(&["Operator.AddCoordinator"]),
+        Route::delete(
+            "/coordinators/{coordinator}",
+            "remove a coordinator, running or not",
+            remove,
+        )
+        .grpc(&["Operator.RemoveCoordinator"]),
+        Route::post(
+            "/leader/transfer",
+            "transfer leadership to another coordinator",
+            transfer_leader,
+        )
+        .grpc(&["Operator.TransferLeader"])
+        .example(r#"{"id": 2}"#),
+        Route::post(
+            "/recovery/confirm",
+            "confirm a recovery of the coordinators, so that deletions resume",
+            confirm_recovery,
+        )
+        .grpc(&["Operator.ConfirmRecovery"]),
+    ]
+}
+
+async fn list(call: Call) -> ApiResult<CoordinatorList> {
+    Ok(call.operator().status(call.request(rpc::StatusRequest {})).await?.get_ref().into())
+}
+
+async fn membership(call: Call) -> ApiResult<RaftMembership> {
+    let reply =
+        call.operator().list_coordinators(call.request(rpc::ListCoordinatorsRequest {})).await?;
+    Ok(RaftMembership { coordinators: outrider_api::list(&reply.get_ref().coordinators) })
+}
+
+async fn add(
+    call: Call,
+    AddCoordinatorRequest { id, address }: AddCoordinatorRequest,
+) -> ApiResult<CoordinatorAddition> {
+    let reply = call
+        .operator()
+        .add_coordinator(call.request(rpc::AddCoordinatorRequest { id, address }))
+        .await?;
+    Ok(CoordinatorAddition { waits: reply.into_inner().waits })
+}
+
+async fn remove(call: Call) -> ApiResult<Empty> {
+    let text = call.parameter("coordinator");
+    let id = text.parse().map_err(|_| {
+        ApiError::bad_request(format!("{text:?} is not the number of a coordinator"))
+    })?;
+    call.operator().remove_coordinator(call.request(rpc::RemoveCoordinatorRequest { id })).await?;
+    Ok(Empty {})
+}
+
+async fn transfer_leader(
+    call: Call,
+    TransferLeaderRequest { id }: TransferLeaderRequest,
+) -> ApiResult<NewLeader> {
+    let reply =
+        call.operator().transfer_leader(call.request(rpc::TransferLeaderRequest { id })).await?;
+    Ok(NewLeader { leader: reply.get_ref().leader })
+}
+
+async fn confirm_recovery(call: Call, _: Empty) -> ApiResult<RecoveryConfirmation> {
+    let reply =
+        call.operator().confirm_recovery(call.request(rpc::ConfirmRecoveryRequest {})).await?;
+    Ok(RecoveryConfirmation { confirmed: reply.get_ref().confirmed })
+}

@@ -1,0 +1,69 @@
+//! Writes the reference part of `docs/api.md`.
+
+use std::fmt::Write;
+
+use axum::http::Method;
+use outrider_settings::role::UserRole;
+use utoipa::openapi::{RefOr, Schema};
+
+use crate::http::openapi::ERRORS;
+use crate::http::output::SchemaSet;
+use crate::http::route::{Route, RouteGroup};
+
+/// The page is written by hand up to this heading.
+pub(super) const FIRST_HEADING: &str = "## Statuses\n";
+
+pub(super) fn reference(groups: &[RouteGroup]) -> String {
+    let mut page = format!(
+        "{FIRST_HEADING}\nThe rest of this page is generated from the routes in `coordinator/console/src/api`.\n\n\
+         | status | meaning |\n| --- | --- |\n| 200 | Done. |\n"
+    );
+    for (status, _, meaning) in ERRORS {
+        let _ = writeln!(page, "| {status} | {meaning} |");
+    }
+    for RouteGroup { title, routes } in groups {
+        let _ = writeln!(
+            page,
+            "\n## {title}\n\n| call | role | what it does | takes | answers |\n| --- | --- | --- | --- | --- |"
+        );
+        page.extend(routes.iter().map(row));
+        let examples: String = routes.iter().filter_map(example).collect();
+        if !examples.is_empty() {
+            let _ = writeln!(page, "\n```sh\n{examples}```");
+        }
+    }
+    page
+}
+
+fn row(route: &Route) -> String {
+    let mut schemas = SchemaSet::default();
+    let signature = (route.signature)(&mut schemas);
+    let mut fields = Vec::new();
+    if let Some(RefOr::T(Schema::Object(input))) = signature.input.map(|name| &schemas.0[&name]) {
+        let mark = |name| if input.required.contains(name) { "**" } else { "" };
+        fields.extend(input.properties.keys().map(|name| format!("{0}`{name}`{0}", mark(name))));
+    }
+    let answers = signature
+        .output
+        .iter()
+        .map(|(media, name)| format!("`{}`", name.as_deref().unwrap_or(media)));
+    format!(
+        "| `{} {}` | {} | {}{} | {} | {} |\n",
+        route.method,
+        route.full_path(),
+        route.role.map_or("anybody", UserRole::as_str),
+        route.summary,
+        if route.refuses_scoped { " (not for scoped users)" } else { "" },
+        fields.join(", "),
+        answers.collect::<Vec<_>>().join(" or ")
+    )
+}
+
+fn example(route: &Route) -> Option<String> {
+    let (method, example) = (&route.method, route.example?);
+    let path = route.path.replace('{', "$").replace('}', "");
+    Some(match *method {
+        Method::GET => format!("api GET \"{path}?{example}\"\n"),
+        _ => format!("api {method} {path} '{example}'\n"),
+    })
+}

@@ -1,0 +1,180 @@
+//! Files of guests in recovery points: lists, searches, downloads and restores.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_api::files::{FileQuery, PointFiles};
+use outrider_api::jobs::JobAnswer;
+use outrider_api::restores::FileRestoreRequest;
+use outrider_proto::rpc;
+use outrider_proto::rpc::operator_server::Operator;
+use outrider_proto::rpc::restores_server::Restores;
+use outrider_raft::caller::Inside;
+use outrider_settings::role::UserRole::RestoreOperator;
+use tokio::sync::oneshot;
+
+use crate::error::{ApiError, ApiResult};
+use crate::guest_files::{FileSelection, GuestFilesError, GuestPlace, PointAccess};
+use crate::http::call::Call;
+use crate::http::download::pipe;
+use crate::http::output::FileDownload;
+use crate::http::route::Route;
+
+/// Of a directory, and of search results.
+const MAX_ENTRIES: usize = 2_000;
+/// Followers that forward a call wait a little longer for the answer.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(12);
+const MAX_AUDITED_PATH_CHARS: usize = 300;
+/// A download is aborted when its client takes nothing for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/files", "the volumes in a recovery point, or the directory at `path`", list)
+            .role(RestoreOperator),
+        Route::get("/files/search", "files by `name`, on all volumes or below `path`", search)
+            .role(RestoreOperator)
+            .example("vm=web&name=*.conf"),
+        Route::get(
+            "/files/download",
+            "the file at `path`, or the folder as a zip archive",
+            download,
+        )
+        .role(RestoreOperator),
+        Route::post(
+            "/files/restore",
+            "restore files into a new folder in their running VM",
+            restore_into_vm,
+        )
+        .role(RestoreOperator)
+        .grpc(&["Restores.RestoreFiles"])
+        .example(r#"{"vm": "web", "paths": ["/etc/nginx"], "folder": "/tmp"}"#),
+        Route::post(
+            "/hosts/{host}/files/restore",
+            "restore files into a new folder on a host",
+            restore_onto_host,
+        )
+        .grpc(&["Restores.RestoreFiles"]),
+    ]
+}
+
+async fn list(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
+    select(&call, query, FileSelection::List { limit: MAX_ENTRIES }).await
+}
+
+async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
+    let name = query.name.trim().to_owned();
+    if name.is_empty() {
+        return Err(ApiError::bad_request("send a part of the `name` to search for"));
+    }
+    select(
+        &call,
+        query,
+        FileSelection::Search { name, limit: MAX_ENTRIES, timeout: SEARCH_TIMEOUT },
+    )
+    .await
+}
+
+async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
+    let Some(path) = &query.path else {
+        return Err(ApiError::bad_request("name the file or folder: `path`"));
+    };
+    let files = &call.console.files;
+    let permit = files.permit()?;
+    let access = access(&call, &query).await?;
+    let vm = access.reply.point.as_ref().map(|point| point.vm_name.as_str()).unwrap_or_default();
+    let path: String = path.chars().take(MAX_AUDITED_PATH_CHARS).collect();
+    call.operator().note("download files", &format!("{vm}: {path}")).await?;
+
+    let (head, begun) = oneshot::channel();
+    let (failed, failure) = oneshot::channel();
+    let (pipe, parts, body) = pipe(head, STALL_TIMEOUT);
+    let sending = files.source.send(access, place(query), Box::new(pipe));
+    let stop = call.console.tasks.token();
+    call.console.tasks.spawn("download", async move {
+        let ended = tokio::select! {
+            () = stop.cancelled() => return,
+            ended = sending => ended,
+        };
+        // Others may read now, even if this client never takes the rest.
+        drop(permit);
+        // The caller waits for an error until the download begins. From then on, an error aborts
+        // it, so that a truncated file is not taken for a complete one.
+        if let Err(error) = ended
+            && let Err(error) = failed.send(error)
+        {
+            tracing::warn!(%error, "download aborted");
+            let _ = parts.send(Err(io::Error::other(error))).await;
+        }
+    });
+    let Ok((name, size)) = begun.await else {
+        let stopped = GuestFilesError("this coordinator is stopping".to_owned());
+        return Err(failure.await.unwrap_or(stopped).into());
+    };
+    drop(failure);
+    Ok(FileDownload { name, size, body })
+}
+
+async fn restore_into_vm(call: Call, request: FileRestoreRequest) -> ApiResult<JobAnswer> {
+    restore(&call, request, String::new()).await
+}
+
+async fn restore_onto_host(call: Call, request: FileRestoreRequest) -> ApiResult<JobAnswer> {
+    restore(&call, request, call.parameter("host")).await
+}
+
+async fn restore(call: &Call, request: FileRestoreRequest, host: String) -> ApiResult<JobAnswer> {
+    let FileRestoreRequest { point, vm, paths, disk, volume, folder } = request;
+    let request = rpc::RestoreFilesRequest {
+        point_id: call.visible().await?.point(&point, &vm)?.id.to_string(),
+        files: Some(rpc::WantedFiles { paths, disk, volume }),
+        host,
+        folder,
+        ..Default::default()
+    };
+    Ok(call.operator().restore_files(call.request(request)).await?.get_ref().into())
+}
+
+async fn select(call: &Call, query: FileQuery, selection: FileSelection) -> ApiResult<PointFiles> {
+    let _permit = call.console.files.permit()?;
+    let access = access(call, &query).await?;
+    let rpc::Point { point_id, vm_name, taken_unix_ms, .. } =
+        access.reply.point.clone().unwrap_or_default();
+    let files = call.console.files.source.select(access, place(query), selection).await?;
+    Ok(PointFiles { point_id, vm_name, taken_unix_ms, files })
+}
+
+/// Access to the recovery point on behalf of the caller.
+async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
+    if query.point.is_empty() && query.vm.is_empty() {
+        return Err(ApiError::bad_request(
+            "name a recovery point (`point`), or a VM for its newest one (`vm`)",
+        ));
+    }
+    let point_id = call.visible().await?.point(&query.point, &query.vm)?.id.to_string();
+    let (files, now) = (&call.console.files, call.console.now_ms());
+    let identity = Arc::clone(&call.console.identity);
+    let key = (call.caller_name(), point_id.clone());
+    if let Some(reply) = files.recent_access(&key, now) {
+        return Ok(PointAccess { reply, identity });
+    }
+    let mut request = call.request(rpc::ReadAccessRequest { point_id });
+    if let Some(inside) = request.extensions_mut().get_mut::<Inside>() {
+        // The ticket is for this coordinator, which reads on behalf of the user.
+        inside.peer.name.clone_from(&identity.peer().name);
+    }
+    let reply = Arc::new(call.operator().read_access(request).await?.into_inner());
+    files.remember_access(key, Arc::clone(&reply), now);
+    Ok(PointAccess { reply, identity })
+}
+
+fn place(FileQuery { disk, volume, path, .. }: FileQuery) -> GuestPlace {
+    GuestPlace { disk, volume, path }
+}
+
+impl From<GuestFilesError> for ApiError {
+    fn from(error: GuestFilesError) -> Self {
+        Self::bad_request(error.to_string()).hint("")
+    }
+}

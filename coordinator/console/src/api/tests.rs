@@ -1,0 +1,154 @@
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use axum::http::Method;
+use outrider_coordinator::scope::Scope;
+use outrider_proto::ids::GroupId;
+use outrider_settings::role::UserRole;
+
+use super::reference::{FIRST_HEADING, reference};
+use super::{OPENAPI_JSON, ROUTE_GROUPS, routes};
+use crate::auth::caller::Caller;
+use crate::http::dispatch::authorize;
+use crate::http::output::SchemaSet;
+
+/// The gRPC services that are not for operators.
+const INTERNAL_SERVICES: [&str; 6] =
+    ["Agent", "StorageRegistry", "Raft", "Enrolment", "Certificates", "Passing"];
+
+/// The operator's gRPC calls that have no route, with the reason.
+const GRPC_ONLY: [(&str, &str); 4] = [
+    (
+        "Operator.ReadAccess",
+        "hands out encryption keys, and a ticket that is bound to a certificate",
+    ),
+    (
+        "Imports.BeginImport",
+        "hands out encryption keys, and a ticket that is bound to a certificate",
+    ),
+    ("Imports.CommitImport", "takes the receipts for data that was sent with such a ticket"),
+    (
+        "Verifications.RecordVerification",
+        "records a check that only the holder of such a ticket can have run",
+    ),
+];
+
+#[test]
+fn every_grpc_call_of_operators_has_a_route_or_a_reason() {
+    let calls = outrider_proto::rpc::SCHEMA
+        .lines()
+        .filter_map(|line| line.strip_prefix("rpc outrider.v1.")?.split('(').next());
+    let is_internal =
+        |call: &&str| INTERNAL_SERVICES.contains(&call.split('.').next().unwrap_or_default());
+    let calls: BTreeSet<&str> = calls.filter(|call| !is_internal(call)).collect();
+    let routed = routes().flat_map(|route| route.grpc_calls).copied();
+    let covered: BTreeSet<&str> = routed.chain(GRPC_ONLY.map(|(call, _)| call)).collect();
+    let differences: Vec<_> = calls.symmetric_difference(&covered).collect();
+    assert!(
+        differences.is_empty(),
+        "no route names these in `.grpc(..)`, or they do not exist: {differences:?}"
+    );
+}
+
+/// The changes that a caller may make.
+fn changes(caller: Option<&Caller>) -> BTreeSet<String> {
+    let allowed =
+        routes().filter(|route| route.method != Method::GET && authorize(route, caller).is_ok());
+    allowed.map(|route| format!("{} {}", route.method, route.path)).collect()
+}
+
+fn user(role: UserRole) -> Caller {
+    Caller { role, ..Caller::with_certificate("ann".into()) }
+}
+
+#[test]
+fn each_role_below_admin_may_make_these_changes_and_no_others() {
+    let own = "DELETE /second-factor, DELETE /session, POST /failures/seen, POST /password, POST /retention/preview, POST /second-factor";
+    let restores = "POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, POST /restores/bulk/plan, \
+                    POST /restores/plan, POST /vms/{vm}/start";
+    let mut before = BTreeSet::new();
+    for (role, added) in [
+        (None, "POST /openid, POST /openid/session, POST /session"),
+        (Some(UserRole::Viewer), own),
+        (Some(UserRole::Auditor), ""),
+        (
+            Some(UserRole::Operator),
+            "POST /backups, POST /groups/{group}/pause, POST /jobs/{job}/cancel, POST /storage/verify",
+        ),
+        (Some(UserRole::RestoreOperator), restores),
+    ] {
+        let allowed = changes(role.map(user).as_ref());
+        assert_eq!(
+            allowed.difference(&before).cloned().collect::<Vec<_>>().join(", "),
+            added,
+            "{role:?}"
+        );
+        before = allowed;
+    }
+    assert!(routes().all(|route| authorize(route, Some(&user(UserRole::Admin))).is_ok()));
+}
+
+#[test]
+fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
+    let unscoped = user(UserRole::RestoreOperator);
+    let scoped = Caller { scope: Scope([GroupId::random()].into()), ..unscoped.clone() };
+    let refused: Vec<_> =
+        changes(Some(&unscoped)).difference(&changes(Some(&scoped))).cloned().collect();
+    assert_eq!(
+        refused,
+        [
+            "POST /restores/bulk",
+            "POST /restores/bulk/plan",
+            "POST /retention/preview",
+            "POST /storage/verify"
+        ]
+    );
+}
+
+#[test]
+fn each_example_body_is_accepted() {
+    for route in routes().filter(|route| route.method != Method::GET) {
+        let check = (route.signature)(&mut SchemaSet::default()).check_body;
+        assert_eq!(
+            route.example.map_or(Ok(()), |body| check(body.as_bytes())),
+            Ok(()),
+            "{}",
+            route.path
+        );
+    }
+}
+
+/// The document knows a type by its name alone.
+#[test]
+fn no_two_types_of_the_api_have_the_same_name() {
+    let mut all = SchemaSet::default();
+    for route in routes() {
+        let mut own = SchemaSet::default();
+        (route.signature)(&mut own);
+        for (name, schema) in own.0 {
+            assert!(
+                *all.0.entry(name.clone()).or_insert_with(|| schema.clone()) == schema,
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_openapi_document_and_the_docs_are_current() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let read = |name| std::fs::read_to_string(docs.join(name)).unwrap_or_default();
+    let page = read("api.md");
+    let (introduction, _) =
+        page.split_once(FIRST_HEADING).expect("the page has its generated part");
+    let page = format!("{introduction}{}", reference(&ROUTE_GROUPS));
+    for (name, current) in [("openapi.json", &*OPENAPI_JSON), ("api.md", &page)] {
+        if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
+            std::fs::write(docs.join(name), current).expect("the docs are writable");
+        }
+        assert!(
+            read(name) == *current,
+            "docs/{name} is out of date: OUTRIDER_DOCS=write cargo test -p outrider-console docs"
+        );
+    }
+}
