@@ -11,7 +11,7 @@ export default {
   groups: "Gruppen",
   storage: "Speicher",
   alarms: "Alarme",
-  people: "Personen",
+  people: "Benutzer",
   audit: "Protokoll",
   skip: "Zum Inhalt springen",
   logOut: "Abmelden",

@@ -8,7 +8,7 @@ export default {
   groups: "保护组",
   storage: "存储",
   alarms: "告警",
-  people: "人员",
+  people: "用户",
   audit: "审计",
   skip: "跳到正文",
   logOut: "退出登录",
