@@ -38,7 +38,7 @@ pub(crate) struct RoleArgs {
     /// Append the log here; without it the log goes to standard error
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
-    /// Leave when standard input closes: for a parent that must not leave processes behind, however it dies
+    /// Exit when standard input closes: for a parent that must not leave processes behind, however it dies
     #[arg(long)]
     pub(crate) until_stdin_closes: bool,
 }
@@ -83,7 +83,7 @@ pub(crate) struct ServiceHandle {
 }
 
 /// Identifies the process in its log and traces.
-pub(crate) struct Who {
+pub(crate) struct ProcessInfo {
     pub(crate) role: &'static str,
     pub(crate) name: String,
     pub(crate) otlp_endpoint: Option<String>,
@@ -92,7 +92,7 @@ pub(crate) struct Who {
 
 pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Done {
     let config: outrider_coordinator::Config = load(ProcessRole::Coordinator, &args.config)?;
-    let who = Who {
+    let process = ProcessInfo {
         role: "coordinator",
         name: config.name.clone(),
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
@@ -100,24 +100,24 @@ pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Done 
     };
     let console = Some(ConsoleFrontend::boxed(Arc::new(ConsoleFiles)));
     let run = |ready, token| outrider_coordinator::run(config, console, ready, token);
-    Box::pin(serve(args, who, service, run, |_, ready: Ready| ready)).await
+    Box::pin(serve(args, process, service, run, |_, ready: Ready| ready)).await
 }
 
 pub(crate) async fn storage(args: RoleArgs, service: ServiceHandle) -> Done {
     let config: outrider_storage::Config = load(ProcessRole::Storage, &args.config)?;
-    let who = Who {
+    let process = ProcessInfo {
         role: "storage",
         name: config.name.clone(),
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
         log: config.log.clone(),
     };
     let run = |ready, token| outrider_storage::run(config, ready, token);
-    Box::pin(serve(args, who, service, run, |_, ready: Ready| ready)).await
+    Box::pin(serve(args, process, service, run, |_, ready: Ready| ready)).await
 }
 
 pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> Done {
     let config: outrider_node::Config = load(ProcessRole::Node, &args.config)?;
-    let who = Who {
+    let process = ProcessInfo {
         role: "node",
         name: config.name.clone(),
         otlp_endpoint: config.telemetry.otlp_endpoint.clone(),
@@ -128,13 +128,13 @@ pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> Done {
         Some(address) => ready.with("metrics", address),
         None => ready,
     };
-    Box::pin(serve(args, who, service, run, announce)).await
+    Box::pin(serve(args, process, service, run, announce)).await
 }
 
 #[cfg(feature = "demo")]
 pub(crate) async fn lab(args: RoleArgs) -> Done {
     let config: outrider_lab::LabConfig = outrider_process::config::load(&args.config)?;
-    let who = Who {
+    let process = ProcessInfo {
         role: "lab",
         name: config.realm.clone(),
         otlp_endpoint: None,
@@ -143,7 +143,7 @@ pub(crate) async fn lab(args: RoleArgs) -> Done {
     let run = |ready, token| outrider_lab::run(config, token, Some(ready));
     Box::pin(serve(
         args,
-        who,
+        process,
         ServiceHandle::default(),
         run,
         |ready, bound: std::net::SocketAddr| ready.with("lab", bound),
@@ -154,7 +154,7 @@ pub(crate) async fn lab(args: RoleArgs) -> Done {
 /// Runs a role until a signal, the end of its parent process or the service manager stops it.
 pub(crate) async fn serve<R, E, Fut>(
     args: RoleArgs,
-    who: Who,
+    process: ProcessInfo,
     service: ServiceHandle,
     run: impl FnOnce(oneshot::Sender<R>, CancellationToken) -> Fut,
     announce: impl FnOnce(Ready, R) -> Ready,
@@ -163,25 +163,25 @@ where
     E: Into<Failure>,
     Fut: Future<Output = Result<(), E>>,
 {
-    let mut log = who.log;
+    let mut log = process.log;
     log.file = args.log_file.or(log.file);
     let telemetry = telemetry::init(&TelemetryConfig {
-        role: who.role.to_owned(),
-        name: who.name.clone(),
-        otlp_endpoint: who.otlp_endpoint,
+        role: process.role.to_owned(),
+        name: process.name.clone(),
+        otlp_endpoint: process.otlp_endpoint,
         log,
         host_events: service.ready.is_some(),
     })?;
     let ServiceHandle { token, ready: mut serviced } = service;
     tracing::info!(
         event_id = host_events::STARTED,
-        role = who.role,
-        name = who.name,
+        role = process.role,
+        name = process.name,
         version = env!("CARGO_PKG_VERSION"),
         "started"
     );
     if args.until_stdin_closes {
-        parent::leave_with_parent(token.clone());
+        parent::exit_with_parent(token.clone());
     }
     let (ready, mut started) = oneshot::channel();
     let running = run(ready, token.clone());
@@ -195,7 +195,7 @@ where
                     // The receiver may be gone.
                     let _ = serviced.send(());
                 }
-                let ready = Ready::this_process(who.role, &who.name);
+                let ready = Ready::this_process(process.role, &process.name);
                 if let Some(announce) = announce.take() {
                     let ready = announce(ready, bound);
                     if let Some(path) = &args.ready_file
@@ -208,13 +208,13 @@ where
                 }
             }
             signal = signals::wait_for_shutdown(), if !token.is_cancelled() => {
-                tracing::info!(signal = signal.unwrap_or("unknown"), "leaving");
+                tracing::info!(signal = signal.unwrap_or("unknown"), "stopping");
                 token.cancel();
             }
         }
     };
     if result.is_ok() {
-        tracing::info!(event_id = host_events::STOPPED, role = who.role, "ended");
+        tracing::info!(event_id = host_events::STOPPED, role = process.role, "ended");
     }
     telemetry.shutdown().await;
     result.map(|()| ExitCode::SUCCESS)

@@ -11,18 +11,18 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Longest wait for an orderly exit. The parent that could observe it is gone.
-const GRACE: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Cancels `token` when standard input closes. Ends the process if it is still running after
-/// [`GRACE`].
-pub(super) fn leave_with_parent(token: CancellationToken) {
+/// [`EXIT_TIMEOUT`].
+pub(super) fn exit_with_parent(token: CancellationToken) {
     // Uses a separate thread: tokio's stdin would delay the end of the runtime.
     let watch = move || {
         let mut bytes = [0; 64];
         while std::io::stdin().read(&mut bytes).is_ok_and(|n| n > 0) {}
-        tracing::info!("the parent is gone; leaving");
+        tracing::info!("the parent has exited; stopping");
         token.cancel();
-        std::thread::sleep(GRACE);
+        std::thread::sleep(EXIT_TIMEOUT);
         process::exit(1);
     };
     if let Err(error) = std::thread::Builder::new().name("parent-watch".into()).spawn(watch) {

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::Done;
 use crate::cli::files::console::ConsoleFiles;
 use crate::report::Failure;
-use crate::roles::{RoleArgs, ServiceHandle, Who, serve};
+use crate::roles::{ProcessInfo, RoleArgs, ServiceHandle, serve};
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -106,7 +106,8 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> Done {
     let host = options.site.host()?;
     let (site, first_start) = options.site.prepare(&options.dir)?;
     let first_start = Cell::new(first_start);
-    let who = Who { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
+    let process =
+        ProcessInfo { role: "up", name: host, otlp_endpoint: None, log: LogConfig::default() };
     let args = RoleArgs {
         config: options.dir,
         ready_file: options.ready_file,
@@ -122,7 +123,7 @@ pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> Done {
         let members = MemberConfigs::load(&site)?;
         let in_use: Vec<_> = members.storage.iter().map(|config| config.data_dir.clone()).collect();
         check_storage_dirs(&options.site.storage, &in_use)?;
-        Box::pin(serve(args, who, service, |ready, token| members.run(ready, token), announce))
+        Box::pin(serve(args, process, service, |ready, token| members.run(ready, token), announce))
             .await
     };
     served.await.inspect_err(|_| first_start.take().into_iter().for_each(FirstStart::failed))

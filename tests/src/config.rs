@@ -12,7 +12,7 @@ use crate::binary::Program;
 use crate::fabric::identity_dir;
 
 /// Any free loopback port.
-const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Settings for the log and for traces.
 fn watched(plan: &Plan) -> Table {
@@ -48,7 +48,7 @@ fn with(mut settings: Table, text: &str) -> Table {
 
 /// Where a host keeps its real VMs.
 #[derive(Debug, Clone, Copy)]
-pub struct RealHost<'a> {
+pub struct QemuHost<'a> {
     /// Folder with the VMs' QMP sockets.
     pub sockets: &'a Path,
     /// Folder that restores may use.
@@ -59,7 +59,7 @@ pub struct RealHost<'a> {
 
 /// Properties of the fabric that all configuration files share.
 #[derive(Debug, Clone)]
-pub struct Ground<'a> {
+pub struct ConfigWriter<'a> {
     /// The plan.
     pub plan: &'a Plan,
     /// The fabric's id.
@@ -72,7 +72,7 @@ pub struct Ground<'a> {
     pub realm: &'a str,
 }
 
-impl Ground<'_> {
+impl ConfigWriter<'_> {
     fn shared(&self) -> FabricConfig {
         FabricConfig::new(self.fabric, self.coordinators)
     }
@@ -88,7 +88,7 @@ impl Ground<'_> {
         let name = format!("c{id}");
         let (identity, data) = self.folders(Role::Coordinator, &name);
         let member =
-            MemberConfig { name: &name, identity: &identity, data: &data, observability: ANY };
+            MemberConfig { name: &name, identity: &identity, data: &data, observability: ANY_PORT };
         let [duration, renew, cutoff] = plan.lease_ms.map(|ms| format!("{ms}ms"));
         let (nodes, replicas, min_durable) = (plan.storage, plan.replicas, plan.min_durable);
         let mut more = watched(plan);
@@ -116,7 +116,8 @@ impl Ground<'_> {
     pub fn storage(&self, name: &str) -> String {
         let plan = self.plan;
         let (identity, data) = self.folders(Role::Storage, name);
-        let member = MemberConfig { name, identity: &identity, data: &data, observability: ANY };
+        let member =
+            MemberConfig { name, identity: &identity, data: &data, observability: ANY_PORT };
         let of_plan = format!(
             "capacity = \"{}\"\nsegment_size = \"16 MiB\"\nlimits = {{ min_free = \"{}\" }}\n{}",
             plan.capacity, plan.min_free, plan.storage_node_settings
@@ -129,7 +130,7 @@ impl Ground<'_> {
         let plan = self.plan;
         let (identity, data) = self.folders(Role::Node, host);
         let member =
-            MemberConfig { name: host, identity: &identity, data: &data, observability: ANY };
+            MemberConfig { name: host, identity: &identity, data: &data, observability: ANY_PORT };
         let times = format!(
             "limits = {{ read_size = \"1 MiB\", in_flight = \"16 MiB\" }}\n\
              jobs = {{ barrier_interval = \"{}\", busy_first = \"20ms\", busy_ceiling = \"200ms\", merge_wait = \"{}\", \
@@ -155,7 +156,7 @@ impl Ground<'_> {
 
     /// `node.toml` of the agent on a host with real VMs.
     #[must_use]
-    pub fn node_with_qemu(&self, host: &str, real: &RealHost<'_>) -> String {
+    pub fn node_with_qemu(&self, host: &str, real: &QemuHost<'_>) -> String {
         let qemu = format!(
             "qemu = {{ sockets = {}, images = [{}], {} }}",
             text(real.sockets.display()),

@@ -12,7 +12,7 @@ use outrider_proto::role::Role;
 use tempfile::TempDir;
 
 use crate::binary::Program;
-use crate::config::{Ground, REALM};
+use crate::config::{ConfigWriter, REALM};
 use crate::eventually;
 use crate::http;
 use crate::operator::Operator;
@@ -38,21 +38,21 @@ pub struct Fabric {
     pub lab: LabControl,
     /// The fabric's operator.
     pub operator: Operator,
-    /// The fabric's certificate authority.
+    /// The fabric's CA.
     pub ca: FabricCa,
     /// Addresses of the coordinators.
     pub addresses: Vec<String>,
     /// The plan from which the fabric was started.
     pub plan: Plan,
     // Must be dropped last, after the processes have ended.
-    folder: Folder,
+    folder: TestFolder,
 }
 
 /// A temporary folder. It is kept if the test fails and `OUTRIDER_TEST_KEEP` is set.
 #[derive(Debug)]
-pub(crate) struct Folder(Option<TempDir>);
+pub(crate) struct TestFolder(Option<TempDir>);
 
-impl Folder {
+impl TestFolder {
     pub(crate) fn new(dir: TempDir) -> Self {
         Self(Some(dir))
     }
@@ -67,7 +67,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestFolder {
     fn drop(&mut self) {
         let keep = std::thread::panicking() && std::env::var_os("OUTRIDER_TEST_KEEP").is_some();
         if let Some(dir) = self.0.take().filter(|_| keep) {
@@ -77,17 +77,17 @@ impl Drop for Folder {
 }
 
 /// The coordinators, storage nodes and operator of a fabric, without its hosts.
-pub(crate) struct Core {
+pub(crate) struct FabricCore {
     pub(crate) coordinators: Vec<Process>,
     pub(crate) storage: Vec<Process>,
     pub(crate) operator: Operator,
     pub(crate) ca: FabricCa,
     pub(crate) addresses: Vec<String>,
     // Must be dropped last, after the processes have ended.
-    pub(crate) folder: Folder,
+    pub(crate) folder: TestFolder,
 }
 
-impl Core {
+impl FabricCore {
     /// Starts the processes, and issues identities for the plan's hosts.
     pub(crate) async fn start(plan: &Plan) -> Self {
         let dir = tempfile::Builder::new().prefix("outrider-").tempdir().expect("a folder");
@@ -115,13 +115,13 @@ impl Core {
                 ca.issue(role, &name, DAY).expect("issued").save(&place).expect("saved");
             }
         }
-        let enrolment = ca.enrolment(&kek).expect("an enrolment authority");
+        let enrolment = ca.enrolment(&kek).expect("an enrolment CA");
         for name in names("c", plan.coordinators) {
             let place = identity_dir(dir.path(), Role::Coordinator, &name);
             enrolment.save(&place).expect("saved");
         }
         let (coordinators, addresses) = start_coordinators(plan, ca.fabric(), dir.path()).await;
-        let ground = Ground {
+        let ground = ConfigWriter {
             plan,
             fabric: ca.fabric(),
             dir: dir.path(),
@@ -140,13 +140,13 @@ impl Core {
         }
         let identity = identity_dir(dir.path(), Role::Operator, "op");
         let operator = Operator::new(addresses.clone(), identity);
-        Self { coordinators, storage, operator, ca, addresses, folder: Folder(Some(dir)) }
+        Self { coordinators, storage, operator, ca, addresses, folder: TestFolder(Some(dir)) }
     }
 
     /// The shared properties of the configuration files.
-    pub(crate) fn ground<'a>(&'a self, plan: &'a Plan) -> Ground<'a> {
+    pub(crate) fn ground<'a>(&'a self, plan: &'a Plan) -> ConfigWriter<'a> {
         let fabric = self.ca.fabric();
-        Ground { plan, fabric, dir: self.dir(), coordinators: &self.addresses, realm: REALM }
+        ConfigWriter { plan, fabric, dir: self.dir(), coordinators: &self.addresses, realm: REALM }
     }
 
     /// The fabric's folder.
@@ -177,15 +177,15 @@ pub(crate) async fn settled(operator: &Operator, plan: &Plan) {
 impl Fabric {
     /// Starts all processes, and waits until all hosts are up and the layout exists.
     pub async fn start(plan: Plan) -> Self {
-        Self::around(Core::start(&plan).await, plan).await
+        Self::around(FabricCore::start(&plan).await, plan).await
     }
 
     /// Starts a fabric whose data folders are in `dir`, with new certificates and addresses.
     pub async fn reopen(plan: Plan, dir: TempDir, fabric: &str, kek: KeyEncryptionKey) -> Self {
-        Self::around(Core::start_in(&plan, dir, fabric, kek).await, plan).await
+        Self::around(FabricCore::start_in(&plan, dir, fabric, kek).await, plan).await
     }
 
-    async fn around(core: Core, plan: Plan) -> Self {
+    async fn around(core: FabricCore, plan: Plan) -> Self {
         let ground = core.ground(&plan);
         let mut lab_process = Process::start("lab", "cluster", core.dir(), &ground.lab());
         let lab_address = only_address(&mut lab_process).await;
@@ -203,7 +203,7 @@ impl Fabric {
         for process in &mut agents {
             process.ready().await;
         }
-        let Core { coordinators, storage, operator, ca, addresses, folder } = core;
+        let FabricCore { coordinators, storage, operator, ca, addresses, folder } = core;
         let fabric = Self {
             coordinators,
             storage,
@@ -221,10 +221,10 @@ impl Fabric {
     }
 
     /// Starts the agent of an unmanned host, with the identity that is stored for it.
-    pub async fn man(&mut self, host: &str) {
+    pub async fn start_agent(&mut self, host: &str) {
         let lab = only_address(&mut self.lab_process).await;
         let dir = self.folder.path();
-        let ground = Ground {
+        let ground = ConfigWriter {
             plan: &self.plan,
             fabric: self.ca.fabric(),
             dir,
@@ -242,7 +242,7 @@ impl Fabric {
     pub async fn restart_agent_with(&mut self, host: &str, settings: &str) {
         settings.clone_into(&mut self.plan.node_settings);
         let lab = only_address(&mut self.lab_process).await;
-        let ground = Ground {
+        let ground = ConfigWriter {
             plan: &self.plan,
             fabric: self.ca.fabric(),
             dir: self.folder.path(),
@@ -260,7 +260,7 @@ impl Fabric {
         let dir = self.folder.path();
         let place = identity_dir(dir, Role::Storage, &name);
         self.ca.issue(Role::Storage, &name, DAY).expect("issued").save(&place).expect("saved");
-        let ground = Ground {
+        let ground = ConfigWriter {
             plan: &self.plan,
             fabric: self.ca.fabric(),
             dir,
@@ -372,7 +372,7 @@ async fn start_coordinators(plan: &Plan, fabric: &str, dir: &Path) -> (Vec<Proce
     for _ in 0..5 {
         let unused = |_| ports::unused(plan.address).expect("a port").to_string();
         let addresses: Vec<String> = (0..plan.coordinators).map(unused).collect();
-        let ground = Ground { plan, fabric, dir, coordinators: &addresses, realm: REALM };
+        let ground = ConfigWriter { plan, fabric, dir, coordinators: &addresses, realm: REALM };
         let mut started: Vec<Process> = (0..plan.coordinators)
             .map(|place| {
                 let config = ground.coordinator(place);

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 /// The name in every coordinator's certificate.
-const NAME: &str = "coordinator.outrider.internal";
+const SERVER_NAME: &str = "coordinator.outrider.internal";
 
 /// An HTTPS client for one address.
 #[derive(Debug, Clone)]
@@ -73,12 +73,12 @@ impl Client {
             "30",
         ]);
         curl.arg("--cacert").arg(&self.authority);
-        curl.args(["--resolve", &format!("{NAME}:{port}:{}", self.address.ip())]);
+        curl.args(["--resolve", &format!("{SERVER_NAME}:{port}:{}", self.address.ip())]);
         curl.args(["--request", method]);
         for header in &self.headers {
             curl.args(["--header", header]);
         }
-        curl.arg(format!("https://{NAME}:{port}{path}"));
+        curl.arg(format!("https://{SERVER_NAME}:{port}{path}"));
         curl
     }
 

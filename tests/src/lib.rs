@@ -13,7 +13,7 @@
 //! | [`config`] | the configuration files |
 //! | `plan` | the processes and settings of a fabric |
 //! | [`fabric`] | all processes of a fabric together |
-//! | [`far`] | a second simulated cluster in the same fabric |
+//! | [`second_cluster`] | a second simulated cluster in the same fabric |
 //! | [`operator`] | an operator's calls over gRPC, and the command line |
 //! | [`command`] | commands that must succeed or be refused |
 //! | [`http`] | metrics and health of a process |
@@ -21,30 +21,30 @@
 //! | [`browser`] | the console, as a person uses it |
 //! | [`idle_vm`] | a QEMU VM that uses no processor time |
 //! | [`install`] | the command line that installs an agent |
-//! | [`lost`] | loss and recovery of coordinators |
-//! | [`judge`] | checks that restores are exact and hosts are clean |
-//! | [`oracle`] | counts the copies of a recovery point in the segment files |
-//! | [`random`] | random operation, judged by what VMs had on their disks |
-//! | [`real`] | a fabric with real VMs: QEMU instead of the simulated cluster |
+//! | [`coordinator_loss`] | loss and recovery of coordinators |
+//! | [`assertions`] | checks that restores are exact and hosts are clean |
+//! | [`oracle`] | counts the replicas of a recovery point in the segment files |
+//! | [`soak`] | random operation, verified against what VMs had on their disks |
+//! | [`qemu`] | a fabric with real VMs: QEMU instead of the simulated cluster |
 //! | [`restores`] | restore requests and their results |
-//! | [`sabotage`] | power cuts and bit rot in a storage node's files |
+//! | [`corruption`] | power cuts and bit rot in a storage node's files |
 //! | [`small_disk`] | a file system that a test can fill |
 //! | [`otlp`] | an OTLP receiver |
 //! | [`wait`] | waits for states instead of fixed times |
 
+pub mod assertions;
 pub mod binary;
 #[cfg(target_os = "linux")]
 pub mod browser;
 pub mod command;
 pub mod config;
+pub mod coordinator_loss;
+pub mod corruption;
 pub mod fabric;
-pub mod far;
 pub mod http;
 pub mod https;
 pub mod idle_vm;
 pub mod install;
-pub mod judge;
-pub mod lost;
 pub mod operator;
 pub mod oracle;
 pub mod otlp;
@@ -52,12 +52,12 @@ mod plan;
 #[cfg(target_os = "linux")]
 pub mod power;
 pub mod process;
-pub mod random;
 #[cfg(target_os = "linux")]
-pub mod real;
+pub mod qemu;
 pub mod restores;
-pub mod sabotage;
+pub mod second_cluster;
 pub mod small_disk;
+pub mod soak;
 
 pub mod wait;
 

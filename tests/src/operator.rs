@@ -17,7 +17,7 @@ use crate::binary::outrider;
 use crate::eventually;
 
 /// How long a call searches for a leader.
-const PATIENCE: Duration = Duration::from_secs(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An operator of a fabric.
 #[derive(Debug)]
@@ -68,7 +68,8 @@ impl Operator {
     where
         F: AsyncFn(OperatorClient<Channel>) -> Result<Response<R>, Status>,
     {
-        let answer = self.leader.call(PATIENCE, |channel| f(OperatorClient::new(channel))).await?;
+        let answer =
+            self.leader.call(LEADER_TIMEOUT, |channel| f(OperatorClient::new(channel))).await?;
         Ok(answer.into_inner())
     }
 

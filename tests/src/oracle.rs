@@ -1,4 +1,4 @@
-//! Counts the copies of a recovery point in the storage nodes' segment files.
+//! Counts the replicas of a recovery point in the storage nodes' segment files.
 //!
 //! It follows `docs/formats.md` and uses no code of the product, so it does not share its mistakes.
 //! The nodes may be running.
@@ -21,12 +21,12 @@ pub type Id = [u8; 32];
 
 /// What the disks hold of a recovery point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OnDisk {
+pub struct StoredReplicas {
     /// Number of records in its tree, without those below missing pages.
     pub records: usize,
     /// Number of them that are intact on no disk.
     pub missing: usize,
-    /// The number of intact copies of the record that has the fewest.
+    /// The number of intact replicas of the record that has the fewest.
     pub fewest_copies: usize,
 }
 
@@ -68,7 +68,7 @@ fn scan(segment: &[u8], found: &mut BTreeMap<Id, Vec<u8>>) {
 
 /// Walks the tree below a manifest, given in hex, through the folders of storage nodes.
 #[must_use]
-pub fn examine(folders: &[PathBuf], manifest: &str) -> OnDisk {
+pub fn examine(folders: &[PathBuf], manifest: &str) -> StoredReplicas {
     let disks: Vec<_> = folders.iter().map(|folder| records(folder)).collect();
     let manifest = blake3::Hash::from_hex(manifest).expect("32 bytes in hex");
     let (mut open, mut copies) = (vec![*manifest.as_bytes()], BTreeMap::new());
@@ -85,7 +85,7 @@ pub fn examine(folders: &[PathBuf], manifest: &str) -> OnDisk {
             open.extend(children.map(|link| id(&link[level..])));
         }
     }
-    OnDisk {
+    StoredReplicas {
         records: copies.len(),
         missing: copies.values().filter(|copies| **copies == 0).count(),
         fewest_copies: copies.into_values().min().unwrap_or(0),
@@ -103,14 +103,14 @@ fn id(bytes: &[u8]) -> Id {
 impl Fabric {
     /// What the folders of all storage nodes hold of a point.
     #[must_use]
-    pub fn on_disk(&self, point: &rpc::Point) -> OnDisk {
+    pub fn on_disk(&self, point: &rpc::Point) -> StoredReplicas {
         let names: Vec<&str> = self.storage.iter().map(crate::process::Process::name).collect();
         self.on_disks_of(point, &names)
     }
 
     /// What the folders of these storage nodes hold of a point.
     #[must_use]
-    pub fn on_disks_of(&self, point: &rpc::Point, nodes: &[&str]) -> OnDisk {
+    pub fn on_disks_of(&self, point: &rpc::Point, nodes: &[&str]) -> StoredReplicas {
         let folders: Vec<_> =
             nodes.iter().map(|n| self.storage_dir(self.storage_place(n))).collect();
         examine(&folders, &point.manifest_id)
@@ -120,7 +120,7 @@ impl Fabric {
     pub fn assert_stored(&self, point: &rpc::Point, copies: usize) {
         let found = self.on_disk(point);
         let stored = found.records > 2 && found.fewest_copies >= copies.max(1);
-        assert!(stored, "{copies} copies of point {}: {found:?}", point.point_id);
+        assert!(stored, "{copies} replicas of point {}: {found:?}", point.point_id);
     }
 
     /// The position of a storage node in [`Fabric::storage`].

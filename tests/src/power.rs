@@ -16,14 +16,14 @@
 //! | [`site`] | identities, file systems, and the services that use them |
 //! | [`recover`] | reads the files that a cut has left |
 //! | [`campaign`] | runs storms and cuts, and checks the results |
-//! | [`broken`] | disks that fail or are full |
+//! | [`disk_faults`] | disks that fail or are full |
 //! | [`coordinators`], [`storage`] | what these services acknowledge and must keep |
 
 mod backups;
-pub mod broken;
 pub mod campaign;
 pub mod coordinators;
 pub mod disk;
+pub mod disk_faults;
 pub mod machine;
 pub mod recover;
 pub mod site;

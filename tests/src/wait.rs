@@ -8,7 +8,7 @@ use tokio::time::Instant;
 pub const DEADLINE: Duration = Duration::from_secs(90);
 
 /// Polling interval for states without events.
-const LOOK: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Calls `probe` until it succeeds. Panics with its last error after [`DEADLINE`].
 pub async fn eventually<T>(what: &str, probe: impl AsyncFnMut() -> Result<T, String>) -> T {
@@ -26,9 +26,9 @@ pub async fn within<T>(
         match probe().await {
             Ok(answer) => return answer,
             Err(reason) if Instant::now() >= until => {
-                panic!("waited {deadline:?} in vain until {what}: {reason}")
+                panic!("timed out after {deadline:?} waiting until {what}: {reason}")
             }
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

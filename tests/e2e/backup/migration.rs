@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use outrider_format::segment::SegmentKind;
 use outrider_lab::{GateSpec, HoldSpec, MigrationKind, WaitFor, When};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::{get, metric};
-use outrider_tests::sabotage;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -239,7 +239,7 @@ async fn a_vm_that_leaves_before_its_checkpoint_has_a_name_is_backed_up_where_it
 pub(crate) async fn quiet(fabric: &Fabric) {
     let folder = fabric.storage_dir(0);
     let arrived =
-        || [SegmentKind::Data, SegmentKind::Journals].map(|kind| sabotage::count(&folder, kind));
+        || [SegmentKind::Data, SegmentKind::Journals].map(|kind| corruption::count(&folder, kind));
     let (mut before, mut since) = (arrived(), Instant::now());
     eventually("nothing new arrives", async || {
         let now = arrived();

@@ -8,7 +8,7 @@ use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::role::Role;
 use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::Program;
-use outrider_tests::config::{Ground, REALM};
+use outrider_tests::config::{ConfigWriter, REALM};
 use outrider_tests::fabric::{DAY, MIB, free_address};
 use outrider_tests::process::Process;
 use outrider_tests::wait::DEADLINE;
@@ -23,7 +23,7 @@ async fn add(fabric: &mut Fabric) {
     let identity = fabric.identity(Role::Coordinator, &name);
     fabric.ca.issue(Role::Coordinator, &name, DAY).expect("issued").save(&identity).expect("saved");
     fabric.addresses.push(free_address().to_string());
-    let ground = Ground {
+    let ground = ConfigWriter {
         plan: &fabric.plan,
         fabric: fabric.ca.fabric(),
         dir: fabric.dir(),

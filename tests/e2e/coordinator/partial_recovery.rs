@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::BackupKind;
+use outrider_tests::coordinator_loss::copy_folder;
+use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
-use outrider_tests::lost::copy_folder;
 use outrider_tests::operator::Operator;
-use outrider_tests::sabotage;
 use outrider_tests::{Fabric, Plan, eventually};
 
 const VM: &str = "erp";
@@ -62,7 +62,7 @@ async fn an_older_copy_serves_for_a_damaged_one_and_a_point_that_lacks_chunks_is
     fabric.settled().await;
     let storage = fabric.storage_dir(0);
     let data = || {
-        let all = sabotage::segments(&storage).into_iter();
+        let all = corruption::segments(&storage).into_iter();
         all.filter(|(_, header)| header.kind == SegmentKind::Data).map(|(path, _)| path)
     };
     let before: Vec<(PathBuf, u64)> = data()

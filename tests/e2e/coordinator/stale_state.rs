@@ -7,11 +7,11 @@ use std::ffi::OsString;
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
+use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
-use outrider_tests::lost::copy_folder;
 use outrider_tests::operator::run;
 use outrider_tests::process::Process;
-use outrider_tests::{Fabric, Plan, eventually, sabotage};
+use outrider_tests::{Fabric, Plan, corruption, eventually};
 
 pub(crate) fn plan(coordinators: usize, storage: usize, min_durable: usize) -> Plan {
     let hosts = vec!["alpha".to_owned()];
@@ -244,10 +244,10 @@ async fn a_lost_point_that_lacks_its_pages_keeps_its_data() {
     fabric.storage[0].kill();
     put_coordinator_back(&mut fabric);
     let folder = fabric.storage_dir(0);
-    assert!(sabotage::ruin(&folder, SegmentKind::Pages, 0) > 0);
+    assert!(corruption::corrupt(&folder, SegmentKind::Pages, 0) > 0);
     // A state backup might list the point.
     std::fs::remove_dir_all(folder.join("state-copies")).expect("removed");
-    let below = sabotage::good_records(&folder);
+    let below = corruption::intact_records(&folder);
     assert!(!below.is_empty());
     fabric.start_coordinator(0).await;
     fabric.start_storage(0..1).await;
@@ -258,6 +258,6 @@ async fn a_lost_point_that_lacks_its_pages_keeps_its_data() {
     .await;
     assert!(fabric.operator.points("erp").await.is_empty());
     let end = done(&fabric, &["storage", "gc", "run", "--wait"]);
-    assert!(sabotage::good_records(&folder).is_superset(&below), "{end}");
+    assert!(corruption::intact_records(&folder).is_superset(&below), "{end}");
     assert!(end.to_string().contains("bring back the disk"), "{end}");
 }

@@ -270,6 +270,8 @@ fn without_default_features_the_program_has_nothing_of_tools_or_tests() {
             "--prefix",
             "none",
         ]);
+        // Features as `cargo install` selects them, whatever the developer has configured.
+        tree.env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION");
         let output = tree.args(features).output().expect("cargo runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8_lossy(&output.stdout);

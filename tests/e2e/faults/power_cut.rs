@@ -4,9 +4,9 @@
 //! selects them.
 #![cfg(target_os = "linux")]
 
-use outrider_tests::power::broken::{Fault, ends_and_loses_nothing};
-use outrider_tests::power::campaign::{Plan, run};
+use outrider_tests::power::campaign::{CampaignPlan, run};
 use outrider_tests::power::coordinators::Coordinators;
+use outrider_tests::power::disk_faults::{DiskFault, assert_exits_without_loss};
 use outrider_tests::power::machine::Tools;
 use outrider_tests::power::site::FileSystem::{Ext4, Xfs};
 use outrider_tests::power::storage::StorageNodes;
@@ -19,14 +19,14 @@ fn setting(name: &str, or: u64) -> u64 {
 }
 
 /// The plan of a long run, from the environment.
-fn long() -> Plan {
+fn long() -> CampaignPlan {
     let cuts = setting("OUTRIDER_POWER_CUTS", 500) as usize;
     let seed = setting("OUTRIDER_POWER_SEED", 1);
-    Plan { seed, storms: cuts.div_ceil(CUTS), cuts: CUTS.min(cuts) }
+    CampaignPlan { seed, storms: cuts.div_ceil(CUTS), cuts: CUTS.min(cuts) }
 }
 
-fn short(cuts: usize) -> Plan {
-    Plan { seed: setting("OUTRIDER_POWER_SEED", 1), storms: 1, cuts }
+fn short(cuts: usize) -> CampaignPlan {
+    CampaignPlan { seed: setting("OUTRIDER_POWER_SEED", 1), storms: 1, cuts }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,14 +53,14 @@ async fn three_coordinators_know_every_point_that_they_committed() {
 async fn a_coordinator_ends_when_its_disk_fails_and_has_lost_nothing() {
     let Some(tools) = Tools::find() else { return };
     let subject = Coordinators::new(&[Ext4], usize::MAX, 0);
-    ends_and_loses_nothing(&tools, &subject, Fault::Errors).await;
+    assert_exits_without_loss(&tools, &subject, DiskFault::Errors).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_ends_when_its_disk_is_full_and_has_lost_nothing() {
     let Some(tools) = Tools::find() else { return };
     let subject = Coordinators::new(&[Ext4], usize::MAX, 0);
-    ends_and_loses_nothing(&tools, &subject, Fault::Full).await;
+    assert_exits_without_loss(&tools, &subject, DiskFault::Full).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@
 use outrider_lab::{Comparison, CreateVm, DiskSource, Relation, VmShape, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
-use outrider_tests::far::Far;
+use outrider_tests::second_cluster::SecondCluster;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -23,7 +23,7 @@ fn relation(mode: u16, state: u16) -> VmShape {
 }
 
 /// Creates a replica with content on the far host, and waits until the coordinator lists it.
-async fn replica(fabric: &Fabric, far: &Far, name: &str, size: u64) {
+async fn replica(fabric: &Fabric, far: &SecondCluster, name: &str, size: u64) {
     let disks = vec![DiskSource::Empty { size, block_size: 1 << 20 }];
     // It is a replica from the start: the fabric must never have seen it as anything else.
     let replication = vec![Relation { mode: RECEIVES, state: REPLICATING, health: 1 }];
@@ -42,7 +42,7 @@ async fn at(fabric: &Fabric, vm: &str, host: &str) {
 }
 
 /// Restores a point in the far cluster and compares it with its checkpoint.
-async fn restores_exactly(fabric: &Fabric, far: &Far, point: &rpc::Point) {
+async fn restores_exactly(fabric: &Fabric, far: &SecondCluster, point: &rpc::Point) {
     let name = format!("restored {}", point.point_id);
     let request = rpc::RestoreRequest {
         point_id: point.point_id.clone(),
@@ -61,7 +61,7 @@ async fn restores_exactly(fabric: &Fabric, far: &Far, point: &rpc::Point) {
     far.lab.delete_vm(&restored.id.to_string()).await.expect("deleted");
 }
 
-async fn assert_far_clean(far: &Far) {
+async fn assert_far_clean(far: &SecondCluster) {
     far.lab.wait(WaitFor::NoMerge { vm: VM.into() }, DEADLINE).await.expect("merged");
     let vm = far.lab.vm(VM).await.expect("there");
     assert!(vm.checkpoints.is_empty() && vm.reference_points.is_empty(), "{vm:?}");

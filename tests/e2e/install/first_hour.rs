@@ -192,7 +192,7 @@ fn a_failed_init_or_first_start_leaves_nothing_behind() {
 }
 
 #[test]
-fn all_faults_of_a_file_are_in_one_answer() {
+fn all_problems_of_a_file_are_reported_at_once() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("storage.toml");
     std::fs::write(

@@ -6,7 +6,7 @@ use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::Installation;
 use outrider_tests::binary::Program;
-use outrider_tests::config::{Ground, RealHost};
+use outrider_tests::config::{ConfigWriter, QemuHost};
 use outrider_tests::fabric::{DAY, MIB};
 use outrider_tests::operator::Operator;
 use outrider_tests::process::Process;
@@ -51,7 +51,7 @@ impl LibvirtFabric {
 
     pub(super) fn agent_config(&self, host: &str, hypervisor: &str, settings: &str) -> String {
         let Fabric { plan, ca, addresses, .. } = &self.fabric;
-        let ground = Ground {
+        let ground = ConfigWriter {
             plan,
             fabric: ca.fabric(),
             dir: self.fabric.dir(),
@@ -61,7 +61,7 @@ impl LibvirtFabric {
         let sockets = Path::new(IMAGES).join("sockets");
         let config = ground.node_with_qemu(
             host,
-            &RealHost { sockets: &sockets, images: IMAGES.as_ref(), more: settings },
+            &QemuHost { sockets: &sockets, images: IMAGES.as_ref(), more: settings },
         );
         config.replace("hypervisor = \"qemu\"", &format!("hypervisor = {hypervisor:?}"))
     }

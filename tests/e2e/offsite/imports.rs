@@ -6,9 +6,9 @@ use outrider_lab::{DiskSource, GuestWrite};
 use outrider_proto::rpc::imports_client::ImportsClient;
 use outrider_proto::rpc::{self, BackupKind, CommitOutcome};
 use outrider_tests::command::{cli, done, refused, text};
+use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, restored};
-use outrider_tests::sabotage::ruin_disks;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;
 
@@ -47,7 +47,7 @@ async fn a_folder_repairs_a_damaged_point_and_brings_a_removed_one_back() {
     assert_eq!(sent(&done(&fabric, &import)), 0, "the fabric has everything");
 
     for place in 0..2 {
-        assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
+        assert!(corrupt_disk_chunks(&fabric.storage_dir(place)) > 0);
     }
     assert_eq!(cli(&fabric, &["verify", "content", "--vm", VM]).code, Some(1));
     assert_eq!(done(&fabric, &import)["points"][0]["point_id"], point.point_id.as_str());

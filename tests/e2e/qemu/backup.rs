@@ -12,7 +12,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::{Format, Installation, NewVm, Shape};
 use outrider_tests::Plan;
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::RealFabric;
+use outrider_tests::qemu::QemuFabric;
 use serde_json::json;
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
@@ -29,7 +29,7 @@ macro_rules! fabric {
     };
     ($start:ident, $more:expr) => {
         match Installation::for_test() {
-            Some(installation) => RealFabric::$start(Plan::default(), &installation, $more).await,
+            Some(installation) => QemuFabric::$start(Plan::default(), &installation, $more).await,
             None => return,
         }
     };
@@ -55,7 +55,7 @@ fn is_quiesced(point: &rpc::Point) -> bool {
 /// Asserts that the restored guest has everything that was on disk at `least`, and that its disks
 /// are intact.
 async fn assert_has_everything(
-    fabric: &mut RealFabric,
+    fabric: &mut QemuFabric,
     point: &rpc::Point,
     host: &str,
     least: u64,

@@ -5,7 +5,7 @@
 use outrider_proto::rpc::BackupKind;
 use outrider_qemulab::{Format, Installation, NewVm, Shape};
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::RealFabric;
+use outrider_tests::qemu::QemuFabric;
 use outrider_tests::{Plan, eventually};
 
 fn small(name: &str, agent: bool) -> NewVm {
@@ -22,7 +22,7 @@ fn small(name: &str, agent: bool) -> NewVm {
 async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_boot_fails_the_check_only()
  {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start(Plan::default(), &installation, "").await;
+    let mut fabric = QemuFabric::start(Plan::default(), &installation, "").await;
     fabric.vm_with(small("web", true)).await;
     let has_agent =
         fabric.cluster.vm("web").expect("it runs").guest.ready().await.expect("up").agent;
@@ -92,7 +92,7 @@ async fn a_restored_vm_is_called_booted_for_what_was_seen_and_one_that_does_not_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_test_restore_by_the_groups_rule_leaves_no_process_and_no_file() {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start(Plan::default(), &installation, "").await;
+    let mut fabric = QemuFabric::start(Plan::default(), &installation, "").await;
     fabric.vm_with(small("web", true)).await;
     let has_agent =
         fabric.cluster.vm("web").expect("it runs").guest.ready().await.expect("up").agent;

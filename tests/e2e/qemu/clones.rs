@@ -5,7 +5,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::Installation;
 use outrider_tests::Plan;
 use outrider_tests::idle_vm::IdleVm;
-use outrider_tests::real::RealFabric;
+use outrider_tests::qemu::QemuFabric;
 use outrider_tests::wait::eventually;
 use serde_json::Value;
 use uuid::Uuid;
@@ -14,7 +14,7 @@ const SIZE: usize = 1 << 20;
 const UUID: Uuid = Uuid::from_u128(0x6c1a_0f6e_0000_4000_8000_0000_0000_0001);
 
 /// Starts a VM whose disk is filled with the first byte of its name.
-fn start(fabric: &RealFabric, name: &str, uuid: Uuid, host: &str, socket: &str) -> IdleVm {
+fn start(fabric: &QemuFabric, name: &str, uuid: Uuid, host: &str, socket: &str) -> IdleVm {
     let disk = fabric.dir().join(format!("{name}.raw"));
     if !disk.exists() {
         std::fs::write(&disk, vec![name.as_bytes()[0]; SIZE]).expect("a disk");
@@ -23,14 +23,14 @@ fn start(fabric: &RealFabric, name: &str, uuid: Uuid, host: &str, socket: &str) 
     IdleVm::start_as(name, uuid, disk, &sockets.join(format!("{socket}.qmp"))).expect("QEMU")
 }
 
-fn cli(fabric: &RealFabric, args: &[&str]) -> Value {
+fn cli(fabric: &QemuFabric, args: &[&str]) -> Value {
     let outcome = tokio::task::block_in_place(|| fabric.operator.cli(args));
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     outcome.json()
 }
 
 /// Waits until exactly these VMs run, as (name, host, whether it has the original's id).
-async fn running(fabric: &RealFabric, expected: &[(&str, &str, bool)]) {
+async fn running(fabric: &QemuFabric, expected: &[(&str, &str, bool)]) {
     eventually("the expected VMs run", async || {
         let listed = cli(fabric, &["vm", "list", "--json"]);
         let all = listed["vms"].as_array().into_iter().flatten();
@@ -49,7 +49,7 @@ async fn running(fabric: &RealFabric, expected: &[(&str, &str, bool)]) {
 }
 
 /// Backs a VM up, and checks that the point holds the disk of the VM with this name.
-async fn back_up(fabric: &RealFabric, name: &str) -> rpc::Point {
+async fn back_up(fabric: &QemuFabric, name: &str) -> rpc::Point {
     let point = fabric.operator.backed_up(name, BackupKind::Incremental).await;
     let to = fabric.dir().join(&point.point_id).display().to_string();
     let args = ["export", "--json", "--point", &point.point_id, "--to", &to, "--format", "raw"];
@@ -58,7 +58,7 @@ async fn back_up(fabric: &RealFabric, name: &str) -> rpc::Point {
     point
 }
 
-async fn alarm_names(fabric: &RealFabric, text: &str) {
+async fn alarm_names(fabric: &QemuFabric, text: &str) {
     eventually("an alarm names the clone", async || {
         let alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarms;
         if alarms.iter().any(|alarm| alarm.contains(text)) {
@@ -73,7 +73,7 @@ async fn alarm_names(fabric: &RealFabric, text: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_original_keeps_its_history_through_restarts_and_on_the_host_of_its_clone() {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start(Plan::default(), &installation, "").await;
+    let mut fabric = QemuFabric::start(Plan::default(), &installation, "").await;
     let original = start(&fabric, "shop", UUID, "alpha", "shop");
     running(&fabric, &[("shop", "alpha", true)]).await;
     let first = back_up(&fabric, "shop").await;
@@ -100,7 +100,7 @@ async fn the_original_keeps_its_history_through_restarts_and_on_the_host_of_its_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_with_the_monitor_path_of_the_original_is_shown() {
     let Some(installation) = Installation::for_test() else { return };
-    let fabric = RealFabric::start(Plan::default(), &installation, "").await;
+    let fabric = QemuFabric::start(Plan::default(), &installation, "").await;
     let _original = start(&fabric, "shop", UUID, "alpha", "shop");
     running(&fabric, &[("shop", "alpha", true)]).await;
     let copy = start(&fabric, "test", Uuid::new_v4(), "alpha", "shop");

@@ -16,7 +16,7 @@ use outrider_qemulab::Installation;
 use outrider_qemulab::Shape;
 use outrider_qemulab::guest::{Guest, Latency};
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::RealFabric;
+use outrider_tests::qemu::QemuFabric;
 use outrider_tests::{Plan, eventually};
 
 /// Rate at which the guest writes continuously, in bytes per second.
@@ -59,7 +59,7 @@ async fn idle(guest: &mut Guest) -> Latency {
     }
 }
 
-async fn read(fabric: &RealFabric, job: &rpc::Job, least: u64) {
+async fn read(fabric: &QemuFabric, job: &rpc::Job, least: u64) {
     eventually("the backup has read enough", async || {
         let now = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
         let bytes = now.stats.unwrap_or_default().read_bytes;
@@ -74,7 +74,7 @@ async fn read(fabric: &RealFabric, job: &rpc::Job, least: u64) {
 async fn what_following_a_real_vm_costs() {
     let Some(installation) = Installation::for_test() else { return };
     let more = "max_read_rate = \"4 MiB\"";
-    let mut fabric = RealFabric::start(Plan::default(), &installation, more).await;
+    let mut fabric = QemuFabric::start(Plan::default(), &installation, more).await;
     let name = "measured";
     fabric.vm(name, "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm(name).expect("it runs").guest;

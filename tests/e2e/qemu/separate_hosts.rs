@@ -9,15 +9,15 @@ use std::collections::BTreeSet;
 use outrider_proto::rpc::BackupKind;
 use outrider_qemulab::Installation;
 use outrider_qemulab::Shape;
-use outrider_qemulab::migrate::Abandoned;
+use outrider_qemulab::migrate::AbandonedTarget;
 use outrider_tests::fabric::MIB;
-use outrider_tests::real::RealFabric;
+use outrider_tests::qemu::QemuFabric;
 use outrider_tests::{Plan, eventually};
 
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
 const SLOW: &str = "max_read_rate = \"4 MiB\"";
 
-async fn host_is(fabric: &RealFabric, host: &str, state: &str) {
+async fn host_is(fabric: &QemuFabric, host: &str, state: &str) {
     eventually(&format!("{host} is {state}"), async || {
         let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
         let now = hosts.iter().find(|h| h.name == host).map(|h| h.state.clone());
@@ -28,7 +28,7 @@ async fn host_is(fabric: &RealFabric, host: &str, state: &str) {
 
 /// Asserts that the restored guest has everything that was on disk at `least`.
 async fn assert_has_everything(
-    fabric: &mut RealFabric,
+    fabric: &mut QemuFabric,
     id: &str,
     vm: &str,
     host: &str,
@@ -45,7 +45,7 @@ async fn assert_has_everything(
 async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_the_job_nor_commits()
 {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
+    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
     fabric.vm("traveller", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("traveller").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");
@@ -76,7 +76,7 @@ async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_th
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_is_cut_off_in_a_backup_and_joined_again_finishes_it() {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
+    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
     fabric.vm("islander", "alpha", Shape::Blockdev).await;
     let guest = &mut fabric.cluster.vm("islander").expect("it runs").guest;
     guest.write(1, 16 * MIB).await.expect("it writes");
@@ -109,7 +109,7 @@ async fn a_host_that_is_cut_off_in_a_backup_and_joined_again_finishes_it() {
 }
 
 /// Waits until the VM's QEMU has dropped its checkpoint in favour of a migration.
-async fn gave_way(fabric: &mut RealFabric, vm: &str) {
+async fn gave_way(fabric: &mut QemuFabric, vm: &str) {
     eventually("the checkpoint gives way", async || {
         let left = fabric.cluster.leftovers(vm, "").await.map_err(|e| e.to_string())?;
         let gone = left.iter().all(|line| line.starts_with("bitmap"));
@@ -120,14 +120,14 @@ async fn gave_way(fabric: &mut RealFabric, vm: &str) {
 
 /// Asserts that the target process of a failed migration does not run, and holds nothing of
 /// Outrider. (A bitmap may have arrived; it disappears with the process.)
-fn assert_abandoned(target: &Abandoned) {
+fn assert_abandoned(target: &AbandonedTarget) {
     assert_eq!(target.state, "inmigrate", "one running copy: {target:?}");
     assert!(target.left.iter().all(|line| line.starts_with("bitmap")), "{target:?}");
 }
 
 /// Checks that the job has ended on host "alpha" with a good point. The next backup must be exact,
 /// and so must one after a successful migration.
-async fn assert_all_is_well(fabric: &mut RealFabric, vm: &str, job: &str, before: u64) {
+async fn assert_all_is_well(fabric: &mut QemuFabric, vm: &str, job: &str, before: u64) {
     let job = fabric.operator.done(job).await;
     assert_eq!(job.host, "alpha", "{job:?}");
     println!("{:?} {:?}", job.attempts, job.stats);
@@ -154,7 +154,7 @@ async fn assert_all_is_well(fabric: &mut RealFabric, vm: &str, job: &str, before
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_the_point() {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
+    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
     if fabric.cluster.network().is_none() {
         // `start_apart` has reported the skip.
         return;
@@ -171,7 +171,7 @@ async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_
     let network = fabric.cluster.network().expect("a network");
     network.part(&["alpha", "beta"], true).expect("parted");
     // Neither QEMU process notices the broken link. The migration hangs, and the guest continues.
-    let status = fabric.cluster.hurry(&migration).await.expect("asked");
+    let status = fabric.cluster.unthrottle(&migration).await.expect("asked");
     let guest = &fabric.cluster.vm("castaway").expect("it runs").guest;
     guest.commits_beyond(guest.last_committed()).await.expect("it continues");
     assert_eq!(status, "active");
@@ -188,7 +188,7 @@ async fn a_link_that_breaks_in_a_migration_in_a_backup_costs_neither_the_vm_nor_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vm_whose_last_bytes_were_lost_in_a_migration_in_a_backup_continues_at_the_source() {
     let Some(installation) = Installation::for_test() else { return };
-    let mut fabric = RealFabric::start_apart(Plan::default(), &installation, SLOW).await;
+    let mut fabric = QemuFabric::start_apart(Plan::default(), &installation, SLOW).await;
     if fabric.cluster.network().is_none() {
         // `start_apart` has reported the skip.
         return;
@@ -200,7 +200,8 @@ async fn a_vm_whose_last_bytes_were_lost_in_a_migration_in_a_backup_continues_at
     let before = guest.commits_beyond(guest.last_committed()).await.expect("it commits");
 
     let job = fabric.in_the_middle("limbo", BackupKind::Full).await;
-    let migration = fabric.cluster.begin_to_the_brink("limbo", "beta").await.expect("it begins");
+    let migration =
+        fabric.cluster.begin_until_switchover("limbo", "beta").await.expect("it begins");
     gave_way(&mut fabric, "limbo").await;
     let network = fabric.cluster.network().expect("a network");
     network.part(&["alpha", "beta"], true).expect("parted");

@@ -4,9 +4,9 @@
 use outrider_lab::{Fault, FaultKind};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, refused, text};
+use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::run;
-use outrider_tests::sabotage::ruin_disks;
 use outrider_tests::{Fabric, Plan};
 
 /// The levels at which a point was verified, with a `!` before those that failed.
@@ -30,7 +30,7 @@ async fn corruption_fails_content_verification_and_a_check_of_the_source_repairs
     fails(&fabric, &["boot", "--vm", "unknown"], "no VM");
     let point = fabric.operator.backed_up("web", BackupKind::Full).await;
     done(&fabric, &["verify", "content", "--all"]);
-    assert!(ruin_disks(&fabric.storage_dir(0)) > 0);
+    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
     done(&fabric, &["verify", "presence", "--point", &point.point_id[..8]]);
     fails(&fabric, &["content", "--vm", "web"], "FAILED");
     assert_eq!(results(&fabric, &point).await, ["presence", "!content"]);

@@ -6,7 +6,7 @@ use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
-use outrider_tests::{Fabric, Plan, eventually, sabotage};
+use outrider_tests::{Fabric, Plan, corruption, eventually};
 
 use crate::retention::lifecycle::{collected, quick};
 
@@ -22,12 +22,12 @@ async fn a_damaged_point_holds_up_nothing_and_keeps_its_data_until_it_is_deleted
     let plan = Plan { storage: 3, replicas: 2, min_durable: 2, ..quick("1s") };
     let mut fabric = Fabric::start(plan).await;
     let folders: Vec<_> = (0..3).map(|place| fabric.storage_dir(place)).collect();
-    let on_disks = || folders.iter().flat_map(|folder| sabotage::good_records(folder));
+    let on_disks = || folders.iter().flat_map(|folder| corruption::intact_records(folder));
     let on_disks = || on_disks().collect::<std::collections::BTreeSet<_>>();
     let damaged = point_of(&fabric, "damaged", 2).await;
     for (node, folder) in fabric.storage.iter_mut().zip(&folders) {
         node.kill();
-        sabotage::ruin(folder, SegmentKind::Pages, 0);
+        corruption::corrupt(folder, SegmentKind::Pages, 0);
     }
     let below = on_disks();
     fabric.storage.iter_mut().for_each(Process::restart);

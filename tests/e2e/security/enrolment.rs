@@ -65,7 +65,7 @@ async fn a_host_joins_by_a_token_and_takes_a_backup() {
     let identity = Identity::load(&fabric.identity(Role::Node, "gamma")).expect("an identity");
     assert_eq!(identity.peer().to_string(), "node/gamma");
 
-    fabric.man("gamma").await;
+    fabric.start_agent("gamma").await;
     fabric.vm("one", "gamma", 8 * MIB).await;
     let point = fabric.operator.backed_up("one", BackupKind::Full).await;
     assert_eq!(point.hosts, ["gamma"]);
@@ -78,7 +78,7 @@ async fn a_host_joins_by_a_token_and_takes_a_backup() {
     std::fs::remove_file(certificate(&fabric, korean)).expect("removed");
     let outcome = join(&fabric, &text, Role::Node, korean);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
-    fabric.man(korean).await;
+    fabric.start_agent(korean).await;
 
     // A third machine exceeds the token's limit.
     let outcome = join(&fabric, &text, Role::Node, "delta");
@@ -188,7 +188,7 @@ async fn certificates_are_renewed_before_they_end_and_work_continues() {
     let first = std::fs::read(certificate(&fabric, "gamma")).expect("there");
     let identity = Identity::load(&fabric.identity(Role::Node, "gamma")).expect("an identity");
     let ends = identity.not_after_unix();
-    fabric.man("gamma").await;
+    fabric.start_agent("gamma").await;
     fabric.vm("one", "gamma", 8 * MIB).await;
     eventually("the first certificate is replaced and has ended", async || {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);

@@ -1,6 +1,6 @@
 //! Wrapped keys are records of their own on every storage node.
 
-use outrider_tests::lost::copy_folder;
+use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::{Fabric, Plan, eventually};
 
 use crate::coordinator::stale_state::{

@@ -11,7 +11,7 @@ use outrider_tests::binary::{Program, libfaketime};
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
-use outrider_tests::{Fabric, Plan, eventually, sabotage};
+use outrider_tests::{Fabric, Plan, corruption, eventually};
 use serde_json::Value;
 
 use crate::storage::layout::VM;
@@ -197,7 +197,7 @@ async fn a_surplus_copy_is_removed_only_after_the_replicas_have_read_theirs() {
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     settled(&fabric).await;
     // The index of s2 still lists these records.
-    assert!(sabotage::ruin_data(&fabric.storage_dir(1)) > 100);
+    assert!(corruption::corrupt_data(&fabric.storage_dir(1)) > 100);
     done(&fabric, &["storage", "layout", "apply", "--copies", "1", "--wait"]);
     done(&fabric, &["storage", "gc", "run", "--wait"]);
     fabric.assert_stored(&point, 1);
@@ -398,7 +398,7 @@ async fn deleting_a_damaged_point_ends_the_repair_that_blocks_garbage_collection
     fabric.lab.guest_write(GuestWrite::at("damaged", 0, 0, 8 * MIB, 77)).await.expect("written");
     let damaged = fabric.operator.backed_up("damaged", BackupKind::Full).await;
     for place in 0..3 {
-        sabotage::ruin_disks(&fabric.storage_dir(place));
+        corruption::corrupt_disk_chunks(&fabric.storage_dir(place));
     }
     assert_ne!(cli(&fabric, &["storage", "verify"]).code, Some(0));
     eventually("the damage is known", async || {
@@ -432,7 +432,7 @@ async fn deleting_a_damaged_point_ends_the_repair_that_blocks_garbage_collection
     done(&fabric, &["point", "delete", &intact.point_id, "--last"]);
     crate::retention::lifecycle::collected(&fabric).await;
     for place in 0..2 {
-        let left = sabotage::good_records(&fabric.storage_dir(place));
+        let left = corruption::intact_records(&fabric.storage_dir(place));
         assert!(left.len() < 8, "{} records of removed points are left", left.len());
     }
 }

@@ -13,7 +13,7 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::http::ask;
 use outrider_tests::process::Process;
 use outrider_tests::wait::DEADLINE;
-use outrider_tests::{Fabric, Plan, eventually, sabotage};
+use outrider_tests::{Fabric, Plan, corruption, eventually};
 use rand::prelude::*;
 use serde_json::Value;
 
@@ -40,7 +40,7 @@ async fn copies_are_right(fabric: &Fabric, dead: &[&str]) {
     let groups = now["groups"].as_array().expect("a list");
     let alive = fabric.storage.iter().enumerate().filter(|(_, p)| !dead.contains(&p.name()));
     let held: BTreeMap<String, BTreeSet<ChunkId>> = alive
-        .map(|(place, p)| (p.name().to_owned(), sabotage::ids(&fabric.storage_dir(place))))
+        .map(|(place, p)| (p.name().to_owned(), corruption::ids(&fabric.storage_dir(place))))
         .collect();
     let all: BTreeSet<&ChunkId> = held.values().flatten().collect();
     assert!(all.len() > 20, "there is data: {}", all.len());
@@ -242,9 +242,9 @@ async fn a_read_only_node_stores_nothing_and_is_ready_again_only_when_it_has_cau
     fabric.operator.backed_up(VM, BackupKind::Full).await;
     restart_with(&mut fabric, 0, "read_only = true").await;
     layout(&fabric, "it says so", |now| node(now, "s1")["state"] == "read-only").await;
-    let before = sabotage::ids(&fabric.storage_dir(0));
+    let before = corruption::ids(&fabric.storage_dir(0));
     fabric.assert_next_incremental_is_exact(VM, 2).await;
-    assert_eq!(sabotage::ids(&fabric.storage_dir(0)), before);
+    assert_eq!(corruption::ids(&fabric.storage_dir(0)), before);
 
     fabric.storage[1].stop().await;
     restart_with(&mut fabric, 0, "ready_after_catch_up = true").await;
@@ -256,7 +256,7 @@ async fn a_read_only_node_stores_nothing_and_is_ready_again_only_when_it_has_cau
     eventually("it waits for s2", async || says("not ready: catching up").await).await;
     fabric.storage[1].restart();
     eventually("it is ready", async || says("ready").await).await;
-    let [s1, s2, s3] = [0, 1, 2].map(|place| sabotage::ids(&fabric.storage_dir(place)));
+    let [s1, s2, s3] = [0, 1, 2].map(|place| corruption::ids(&fabric.storage_dir(place)));
     assert!(s1.is_superset(&s2) && s1.is_superset(&s3));
 }
 
@@ -289,9 +289,9 @@ async fn random_faults_while_the_layout_changes_cost_no_point_and_no_copy() {
         match fault {
             "power cut" => {
                 fabric.storage[place].kill();
-                sabotage::power_cut(&folder);
+                corruption::power_cut(&folder);
             }
-            "rot" => drop(sabotage::ruin_data(&folder)),
+            "rot" => drop(corruption::corrupt_data(&folder)),
             "full" => restart_with(&mut fabric, place, "quota = \"1 KiB\"").await,
             _ => fabric.storage[place].pause(),
         }
@@ -318,7 +318,8 @@ async fn random_faults_while_the_layout_changes_cost_no_point_and_no_copy() {
         fabric.assert_restores_exactly(point, "beta").await;
     }
     eventually("three nodes have a good copy of everything", async || {
-        let [a, b, c] = [4, 5, 6].map(|place| sabotage::good_records(&fabric.storage_dir(place)));
+        let [a, b, c] =
+            [4, 5, 6].map(|place| corruption::intact_records(&fabric.storage_dir(place)));
         if a == b && b == c {
             Ok(())
         } else {

@@ -4,8 +4,8 @@
 use outrider_format::segment::SegmentKind;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::rpc::{self, BackupKind};
+use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
-use outrider_tests::sabotage;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -45,12 +45,12 @@ async fn a_storage_node_that_loses_power_between_put_and_commit_costs_no_byte() 
     blocked(&fabric, at).await;
     let folder = fabric.storage_dir(0);
     eventually("chunks reached the storage node", async || {
-        let chunks = sabotage::count(&folder, SegmentKind::Data);
+        let chunks = corruption::count(&folder, SegmentKind::Data);
         if chunks > 0 { Ok(()) } else { Err("none yet".to_owned()) }
     })
     .await;
     fabric.storage[0].kill();
-    let lost = sabotage::power_cut(&folder);
+    let lost = corruption::power_cut(&folder);
     assert!(lost > 0, "the power cut took something away");
     fabric.storage[0].restart();
     fabric.storage[0].ready().await;
@@ -65,16 +65,16 @@ async fn a_storage_node_that_loses_power_between_put_and_commit_costs_no_byte() 
     let at = gate(&fabric, 2 * MIB).await;
     let job = fabric.operator.backup(VM, BackupKind::Incremental).await;
     blocked(&fabric, at).await;
-    let roots = sabotage::count(&folder, SegmentKind::Roots);
+    let roots = corruption::count(&folder, SegmentKind::Roots);
     fabric.coordinators[0].pause();
     fabric.lab.release_gate(at).await.expect("open");
     eventually("the root record is written", async || {
-        let now = sabotage::count(&folder, SegmentKind::Roots);
+        let now = corruption::count(&folder, SegmentKind::Roots);
         if now > roots { Ok(()) } else { Err(format!("{now} roots")) }
     })
     .await;
     fabric.storage[0].kill();
-    sabotage::power_cut(&folder);
+    corruption::power_cut(&folder);
     fabric.coordinators[0].resume();
     fabric.storage[0].restart();
     fabric.storage[0].ready().await;
@@ -135,7 +135,7 @@ async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
 
     // All data chunks on another node are corrupted, so each copy that it returns is bad.
     fabric.storage[1].kill();
-    let ruined = sabotage::ruin_data(&fabric.storage_dir(1));
+    let ruined = corruption::corrupt_data(&fabric.storage_dir(1));
     assert!(ruined > 0, "the node kept copies");
     fabric.storage[1].restart();
     fabric.storage[1].ready().await;
@@ -146,7 +146,7 @@ async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
     // leaves nothing behind. The node may have healed its copies, so they are corrupted again.
     fabric.storage[2].kill();
     fabric.storage[1].kill();
-    sabotage::ruin_data(&fabric.storage_dir(1));
+    corruption::corrupt_data(&fabric.storage_dir(1));
     fabric.storage[1].restart();
     fabric.storage[1].ready().await;
     let vms = fabric.lab.state().await.expect("the lab").vms.len();

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use outrider_format::segment::SegmentKind;
 use outrider_proto::rpc::{BackupKind, Point};
+use outrider_tests::corruption::{corrupt, corrupt_data, corrupt_disk_chunks, intact_records};
 use outrider_tests::fabric::MIB;
-use outrider_tests::sabotage::{good_records, ruin, ruin_data, ruin_disks};
 use outrider_tests::{Fabric, Plan, eventually};
 
 const VM: &str = "archive";
@@ -43,13 +43,13 @@ async fn corruption_on_one_node_is_found_and_repaired_without_client_reads() {
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
     let (one, other) = (fabric.storage_dir(0), fabric.storage_dir(1));
-    let expected = good_records(&other);
+    let expected = intact_records(&other);
     assert!(!expected.is_empty());
 
-    let ruined = ruin_data(&one) + ruin(&one, SegmentKind::Pages, 0);
+    let ruined = corrupt_data(&one) + corrupt(&one, SegmentKind::Pages, 0);
     assert!(ruined > 0, "the node kept copies");
     eventually("the node has good copies again", async || {
-        let missing = expected.difference(&good_records(&one)).count();
+        let missing = expected.difference(&intact_records(&one)).count();
         if missing == 0 { Ok(()) } else { Err(format!("{missing} of {} are bad", expected.len())) }
     })
     .await;
@@ -70,7 +70,7 @@ async fn data_corrupt_on_all_nodes_is_reported_and_the_next_backup_stores_it_aga
     assert_eq!((verify.code, verify.json()["ok"].as_bool()), (Some(0), Some(true)), "{verify:?}");
 
     for place in 0..2 {
-        assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
+        assert!(corrupt_disk_chunks(&fabric.storage_dir(place)) > 0);
     }
     let verify = fabric.operator.cli(&["storage", "verify", "--point", &full.point_id, "--json"]);
     assert_eq!(verify.code, Some(1), "{verify:?}");
@@ -101,7 +101,7 @@ async fn pages_that_rotted_everywhere_are_made_anew_by_an_incremental_backup() {
     fabric.vm(VM, "alpha", 32 * MIB).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
     for place in 0..2 {
-        assert!(ruin(&fabric.storage_dir(place), SegmentKind::Pages, 0) > 0);
+        assert!(corrupt(&fabric.storage_dir(place), SegmentKind::Pages, 0) > 0);
     }
     assert_eq!(fabric.operator.cli(&["storage", "verify"]).code, Some(1));
     // The manifest is lost as well and cannot be recovered. This point stays damaged, and the next
@@ -127,7 +127,7 @@ async fn heals_unnoticed_rot(kind: BackupKind) {
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
     for place in 0..2 {
-        assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
+        assert!(corrupt_disk_chunks(&fabric.storage_dir(place)) > 0);
     }
     let check = fabric.operator.backed_up(VM, kind).await;
     for point in [&check, &full] {
@@ -142,7 +142,7 @@ async fn what_an_export_finds_lost_is_shown_for_the_recovery_point() {
     fabric.vm(VM, "alpha", 32 * MIB).await;
     let full = fabric.operator.backed_up(VM, BackupKind::Full).await;
     for place in 0..2 {
-        assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
+        assert!(corrupt_disk_chunks(&fabric.storage_dir(place)) > 0);
     }
     let to = fabric.dir().join("exported").display().to_string();
     let export = ["export", "--point", &full.point_id, "--to", &to];
@@ -156,7 +156,7 @@ async fn an_incremental_backup_reveals_undetected_corruption_and_a_full_one_repa
     fabric.vm(VM, "alpha", 8 * MIB).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
     for place in 0..2 {
-        assert!(ruin_disks(&fabric.storage_dir(place)) > 0);
+        assert!(corrupt_disk_chunks(&fabric.storage_dir(place)) > 0);
     }
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
     damaged(&fabric, &next).await;
@@ -226,7 +226,7 @@ async fn the_files_of_a_stopped_node_are_checked_without_a_fabric() {
 
     // A directory is rewritten, the bytes of an interrupted write are removed, and all records
     // stay.
-    let segments = outrider_tests::sabotage::segments(&dir);
+    let segments = outrider_tests::corruption::segments(&dir);
     let sealed = segments.iter().find(|(path, _)| path.extension().is_some_and(|e| e == "seg"));
     let (sealed, _) = sealed.expect("16 MiB are in a sealed segment");
     let open = segments.iter().find(|(path, _)| path.extension().is_some_and(|e| e == "open"));
@@ -248,7 +248,7 @@ async fn the_files_of_a_stopped_node_are_checked_without_a_fabric() {
     fabric.assert_restores_exactly(&full, "beta").await;
 
     fabric.storage[0].kill();
-    assert!(ruin_data(&dir) > 0);
+    assert!(corrupt_data(&dir) > 0);
     let found = fsck(&["--repair"]);
     assert_eq!((found.code, found.json()["ok"].as_bool()), (Some(1), Some(false)), "{found:?}");
 }

@@ -32,11 +32,11 @@ const NODE: &str = "s1";
 pub(super) const VM: &str = "ledger";
 const INCARNATION: u64 = 1;
 /// How long one call searches for a leader.
-const CALL: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(100);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The host, storage node and operator of one site.
-pub(super) struct Hands {
+pub(super) struct SiteClients {
     fabric: FabricId,
     vm: VmGuid,
     storage: Arc<Identity>,
@@ -45,7 +45,7 @@ pub(super) struct Hands {
     as_operator: LeaderClient,
 }
 
-impl Hands {
+impl SiteClients {
     pub(super) fn new(site: &Site, members: &[String], vm: VmGuid) -> Self {
         let client =
             |identity: &Arc<Identity>| LeaderClient::new(members.to_vec(), Arc::clone(identity));
@@ -69,8 +69,8 @@ impl Hands {
                 let run = rpc::RunBackupRequest { vm: VM.to_owned(), ..Default::default() };
                 let ask =
                     async |channel| OperatorClient::new(channel).run_backup(run.clone()).await;
-                let _ = self.as_operator.call(CALL, ask).await;
-                tokio::time::sleep(PAUSE).await;
+                let _ = self.as_operator.call(LEADER_TIMEOUT, ask).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let (points, mut done) = mpsc::channel(1);
@@ -79,7 +79,7 @@ impl Hands {
                 if let Err(status) = self.work(&points).await {
                     self.as_host.learn(&status);
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let counting = async {
@@ -122,7 +122,7 @@ impl Hands {
             if let Err(status) = attached.await {
                 self.as_storage.learn(&status);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -263,8 +263,9 @@ impl Hands {
     where
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        let answer =
-            self.as_host.call(CALL, |channel| call(AgentClient::new(channel), request.clone()));
+        let answer = self
+            .as_host
+            .call(LEADER_TIMEOUT, |channel| call(AgentClient::new(channel), request.clone()));
         Ok(answer.await?.into_inner())
     }
 

@@ -34,7 +34,7 @@ pub trait Subject {
 
     /// Makes the running services acknowledge changes. Returns after enough of them.
     #[expect(async_fn_in_trait, reason = "tests wait for it in place")]
-    async fn storm(&self, site: &Site, log: &Log<Self::Fact>);
+    async fn storm(&self, site: &Site, log: &AcknowledgementLog<Self::Fact>);
 
     /// Checks the restarted services after a cut. Returns a message for each acknowledged fact that
     /// they have lost.
@@ -45,12 +45,12 @@ pub trait Subject {
 /// The acknowledged facts. Each has the moment in the disks' history at which the client received
 /// the acknowledgement.
 #[derive(Debug)]
-pub struct Log<F> {
+pub struct AcknowledgementLog<F> {
     history: History,
     facts: Mutex<Vec<(Moment, F)>>,
 }
 
-impl<F> Log<F> {
+impl<F> AcknowledgementLog<F> {
     pub(super) fn new(history: &History) -> Self {
         Self { history: history.clone(), facts: Mutex::default() }
     }
@@ -75,7 +75,7 @@ impl<F> Log<F> {
 
 /// The extent of a test run.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan {
+pub struct CampaignPlan {
     /// Seed of the random choices.
     pub seed: u64,
     /// Number of storms. Every third storm starts with new disks, the others with the disks that a
@@ -90,7 +90,7 @@ const STORMS_OF_A_SITE: usize = 3;
 
 /// A cut after which acknowledged facts were lost.
 #[derive(Debug)]
-pub struct Failure {
+pub struct DataLoss {
     /// Describes the cut.
     pub cut: String,
     /// Describes what was lost.
@@ -102,7 +102,7 @@ pub struct Failure {
 /// # Panics
 /// If a cut lost acknowledged facts. The message has the seed, and the folder with the disks, keys
 /// and configurations.
-pub async fn run<S: Subject>(subject: &S, tools: &Tools, plan: Plan) {
+pub async fn run<S: Subject>(subject: &S, tools: &Tools, plan: CampaignPlan) {
     let mut done = 0;
     let begun = Instant::now();
     for first in (0..plan.storms).step_by(STORMS_OF_A_SITE) {
@@ -143,7 +143,7 @@ struct Round<'a, S> {
 
 /// The moment of a power cut, and what happens to the disks' caches.
 #[derive(Debug, Clone, Copy)]
-struct Cut {
+struct PowerCut {
     at: Moment,
     cache: Cache,
 }
@@ -154,13 +154,13 @@ impl<S: Subject> Round<'_, S> {
         images: &mut Vec<PathBuf>,
         known: &mut Vec<S::Fact>,
         cuts: usize,
-    ) -> (Vec<Failure>, usize) {
+    ) -> (Vec<DataLoss>, usize) {
         let (subject, site) = (self.subject, self.site);
         let history = History::default();
         let disks = site.serve(images, &history);
         let seed = subject.seed(site);
         let mut machine = site.boot(&disks, |s, f| subject.config(site, s, f), &seed, "");
-        let log = Log::new(&history);
+        let log = AcknowledgementLog::new(&history);
         let begun = Instant::now();
         tokio::select! {
             () = Box::pin(subject.storm(site, &log)) => {}
@@ -200,7 +200,7 @@ impl<S: Subject> Round<'_, S> {
                             .expect("kept");
                     }
                     let cut = format!("{name} ({:?}, event {} of {})", cut.cache, cut.at.0, end.0);
-                    failures.push(Failure { cut, lost });
+                    failures.push(DataLoss { cut, lost });
                 } else if next.is_empty() || self.dice.random() {
                     // The next storm may start with the disks that this cut left.
                     let name = |n| site.dir().join(format!("disk{n}.after{storm}"));
@@ -221,14 +221,14 @@ impl<S: Subject> Round<'_, S> {
 
     /// Chooses cuts. Most are right after an acknowledgement, where missing syncs do the most
     /// damage; the others are at random moments.
-    fn choose(&mut self, facts: &[(Moment, S::Fact)], end: Moment, count: usize) -> Vec<Cut> {
+    fn choose(&mut self, facts: &[(Moment, S::Fact)], end: Moment, count: usize) -> Vec<PowerCut> {
         let caches = [Cache::Kept, Cache::Lost, Cache::Torn];
-        let mut cuts: Vec<Cut> = (0..count)
+        let mut cuts: Vec<PowerCut> = (0..count)
             .map(|number| {
                 let heard = facts.choose(self.dice).map(|(at, _)| *at);
                 let anywhere = Moment(self.dice.random_range(0..=end.0));
                 let at = if number % 5 == 4 { anywhere } else { heard.unwrap_or(anywhere) };
-                Cut { at, cache: *caches.choose(self.dice).expect("three") }
+                PowerCut { at, cache: *caches.choose(self.dice).expect("three") }
             })
             .collect();
         cuts.sort_by_key(|cut| cut.at);
@@ -236,7 +236,7 @@ impl<S: Subject> Round<'_, S> {
     }
 
     /// Creates the disk images of each cut, one cut after the other.
-    fn images(&mut self, history: &History, bases: &[PathBuf], cuts: &[Cut]) -> Vec<PathBuf> {
+    fn images(&mut self, history: &History, bases: &[PathBuf], cuts: &[PowerCut]) -> Vec<PathBuf> {
         let mut made = Vec::new();
         for (number, cut) in cuts.iter().enumerate() {
             for (disk, base) in bases.iter().enumerate() {

@@ -13,9 +13,9 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::operator_client::OperatorClient;
 use tonic::Status;
 
-use super::backups::Hands;
-use super::campaign::{Log, Subject};
-use super::machine::{PATIENCE, Port};
+use super::backups::SiteClients;
+use super::campaign::{AcknowledgementLog, Subject};
+use super::machine::{MACHINE_TIMEOUT, Port};
 use super::site::{DISK, FileSystem, Folders, Service, Site};
 use crate::fabric::free_address;
 use crate::wait::DEADLINE;
@@ -23,7 +23,7 @@ use crate::wait::DEADLINE;
 /// Number of operators that make changes at the same time.
 const OPERATORS: usize = 8;
 /// Interval of the groups' schedules in milliseconds; so long that no backup ever runs.
-const FAR: u64 = 1 << 40;
+const ENDLESS_INTERVAL_MS: u64 = 1 << 40;
 
 /// Coordinators of one fabric.
 #[derive(Debug, Clone)]
@@ -72,7 +72,7 @@ impl Coordinators {
 }
 
 /// How long one call searches for a leader.
-const CALL: Duration = Duration::from_secs(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The leader's view of the fabric. Waits until there is a leader.
 async fn led(leader: &LeaderClient, patience: Duration) -> Result<rpc::StatusReply, Status> {
@@ -86,7 +86,7 @@ async fn led(leader: &LeaderClient, patience: Duration) -> Result<rpc::StatusRep
         }
     };
     loop {
-        match leader.call(CALL, ask).await {
+        match leader.call(LEADER_TIMEOUT, ask).await {
             Ok(reply) => return Ok(reply),
             Err(error) if Instant::now() > until => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -128,9 +128,9 @@ impl Subject for Coordinators {
         )
     }
 
-    async fn storm(&self, site: &Site, log: &Log<Fact>) {
+    async fn storm(&self, site: &Site, log: &AcknowledgementLog<Fact>) {
         let leader = self.client(site);
-        let seen = led(&leader, PATIENCE).await.expect("the coordinators lead");
+        let seen = led(&leader, MACHINE_TIMEOUT).await.expect("the coordinators lead");
         log.acknowledged(Fact::Term(seen.term));
         let left = AtomicUsize::new(self.changes);
         // A unique name, because earlier storms have used other names.
@@ -146,10 +146,10 @@ impl Subject for Coordinators {
                     // Every second change edits the group that the previous one created.
                     let edit = number % 2 == 1;
                     let name = format!("{storm}-{operator}-{}", number - number % 2);
-                    let every_ms = FAR + number;
+                    let every_ms = ENDLESS_INTERVAL_MS + number;
                     let policy = Some(rpc::Policy { every_ms, ..Default::default() });
                     let done = leader
-                        .call(CALL, async |channel| {
+                        .call(LEADER_TIMEOUT, async |channel| {
                             let mut client = OperatorClient::new(channel);
                             let (name, policy) = (name.clone(), policy.clone());
                             if edit {
@@ -175,7 +175,7 @@ impl Subject for Coordinators {
                 }
             }
         });
-        let hands = Hands::new(site, &self.addresses(), self.vm);
+        let hands = SiteClients::new(site, &self.addresses(), self.vm);
         let committed = |point| log.acknowledged(Fact::Point(point));
         let backups = Box::pin(hands.back_up(self.backups, committed));
         tokio::join!(futures::future::join_all(operators), backups);
@@ -185,12 +185,12 @@ impl Subject for Coordinators {
         let leader = self.client(site);
         let seen = match led(&leader, DEADLINE).await {
             Ok(seen) => seen,
-            Err(error) => return vec![format!("nobody leads any more: {error}")],
+            Err(error) => return vec![format!("there is no leader any more: {error}")],
         };
         let ask = async |channel| {
             OperatorClient::new(channel).list_groups(rpc::ListGroupsRequest {}).await
         };
-        let groups = match leader.call(CALL, ask).await {
+        let groups = match leader.call(LEADER_TIMEOUT, ask).await {
             Ok(reply) => reply.into_inner().groups,
             Err(error) => return vec![format!("groups cannot be listed: {error}")],
         };
@@ -202,7 +202,7 @@ impl Subject for Coordinators {
             let all = rpc::ListPointsRequest { vm: String::new() };
             OperatorClient::new(channel).list_points(all).await
         };
-        let points = match leader.call(CALL, ask).await {
+        let points = match leader.call(LEADER_TIMEOUT, ask).await {
             Ok(reply) => reply.into_inner().points,
             Err(error) => return vec![format!("points cannot be listed: {error}")],
         };

@@ -32,7 +32,7 @@ const ANSWER_UNSUPPORTED: u32 = (1 << 31) + 1;
 /// sends a flush after such a write.
 const EXPORT_FLAGS: u16 = 0b101;
 /// Maximum length of an option or a write from a client, in bytes.
-const LONGEST: u32 = 64 << 20;
+const MAX_REQUEST_BYTES: u32 = 64 << 20;
 
 /// An operation that a disk has received.
 #[derive(Debug)]
@@ -193,7 +193,7 @@ impl Server {
             let kind = u16::from_be_bytes(take(&mut input)?);
             let cookie: [u8; 8] = take(&mut input)?;
             let offset = u64::from_be_bytes(take(&mut input)?);
-            let length = u32::from_be_bytes(take(&mut input)?).min(LONGEST) as usize;
+            let length = u32::from_be_bytes(take(&mut input)?).min(MAX_REQUEST_BYTES) as usize;
             let mut read = Vec::new();
             let done = match kind {
                 0 => {
@@ -253,7 +253,7 @@ impl Server {
                 return Err(io::Error::other("not an NBD option"));
             }
             let option = u32::from_be_bytes(take(input)?);
-            let length = u32::from_be_bytes(take(input)?).min(LONGEST);
+            let length = u32::from_be_bytes(take(input)?).min(MAX_REQUEST_BYTES);
             io::copy(&mut input.by_ref().take(length.into()), &mut io::sink())?;
             let mut answer = |kind: u32, data: &[u8]| {
                 let mut reply = OPTION_REPLY.to_be_bytes().to_vec();

@@ -24,9 +24,9 @@ const MODULES: [&str; 8] = [
     "nls_ascii",
 ];
 /// Timeout that allows for an emulated machine on a busy computer.
-pub const PATIENCE: Duration = Duration::from_secs(400);
+pub const MACHINE_TIMEOUT: Duration = Duration::from_secs(400);
 /// Number of console lines that a failure shows.
-const TAIL: usize = 40;
+const MAX_CONSOLE_LINES: usize = 40;
 
 /// The tools that the tests need: QEMU with a kernel, busybox, and `mkfs` for both file systems.
 #[derive(Debug, Clone)]
@@ -87,7 +87,7 @@ impl Tools {
 
 /// A disk of a machine.
 #[derive(Debug, Clone, Copy)]
-pub enum Attached<'a> {
+pub enum AttachedDisk<'a> {
     /// The socket of an NBD server: see [`super::disk::Disk`].
     Socket(&'a Path),
     /// A raw image.
@@ -120,7 +120,7 @@ impl Machine {
         dir: &Path,
         name: &str,
         initramfs: &[u8],
-        disks: &[Attached<'_>],
+        disks: &[AttachedDisk<'_>],
         ports: &[Port],
     ) -> Result<Self, Error> {
         let file = |extension: &str| dir.join(format!("{name}.{extension}"));
@@ -146,10 +146,10 @@ impl Machine {
         pair("-device", "virtio-rng-pci".to_owned());
         for (number, disk) in disks.iter().enumerate() {
             let backend = match disk {
-                Attached::Socket(path) => {
+                AttachedDisk::Socket(path) => {
                     format!("driver=nbd,server.type=unix,server.path={}", path.display())
                 }
-                Attached::Image(path) => {
+                AttachedDisk::Image(path) => {
                     format!("driver=raw,file.driver=file,file.filename={}", path.display())
                 }
             };
@@ -189,7 +189,7 @@ impl Machine {
     pub fn tail(&self) -> String {
         let text = self.console();
         let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(TAIL)..].join("\n")
+        lines[lines.len().saturating_sub(MAX_CONSOLE_LINES)..].join("\n")
     }
 
     /// Whether the machine is running.
@@ -199,7 +199,7 @@ impl Machine {
 
     /// Waits until the machine has powered itself off.
     pub async fn off(&mut self) {
-        within(PATIENCE, "the machine turns itself off", async || {
+        within(MACHINE_TIMEOUT, "the machine turns itself off", async || {
             if self.process.runs() { Err(self.tail()) } else { Ok(()) }
         })
         .await;

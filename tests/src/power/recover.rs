@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::machine::{Attached, Machine, Tools};
+use super::machine::{AttachedDisk, Machine, Tools};
 
 /// Maximum number of disks of one machine, besides the output disk. The slots of its PCI bus limit
 /// it.
 pub const DISKS: usize = 24;
 /// Size of the output disk in bytes; the image is sparse.
-const ANSWER: u64 = 8 << 30;
+const OUTPUT_DISK_BYTES: u64 = 8 << 30;
 
 const JOB: &str = r#"
 number=0
@@ -33,10 +33,10 @@ poweroff -f
 pub async fn files(tools: &Tools, dir: &Path, images: &[PathBuf]) -> Vec<PathBuf> {
     assert!(images.len() <= DISKS, "{} disks at most", DISKS);
     let answer = dir.join("recovered.tar");
-    std::fs::File::create(&answer).and_then(|f| f.set_len(ANSWER)).expect("room");
+    std::fs::File::create(&answer).and_then(|f| f.set_len(OUTPUT_DISK_BYTES)).expect("room");
     let initramfs = tools.initramfs(JOB, |_| Ok(())).expect("an initramfs");
-    let mut disks = vec![Attached::Image(&answer)];
-    disks.extend(images.iter().map(|image| Attached::Image(image)));
+    let mut disks = vec![AttachedDisk::Image(&answer)];
+    disks.extend(images.iter().map(|image| AttachedDisk::Image(image)));
     let machine = Machine::start(tools, dir, "recover", &initramfs, &disks, &[]);
     let mut machine = machine.expect("QEMU starts");
     machine.off().await;

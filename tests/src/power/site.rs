@@ -12,9 +12,9 @@ use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::role::Role;
 
 use super::disk::{Disk, History};
-use super::machine::{Attached, Machine, Port, Tools};
+use super::machine::{AttachedDisk, Machine, Port, Tools};
 use crate::binary::outrider;
-use crate::fabric::Folder;
+use crate::fabric::TestFolder;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Smallest size that `mkfs.xfs` accepts, in bytes; the image is sparse.
@@ -86,15 +86,15 @@ pub struct Folders<'a> {
 pub struct Site {
     /// The tools of this machine.
     pub tools: Tools,
-    /// The fabric's certificate authority.
+    /// The fabric's CA.
     pub ca: FabricCa,
     /// The services, each with its own disk.
     pub services: Vec<Service>,
-    folder: Folder,
+    folder: TestFolder,
 }
 
 /// Path of the site's files inside the virtual machine.
-const INSIDE: &str = "/site";
+const GUEST_PATH: &str = "/site";
 
 impl Site {
     /// Creates the keys, identities and disks.
@@ -103,7 +103,7 @@ impl Site {
         let folder =
             tempfile::Builder::new().prefix("outrider-power-").tempdir().expect("a folder");
         let ca = FabricCa::create(&uuid::Uuid::new_v4().to_string()).expect("a fabric");
-        let site = Self { tools, ca, services, folder: Folder::new(folder) };
+        let site = Self { tools, ca, services, folder: TestFolder::new(folder) };
         let kek = KeyEncryptionKey::generate();
         outrider_process::io::fs::write_private(&site.dir().join("kek"), kek.to_text().expose())
             .expect("the folder is writable");
@@ -111,7 +111,7 @@ impl Site {
             let role = if service.role == "storage" { Role::Storage } else { Role::Coordinator };
             let _ = site.identity(role, &service.name);
             if role == Role::Coordinator {
-                let enrolment = site.ca.enrolment(&kek).expect("an enrolment authority");
+                let enrolment = site.ca.enrolment(&kek).expect("an enrolment CA");
                 enrolment.save(&site.identity_dir(role, &service.name)).expect("saved");
             }
             service.on.create(&site.first_disk(number), service.size);
@@ -173,7 +173,8 @@ impl Site {
             );
             let (Port::Tcp(port) | Port::Udp(port)) = service.port;
             let listen = format!("0.0.0.0:{port}");
-            let folders = Folders { site: INSIDE.as_ref(), data: data.as_ref(), listen: &listen };
+            let folders =
+                Folders { site: GUEST_PATH.as_ref(), data: data.as_ref(), listen: &listen };
             configs.push((format!("{name}.toml"), config(service, folders)));
         }
         job += more;
@@ -188,11 +189,12 @@ impl Site {
                 archive.file(&format!("seed/{name}"), 0o600, content);
             }
             for (path, content) in self.keys() {
-                archive.file(&format!("{}/{path}", &INSIDE[1..]), 0o600, &content);
+                archive.file(&format!("{}/{path}", &GUEST_PATH[1..]), 0o600, &content);
             }
             Ok(())
         });
-        let attached: Vec<_> = disks.iter().map(|disk| Attached::Socket(disk.socket())).collect();
+        let attached: Vec<_> =
+            disks.iter().map(|disk| AttachedDisk::Socket(disk.socket())).collect();
         let ports: Vec<Port> = self.services.iter().map(|service| service.port).collect();
         let initramfs = initramfs.expect("an initramfs");
         Machine::start(&self.tools, self.dir(), "machine", &initramfs, &attached, &ports)

@@ -17,8 +17,8 @@ use outrider_storage::registry::FabricFacts;
 use outrider_storage_client::{BarrierError, ClientRole, JobAccess, JobStore, Limits, StoreClient};
 use tokio::sync::watch;
 
-use super::campaign::{Log, Subject};
-use super::machine::{PATIENCE, Port};
+use super::campaign::{AcknowledgementLog, Subject};
+use super::machine::{MACHINE_TIMEOUT, Port};
 use super::site::{FileSystem, Folders, Service, Site};
 use crate::wait::within;
 
@@ -41,7 +41,7 @@ pub struct StorageNodes {
 
 /// The chunks of a barrier that returned receipts.
 #[derive(Debug, Clone)]
-pub struct Receipted(Vec<(ChunkId, u32)>);
+pub struct DurableChunks(Vec<(ChunkId, u32)>);
 
 impl StorageNodes {
     /// Creates one node on each of these file systems.
@@ -133,7 +133,7 @@ fn chunk(number: u32) -> Record {
 }
 
 impl Subject for StorageNodes {
-    type Fact = Receipted;
+    type Fact = DurableChunks;
 
     fn services(&self) -> Vec<Service> {
         let service = |(name, on, port)| Service {
@@ -175,10 +175,10 @@ impl Subject for StorageNodes {
         vec![("fabric-facts", std::fs::read(file).expect("read"))]
     }
 
-    async fn storm(&self, site: &Site, log: &Log<Receipted>) {
+    async fn storm(&self, site: &Site, log: &AcknowledgementLog<DurableChunks>) {
         let client = self.client(site);
         let store = Self::job(site, &client, Operations::BACKUP);
-        within(PATIENCE, "the storage nodes answer", async || {
+        within(MACHINE_TIMEOUT, "the storage nodes answer", async || {
             let ids: Vec<ChunkId> = (0..64).map(|n| chunk(n).id()).collect();
             store.have(&ids).await.map_err(|e| e.to_string())
         })
@@ -195,15 +195,15 @@ impl Subject for StorageNodes {
                     for number in numbers {
                         let record = chunk(number);
                         sent.push((record.id(), number));
-                        within(PATIENCE, "a storage node takes a chunk", async || {
+                        within(MACHINE_TIMEOUT, "a storage node takes a chunk", async || {
                             store.put(record.clone()).await.map_err(|e| e.to_string())
                         })
                         .await;
                     }
                     match store.barrier().await {
-                        Ok(()) => log.acknowledged(Receipted(sent)),
+                        Ok(()) => log.acknowledged(DurableChunks(sent)),
                         Err(BarrierError::Lost { reason, .. }) => {
-                            println!("sent in vain: {reason}");
+                            println!("not acknowledged: {reason}");
                         }
                         Err(BarrierError::Store(error)) => println!("outcome unknown: {error}"),
                     }
@@ -214,11 +214,11 @@ impl Subject for StorageNodes {
         client.shutdown(Duration::from_secs(1)).await;
     }
 
-    async fn lost(&self, site: &Site, facts: &[Receipted]) -> Vec<String> {
+    async fn lost(&self, site: &Site, facts: &[DurableChunks]) -> Vec<String> {
         let client = self.client(site);
         let store = Self::job(site, &client, Operations::RESTORE);
         let mut lost = Vec::new();
-        for Receipted(chunks) in facts {
+        for DurableChunks(chunks) in facts {
             let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
             match store.get(&ids).await {
                 Ok(records) => {

@@ -19,11 +19,11 @@ use outrider_proto::page::Link;
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 
-use self::disks::Disks;
-use self::limits::Limits;
+use self::disks::CloneDisks;
+use self::limits::StageCosts;
 use super::peers::{Peer, Repository};
 use super::sample::CHUNK;
-use super::tier::{IN_FLIGHT, Members, Tier};
+use super::tier::{BenchIdentities, IN_FLIGHT, StorageTier};
 use super::{end_to_end, files, restore, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
@@ -47,7 +47,7 @@ pub struct Args {
 
 /// The seconds that one piece of work took.
 #[derive(Default, serde::Serialize)]
-struct Row {
+struct ComparisonRow {
     work: &'static str,
     seconds: f64,
     /// Processors that were busy on average, if the system says.
@@ -69,16 +69,20 @@ impl Stopwatch {
         Self(Instant::now(), outrider_process::telemetry::metrics::cpu_seconds())
     }
 
-    fn row(&self) -> Row {
+    fn row(&self) -> ComparisonRow {
         let seconds = self.0.elapsed().as_secs_f64();
         let busy = Self::start().1.zip(self.1).map(|(now, then)| now - then);
-        Row { seconds, busy_cores: busy.map(|busy| busy / seconds), ..Row::default() }
+        ComparisonRow {
+            seconds,
+            busy_cores: busy.map(|busy| busy / seconds),
+            ..ComparisonRow::default()
+        }
     }
 }
 
 #[derive(serde::Serialize)]
-struct Report {
-    rows: Vec<Row>,
+struct ComparisonReport {
+    rows: Vec<ComparisonRow>,
     data_bytes: u64,
     stored_bytes: Vec<(&'static str, u64)>,
     /// After the earlier days were removed.
@@ -86,12 +90,12 @@ struct Report {
 }
 
 /// A host with its VMs.
-struct Host {
-    disks: Disks,
+struct SimulatedHost {
+    disks: CloneDisks,
     agent: Identity,
     sealer: Sealer,
     pool: Pool,
-    limits: Limits,
+    limits: StageCosts,
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
@@ -100,45 +104,45 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(args: &Args, dir: &Path) -> Result<Report, CommandError> {
+async fn measure(args: &Args, dir: &Path) -> Result<ComparisonReport, CommandError> {
     let peers = args.beside.iter().map(|peer| Repository::create(*peer, dir));
     let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
-    let Members { id, agent, nodes } = Members::create(dir)?;
+    let BenchIdentities { id, agent, nodes } = BenchIdentities::create(dir)?;
     let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
     let (source, sealer) = (dir.join("disks"), stages::sealer(id, "bench"));
-    let disks = Disks::create(&source, args.size.as_u64(), &args.from)?;
-    let limits = Limits::measure(&disks, &sealer, (&nodes[0], &agent), workers, dir).await?;
+    let disks = CloneDisks::create(&source, args.size.as_u64(), &args.from)?;
+    let limits = StageCosts::measure(&disks, &sealer, (&nodes[0], &agent), workers, dir).await?;
     let pool = Pool::new(workers, IN_FLIGHT);
-    let host = Host { disks, agent, sealer, pool, limits };
+    let host = SimulatedHost { disks, agent, sealer, pool, limits };
     let back_up = |peer: &mut Repository| peer.back_up(&source);
 
     let (all, single) =
-        (&host.disks.paths[..], Tier::start(&dir.join("single"), id, &nodes[..1]).await?);
+        (&host.disks.paths[..], StorageTier::start(&dir.join("single"), id, &nodes[..1]).await?);
     let (alone, _) = host.back_up(&single, &all[..1], None).await?;
     single.stop().await?;
     std::fs::remove_dir_all(dir.join("single"))?;
-    let three = Tier::start(&dir.join("three"), id, &nodes).await?;
+    let three = StorageTier::start(&dir.join("three"), id, &nodes).await?;
     let (copies, _) = host.back_up(&three, all, None).await?;
     three.stop().await?;
     std::fs::remove_dir_all(dir.join("three"))?;
-    let one = Tier::start(&dir.join("one"), id, &nodes[..1]).await?;
+    let one = StorageTier::start(&dir.join("one"), id, &nodes[..1]).await?;
     let (full, mut roots) = host.back_up(&one, all, None).await?;
     let first = times(&mut peers, back_up)?;
     let mut rows = vec![
-        Row { work: "first backup", peers: first.clone(), ..full },
-        Row { work: "first backup, three replicas", peers: first, ..copies },
-        Row { work: "first backup, one VM alone", ..alone },
+        ComparisonRow { work: "first backup", peers: first.clone(), ..full },
+        ComparisonRow { work: "first backup, three replicas", peers: first, ..copies },
+        ComparisonRow { work: "first backup, one VM alone", ..alone },
     ];
     for (day, work) in (2..).zip(["day 2", "day 3", "day 4"]) {
         let changed = host.disks.change(day)?;
         let (row, next) = host.back_up(&one, all, Some((&roots, &changed))).await?;
-        rows.push(Row { work, peers: times(&mut peers, back_up)?, ..row });
+        rows.push(ComparisonRow { work, peers: times(&mut peers, back_up)?, ..row });
         roots = next;
     }
     // Backups are rarely in memory when they are needed.
     files::forget(dir)?;
     let restored = host.restore(&one, &roots, dir).await?;
-    rows.push(Row {
+    rows.push(ComparisonRow {
         work: "restore",
         peers: times(&mut peers, |peer| peer.restore())?,
         ..restored
@@ -155,12 +159,17 @@ async fn measure(args: &Args, dir: &Path) -> Result<Report, CommandError> {
     one.keep_only(&host.agent, &host.sealer, newest).await?;
     let pruned = watch.row();
     one.stop().await?;
-    rows.push(Row {
+    rows.push(ComparisonRow {
         work: "removing days 1 to 3",
         peers: times(&mut peers, |peer| peer.prune())?,
         ..pruned
     });
-    Ok(Report { rows, data_bytes: host.disks.bytes(), stored_bytes, left_bytes: sizes(&peers) })
+    Ok(ComparisonReport {
+        rows,
+        data_bytes: host.disks.bytes(),
+        stored_bytes,
+        left_bytes: sizes(&peers),
+    })
 }
 
 fn times(
@@ -170,14 +179,14 @@ fn times(
     peers.iter_mut().map(|r| Ok((r.peer.name(), work(r)?.as_secs_f64()))).collect()
 }
 
-impl Host {
+impl SimulatedHost {
     /// Backs these disks up at once: what has changed since these roots, or everything.
     async fn back_up(
         &self,
-        tier: &Tier,
+        tier: &StorageTier,
         paths: &[PathBuf],
         since: Option<(&[TreeRoot], &RangeSet)>,
-    ) -> Result<(Row, Vec<TreeRoot>), CommandError> {
+    ) -> Result<(ComparisonRow, Vec<TreeRoot>), CommandError> {
         let watch = Stopwatch::start();
         let jobs = paths.iter().enumerate().map(async |(n, path)| {
             let source: Arc<dyn ReadDisk> = Arc::from(open_disk(path)?);
@@ -215,10 +224,10 @@ impl Host {
     /// Restores all disks at once, and then compares them with the originals.
     async fn restore(
         &self,
-        tier: &Tier,
+        tier: &StorageTier,
         roots: &[TreeRoot],
         dir: &Path,
-    ) -> Result<Row, CommandError> {
+    ) -> Result<ComparisonRow, CommandError> {
         let opened = tier.open(&self.agent, self.sealer.domain(), Operations::RESTORE)?;
         let (store, sealer) = (Arc::new(opened.store.clone()), self.sealer.clone());
         let reader = Reader { store, sealer, pool: self.pool.clone(), stats: Arc::default() };
@@ -243,8 +252,8 @@ impl Host {
             }
             std::fs::remove_file(target(n))?;
         }
-        let Limits { hash, open, read, quic, .. } = self.limits;
-        Ok(Row {
+        let StageCosts { hash, open, read, quic, .. } = self.limits;
+        Ok(ComparisonRow {
             // The storage node and the host both check the hash of a record.
             processor_seconds: Some(fetched * (2.0 * hash + open)),
             transfer_seconds: Some(written as f64 * read + fetched * quic),
@@ -254,11 +263,11 @@ impl Host {
     }
 }
 
-fn show(report: &Report, json: bool) {
+fn show(report: &ComparisonReport, json: bool) {
     if json {
         return output::result(true, report);
     }
-    let Report { rows, data_bytes, stored_bytes, left_bytes } = report;
+    let ComparisonReport { rows, data_bytes, stored_bytes, left_bytes } = report;
     let time = |seconds: f64| format!("{seconds:.2} s");
     let rows = rows.iter().map(|row| {
         let best = row.peers.iter().map(|(_, seconds)| *seconds).reduce(f64::min);

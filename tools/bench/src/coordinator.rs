@@ -25,9 +25,9 @@ use outrider_process::io::fs;
 use outrider_proto::role::Role;
 
 use self::fleet::Fleet;
-use self::members::Members;
+use self::members::CoordinatorProcesses;
 use super::distribution::Distribution;
-use super::measure::{self, Measure};
+use super::measure::{self, Measurement};
 use super::memory;
 use outrider_client::Operator;
 use outrider_setup::fabric::FabricDir;
@@ -36,15 +36,15 @@ use outrider_terminal::CommandResult;
 use outrider_terminal::output::bytes;
 
 /// Targets for deciding on a change, and for taking over after a leader's death.
-const DECISION: Duration = Duration::from_millis(200);
-const TAKE_OVER: Duration = Duration::from_secs(3);
+const DECISION_GOAL: Duration = Duration::from_millis(200);
+const FAILOVER_GOAL: Duration = Duration::from_secs(3);
 /// Size of one append in the benchmark of the disk alone: about that of a small Raft entry.
-const ENTRY: usize = 4096;
+const LOG_ENTRY_BYTES: usize = 4096;
 const DAY: Duration = Duration::from_secs(86_400);
 const NOTE: &str = "all processes share this machine: compare runs on one machine only";
 
 /// Goal for one decision about what is due.
-const TICK: Duration = Duration::from_millis(50);
+const SCHEDULING_GOAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -105,12 +105,13 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let fabric = FabricDir::create(&scratch.path().join("fabric"))?;
     let rtt = Duration::from_millis(args.rtt);
-    let mut members = Members::start(scratch.path(), &fabric, count, rtt, args.hosts).await?;
+    let mut members =
+        CoordinatorProcesses::start(scratch.path(), &fabric, count, rtt, args.hosts).await?;
     let identity = |role, name: &str| -> Result<Arc<Identity>, CommandError> {
         Ok(Arc::new(Identity::load(&fabric.issue(role, name, DAY)?)?))
     };
     let operator =
-        Operator::new(members.addresses(), identity(Role::Operator, "bench")?, TAKE_OVER * 10);
+        Operator::new(members.addresses(), identity(Role::Operator, "bench")?, FAILOVER_GOAL * 10);
     let signers = storage::attach(&members.addresses(), &identity, fabric.id()).await?;
     let empty = members.memory();
 
@@ -140,29 +141,37 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let a_vm = full.resident.saturating_sub(empty.resident) / u64::from(args.vms) / count;
     let rate = f64::from(args.backups.min(args.vms)) / commits.as_secs_f64().max(1e-9);
-    measures.push(Measure::plain("one append and sync, the disk alone", disk.text(), disk.facts()));
-    measures.push(Measure::time("all VMs reported and placed", placed, None));
-    measures.push(Measure::plain(
+    measures.push(Measurement::plain(
+        "one append and sync, the disk alone",
+        disk.text(),
+        disk.facts(),
+    ));
+    measures.push(Measurement::time("all VMs reported and placed", placed, None));
+    measures.push(Measurement::plain(
         "backups a second, seven changes each",
         format!("{rate:.1}"),
         Facts::Rate { per_second: rate },
     ));
-    measures.push(Measure::plain("one commit", commit.text(), commit.facts()));
-    measures.push(Measure {
-        goal: format!("99% in {} ms", DECISION.as_millis()),
-        kept: decisions.lost() == 0 && decisions.share(0.99) < DECISION,
-        ..Measure::plain("a VM moved: claim to decision", decisions.text(), decisions.facts())
+    measures.push(Measurement::plain("one commit", commit.text(), commit.facts()));
+    measures.push(Measurement {
+        goal: format!("99% in {} ms", DECISION_GOAL.as_millis()),
+        kept: decisions.lost() == 0 && decisions.share(0.99) < DECISION_GOAL,
+        ..Measurement::plain("a VM moved: claim to decision", decisions.text(), decisions.facts())
     });
     if let Some((served, attached)) = take_over {
-        measures.push(Measure::time("leader killed: another one serves", served, Some(TAKE_OVER)));
-        measures.push(Measure::time("leader killed: all agents are back", attached, None));
+        measures.push(Measurement::time(
+            "leader killed: another one serves",
+            served,
+            Some(FAILOVER_GOAL),
+        ));
+        measures.push(Measurement::time("leader killed: all agents are back", attached, None));
     }
-    measures.push(Measure::plain(
+    measures.push(Measurement::plain(
         "memory of a member",
         format!("{}, at most {}", bytes(busy.resident / count), bytes(busy.peak)),
         Facts::Memory { resident_bytes: busy.resident / count, peak_bytes: busy.peak },
     ));
-    measures.push(Measure::plain(
+    measures.push(Measurement::plain(
         "memory of a member for each VM",
         bytes(a_vm),
         Facts::Bytes { bytes: a_vm },
@@ -172,35 +181,39 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 }
 
 /// Measures a generated state with a long history, which a run of a few seconds could not create.
-fn synthetic_state(args: &Args) -> Vec<Measure> {
+fn synthetic_state(args: &Args) -> Vec<Measurement> {
     let before = memory::start_peak();
     let state = MadeUp::new(args.vms, args.hosts, args.points);
     let used = before.map(memory::peak_above).unwrap_or_default();
     let costs = state.costs();
     let things = u64::from(args.vms) * u64::from(args.points.max(1));
     vec![
-        Measure::plain(
+        Measurement::plain(
             "synthetic state: memory, and for each point",
             format!("{}, {}", bytes(used), bytes(used / things)),
             Facts::StateSize { bytes: used, points: things },
         ),
-        Measure::plain(
+        Measurement::plain(
             "synthetic state: snapshot, and for each point",
             format!("{}, {}", bytes(costs.snapshot_bytes), bytes(costs.snapshot_bytes / things)),
             Facts::StateSize { bytes: costs.snapshot_bytes, points: things },
         ),
-        Measure::time("synthetic state: copy for a snapshot", costs.copy, None),
-        Measure::time("synthetic state: writing the snapshot", costs.encode, None),
-        Measure::time("synthetic state: scheduling decision", costs.decide, Some(TICK)),
-        Measure::time(
+        Measurement::time("synthetic state: copy for a snapshot", costs.copy, None),
+        Measurement::time("synthetic state: writing the snapshot", costs.encode, None),
+        Measurement::time(
+            "synthetic state: scheduling decision",
+            costs.decide,
+            Some(SCHEDULING_GOAL),
+        ),
+        Measurement::time(
             "synthetic state: the same when all groups are due",
             costs.decide_due,
-            Some(TICK),
+            Some(SCHEDULING_GOAL),
         ),
-        Measure::time(
+        Measurement::time(
             "synthetic state: the same while all VMs wait",
             costs.decide_queued,
-            Some(TICK),
+            Some(SCHEDULING_GOAL),
         ),
     ]
 }
@@ -213,7 +226,7 @@ fn disk_alone(dir: &Path) -> Result<Distribution, CommandError> {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(1) {
         let one = Instant::now();
-        file.write_all(&[7; ENTRY])?;
+        file.write_all(&[7; LOG_ENTRY_BYTES])?;
         file.sync_data()?;
         times.add(one.elapsed());
     }

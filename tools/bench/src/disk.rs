@@ -15,13 +15,13 @@ use serde::Serialize;
 
 use super::memory;
 use super::sample::synthesize;
-use huge::Huge;
+use huge::HugeDiskLayout;
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
 use outrider_terminal::output::{self, bytes};
 
 /// Size of one read; the agent's default.
-const READ: u64 = 4 << 20;
+const READ_BYTES: u64 = 4 << 20;
 /// Both ways of reading are measured in turn, and the best result of each counts, because other
 /// load on the machine can only slow them down.
 const ROUNDS: usize = 5;
@@ -29,10 +29,10 @@ const ROUNDS: usize = 5;
 const RANGES: u64 = 1_000_000;
 
 /// Minimum speed of guest reads relative to plain reads.
-const LEAST_RATIO: f64 = 0.9;
-const MOST_MAP_TIME: Duration = Duration::from_secs(1);
-const MOST_MAP_BYTES: u64 = 64 << 20;
-const MOST_MATHS_TIME: Duration = Duration::from_millis(100);
+const MIN_READ_RATIO: f64 = 0.9;
+const MAX_MAP_TIME: Duration = Duration::from_secs(1);
+const MAX_MAP_BYTES: u64 = 64 << 20;
+const MAX_RANGE_OPERATION_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -67,7 +67,11 @@ pub(super) fn run(args: &Args, json: bool) -> CommandResult {
         None => synthesize(scratch.path(), args.size.as_u64())?,
     };
     let mut measures = vec![sequential(&path)?];
-    for huge in [Huge::full(1 << 20), Huge::every_second(1 << 20), Huge::every_second(32 << 20)] {
+    for huge in [
+        HugeDiskLayout::full(1 << 20),
+        HugeDiskLayout::every_second(1 << 20),
+        HugeDiskLayout::every_second(32 << 20),
+    ] {
         measures.push(map(&huge, scratch.path())?);
     }
     measures.extend(range_operations());
@@ -101,22 +105,22 @@ fn sequential(path: &Path) -> Result<DiskMeasure, CommandError> {
             path.display()
         )));
     }
-    let mut buf = vec![0; READ as usize];
+    let mut buf = vec![0; READ_BYTES as usize];
     let (mut guest, mut plain) = (Duration::MAX, Duration::MAX);
     // The first round fills the page cache.
     for round in 0..=ROUNDS {
         let began = Instant::now();
         for origin in &stored {
-            for done in (0..origin.len).step_by(READ as usize) {
-                let part = &mut buf[..READ.min(origin.len - done) as usize];
+            for done in (0..origin.len).step_by(READ_BYTES as usize) {
+                let part = &mut buf[..READ_BYTES.min(origin.len - done) as usize];
                 files[origin.layer].read_exact_at(origin.file_offset + done, part)?;
             }
         }
         let took_plain = began.elapsed();
         let began = Instant::now();
         for range in &chain.allocated()? {
-            for done in (0..range.len).step_by(READ as usize) {
-                let part = &mut buf[..READ.min(range.len - done) as usize];
+            for done in (0..range.len).step_by(READ_BYTES as usize) {
+                let part = &mut buf[..READ_BYTES.min(range.len - done) as usize];
                 chain.read_at(range.start + done, part)?;
             }
         }
@@ -130,8 +134,8 @@ fn sequential(path: &Path) -> Result<DiskMeasure, CommandError> {
     Ok(DiskMeasure {
         name: format!("guest read of {}, against a plain read", bytes(total)),
         value: format!("{:.1}%  ({:.0} and {:.0} MB/s)", ratio * 100.0, rate(guest), rate(plain)),
-        limit: format!("at least {:.0}%", LEAST_RATIO * 100.0),
-        kept: ratio >= LEAST_RATIO,
+        limit: format!("at least {:.0}%", MIN_READ_RATIO * 100.0),
+        kept: ratio >= MIN_READ_RATIO,
         facts: Facts::GuestRead {
             ratio,
             bytes: total,
@@ -142,7 +146,7 @@ fn sequential(path: &Path) -> Result<DiskMeasure, CommandError> {
 }
 
 /// Reads the allocation map of a 64 TiB disk that was just opened.
-fn map(huge: &Huge, dir: &Path) -> Result<DiskMeasure, CommandError> {
+fn map(huge: &HugeDiskLayout, dir: &Path) -> Result<DiskMeasure, CommandError> {
     let source = huge.source(dir)?;
     let before = memory::start_peak();
     let began = Instant::now();
@@ -154,8 +158,8 @@ fn map(huge: &Huge, dir: &Path) -> Result<DiskMeasure, CommandError> {
     Ok(DiskMeasure {
         name: format!("map of 64 TiB, {huge}"),
         value: format!("{:.3} s, {memory}, {} ranges", took.as_secs_f64(), allocated.len()),
-        limit: format!("{} s, {}", MOST_MAP_TIME.as_secs(), bytes(MOST_MAP_BYTES)),
-        kept: took < MOST_MAP_TIME && used.is_none_or(|used| used < MOST_MAP_BYTES),
+        limit: format!("{} s, {}", MAX_MAP_TIME.as_secs(), bytes(MAX_MAP_BYTES)),
+        kept: took < MAX_MAP_TIME && used.is_none_or(|used| used < MAX_MAP_BYTES),
         facts: Facts::AllocationMap {
             seconds: took.as_secs_f64(),
             memory_bytes: used,
@@ -192,8 +196,8 @@ fn range_operations() -> Vec<DiskMeasure> {
         DiskMeasure {
             name: format!("{name} of 1 M ranges"),
             value: format!("{:.1} ms, {ranges} ranges", best.as_secs_f64() * 1e3),
-            limit: format!("{} ms", MOST_MATHS_TIME.as_millis()),
-            kept: best < MOST_MATHS_TIME,
+            limit: format!("{} ms", MAX_RANGE_OPERATION_TIME.as_millis()),
+            kept: best < MAX_RANGE_OPERATION_TIME,
             facts: Facts::RangeOperation { seconds: best.as_secs_f64(), ranges },
         }
     };

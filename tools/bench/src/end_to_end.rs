@@ -17,18 +17,18 @@ use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 
 use super::sample::CHUNK;
-use super::tier::{IN_FLIGHT, Tier};
+use super::tier::{IN_FLIGHT, StorageTier};
 use outrider_terminal::CommandError;
 
 /// Size of one read; the agent's default.
-const READ: usize = 4 << 20;
+const READ_BYTES: usize = 4 << 20;
 const BARRIER_BYTES: u64 = 256 << 20;
 const BARRIER_INTERVAL: Duration = Duration::from_secs(5);
 /// A validity that exceeds any run.
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Inputs of a run.
-pub(super) struct Whole<'a> {
+pub(super) struct EndToEndRun<'a> {
     pub(super) disk: &'a Path,
     pub(super) dir: &'a Path,
     pub(super) fabric: FabricId,
@@ -38,11 +38,12 @@ pub(super) struct Whole<'a> {
     pub(super) workers: usize,
 }
 
-impl Whole<'_> {
+impl EndToEndRun<'_> {
     /// Captures the disk once, until everything is durable. Returns the number of guest bytes read,
     /// and the time.
     pub(super) async fn run(self) -> Result<(u64, Duration), CommandError> {
-        let tier = Tier::start(self.dir, self.fabric, std::slice::from_ref(&self.storage)).await?;
+        let tier =
+            StorageTier::start(self.dir, self.fabric, std::slice::from_ref(&self.storage)).await?;
         let source: Arc<dyn ReadDisk> = Arc::from(open_disk(self.disk)?);
         let plan = DiskPlan::full(source.info().size, CHUNK as u32, &source.allocated()?);
         let pool = Pool::new(self.workers, IN_FLIGHT);
@@ -53,7 +54,7 @@ impl Whole<'_> {
 }
 
 /// What a backup of a disk did.
-pub(super) struct Captured {
+pub(super) struct CaptureResult {
     pub(super) stats: StatsSnapshot,
     pub(super) took: Duration,
     /// The disk in storage.
@@ -62,19 +63,19 @@ pub(super) struct Captured {
 
 /// Backs a disk up, until everything is durable.
 pub(super) async fn capture(
-    tier: &Tier,
+    tier: &StorageTier,
     agent: &Identity,
     sealer: Sealer,
     pool: Pool,
     source: Arc<dyn ReadDisk>,
     plan: DiskPlan,
-) -> Result<Captured, CommandError> {
+) -> Result<CaptureResult, CommandError> {
     let opened = tier.open(agent, sealer.domain(), Operations::BACKUP)?;
     let clock = Arc::new(SystemClock::new());
     let lease = Lease::granted(opened.job, LeaseEpoch(1), DAY, false, clock);
     let stats = Arc::new(Stats::default());
     let bounds = Bounds {
-        read_size: READ,
+        read_size: READ_BYTES,
         barrier_bytes: BARRIER_BYTES,
         barrier_interval: BARRIER_INTERVAL,
     };
@@ -95,7 +96,7 @@ pub(super) async fn capture(
     drop(pipeline);
     opened.close().await;
     match roots.first() {
-        Some(root) if durable => Ok(Captured { stats: stats.snapshot(), took, root: *root }),
+        Some(root) if durable => Ok(CaptureResult { stats: stats.snapshot(), took, root: *root }),
         _ => Err(CommandError::new("the storage node lost records on the way; its log says why")),
     }
 }

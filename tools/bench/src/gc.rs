@@ -16,18 +16,18 @@ use outrider_proto::record::{Kind, Record};
 use outrider_storage::{Append, Store};
 
 use super::index::made_up_id;
-use super::measure::{self, Measure};
-use super::tier::{self, Members, Tier};
+use super::measure::{self, Measurement};
+use super::tier::{self, BenchIdentities, StorageTier};
 use super::{files, memory, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
 use outrider_terminal::output::bytes;
 
 /// Chunks below a page of the second level.
-const SUBTREE: usize = FANOUT * FANOUT;
+const CHUNKS_PER_SUBTREE: usize = FANOUT * FANOUT;
 /// Goals.
-const TIME: Duration = Duration::from_secs(600);
-const MEMORY: u64 = 256 << 20;
+const TIME_GOAL: Duration = Duration::from_secs(600);
+const MEMORY_GOAL: u64 = 256 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -56,14 +56,15 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     ))
 }
 
-async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, CommandError> {
-    let Members { id, agent, nodes } = Members::create(dir)?;
-    let tier =
-        Tier::start_with(dir, id, &nodes[..1], |config| config.segment_size = ByteSize::mib(4))
-            .await?;
+async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measurement>, CommandError> {
+    let BenchIdentities { id, agent, nodes } = BenchIdentities::create(dir)?;
+    let tier = StorageTier::start_with(dir, id, &nodes[..1], |config| {
+        config.segment_size = ByteSize::mib(4)
+    })
+    .await?;
     let (store, sealer, garbage) = (&tier.first().store, stages::sealer(id, "bench"), chunks / 100);
     let id = |n| made_up_id(&sealer, n, chunks);
-    for part in parts(0..chunks + garbage, SUBTREE) {
+    for part in parts(0..chunks + garbage, CHUNKS_PER_SUBTREE) {
         append(
             store,
             part.map(|n| sealer.seal(Kind::Data, id(n), &[], &[])).collect::<Result<_, _>>()?,
@@ -71,7 +72,7 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
         .await?;
     }
     let mut trees = Vec::new();
-    for part in parts(0..chunks, SUBTREE) {
+    for part in parts(0..chunks, CHUNKS_PER_SUBTREE) {
         let leaves = parts(part, FANOUT)
             .map(|leaf| Links::Page { level: 1, children: leaf.map(id).collect() });
         let mut pages =
@@ -88,11 +89,12 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
 
     let (stored, before, began) = (store.status().chunks, memory::start_peak(), Instant::now());
     let freed = tier.keep_only(&agent, &sealer, trees.clone()).await?;
-    let mut all = vec![Measure::time("until the space is back", began.elapsed(), Some(TIME))];
+    let mut all =
+        vec![Measurement::time("until the space is back", began.elapsed(), Some(TIME_GOAL))];
     if let Some(peak) = before.map(memory::peak_above) {
         all.push(
-            Measure::plain("additional memory", bytes(peak), Facts::Bytes { bytes: peak })
-                .goal(bytes(MEMORY), peak <= MEMORY),
+            Measurement::plain("additional memory", bytes(peak), Facts::Bytes { bytes: peak })
+                .goal(bytes(MEMORY_GOAL), peak <= MEMORY_GOAL),
         );
     }
     let removed =
@@ -103,8 +105,12 @@ async fn measure(chunks: u64, backup: bool, dir: &Path) -> Result<Vec<Measure>, 
     }
     let value = format!("{removed} of {garbage}, {}", bytes(freed));
     all.push(
-        Measure::plain("garbage removed", value, Facts::Garbage { chunks: removed, bytes: freed })
-            .goal("99%", removed * 100 >= garbage * 99),
+        Measurement::plain(
+            "garbage removed",
+            value,
+            Facts::Garbage { chunks: removed, bytes: freed },
+        )
+        .goal("99%", removed * 100 >= garbage * 99),
     );
     if backup {
         all.extend(during_backup::measure(&tier, &agent, &sealer.into(), trees).await?);

@@ -12,25 +12,25 @@ use outrider_storage::index::{
     ChunkIndex, FULLY_INDEXED, IndexError, Location, LsmTable, SledTable,
 };
 
-use super::measure::{self, Measure};
+use super::measure::{self, Measurement};
 use super::{files, memory, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
 use outrider_terminal::output::bytes;
 
 /// Chunks in a full segment, and the length of each.
-const SEGMENT: u64 = 2048;
-const RECORD: u32 = 128 << 10;
+const CHUNKS_PER_SEGMENT: u64 = 2048;
+const RECORD_BYTES: u32 = 128 << 10;
 /// The index's part of the default `table_cache`.
-const CACHE: u64 = 16 << 20;
+const CACHE_BYTES: u64 = 16 << 20;
 /// Ids that are added in random order.
-const RANDOM: u64 = 2_000_000;
+const RANDOM_INSERTS: u64 = 2_000_000;
 /// Lookups on each thread.
 const LOOKUPS: u64 = 200_000;
 /// Goals: bytes of memory for each chunk, lookups per second, and time to open.
-const MEMORY: u64 = 24;
-const RATE: f64 = 500_000.0;
-const OPEN: Duration = Duration::from_secs(60);
+const BYTES_PER_CHUNK_GOAL: u64 = 24;
+const LOOKUP_RATE_GOAL: f64 = 500_000.0;
+const OPEN_TIME_GOAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -57,23 +57,23 @@ pub(super) fn run(args: &Args, json: bool) -> CommandResult {
     Ok(measure::show(measure(args, scratch.path())?, args.check, json, note))
 }
 
-fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, CommandError> {
+fn measure(args: &Args, dir: &Path) -> Result<Vec<Measurement>, CommandError> {
     let open = || match args.sled {
-        true => ChunkIndex::open(SledTable::open(dir, CACHE)?),
-        false => ChunkIndex::open(LsmTable::open(dir, CACHE)?),
+        true => ChunkIndex::open(SledTable::open(dir, CACHE_BYTES)?),
+        false => ChunkIndex::open(LsmTable::open(dir, CACHE_BYTES)?),
     };
     let (sealer, chunks) = (stages::sealer(FabricId::random(), "bench"), args.chunks);
     // The last ids arrive in random order, as those of backups do.
-    let ordered = chunks - RANDOM.min(chunks.div_ceil(2));
+    let ordered = chunks - RANDOM_INSERTS.min(chunks.div_ceil(2));
     let id = |n| made_up_id(&sealer, n, ordered);
     let before = memory::start_peak();
     fill(&open()?, 0..ordered, id)?;
     let (took, index) = timed(open)?;
     let index = index.with_memory(args.memory.map_or(u64::MAX, |memory| memory.as_u64()));
-    let mut all = vec![Measure::time("opening", took, Some(OPEN))];
+    let mut all = vec![Measurement::time("opening", took, Some(OPEN_TIME_GOAL))];
     for name in ["loading ids and digests, while the node serves", "digests for a replica"] {
         let (took, _) = timed(|| index.digest(IdRange { first: 0, last: u16::MAX }))?;
-        all.push(Measure::time(name, took, None));
+        all.push(Measurement::time(name, took, None));
     }
     let (took, ()) = timed(|| fill(&index, ordered..chunks, id))?;
     all.push(per_second("adding", (chunks - ordered) as f64 / took.as_secs_f64()));
@@ -82,20 +82,23 @@ fn measure(args: &Args, dir: &Path) -> Result<Vec<Measure>, CommandError> {
         [("looking up known ids", 0, true), ("looking up new ids", chunks, false)]
     {
         let rate = look_up(each, &|n| index.contains(&id(first + any(n))) == Ok(known))?;
-        all.push(per_second(name, rate).goal(format!("{RATE:.0}/s"), rate >= RATE));
+        all.push(
+            per_second(name, rate)
+                .goal(format!("{LOOKUP_RATE_GOAL:.0}/s"), rate >= LOOKUP_RATE_GOAL),
+        );
     }
     let rate = look_up(each.div_ceil(4), &|n| index.get(&id(any(n))).is_ok_and(|at| at.is_some()))?;
     all.push(per_second("finding chunks to read", rate));
     let size = |name, total: u64| {
         let value = format!("{}, {:.1} bytes a chunk", bytes(total), total as f64 / chunks as f64);
-        Measure::plain(name, value, Facts::Bytes { bytes: total })
+        Measurement::plain(name, value, Facts::Bytes { bytes: total })
     };
     all.push(size("files", files::size_of(dir)));
     if let Some(peak) = before.map(memory::peak_above) {
-        all.push(
-            size("peak memory", peak)
-                .goal(format!("{MEMORY} bytes a chunk"), peak <= MEMORY * chunks),
-        );
+        all.push(size("peak memory", peak).goal(
+            format!("{BYTES_PER_CHUNK_GOAL} bytes a chunk"),
+            peak <= BYTES_PER_CHUNK_GOAL * chunks,
+        ));
     }
     Ok(all)
 }
@@ -115,11 +118,20 @@ fn fill(
     chunks: std::ops::Range<u64>,
     id: impl Fn(u64) -> ChunkId,
 ) -> Result<(), IndexError> {
-    for first in chunks.clone().step_by(SEGMENT as usize) {
-        let segment = SegmentNumber(first / SEGMENT);
-        let entry =
-            |n| (id(n), Location { segment, offset: (n - first) * u64::from(RECORD), len: RECORD });
-        let entries: Vec<_> = (first..chunks.end.min(first + SEGMENT)).map(entry).collect();
+    for first in chunks.clone().step_by(CHUNKS_PER_SEGMENT as usize) {
+        let segment = SegmentNumber(first / CHUNKS_PER_SEGMENT);
+        let entry = |n| {
+            (
+                id(n),
+                Location {
+                    segment,
+                    offset: (n - first) * u64::from(RECORD_BYTES),
+                    len: RECORD_BYTES,
+                },
+            )
+        };
+        let entries: Vec<_> =
+            (first..chunks.end.min(first + CHUNKS_PER_SEGMENT)).map(entry).collect();
         index.insert(&entries, &[(segment, FULLY_INDEXED)])?;
     }
     index.flush()
@@ -145,8 +157,8 @@ fn timed<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<(Duration, T
     work().map(|done| (began.elapsed(), done))
 }
 
-fn per_second(name: &'static str, rate: f64) -> Measure {
-    Measure::plain(name, format!("{rate:.0}/s"), Facts::Rate { per_second: rate })
+fn per_second(name: &'static str, rate: f64) -> Measurement {
+    Measurement::plain(name, format!("{rate:.0}/s"), Facts::Rate { per_second: rate })
 }
 
 #[cfg(test)]

@@ -12,19 +12,19 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Bytes per second in each direction.
 pub(super) const RATE: f64 = 125e6;
-const ONE_WAY: Duration = Duration::from_millis(75);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(75);
 /// A packet that would wait longer than this for the link is dropped.
-const QUEUE: Duration = Duration::from_millis(100);
+const MAX_QUEUE_DELAY: Duration = Duration::from_millis(100);
 /// The largest UDP payload on Ethernet.
-const PACKET: usize = 1472;
+const MAX_PACKET_BYTES: usize = 1472;
 
 /// The relay. It ends when this is dropped.
-pub(super) struct Link {
+pub(super) struct WanLink {
     pub(super) address: SocketAddr,
     _relay: AbortOnDropHandle<io::Result<()>>,
 }
 
-impl Link {
+impl WanLink {
     /// Starts a link to a server that loses this share of the packets.
     pub(super) async fn to(server: SocketAddr, loss: f64) -> io::Result<Self> {
         let socket = UdpSocket::bind("127.0.0.1:0").await?.into_std()?;
@@ -49,10 +49,10 @@ async fn relay(socket: UdpSocket, server: SocketAddr, loss: f64) -> io::Result<(
         tokio::time::sleep(Duration::from_micros(500)).await;
         while let Ok((len, from)) = socket.try_recv_from(&mut buffer) {
             let packets = &mut directions[usize::from(from == server)].packets;
-            let earliest = Instant::now() + ONE_WAY;
+            let earliest = Instant::now() + ONE_WAY_DELAY;
             let free = packets.back().map_or(earliest, |(arrival, _)| earliest.max(*arrival));
             let is_lost = (random.hash_one(earliest) as f64) < loss * u64::MAX as f64;
-            if len <= PACKET && free <= earliest + QUEUE && !is_lost {
+            if len <= MAX_PACKET_BYTES && free <= earliest + MAX_QUEUE_DELAY && !is_lost {
                 let arrival = free + Duration::from_secs_f64(len as f64 / RATE);
                 packets.push_back((arrival, buffer[..len].to_vec()));
             }

@@ -10,7 +10,7 @@ use outrider_terminal::output;
 
 /// One measurement, with its target if it has one.
 #[derive(Serialize)]
-pub(super) struct Measure {
+pub(super) struct Measurement {
     pub(super) name: &'static str,
     pub(super) value: String,
     pub(super) goal: String,
@@ -18,7 +18,7 @@ pub(super) struct Measure {
     pub(super) facts: Facts,
 }
 
-impl Measure {
+impl Measurement {
     pub(super) fn plain(name: &'static str, value: String, facts: Facts) -> Self {
         Self { name, value, goal: String::new(), kept: true, facts }
     }
@@ -50,7 +50,7 @@ pub(super) struct BenchOutput<'a, M> {
 }
 
 /// Prints the measurements. With `check`, a missed goal makes the command fail.
-pub(super) fn show(measures: Vec<Measure>, check: bool, json: bool, note: &str) -> ExitCode {
+pub(super) fn show(measures: Vec<Measurement>, check: bool, json: bool, note: &str) -> ExitCode {
     let kept = measures.iter().all(|measure| measure.kept);
     if json {
         output::result(kept || !check, &BenchOutput { kept, measures: &measures });

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use outrider_process::io::fs;
 use serde::Serialize;
 
-use super::end_to_end::Whole;
+use super::end_to_end::EndToEndRun;
 use super::sample::{Sample, read_through, synthesize};
-use super::tier::Members;
+use super::tier::BenchIdentities;
 use super::{network, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
@@ -35,7 +35,7 @@ pub struct Args {
 }
 
 /// The result of one stage.
-struct Stage {
+struct StageResult {
     name: &'static str,
     /// Guest bytes.
     bytes: u64,
@@ -64,7 +64,7 @@ struct StageOutput<'a> {
     note: &'a str,
 }
 
-impl Stage {
+impl StageResult {
     /// The rate in 10^6 guest bytes per second.
     fn rate(&self) -> f64 {
         self.bytes as f64 / 1e6 / self.took.as_secs_f64().max(1e-9)
@@ -90,20 +90,21 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         .workers
         .unwrap_or_else(|| std::thread::available_parallelism().map_or(2, std::num::NonZero::get));
 
-    let Members { id, agent: client, nodes } = Members::create(scratch.path())?;
+    let BenchIdentities { id, agent: client, nodes } = BenchIdentities::create(scratch.path())?;
     let server = Arc::clone(&nodes[0]);
     let sealer = stages::sealer(id, "bench");
 
     let sample = Sample::read(&path)?;
     let began = Instant::now();
     let read = read_through(&path)?;
-    let mut all = vec![Stage {
+    let mut all = vec![StageResult {
         name: "read",
         bytes: read,
         took: began.elapsed(),
         note: "one reader, from the page cache: the file was read before".into(),
     }];
-    let mut stage = |name, took, note| all.push(Stage { name, bytes: sample.bytes, took, note });
+    let mut stage =
+        |name, took, note| all.push(StageResult { name, bytes: sample.bytes, took, note });
 
     let (took, zeros) = stages::zero_detect(&sample, workers);
     stage("zero-detect", took, format!("{zeros} of {} chunks are zeros", sample.chunks.len()));
@@ -125,7 +126,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         .iter()
         .min_by(|a, b| a.rate().total_cmp(&b.rate()))
         .map_or(0, |s| all.iter().position(|o| o.name == s.name).unwrap_or(0));
-    let run = Whole {
+    let run = EndToEndRun {
         disk: &path,
         dir: &scratch.path().join("whole"),
         fabric: id,
@@ -135,7 +136,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         workers,
     };
     let (read, took) = Box::pin(run.run()).await?;
-    let whole = Stage { name: "whole", bytes: read, took, note: String::new() };
+    let whole = StageResult { name: "whole", bytes: read, took, note: String::new() };
     // Alone, each stage had all processors; in the pipeline they share them. Their times add up, so
     // the expected rate is the reciprocal of the sum of reciprocals.
     let shared = 1.0 / all.iter().map(|s| 1.0 / s.rate()).sum::<f64>();

@@ -23,27 +23,27 @@ use outrider_proto::manifest::{
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 
-use super::measure::{self, Measure};
+use super::measure::{self, Measurement};
 use super::sample::{CHUNK, fill, synthesize};
-use super::tier::{IN_FLIGHT, Members, Tier};
+use super::tier::{BenchIdentities, IN_FLIGHT, StorageTier};
 use super::{end_to_end, peers, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
 use outrider_terminal::output::bytes;
 
 /// Goals: data per second of a restore on two cores, and what must be left of the rate.
-const RATE: f64 = 1000.0 * MIB;
-const AFTER_DAYS: f64 = 0.5;
-const AT_ONCE: f64 = 0.9;
-const THROUGH: f64 = 0.5;
-const FIRST_READ: Duration = Duration::from_millis(500);
-const BESIDE_PEERS: f64 = 2.0;
+const RATE_GOAL: f64 = 1000.0 * MIB;
+const AGED_SHARE_GOAL: f64 = 0.5;
+const PARALLEL_SHARE_GOAL: f64 = 0.9;
+const INSTANT_SHARE_GOAL: f64 = 0.5;
+const FIRST_READ_GOAL: Duration = Duration::from_millis(500);
+const PEER_FACTOR_GOAL: f64 = 2.0;
 const MIB: f64 = 1_048_576.0;
 /// Bytes of one read of a running VM, and reads at a time.
-const READ: u64 = 256 << 10;
+const READ_BYTES: u64 = 256 << 10;
 const READERS: u64 = 4;
 /// Memory for chunks that were read lately, as an agent has for a VM.
-const MEMORY: usize = 64 << 20;
+const CACHE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -73,8 +73,8 @@ pub struct Args {
 }
 
 /// A storage node, and what agents need to use it.
-struct World {
-    tier: Tier,
+struct RestoreBench {
+    tier: StorageTier,
     agent: Identity,
     sealer: Sealer,
     workers: usize,
@@ -84,12 +84,12 @@ struct World {
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
-    let Members { id, agent, nodes } = Members::create(scratch.path())?;
+    let BenchIdentities { id, agent, nodes } = BenchIdentities::create(scratch.path())?;
     let workers = args
         .workers
         .unwrap_or_else(|| std::thread::available_parallelism().map_or(2, std::num::NonZero::get));
-    let world = World {
-        tier: Tier::start(&scratch.path().join("store"), id, &nodes[..1]).await?,
+    let world = RestoreBench {
+        tier: StorageTier::start(&scratch.path().join("store"), id, &nodes[..1]).await?,
         agent,
         sealer: stages::sealer(id, "bench"),
         workers,
@@ -103,8 +103,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Ok::<ExitCode, CommandError>(measure::show(measures?, args.check, json, &note))
 }
 
-impl World {
-    async fn measure(&self, args: &Args) -> Result<Vec<Measure>, CommandError> {
+impl RestoreBench {
+    async fn measure(&self, args: &Args) -> Result<Vec<Measurement>, CommandError> {
         let path = match &args.file {
             Some(file) => file.clone(),
             None => synthesize(&self.dir, args.synthetic.as_u64())?,
@@ -120,7 +120,7 @@ impl World {
             return Err(CommandError::new(format!("the restored disk differs at byte {at}")));
         }
         let measure = rated("one restore", one, Facts::Restore { bytes_per_s: one, bytes: data });
-        let mut all = vec![measure.goal(format!("{:.0} MiB/s", RATE / MIB), one >= RATE)];
+        let mut all = vec![measure.goal(format!("{:.0} MiB/s", RATE_GOAL / MIB), one >= RATE_GOAL)];
 
         let (data, took) = self.restore(&disk, args.at_once).await?;
         let sum = data as f64 / took.as_secs_f64();
@@ -129,19 +129,19 @@ impl World {
             sum,
             Facts::ParallelRestores { bytes_per_s: sum, restores: args.at_once },
         );
-        all.push(share(several, sum, one, AT_ONCE));
+        all.push(share(several, sum, one, PARALLEL_SHARE_GOAL));
 
         let (first, through) = self.read_as_a_vm(&disk).await?;
         all.push(
-            Measure::time("first read from a recovery point", first, None)
-                .goal(format!("{} ms", FIRST_READ.as_millis()), first < FIRST_READ),
+            Measurement::time("first read from a recovery point", first, None)
+                .goal(format!("{} ms", FIRST_READ_GOAL.as_millis()), first < FIRST_READ_GOAL),
         );
         let read = rated(
             "reading through a recovery point, as a VM does",
             through,
             Facts::InstantRecovery { bytes_per_s: through },
         );
-        all.push(share(read, through, one, THROUGH));
+        all.push(share(read, through, one, INSTANT_SHARE_GOAL));
 
         for peer in &args.beside {
             let source = self.dir.join("source");
@@ -158,8 +158,8 @@ impl World {
                 rate,
                 Facts::PeerRestore { bytes_per_s: rate, seconds: took.as_secs_f64() },
             );
-            let goal = format!("at most 1/{BESIDE_PEERS:.0} of one restore");
-            all.push(peer.goal(goal, rate * BESIDE_PEERS <= one));
+            let goal = format!("at most 1/{PEER_FACTOR_GOAL:.0} of one restore");
+            all.push(peer.goal(goal, rate * PEER_FACTOR_GOAL <= one));
         }
 
         if args.days > 0 && args.file.is_none() {
@@ -172,7 +172,7 @@ impl World {
                 old,
                 Facts::AgedRestore { bytes_per_s: old, days: args.days },
             );
-            all.push(share(after, old, one, AFTER_DAYS));
+            all.push(share(after, old, one, AGED_SHARE_GOAL));
         }
         Ok(all)
     }
@@ -253,7 +253,7 @@ impl World {
         let (sealer, manifest) = (self.sealer.clone(), of_one(disk.clone()));
         let reading = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
-            let disks = outrider_files::disks(source, sealer, &manifest, MEMORY);
+            let disks = outrider_files::disks(source, sealer, &manifest, CACHE_BYTES);
             let disk = disks.first().ok_or_else(|| CommandError::new("no disk to read"))?;
             disk.read_at(0, &mut [0; 4096])?;
             let first = began.elapsed();
@@ -273,13 +273,13 @@ fn read_through(disk: &PointDisk) -> Result<u64, CommandError> {
     for range in &disk.allocated()? {
         offsets.extend(
             (range.start..range.end())
-                .step_by(READ as usize)
-                .map(|at| (at, READ.min(range.end() - at))),
+                .step_by(READ_BYTES as usize)
+                .map(|at| (at, READ_BYTES.min(range.end() - at))),
         );
     }
     let (offsets, next) = (&offsets, &std::sync::atomic::AtomicUsize::new(0));
     let reader = move || {
-        let (mut buf, mut read) = (vec![0; READ as usize], 0);
+        let (mut buf, mut read) = (vec![0; READ_BYTES as usize], 0);
         while let Some((at, len)) =
             offsets.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed))
         {
@@ -298,14 +298,14 @@ fn read_through(disk: &PointDisk) -> Result<u64, CommandError> {
     })
 }
 
-fn rated(name: &'static str, rate: f64, facts: Facts) -> Measure {
-    Measure::plain(name, format!("{}/s", bytes(rate as u64)), facts)
+fn rated(name: &'static str, rate: f64, facts: Facts) -> Measurement {
+    Measurement::plain(name, format!("{}/s", bytes(rate as u64)), facts)
 }
 
 /// Compares a rate with that of one restore.
-fn share(measure: Measure, rate: f64, one: f64, goal: f64) -> Measure {
+fn share(measure: Measurement, rate: f64, one: f64, goal: f64) -> Measurement {
     let value = format!("{}, {:.0}% of one", measure.value, 100.0 * rate / one);
-    let measure = Measure { value, ..measure };
+    let measure = Measurement { value, ..measure };
     measure.goal(format!("{:.0}% of one restore", 100.0 * goal), rate >= one * goal)
 }
 

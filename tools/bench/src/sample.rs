@@ -10,10 +10,10 @@ use outrider_terminal::CommandError;
 /// Chunk size of the default dedup domain.
 pub(super) const CHUNK: usize = 256 << 10;
 /// Size of one read; the agent's default.
-const READ: u64 = 4 << 20;
+const READ_BYTES: u64 = 4 << 20;
 /// Maximum number of bytes kept in memory. The run of the whole pipeline still reads the complete
 /// disk.
-const MOST: u64 = 512 << 20;
+const MAX_SAMPLE_BYTES: u64 = 512 << 20;
 
 /// The disk's first allocated chunks, in memory.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl Sample {
                 disk.read_at(at, &mut chunk)?;
                 bytes += chunk.len() as u64;
                 chunks.push(chunk);
-                if bytes >= MOST {
+                if bytes >= MAX_SAMPLE_BYTES {
                     break 'all;
                 }
             }
@@ -59,11 +59,11 @@ impl Sample {
 /// Reads all allocated bytes of a disk as the agent does, and returns their number.
 pub(super) fn read_through(path: &Path) -> Result<u64, CommandError> {
     let disk = open_disk(path)?;
-    let mut buf = vec![0; READ as usize];
+    let mut buf = vec![0; READ_BYTES as usize];
     let mut bytes = 0;
     for range in &disk.allocated()? {
-        for at in (range.start..range.end()).step_by(READ as usize) {
-            let part = &mut buf[..READ.min(range.end() - at) as usize];
+        for at in (range.start..range.end()).step_by(READ_BYTES as usize) {
+            let part = &mut buf[..READ_BYTES.min(range.end() - at) as usize];
             disk.read_at(at, part)?;
             bytes += part.len() as u64;
         }

@@ -15,7 +15,7 @@ use super::sample::{CHUNK, Sample};
 use outrider_terminal::CommandError;
 
 /// Bytes of records that are appended at once, as in one put request.
-const BATCH: usize = 4 << 20;
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Keys of a dedup domain that exists only for this run.
 pub(super) fn sealer(fabric: FabricId, host: &str) -> Sealer {
@@ -148,7 +148,7 @@ pub(super) async fn segment_write(
     for record in records {
         bytes += record.bytes().len();
         batch.push(Append { provenance, record: record.clone() });
-        if bytes >= BATCH {
+        if bytes >= BATCH_BYTES {
             store.append(std::mem::take(&mut batch)).await?;
             bytes = 0;
         }

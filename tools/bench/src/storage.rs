@@ -18,9 +18,9 @@ use outrider_proto::ticket::Operations;
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::Serialize;
 
-use super::link::{self, Link};
+use super::link::{self, WanLink};
 use super::sample::{CHUNK, Sample};
-use super::tier::{self, Members, Tier};
+use super::tier::{self, BenchIdentities, StorageTier};
 use super::{files, memory, network, stages};
 use outrider_terminal::CommandError;
 use outrider_terminal::CommandResult;
@@ -28,15 +28,15 @@ use outrider_terminal::output::{self, bytes};
 
 /// Backups that age a store, and the percentage of the chunks that each replaces.
 const POINTS: usize = 30;
-const CHURN: usize = 3;
+const CHURN_PERCENT: usize = 3;
 /// Bytes between two syncs of a storage node (`limits.sync_bytes`), and the size of its files.
-const SYNC: usize = 16 << 20;
-const SEGMENT: usize = 256 << 20;
+const SYNC_BYTES: usize = 16 << 20;
+const SEGMENT_BYTES: usize = 256 << 20;
 /// Records of one read request, and requests at the same time.
-const IDS: usize = 64;
-const READS: usize = 4;
+const IDS_PER_READ: usize = 64;
+const PARALLEL_READS: usize = 4;
 /// Time in which a transfer over a long link gathers speed, and for which it is then measured.
-const STEADY: Duration = Duration::from_secs(6);
+const STEADY_STATE_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -59,10 +59,10 @@ struct RateMeasure {
     name: &'static str,
     /// Bytes per second.
     rate: f64,
-    share: Option<Share>,
+    share: Option<ShareGoal>,
 }
 
-struct Share {
+struct ShareGoal {
     of: &'static str,
     /// The rate that would be 100%.
     baseline: f64,
@@ -86,7 +86,7 @@ impl RateMeasure {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let scratch = files::scratch(args.dir.as_deref())?;
-    let Members { id, agent, nodes } = Members::create(scratch.path())?;
+    let BenchIdentities { id, agent, nodes } = BenchIdentities::create(scratch.path())?;
     let sealer = stages::sealer(id, "bench");
     let records = noise(args.size.as_u64(), &sealer)?;
     let total: usize = records.iter().map(|record| record.bytes().len()).sum();
@@ -100,18 +100,18 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
     let domain = sealer.domain();
     let before = memory::start_peak();
-    let run = Run { agent: &agent, records: &records, domain };
-    let one = Tier::start(&scratch.path().join("one"), id, &nodes[..1]).await?;
+    let run = ClientRun { agent: &agent, records: &records, domain };
+    let one = StorageTier::start(&scratch.path().join("one"), id, &nodes[..1]).await?;
     let put = rate(run.put(&one).await?);
     files::forget(&scratch.path().join("one"))?;
     let get = rate(run.get(&one).await?);
-    let three = Tier::start(&scratch.path().join("three"), id, &nodes).await?;
+    let three = StorageTier::start(&scratch.path().join("three"), id, &nodes).await?;
     let put_three = rate(run.put(&three).await?);
     three.stop().await?;
     let memory = before.map(memory::peak_above);
     let newest = run.age(&one, &sealer).await?;
     files::forget(&scratch.path().join("one"))?;
-    let get_aged = rate(Run { records: &newest, ..run }.get(&one).await?);
+    let get_aged = rate(ClientRun { records: &newest, ..run }.get(&one).await?);
     one.stop().await?;
 
     let (of, slower) = if disk < quic { ("the disk", disk) } else { ("QUIC", quic) };
@@ -122,22 +122,22 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         RateMeasure {
             name: "one storage node: durable write",
             rate: put,
-            share: Some(Share { of, baseline: slower, goal: 0.8 }),
+            share: Some(ShareGoal { of, baseline: slower, goal: 0.8 }),
         },
         RateMeasure {
             name: "three replicas on this disk: write, durable on two",
             rate: put_three,
-            share: Some(Share { of: "a third of that", baseline: put / 3.0, goal: 0.7 }),
+            share: Some(ShareGoal { of: "a third of that", baseline: put / 3.0, goal: 0.7 }),
         },
         RateMeasure {
             name: "one storage node: read",
             rate: get,
-            share: Some(Share { of: "the disk", baseline: read, goal: 0.8 }),
+            share: Some(ShareGoal { of: "the disk", baseline: read, goal: 0.8 }),
         },
         RateMeasure {
             name: "the same after 30 backups and two compactions",
             rate: get_aged,
-            share: Some(Share { of: "the disk", baseline: read, goal: 0.5 }),
+            share: Some(ShareGoal { of: "the disk", baseline: read, goal: 0.5 }),
         },
     ];
     let uncached = uncached.map(|rate| RateMeasure::alone("disk alone: read past the cache", rate));
@@ -147,16 +147,16 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         ("the same with 0.1% of the packets lost", 0.001, 0.5),
     ];
     for (name, loss, goal) in links.into_iter().filter(|_| args.far) {
-        let tier =
-            Tier::start(&scratch.path().join(format!("far-{loss}")), id, &nodes[..1]).await?;
-        let link = Link::to(tier.first().address, loss).await?;
+        let tier = StorageTier::start(&scratch.path().join(format!("far-{loss}")), id, &nodes[..1])
+            .await?;
+        let link = WanLink::to(tier.first().address, loss).await?;
         tier.reach_at(link.address);
         let rate = run.steady_rate(&tier).await?;
         tier.stop().await?;
         measures.push(RateMeasure {
             name,
             rate,
-            share: Some(Share { of: "the link", baseline: link::RATE, goal }),
+            share: Some(ShareGoal { of: "the link", baseline: link::RATE, goal }),
         });
     }
     Ok(show(&args, &measures, memory, json))
@@ -248,7 +248,7 @@ pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Co
     let mut number = 0;
     let mut file = File::create(dir.join("0"))?;
     for record in records {
-        if written >= SEGMENT {
+        if written >= SEGMENT_BYTES {
             file.sync_data()?;
             number += 1;
             file = File::create(dir.join(number.to_string()))?;
@@ -256,7 +256,7 @@ pub(super) fn write_alone(dir: &Path, records: &[Record]) -> Result<Duration, Co
         }
         file.write_all(record.bytes())?;
         written += record.bytes().len();
-        if written - synced >= SYNC {
+        if written - synced >= SYNC_BYTES {
             file.sync_data()?;
             synced = written;
         }
@@ -293,15 +293,15 @@ fn read_uncached(dir: &Path) -> Result<Option<Duration>, CommandError> {
 }
 
 /// What a client does with storage nodes.
-struct Run<'a> {
+struct ClientRun<'a> {
     agent: &'a Identity,
     records: &'a [Record],
     domain: outrider_proto::ids::DomainId,
 }
 
-impl Run<'_> {
+impl ClientRun<'_> {
     /// Writes all records until more than half of the nodes have them on disk.
-    async fn put(&self, tier: &Tier) -> Result<Duration, CommandError> {
+    async fn put(&self, tier: &StorageTier) -> Result<Duration, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::BACKUP)?;
         let began = Instant::now();
         for record in self.records {
@@ -315,10 +315,10 @@ impl Run<'_> {
 
     /// Replaces scattered records as daily backups do, and collects the old ones twice. Returns the
     /// newest records in the order of their disk.
-    async fn age(&self, tier: &Tier, sealer: &Sealer) -> Result<Vec<Record>, CommandError> {
+    async fn age(&self, tier: &StorageTier, sealer: &Sealer) -> Result<Vec<Record>, CommandError> {
         let mut disk = self.records.to_vec();
         for point in 1..=POINTS {
-            let mut new = noise((disk.len() * CHUNK * CHURN / 100) as u64, sealer)?;
+            let mut new = noise((disk.len() * CHUNK * CHURN_PERCENT / 100) as u64, sealer)?;
             for record in &new {
                 let [a, b, c, d, ..] = record.id().0;
                 disk[u32::from_le_bytes([a, b, c, d]) as usize % self.records.len()] =
@@ -331,7 +331,7 @@ impl Run<'_> {
                 trees.push(page::Link { level: 1, id: leaf.id() });
                 new.push(leaf);
             }
-            Run { records: &new, ..*self }.put(tier).await?;
+            ClientRun { records: &new, ..*self }.put(tier).await?;
             if point % (POINTS / 2) == 0 {
                 let freed = tier.keep_only(self.agent, sealer, trees).await?;
                 eprintln!("compaction after {point} backups has freed {}", bytes(freed));
@@ -342,7 +342,7 @@ impl Run<'_> {
 
     /// Writes records for a limited time. Returns the bytes per second that the nodes took after
     /// the transfer had gathered speed.
-    async fn steady_rate(&self, tier: &Tier) -> Result<f64, CommandError> {
+    async fn steady_rate(&self, tier: &StorageTier) -> Result<f64, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::BACKUP)?;
         let put_for = async |time| {
             let (began, mut sent) = (Instant::now(), 0);
@@ -352,19 +352,19 @@ impl Run<'_> {
             }
             Ok::<_, CommandError>(sent as f64 / began.elapsed().as_secs_f64())
         };
-        put_for(STEADY).await?;
-        let rate = put_for(STEADY).await;
+        put_for(STEADY_STATE_TIME).await?;
+        let rate = put_for(STEADY_STATE_TIME).await;
         opened.close().await;
         rate
     }
 
     /// Reads all records in the order in which they were written.
-    async fn get(&self, tier: &Tier) -> Result<Duration, CommandError> {
+    async fn get(&self, tier: &StorageTier) -> Result<Duration, CommandError> {
         let opened = tier.open(self.agent, self.domain, Operations::RESTORE)?;
         let ids: Vec<ChunkId> = self.records.iter().map(Record::id).collect();
         let began = Instant::now();
-        let reads = ids.chunks(IDS).map(|part| opened.store.get(part));
-        let read = futures::stream::iter(reads).buffered(READS);
+        let reads = ids.chunks(IDS_PER_READ).map(|part| opened.store.get(part));
+        let read = futures::stream::iter(reads).buffered(PARALLEL_READS);
         let read = read.try_fold(0, |sum, part| async move { Ok(sum + part.len()) }).await?;
         let took = began.elapsed();
         opened.close().await;

@@ -27,18 +27,18 @@ use outrider_terminal::CommandError;
 
 /// Maximum number of bytes that a client sends before they are confirmed.
 pub(super) const IN_FLIGHT: usize = 32 << 20;
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const PGS: u16 = 64;
 
 /// The identities of a new fabric.
-pub(super) struct Members {
+pub(super) struct BenchIdentities {
     pub(super) id: FabricId,
     pub(super) agent: Identity,
     /// Three storage nodes.
     pub(super) nodes: Vec<Arc<Identity>>,
 }
 
-impl Members {
+impl BenchIdentities {
     pub(super) fn create(dir: &Path) -> Result<Self, CommandError> {
         let fabric = FabricDir::create(&dir.join("fabric"))?;
         let identity = |role, name| -> Result<Identity, CommandError> {
@@ -55,7 +55,7 @@ impl Members {
 }
 
 /// Running storage nodes. Each keeps a replica of everything.
-pub(super) struct Tier {
+pub(super) struct StorageTier {
     fabric: FabricId,
     servers: Vec<StorageServer>,
     layout: watch::Sender<Layout>,
@@ -64,20 +64,20 @@ pub(super) struct Tier {
 }
 
 /// The store of a job, with its client.
-pub(super) struct Opened {
+pub(super) struct OpenJob {
     client: StoreClient,
     pub(super) job: JobId,
     pub(super) store: JobStore,
 }
 
-impl Opened {
+impl OpenJob {
     pub(super) async fn close(self) {
         drop(self.store);
-        self.client.shutdown(GRACE).await;
+        self.client.shutdown(SHUTDOWN_TIMEOUT).await;
     }
 }
 
-impl Tier {
+impl StorageTier {
     /// Starts a storage node for each identity. Its data is in the subfolder of its name.
     pub(super) async fn start(
         dir: &Path,
@@ -148,7 +148,7 @@ impl Tier {
         agent: &Identity,
         domain: DomainId,
         operations: Operations,
-    ) -> Result<Opened, CommandError> {
+    ) -> Result<OpenJob, CommandError> {
         let job = JobId::random();
         let ticket = Ticket {
             operations,
@@ -165,7 +165,7 @@ impl Tier {
         let client = StoreClient::new(agent, self.fabric, layout, ClientRole::Agent, limits)?;
         let ticket = ticket.sign(&self.signer).into();
         let store = client.open_job(JobAccess { job, ticket, lease_epoch: LeaseEpoch(1) });
-        Ok(Opened { client, job, store })
+        Ok(OpenJob { client, job, store })
     }
 
     /// Collects everything but these trees. Returns the bytes that were freed on the first node.
@@ -192,7 +192,7 @@ impl Tier {
         for server in self.servers {
             server.shutdown().await;
         }
-        let report = self.tasks.shutdown(GRACE).await;
+        let report = self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         if report.is_clean() { Ok(()) } else { Err(CommandError::new(report.to_string())) }
     }
 }

@@ -24,19 +24,19 @@ use outrider_storage::gc::GcStep;
 use outrider_terminal::output::bytes;
 use outrider_terminal::{CommandError, CommandResult};
 
-use self::guest::{Contents, Dice, Guest};
-use self::meter::Spent;
+use self::guest::{Contents, Guest, SeededRng};
+use self::meter::ResourceUse;
 use self::storage::{Backup, Point, Storage};
-use super::measure::{self, Measure};
+use super::measure::{self, Measurement};
 use super::memory;
-use super::tier::Members;
+use super::tier::BenchIdentities;
 use crate::facts::Facts;
 
 /// Midnight of 1 January 2025, a Wednesday.
 const START_MS: u64 = 1_735_689_600_000;
 const HOUR_MS: u64 = 3_600_000;
 /// What each VM keeps.
-const KEEP: RetentionRule = RetentionRule {
+const RETENTION: RetentionRule = RetentionRule {
     last: 0,
     hourly: 24,
     daily: 14,
@@ -49,15 +49,15 @@ const KEEP: RetentionRule = RetentionRule {
 /// Hours between the backups of a VM; the VMs take turns.
 const SCHEDULES: [u64; 3] = [1, 4, 24];
 /// Hours after which a deleted point is removed, as by default.
-const DELETE_DELAY: u64 = 72;
+const DELETE_DELAY_HOURS: u64 = 72;
 /// Each month a VM is deleted with its points, and a clone of another one takes its place.
-const REPLACE: u64 = 30 * 24;
+const REPLACE_VM_HOURS: u64 = 30 * 24;
 /// How much more than the live data may be stored.
-const SPACE: f64 = 1.15;
+const MAX_SPACE_AMPLIFICATION: f64 = 1.15;
 /// How much more a GC run may cost for the same change when the store has grown, and how much
 /// more memory the process may take.
-const GROWTH: f64 = 1.5;
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_COST_GROWTH: f64 = 1.5;
+const MAX_RUN_TIME: Duration = Duration::from_secs(600);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -84,8 +84,8 @@ struct Vm {
     points: Vec<Arc<Point>>,
 }
 
-struct Year {
-    dice: Dice,
+struct YearSimulation {
+    dice: SeededRng,
     contents: Contents,
     vms: Vec<Vm>,
     storage: Storage,
@@ -116,7 +116,7 @@ struct Quarter {
     stored: u64,
     added: u64,
     removed: u64,
-    spent: Spent,
+    spent: ResourceUse,
     /// Highest memory use of the process.
     peak: Option<u64>,
 }
@@ -134,14 +134,14 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     Ok(measure::show(measures, args.check, json, "bytes read include those from the page cache"))
 }
 
-async fn simulate(args: &Args) -> Result<Vec<Measure>, CommandError> {
+async fn simulate(args: &Args) -> Result<Vec<Measurement>, CommandError> {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("outrider-bench-").tempdir_in(&dir)?;
-    let Members { id, nodes, .. } = Members::create(scratch.path())?;
+    let BenchIdentities { id, nodes, .. } = BenchIdentities::create(scratch.path())?;
     let data = scratch.path().join("store");
     let storage = Storage::start(&data, id, Arc::clone(&nodes[0])).await?;
     let began = Instant::now();
-    let mut year = Year::new(args, storage);
+    let mut year = YearSimulation::new(args, storage);
     let mut quarters = [Quarter::default(); 4];
     let mut space = Vec::new();
     let mut before = memory::start_peak();
@@ -172,7 +172,7 @@ async fn simulate(args: &Args) -> Result<Vec<Measure>, CommandError> {
     Ok(measures)
 }
 
-impl Year {
+impl YearSimulation {
     /// Half of the VMs begin as clones of the first one.
     fn new(args: &Args, storage: Storage) -> Self {
         let mut contents = Contents::default();
@@ -185,7 +185,7 @@ impl Year {
             vms.push(Vm { guest, points: Vec::new() });
         }
         Self {
-            dice: Dice::new(args.seed),
+            dice: SeededRng::new(args.seed),
             contents,
             vms,
             storage,
@@ -209,7 +209,7 @@ impl Year {
 
     async fn next_hour(&mut self) -> Result<(), CommandError> {
         self.hour += 1;
-        if self.hour.is_multiple_of(REPLACE) {
+        if self.hour.is_multiple_of(REPLACE_VM_HOURS) {
             self.replace_a_vm();
         }
         for vm in 0..self.vms.len() {
@@ -219,13 +219,13 @@ impl Year {
                 self.expire(vm);
             }
         }
-        let over = self.deleted.iter().take_while(|(at, _)| at + DELETE_DELAY <= self.hour);
+        let over = self.deleted.iter().take_while(|(at, _)| at + DELETE_DELAY_HOURS <= self.hour);
         let over = over.count();
         if over > 0 {
             let points: Vec<_> = self.deleted.drain(..over).map(|(_, point)| point).collect();
             self.storage.remove(&points, self.now_ms()).await?;
             self.wanted = true;
-            if self.replaced > 0 && self.hour == self.replaced + DELETE_DELAY {
+            if self.replaced > 0 && self.hour == self.replaced + DELETE_DELAY_HOURS {
                 // An operator deleted them, and may be waiting for the space.
                 self.interval = Duration::ZERO;
             }
@@ -257,7 +257,7 @@ impl Year {
     fn expire(&mut self, vm: usize) {
         let points = std::mem::take(&mut self.vms[vm].points);
         let taken: Vec<u64> = points.iter().map(|point| point.taken_ms).collect();
-        for (point, expired) in points.into_iter().zip(expired(&taken, KEEP)) {
+        for (point, expired) in points.into_iter().zip(expired(&taken, RETENTION)) {
             match expired {
                 true => self.deleted.push_back((self.hour, point)),
                 false => self.vms[vm].points.push(point),
@@ -329,7 +329,7 @@ impl Year {
         Ok(())
     }
 
-    fn measures(&self, quarters: &[Quarter; 4], space: &[f64], took: Duration) -> Vec<Measure> {
+    fn measures(&self, quarters: &[Quarter; 4], space: &[f64], took: Duration) -> Vec<Measurement> {
         let points = every_point(&self.vms, &self.deleted).count();
         let [first, second, _, last] = quarters;
         let (mean, worst) = (
@@ -342,27 +342,27 @@ impl Year {
         let peaks: Vec<u64> = quarters.iter().filter_map(|quarter| quarter.peak).collect();
         let highest = peaks.iter().max().copied().unwrap_or_default();
         let flat = match (second.peak, last.peak) {
-            (Some(second), Some(last)) => last as f64 <= second as f64 * GROWTH,
+            (Some(second), Some(last)) => last as f64 <= second as f64 * MAX_COST_GROWTH,
             _ => true,
         };
         vec![
-            Measure::plain(
+            Measurement::plain(
                 "backups; recovery points at the end",
                 format!("{}; {points}", self.backups),
                 Facts::Backups { backups: self.backups, points },
             ),
-            Measure::plain(
+            Measurement::plain(
                 "added by backups; stored at the end",
                 format!("{}; {}", bytes(self.storage.added), bytes(last.stored)),
                 Facts::Stored { added_bytes: self.storage.added, stored_bytes: last.stored },
             ),
-            Measure::plain(
+            Measurement::plain(
                 "stored for each byte of live data",
                 format!("{mean:.2}, at most {worst:.2}"),
                 Facts::SpaceAmplification { mean, worst },
             )
-            .goal(format!("at most {SPACE}"), worst <= SPACE),
-            Measure::plain(
+            .goal(format!("at most {MAX_SPACE_AMPLIFICATION}"), worst <= MAX_SPACE_AMPLIFICATION),
+            Measurement::plain(
                 "GC runs; time of one",
                 format!(
                     "{}; {:.0} ms",
@@ -371,7 +371,7 @@ impl Year {
                 ),
                 Facts::GcRuns { collections: self.collections, seconds: spent.time.as_secs_f64() },
             ),
-            Measure::plain(
+            Measurement::plain(
                 "bytes that GC moves for each byte that comes or goes",
                 format!(
                     "{:.1}, then {:.1} in a store {grown:.1} times as large",
@@ -383,20 +383,23 @@ impl Year {
                     stored_by_quarter: each(|q| q.stored as f64),
                 },
             )
-            .goal(format!("grows at most {GROWTH} times"), last.cost() <= first.cost() * GROWTH),
-            Measure::plain(
+            .goal(
+                format!("grows at most {MAX_COST_GROWTH} times"),
+                last.cost() <= first.cost() * MAX_COST_GROWTH,
+            ),
+            Measurement::plain(
                 "highest memory use",
                 bytes(highest),
                 Facts::PeakMemory { bytes_by_quarter: peaks },
             )
             .goal("flat", flat),
-            Measure::plain(
+            Measurement::plain(
                 "restores that are exact",
                 format!("{} of {}", self.compared - self.different.len() as u64, self.compared),
                 Facts::Comparisons { compared: self.compared, different: self.different.clone() },
             )
             .goal("all", self.different.is_empty()),
-            Measure::time("all of it", took, Some(LONGEST)),
+            Measurement::time("all of it", took, Some(MAX_RUN_TIME)),
         ]
     }
 }

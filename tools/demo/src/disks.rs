@@ -33,7 +33,7 @@ const FILE_SIZES: RangeInclusive<u64> = 32 << 10..=24 * MIB;
 
 /// Describes the content of a disk.
 #[derive(Debug, Clone)]
-pub(super) struct Recipe {
+pub(super) struct DiskRecipe {
     /// Maximum number of bytes of files that all disks have in common.
     pub(super) shared: u64,
     /// Maximum number of bytes of the disk's own files.
@@ -45,12 +45,12 @@ pub(super) struct Recipe {
 /// The files of this machine that are copied to disks, in an order that does not depend on the
 /// directory order.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct SourceFiles {
     shared: Vec<(PathBuf, u64)>,
     own: Vec<(PathBuf, u64)>,
 }
 
-impl Files {
+impl SourceFiles {
     /// Finds the machine's programs and libraries.
     pub(super) fn of_this_machine() -> Self {
         let (shared, own): (&[&str], &[&str]) = if cfg!(windows) {
@@ -64,7 +64,7 @@ impl Files {
         }
     }
 
-    fn pick(&self, recipe: &Recipe) -> Vec<&Path> {
+    fn pick(&self, recipe: &DiskRecipe) -> Vec<&Path> {
         fn take<'a>(
             files: impl Iterator<Item = &'a (PathBuf, u64)>,
             limit: u64,
@@ -130,7 +130,11 @@ fn fat_name(path: &Path) -> Option<String> {
 }
 
 /// Creates one disk and returns the total size of its files in bytes.
-pub(super) fn make(path: &Path, recipe: &Recipe, files: &Files) -> Result<u64, CommandError> {
+pub(super) fn make(
+    path: &Path,
+    recipe: &DiskRecipe,
+    files: &SourceFiles,
+) -> Result<u64, CommandError> {
     let options = CreateOptions { block_size: 2 << 20, ..CreateOptions::dynamic(DISK_SIZE) };
     let mut writer = VhdxWriter::create(path, &options)?;
     writer.write_at(0, &mbr())?;
@@ -145,7 +149,7 @@ pub(super) fn make(path: &Path, recipe: &Recipe, files: &Files) -> Result<u64, C
     fatfs::format_volume(&mut partition, format)?;
     let mut written = 0;
     {
-        let fs = FileSystem::new(&mut partition, FsOptions::new().time_provider(&STILL))?;
+        let fs = FileSystem::new(&mut partition, FsOptions::new().time_provider(&FIXED_CLOCK))?;
         {
             let mut folders = HashMap::from([(String::new(), fs.root_dir())]);
             let mut names = HashSet::new();
@@ -212,10 +216,10 @@ fn mbr() -> [u8; 512] {
 
 /// A fixed time, so that the same seed always gives the same disk.
 #[derive(Debug)]
-struct Still;
-static STILL: Still = Still;
+struct FixedClock;
+static FIXED_CLOCK: FixedClock = FixedClock;
 
-impl fatfs::TimeProvider for Still {
+impl fatfs::TimeProvider for FixedClock {
     fn get_current_date(&self) -> fatfs::Date {
         fatfs::Date { year: 2026, month: 1, day: 1 }
     }
@@ -231,24 +235,24 @@ struct Partition {
     disk: VhdxWriter,
     position: u64,
     /// Cached lines; the most recently used one is last.
-    lines: VecDeque<Line>,
+    lines: VecDeque<CacheLine>,
 }
 
-struct Line {
+struct CacheLine {
     start: u64,
     bytes: Vec<u8>,
     dirty: bool,
 }
 
-const LINE: u64 = 64 << 10;
-const LINES: usize = 16;
+const CACHE_LINE_BYTES: u64 = 64 << 10;
+const CACHE_LINES: usize = 16;
 
 impl Partition {
     fn new(disk: VhdxWriter) -> Self {
         Self { disk, position: 0, lines: VecDeque::new() }
     }
 
-    fn line(&mut self, start: u64) -> Result<&mut Line, DiskError> {
+    fn line(&mut self, start: u64) -> Result<&mut CacheLine, DiskError> {
         let line = match self
             .lines
             .iter()
@@ -257,21 +261,21 @@ impl Partition {
         {
             Some(line) => line,
             None => {
-                if self.lines.len() == LINES
+                if self.lines.len() == CACHE_LINES
                     && let Some(old) = self.lines.pop_front()
                 {
                     self.put_back(&old)?;
                 }
-                let mut bytes = vec![0; LINE.min(PARTITION_SIZE - start) as usize];
+                let mut bytes = vec![0; CACHE_LINE_BYTES.min(PARTITION_SIZE - start) as usize];
                 self.disk.read_at(PARTITION_START + start, &mut bytes)?;
-                Line { start, bytes, dirty: false }
+                CacheLine { start, bytes, dirty: false }
             }
         };
         self.lines.push_back(line);
         Ok(self.lines.back_mut().expect("just pushed"))
     }
 
-    fn put_back(&mut self, line: &Line) -> Result<(), DiskError> {
+    fn put_back(&mut self, line: &CacheLine) -> Result<(), DiskError> {
         if line.dirty {
             self.disk.write_at(PARTITION_START + line.start, &line.bytes)
         } else {
@@ -287,14 +291,17 @@ impl Partition {
     }
 
     /// Returns up to `wanted` cached bytes at the current position, and advances the position.
-    fn step(&mut self, wanted: usize) -> io::Result<Option<(&mut Line, std::ops::Range<usize>)>> {
+    fn step(
+        &mut self,
+        wanted: usize,
+    ) -> io::Result<Option<(&mut CacheLine, std::ops::Range<usize>)>> {
         let room = PARTITION_SIZE.saturating_sub(self.position).min(wanted as u64);
         if room == 0 {
             return Ok(None);
         }
-        let start = self.position / LINE * LINE;
+        let start = self.position / CACHE_LINE_BYTES * CACHE_LINE_BYTES;
         let from = (self.position - start) as usize;
-        let take = room.min(LINE - from as u64) as usize;
+        let take = room.min(CACHE_LINE_BYTES - from as u64) as usize;
         self.position += take as u64;
         let line = self.line(start).map_err(io::Error::other)?;
         Ok(Some((line, from..from + take)))
@@ -342,14 +349,14 @@ mod tests {
     use super::*;
     use outrider_disk::{DiskChain, compare};
 
-    fn tiny(folder: &Path) -> Files {
+    fn tiny(folder: &Path) -> SourceFiles {
         let content = folder.join("content");
         std::fs::create_dir_all(content.join("deep/er")).expect("a folder");
         for (name, len) in [("a", 70_000), ("deep/서울.txt", 9), ("deep/er/c", 300_000)] {
             std::fs::write(content.join(name), vec![len as u8; len]).expect("a file");
         }
         let all = collect(&[content.to_str().expect("text")], u64::MAX, 1..=MIB);
-        Files { shared: all.clone(), own: all }
+        SourceFiles { shared: all.clone(), own: all }
     }
 
     #[test]
@@ -357,7 +364,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let files = tiny(dir.path());
         assert_eq!(files.shared.len(), 3);
-        let recipe = Recipe { shared: 380_000, own: 0, part: 0 };
+        let recipe = DiskRecipe { shared: 380_000, own: 0, part: 0 };
         let (one, two) = (dir.path().join("1.vhdx"), dir.path().join("2.vhdx"));
         assert_eq!(make(&one, &recipe, &files).expect("made"), 370_009);
         make(&two, &recipe, &files).expect("made");

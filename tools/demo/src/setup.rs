@@ -10,7 +10,7 @@ use outrider_proto::rpc;
 use tokio::task::JoinSet;
 
 use super::configs::{self, CSV, HOSTS, KEPT_CHECKPOINTS, STORAGE};
-use super::disks::{self, DISK_SIZE, Files, GUEST_WINDOW, Recipe};
+use super::disks::{self, DISK_SIZE, DiskRecipe, GUEST_WINDOW, SourceFiles};
 use super::fabric::{Disk, Lab, LabDemo, Vm, WAIT_TIMEOUT, operator, wait_until};
 use super::processes::Processes;
 use super::progress::Progress;
@@ -21,14 +21,14 @@ use outrider_terminal::output::bytes;
 
 const MIB: u64 = 1 << 20;
 /// Names and disk contents of the three VMs that are made from the machine's own files.
-const OWN_VMS: [(&str, &[(&str, Recipe)]); 3] = [
-    ("web", &[("web", Recipe { shared: 80 * MIB, own: 80 * MIB, part: 0 })]),
-    ("büro-서버", &[("büro-서버", Recipe { shared: 80 * MIB, own: 60 * MIB, part: 1 })]),
+const OWN_VMS: [(&str, &[(&str, DiskRecipe)]); 3] = [
+    ("web", &[("web", DiskRecipe { shared: 80 * MIB, own: 80 * MIB, part: 0 })]),
+    ("büro-서버", &[("büro-서버", DiskRecipe { shared: 80 * MIB, own: 60 * MIB, part: 1 })]),
     (
         "database",
         &[
-            ("database", Recipe { shared: 80 * MIB, own: 40 * MIB, part: 2 }),
-            ("database-data", Recipe { shared: 0, own: 40 * MIB, part: 3 }),
+            ("database", DiskRecipe { shared: 80 * MIB, own: 40 * MIB, part: 2 }),
+            ("database-data", DiskRecipe { shared: 0, own: 40 * MIB, part: 3 }),
         ],
     ),
 ];
@@ -108,7 +108,7 @@ pub(super) async fn plan(
 }
 
 async fn own_plan(folder: &Path, progress: Progress) -> Result<Vec<VmPlan>, CommandError> {
-    let files = Arc::new(tokio::task::spawn_blocking(Files::of_this_machine).await?);
+    let files = Arc::new(tokio::task::spawn_blocking(SourceFiles::of_this_machine).await?);
     let mut making = JoinSet::new();
     let mut plans = Vec::new();
     for (name, recipes) in &OWN_VMS {

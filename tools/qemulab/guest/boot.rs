@@ -12,9 +12,9 @@ use crate::kernel;
 use crate::writer::Disks;
 
 /// Timeout for the disks to appear.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Share of a file system that the pattern may fill. The rest is for ext4 and the journal.
-const FILL: (u64, u64) = (6, 10);
+const MAX_FILL: (u64, u64) = (6, 10);
 
 /// A started machine.
 pub(crate) struct Machine {
@@ -67,7 +67,7 @@ pub(crate) fn boot() -> io::Result<Machine> {
         let file = options.open(folder.join("data"))?;
         let sectors = fs::read_to_string(format!("/sys/block/{name}/size"))?;
         let size = 512 * sectors.trim().parse::<u64>().map_err(io::Error::other)?;
-        files.push((file, size / FILL.1 * FILL.0));
+        files.push((file, size / MAX_FILL.1 * MAX_FILL.0));
     }
     Ok(Machine { disks: journal.map(|j| Disks::new(j, files)), states, agent: agent(), port })
 }
@@ -83,7 +83,7 @@ pub(crate) fn parameter(name: &str) -> Option<u64> {
 
 /// Names of the disks in the order of their devices. Waits until `wanted` disks exist.
 fn appear(wanted: usize) -> io::Result<Vec<String>> {
-    let give_up = Instant::now() + PATIENCE;
+    let give_up = Instant::now() + DISK_TIMEOUT;
     loop {
         let mut names: Vec<String> = fs::read_dir("/sys/block")?
             .filter_map(|e| e.ok()?.file_name().into_string().ok())

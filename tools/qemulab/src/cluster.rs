@@ -16,17 +16,17 @@ use crate::guest::Guest;
 use crate::image::{self, Format};
 use crate::initramfs;
 use crate::install::Installation;
-use crate::machine::{Boot, Disk, Machine, Places, Shape};
+use crate::machine::{BootFiles, Disk, HostPaths, Machine, Shape};
 use crate::network::Network;
 use crate::process::Process;
 use crate::qmp::Qmp;
 use crate::wait::until;
 
 /// Timeout for QEMU to exit after a request.
-pub(crate) const END: Duration = Duration::from_secs(30);
-/// A guest without disks starts and stops within this time under KVM. If it does not, KVM cannot
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A guest without disks starts and stops within this time under KVM_PROBE_TIMEOUT. If it does not, KVM_PROBE_TIMEOUT cannot
 /// run guests here.
-const KVM: Duration = Duration::from_secs(6);
+const KVM_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Describes a new VM.
 #[derive(Debug, Clone)]
@@ -77,10 +77,10 @@ impl Vm {
 /// Hosts, shared storage, VMs.
 #[derive(Debug)]
 pub struct Cluster {
-    boot: Boot,
+    boot: BootFiles,
     shared: PathBuf,
     /// Hosts by name.
-    hosts: BTreeMap<String, Places>,
+    hosts: BTreeMap<String, HostPaths>,
     /// VMs by name. Dropping the cluster also ends their processes.
     vms: BTreeMap<String, Vm>,
     /// Seconds without a command after which a guest turns itself off; 0 means never.
@@ -123,7 +123,7 @@ impl Cluster {
                 Some(network) => network.address(host)?,
                 None => Ipv4Addr::new(127, 0, 77, number).into(),
             };
-            let place = Places { address, sockets, control };
+            let place = HostPaths { address, sockets, control };
             make(&place.sockets)?;
             make(&place.control)?;
             places.insert((*host).to_owned(), place);
@@ -131,7 +131,7 @@ impl Cluster {
         let initramfs = dir.join("initramfs");
         let content = initramfs::build(installation)?;
         std::fs::write(&initramfs, content).map_err(Error::file("writing", &initramfs))?;
-        let mut boot = Boot {
+        let mut boot = BootFiles {
             qemu: installation.qemu.clone(),
             accel: "tcg",
             kernel: installation.kernel.clone(),
@@ -157,7 +157,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::Unknown`].
-    pub fn places(&self, host: &str) -> Result<&Places, Error> {
+    pub fn places(&self, host: &str) -> Result<&HostPaths, Error> {
         let unknown = || Error::Unknown { kind: "host", name: host.to_owned() };
         self.hosts.get(host).ok_or_else(unknown)
     }
@@ -241,7 +241,7 @@ impl Cluster {
             None => Vec::new(),
         };
         line.extend(machine.command_line(&self.boot, places, incoming));
-        let guest = Guest::new(&name, &places.steering(&name), &places.said(&name));
+        let guest = Guest::new(&name, &places.control_socket(&name), &places.serial_log(&name));
         let mut process = Process::start(&line, &places.log(&name))?;
         let monitor = places.monitor(&name);
         let qmp = tokio::select! {
@@ -274,15 +274,16 @@ impl Cluster {
     /// [`Error::Late`] if the VM does not appear, [`Error::Gone`].
     pub async fn adopt(&mut self, machine: Machine, host: &str) -> Result<&mut Vm, Error> {
         let name = machine.name.clone();
-        let places = until(&format!("{name}'s monitor"), END, async || {
-            let listens = |p: &&Places| UnixStream::connect(p.monitor(&name)).is_ok();
+        let places = until(&format!("{name}'s monitor"), EXIT_TIMEOUT, async || {
+            let listens = |p: &&HostPaths| UnixStream::connect(p.monitor(&name)).is_ok();
             Ok(self.hosts.values().find(listens).cloned().ok_or_else(|| "no socket".to_owned()))
         })
         .await?;
         let qmp = Qmp::connect(&name, &places.monitor(&name)).await?;
-        let gone = || Error::Gone { vm: name.clone(), reason: "nobody is at its socket".into() };
+        let gone = || Error::Gone { vm: name.clone(), reason: "its socket has no listener".into() };
         let process = Process::adopt(qmp.pid().ok_or_else(gone)?);
-        let guest = Guest::everything(&name, &places.steering(&name), &places.said(&name));
+        let guest =
+            Guest::everything(&name, &places.control_socket(&name), &places.serial_log(&name));
         self.put(Vm { machine, host: host.to_owned(), process, qmp, guest });
         self.vm(&name)
     }
@@ -316,8 +317,8 @@ impl Cluster {
     pub async fn shut_down(&mut self, name: &str) -> Result<Machine, Error> {
         let vm = self.vm(name)?;
         vm.guest.stop().await?;
-        vm.guest.tell("poweroff").await?;
-        vm.process.ended(name, END).await?;
+        vm.guest.send("poweroff").await?;
+        vm.process.ended(name, EXIT_TIMEOUT).await?;
         self.kill(name)
     }
 
@@ -329,7 +330,7 @@ impl Cluster {
         let vm = self.vm(name)?;
         let from = vm.guest.lines().len();
         vm.qmp.execute("system_reset", json!({})).await?;
-        vm.guest.says("verified", from).await.map(drop)
+        vm.guest.wait_for_line("verified", from).await.map(drop)
     }
 
     /// Possible leftovers of a backup in a VM's QEMU (see [`Qmp::leftovers`]), without bitmaps
@@ -367,10 +368,10 @@ fn make(folder: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(folder).map_err(Error::file("making", folder))
 }
 
-/// KVM if it can run guests, otherwise software emulation. This is tested once per process, because
-/// the device file alone is no proof: on some machines a guest under KVM never starts.
+/// KVM_PROBE_TIMEOUT if it can run guests, otherwise software emulation. This is tested once per process, because
+/// the device file alone is no proof: on some machines a guest under KVM_PROBE_TIMEOUT never starts.
 /// `OUTRIDER_QEMU_ACCEL` overrides the test.
-async fn accelerator(boot: &Boot, dir: &Path) -> &'static str {
+async fn accelerator(boot: &BootFiles, dir: &Path) -> &'static str {
     static FOUND: OnceCell<&'static str> = OnceCell::const_new();
     match std::env::var("OUTRIDER_QEMU_ACCEL").as_deref() {
         Ok("tcg") => return "tcg",
@@ -380,13 +381,13 @@ async fn accelerator(boot: &Boot, dir: &Path) -> &'static str {
     *FOUND.get_or_init(|| async { if kvm_works(boot, dir).await { "kvm" } else { "tcg" } }).await
 }
 
-async fn kvm_works(boot: &Boot, dir: &Path) -> bool {
+async fn kvm_works(boot: &BootFiles, dir: &Path) -> bool {
     if std::fs::File::options().read(true).write(true).open("/dev/kvm").is_err() {
         return false;
     }
     let trial = dir.join("trial");
     let address = Ipv4Addr::LOCALHOST.into();
-    let places = Places { address, sockets: trial.clone(), control: trial };
+    let places = HostPaths { address, sockets: trial.clone(), control: trial };
     if make(&places.control).is_err() {
         return false;
     }
@@ -399,11 +400,11 @@ async fn kvm_works(boot: &Boot, dir: &Path) -> bool {
         memory: 192,
         idle: 0,
     };
-    let boot = Boot { accel: "kvm", ..boot.clone() };
+    let boot = BootFiles { accel: "kvm", ..boot.clone() };
     let line = machine.command_line(&boot, &places, false);
     let Ok(mut process) = Process::start(&line, &places.log("trial")) else { return false };
     let console = places.console("trial");
-    let up = until("a guest under KVM", KVM, async || {
+    let up = until("a guest under KVM", KVM_PROBE_TIMEOUT, async || {
         let said = std::fs::read(&console).unwrap_or_default();
         let up = String::from_utf8_lossy(&said).contains("guest: ready");
         Ok(match (up, process.runs()) {

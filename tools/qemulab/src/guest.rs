@@ -15,11 +15,11 @@ use crate::error::Error;
 use crate::wait::until;
 
 /// Timeout for a guest's reply, long enough for software emulation on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of a guest's comparison of its disks with its journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct JournalCheck {
     /// Everything up to this sequence had to be on disk.
     pub committed: u64,
     /// Number of records read from the journal.
@@ -51,7 +51,7 @@ pub struct Latency {
 
 /// The state of a guest after its start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ready {
+pub struct BootReport {
     /// State of each disk's file system before it was mounted: `clean`, `replay`, `errors` or `none`.
     pub file_systems: Vec<String>,
     /// Whether the guest agent runs.
@@ -124,8 +124,8 @@ impl Guest {
     ///
     /// # Errors
     /// [`Error::Late`].
-    pub async fn says(&self, word: &str, from: usize) -> Result<String, Error> {
-        until(&format!("{}'s word {word:?}", self.vm), PATIENCE, async || {
+    pub async fn wait_for_line(&self, word: &str, from: usize) -> Result<String, Error> {
+        until(&format!("{}'s word {word:?}", self.vm), REPLY_TIMEOUT, async || {
             let lines = self.lines();
             let found = lines.iter().skip(from).find(|l| l.split(' ').next() == Some(word));
             Ok(found.cloned().ok_or_else(|| lines.last().cloned().unwrap_or_default()))
@@ -137,7 +137,7 @@ impl Guest {
     ///
     /// # Errors
     /// [`Error::Gone`].
-    pub async fn tell(&mut self, command: &str) -> Result<(), Error> {
+    pub async fn send(&mut self, command: &str) -> Result<(), Error> {
         let gone = |e: std::io::Error| Error::Gone { vm: self.vm.clone(), reason: e.to_string() };
         let mut port = match self.port.take() {
             Some(port) => port,
@@ -154,22 +154,22 @@ impl Guest {
     /// [`Error::Gone`], [`Error::Late`].
     pub async fn ask(&mut self, command: &str) -> Result<String, Error> {
         let from = self.lines().len();
-        self.tell(command).await?;
+        self.send(command).await?;
         let word = match command.split(' ').next().unwrap_or_default() {
             "verify" => "verified",
             word => word,
         };
-        self.says(word, from).await
+        self.wait_for_line(word, from).await
     }
 
     /// The state that the guest reported after its start.
     ///
     /// # Errors
     /// [`Error::Late`].
-    pub async fn ready(&self) -> Result<Ready, Error> {
-        let line = self.says("ready", 0).await?;
+    pub async fn ready(&self) -> Result<BootReport, Error> {
+        let line = self.wait_for_line("ready", 0).await?;
         let states = text(&line, "fs").unwrap_or_default();
-        Ok(Ready {
+        Ok(BootReport {
             file_systems: states.split(',').map(str::to_owned).collect(),
             agent: text(&line, "agent") == Some("yes"),
         })
@@ -179,15 +179,15 @@ impl Guest {
     ///
     /// # Errors
     /// [`Error::Late`].
-    pub async fn verified(&self) -> Result<Verdict, Error> {
-        Ok(verdict(&self.says("verified", 0).await?))
+    pub async fn verified(&self) -> Result<JournalCheck, Error> {
+        Ok(verdict(&self.wait_for_line("verified", 0).await?))
     }
 
     /// Lets the guest compare its disks with its journal now. No writer may be running.
     ///
     /// # Errors
     /// [`Error::Gone`], [`Error::Late`].
-    pub async fn verify(&mut self) -> Result<Verdict, Error> {
+    pub async fn verify(&mut self) -> Result<JournalCheck, Error> {
         Ok(verdict(&self.ask("verify").await?))
     }
 
@@ -208,7 +208,7 @@ impl Guest {
         let before = self.bytes().await?;
         let from = self.lines().len();
         self.ask(&format!("write seed={seed} bytes={bytes}")).await?;
-        self.says("written", from).await?;
+        self.wait_for_line("written", from).await?;
         Ok(self.bytes().await? - before)
     }
 
@@ -251,7 +251,7 @@ impl Guest {
     /// # Errors
     /// [`Error::Late`].
     pub async fn commits_beyond(&self, sequence: u64) -> Result<u64, Error> {
-        until(&format!("{} writing beyond {sequence}", self.vm), PATIENCE, async || {
+        until(&format!("{} writing beyond {sequence}", self.vm), REPLY_TIMEOUT, async || {
             let now = self.last_committed();
             Ok(if now > sequence { Ok(now) } else { Err(now.to_string()) })
         })
@@ -293,9 +293,9 @@ fn number(line: &str, key: &str) -> u64 {
     text(line, key).and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
-fn verdict(line: &str) -> Verdict {
+fn verdict(line: &str) -> JournalCheck {
     let get = |key| number(line, key);
-    Verdict {
+    JournalCheck {
         committed: get("committed"),
         records: get("records"),
         blocks: get("blocks"),

@@ -9,7 +9,7 @@ use outrider_prerequisites::{program, tool_cache};
 use crate::error::{Error, run};
 
 /// Oldest QEMU version that the tests were run with.
-const OLDEST: u32 = 7;
+const MIN_QEMU_VERSION: u32 = 7;
 
 /// Everything that real VMs need.
 #[derive(Debug, Clone)]
@@ -52,10 +52,10 @@ impl Installation {
         }
         let version = run(Command::new(&qemu).arg("--version"))?;
         let version = version.lines().next().unwrap_or_default().to_owned();
-        if major(&version).is_none_or(|m| m < OLDEST) {
+        if major(&version).is_none_or(|m| m < MIN_QEMU_VERSION) {
             return Err(Error::Missing {
                 what: format!("a QEMU that is new enough (found: {version})"),
-                remedy: format!("version {OLDEST}.2 or newer is needed"),
+                remedy: format!("version {MIN_QEMU_VERSION}.2 or newer is needed"),
             });
         }
         let (kernel, release, modules) = match kernel {

@@ -12,7 +12,7 @@
 //! | [`modules`], [`initramfs`] | build the guest's initramfs |
 //! | [`image`] | disk images: ext4 without root, qcow2 and raw, compared by `qemu-img` |
 //! | [`machine`] | the command line of a VM |
-//! | [`process`], `keeper` | a QEMU process that never outlives its owner |
+//! | [`process`], `watchdog` | a QEMU process that never outlives its owner |
 //! | [`qmp`] | the cluster manager's monitor |
 //! | [`guest`] | controls a guest over its serial port |
 //! | [`network`] | hosts in network namespaces, which can be disconnected |
@@ -25,7 +25,6 @@ pub mod guest;
 pub mod image;
 pub mod initramfs;
 pub mod install;
-mod keeper;
 pub mod machine;
 pub mod migrate;
 pub mod modules;
@@ -33,10 +32,11 @@ pub mod network;
 pub mod process;
 pub mod qmp;
 mod wait;
+mod watchdog;
 
 pub use cluster::{Cluster, NewVm};
 pub use error::Error;
-pub use guest::{Guest, Verdict};
+pub use guest::{Guest, JournalCheck};
 pub use image::Format;
 pub use install::Installation;
 pub use machine::{Disk, Machine, Shape};

@@ -49,7 +49,7 @@ pub struct Machine {
 
 /// Addresses and folders of a host.
 #[derive(Debug, Clone)]
-pub struct Places {
+pub struct HostPaths {
     /// The host's own address, which receives migrations.
     pub address: std::net::IpAddr,
     /// Folder with the sockets for Outrider: `NAME.qmp` and `NAME.qga`.
@@ -58,7 +58,7 @@ pub struct Places {
     pub control: PathBuf,
 }
 
-impl Places {
+impl HostPaths {
     /// Socket of the cluster manager's monitor.
     #[must_use]
     pub fn monitor(&self, vm: &str) -> PathBuf {
@@ -67,13 +67,13 @@ impl Places {
 
     /// Socket of the serial port for commands.
     #[must_use]
-    pub fn steering(&self, vm: &str) -> PathBuf {
+    pub fn control_socket(&self, vm: &str) -> PathBuf {
         self.control.join(format!("{vm}.steer"))
     }
 
     /// Log of everything that the guest printed to the command port on this host.
     #[must_use]
-    pub fn said(&self, vm: &str) -> PathBuf {
+    pub fn serial_log(&self, vm: &str) -> PathBuf {
         self.control.join(format!("{vm}.said"))
     }
 
@@ -92,7 +92,7 @@ impl Places {
 
 /// The boot files and settings that all VMs of a cluster share.
 #[derive(Debug, Clone)]
-pub struct Boot {
+pub struct BootFiles {
     /// The emulator.
     pub qemu: PathBuf,
     /// "kvm" or "tcg".
@@ -106,8 +106,13 @@ pub struct Boot {
 impl Machine {
     /// The complete command line. `incoming` is for a VM that waits for its migration.
     #[must_use]
-    pub fn command_line(&self, boot: &Boot, places: &Places, incoming: bool) -> Vec<OsString> {
-        let mut line = Line(vec![boot.qemu.clone().into()]);
+    pub fn command_line(
+        &self,
+        boot: &BootFiles,
+        places: &HostPaths,
+        incoming: bool,
+    ) -> Vec<OsString> {
+        let mut line = CommandLine(vec![boot.qemu.clone().into()]);
         line.pair("-name", &self.name);
         line.pair("-uuid", self.guid);
         line.pair("-machine", "q35");
@@ -144,8 +149,8 @@ impl Machine {
         let console = places.console(name);
         line.pair("-chardev", format!("file,id=console,append=on,path={}", escaped(&console)));
         line.pair("-serial", "chardev:console");
-        let said = format!(",logappend=on,logfile={}", escaped(&places.said(name)));
-        line.socket("steer", &places.steering(name), &said);
+        let said = format!(",logappend=on,logfile={}", escaped(&places.serial_log(name)));
+        line.socket("steer", &places.control_socket(name), &said);
         line.pair("-serial", "chardev:steer");
         if incoming {
             line.pair("-incoming", "defer");
@@ -153,7 +158,7 @@ impl Machine {
         line.0
     }
 
-    fn disk(&self, line: &mut Line, number: usize, disk: &Disk) {
+    fn disk(&self, line: &mut CommandLine, number: usize, disk: &Disk) {
         let (node, format, path) = (format!("disk{number}"), disk.format.as_str(), &disk.path);
         match self.shape {
             Shape::Blockdev => line.pair(
@@ -181,9 +186,9 @@ impl Machine {
     }
 }
 
-struct Line(Vec<OsString>);
+struct CommandLine(Vec<OsString>);
 
-impl Line {
+impl CommandLine {
     fn pair(&mut self, option: &str, value: impl std::fmt::Display) {
         self.0.push(option.into());
         self.0.push(value.to_string().into());

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, END, Vm};
+use crate::cluster::{Cluster, EXIT_TIMEOUT, Vm};
 use crate::error::Error;
 use crate::wait::until;
 
 /// Timeout for the migration of a small guest.
-const PATIENCE: Duration = Duration::from_secs(120);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Rate limit in bytes per second that keeps a migration in the middle until it is released.
-const HELD: u64 = 64 << 10;
+const STALLED_RATE: u64 = 64 << 10;
 /// A rate limit in bytes per second that has no effect.
-const FAST: u64 = 4 << 30;
+const UNLIMITED_RATE: u64 = 4 << 30;
 
 /// A migration in progress.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Migration {
 
 /// The target process of a failed migration, in its last state before it was ended.
 #[derive(Debug)]
-pub struct Abandoned {
+pub struct AbandonedTarget {
     /// Its run state.
     pub state: String,
     /// Possible leftovers of a backup in it (see [`crate::qmp::Qmp::leftovers`]).
@@ -35,7 +35,7 @@ pub struct Abandoned {
 
 /// The result of a successful migration.
 #[derive(Debug, Clone, Copy)]
-pub struct Moved {
+pub struct MigrationResult {
     /// Time from the start until the VM ran on its new host.
     pub took: Duration,
     /// How long the guest was stopped, as QEMU reports it.
@@ -49,8 +49,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Errors of QEMU; the VM is then still on its old host.
-    pub async fn migrate(&mut self, name: &str, to: &str) -> Result<Moved, Error> {
-        let migration = self.begin(name, to, FAST).await?;
+    pub async fn migrate(&mut self, name: &str, to: &str) -> Result<MigrationResult, Error> {
+        let migration = self.begin(name, to, UNLIMITED_RATE).await?;
         self.complete(migration).await
     }
 
@@ -59,7 +59,7 @@ impl Cluster {
     /// # Errors
     /// Errors of QEMU.
     pub async fn begin_migration(&mut self, name: &str, to: &str) -> Result<Migration, Error> {
-        self.begin(name, to, HELD).await
+        self.begin(name, to, STALLED_RATE).await
     }
 
     /// Starts a migration that stops right before its end, with the guest already paused, until
@@ -68,12 +68,16 @@ impl Cluster {
     ///
     /// Errors of QEMU.
     /// Of QEMU.
-    pub async fn begin_to_the_brink(&mut self, name: &str, to: &str) -> Result<Migration, Error> {
+    pub async fn begin_until_switchover(
+        &mut self,
+        name: &str,
+        to: &str,
+    ) -> Result<Migration, Error> {
         let source = self.vm(name)?;
         set_capability(source, "pause-before-switchover", true).await?;
         let brief = json!({ "downtime-limit": 1 });
         source.qmp.execute("migrate-set-parameters", brief).await?;
-        let migration = self.begin(name, to, FAST).await?;
+        let migration = self.begin(name, to, UNLIMITED_RATE).await?;
         reaches_status(self.vm(name)?, name, "pre-switchover").await?;
         Ok(migration)
     }
@@ -98,7 +102,7 @@ impl Cluster {
         set_rate(source, rate).await?;
         let uri = format!("tcp:{host}:{port}");
         source.qmp.execute("migrate", json!({ "uri": uri })).await?;
-        until(&format!("{name}'s migration under way"), PATIENCE, async || {
+        until(&format!("{name}'s migration under way"), MIGRATION_TIMEOUT, async || {
             let info = migration_of(source).await?;
             let status = info["status"].as_str().unwrap_or_default();
             Ok(match status {
@@ -115,25 +119,25 @@ impl Cluster {
     /// # Errors
     /// Errors of QEMU. If the migration failed, [`Error::Refused`] has the reason, and the VM is
     /// still on its old host.
-    pub async fn complete(&mut self, migration: Migration) -> Result<Moved, Error> {
+    pub async fn complete(&mut self, migration: Migration) -> Result<MigrationResult, Error> {
         let Migration { mut target, name } = migration;
         let source = self.vm(&name)?;
-        set_rate(source, FAST).await?;
+        set_rate(source, UNLIMITED_RATE).await?;
         let began = Instant::now();
         let info = finished(source, &name).await?;
         if info["status"] != "completed" {
             let reason = info.to_string();
             return Err(Error::Refused { vm: name, command: "migrate".to_owned(), reason });
         }
-        target.qmp.reaches("running", PATIENCE).await?;
+        target.qmp.reaches("running", MIGRATION_TIMEOUT).await?;
         let (ended, waited) = (SystemTime::now(), began.elapsed());
         let downtime = Duration::from_millis(info["downtime"].as_u64().unwrap_or(0));
         let took = Duration::from_millis(info["total-time"].as_u64().unwrap_or(0));
         // The old process is no longer needed. Its sockets disappear with it.
         source.qmp.execute("quit", json!({})).await?;
-        source.process.ended(&name, END).await?;
+        source.process.ended(&name, EXIT_TIMEOUT).await?;
         self.put(target);
-        Ok(Moved { took: took.max(waited), downtime, ended })
+        Ok(MigrationResult { took: took.max(waited), downtime, ended })
     }
 
     /// Removes the rate limit of a migration whose data does not arrive. Returns the status that
@@ -141,9 +145,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Errors of QEMU.
-    pub async fn hurry(&mut self, migration: &Migration) -> Result<String, Error> {
+    pub async fn unthrottle(&mut self, migration: &Migration) -> Result<String, Error> {
         let source = self.vm(&migration.name)?;
-        set_rate(source, FAST).await?;
+        set_rate(source, UNLIMITED_RATE).await?;
         let info = migration_of(source).await?;
         Ok(info["status"].as_str().unwrap_or_default().to_owned())
     }
@@ -153,22 +157,22 @@ impl Cluster {
     ///
     /// # Errors
     /// Errors of QEMU; [`Error::Late`] if the VM does not run again.
-    pub async fn cancel(&mut self, migration: Migration) -> Result<Abandoned, Error> {
+    pub async fn cancel(&mut self, migration: Migration) -> Result<AbandonedTarget, Error> {
         let Migration { target, name } = migration;
         let source = self.vm(&name)?;
         source.qmp.execute("migrate_cancel", json!({})).await?;
         reaches_status(source, &name, "cancelled").await?;
-        source.qmp.reaches("running", PATIENCE).await?;
+        source.qmp.reaches("running", MIGRATION_TIMEOUT).await?;
         abandoned(target).await
     }
 
-    /// Makes the last step of a migration from [`Self::begin_to_the_brink`] whose link is broken.
+    /// Makes the last step of a migration from [`Self::begin_until_switchover`] whose link is broken.
     /// The source sends the rest and reports completion, but nothing arrives. After that, the VM
     /// runs on neither host.
     ///
     /// # Errors
     /// Errors of QEMU.
-    pub async fn hand_over(&mut self, migration: Migration) -> Result<Abandoned, Error> {
+    pub async fn hand_over(&mut self, migration: Migration) -> Result<AbandonedTarget, Error> {
         let Migration { target, name } = migration;
         let source = self.vm(&name)?;
         let from = json!({ "state": "pre-switchover" });
@@ -188,7 +192,7 @@ impl Cluster {
     pub async fn resume(&mut self, name: &str) -> Result<(), Error> {
         let vm = self.vm(name)?;
         vm.qmp.execute("cont", json!({})).await?;
-        vm.qmp.reaches("running", PATIENCE).await
+        vm.qmp.reaches("running", MIGRATION_TIMEOUT).await
     }
 
     /// Kills the waiting process during a migration. The VM continues on its old host. Returns
@@ -200,20 +204,20 @@ impl Cluster {
         let Migration { mut target, name } = migration;
         target.process.kill();
         let source = self.vm(&name)?;
-        set_rate(source, FAST).await?;
+        set_rate(source, UNLIMITED_RATE).await?;
         let info = finished(source, &name).await?;
-        source.qmp.reaches("running", PATIENCE).await?;
+        source.qmp.reaches("running", MIGRATION_TIMEOUT).await?;
         Ok(info["error-desc"].as_str().unwrap_or(info["status"].as_str().unwrap_or("")).to_owned())
     }
 }
 
 /// Records the state of the target process of a failed migration, and ends it.
-async fn abandoned(mut target: Vm) -> Result<Abandoned, Error> {
+async fn abandoned(mut target: Vm) -> Result<AbandonedTarget, Error> {
     let disks: Vec<String> = (0..target.machine.disks.len()).map(|n| format!("disk{n}")).collect();
     let state = target.qmp.status().await?;
     let left = target.qmp.leftovers(&disks).await?;
     target.process.kill();
-    Ok(Abandoned { state, left })
+    Ok(AbandonedTarget { state, left })
 }
 
 async fn capable(vm: &mut Vm) -> Result<(), Error> {
@@ -236,7 +240,7 @@ async fn migration_of(vm: &mut Vm) -> Result<Value, Error> {
 }
 
 async fn reaches_status(source: &mut Vm, name: &str, status: &str) -> Result<(), Error> {
-    until(&format!("{name}'s migration {status}"), PATIENCE, async || {
+    until(&format!("{name}'s migration {status}"), MIGRATION_TIMEOUT, async || {
         let info = migration_of(source).await?;
         Ok(if info["status"] == status { Ok(()) } else { Err(info.to_string()) })
     })
@@ -244,7 +248,7 @@ async fn reaches_status(source: &mut Vm, name: &str, status: &str) -> Result<(),
 }
 
 async fn finished(source: &mut Vm, name: &str) -> Result<Value, Error> {
-    until(&format!("the end of {name}'s migration"), PATIENCE, async || {
+    until(&format!("the end of {name}'s migration"), MIGRATION_TIMEOUT, async || {
         let info = migration_of(source).await?;
         Ok(match info["status"].as_str() {
             Some("completed" | "failed" | "cancelled") => Ok(info),

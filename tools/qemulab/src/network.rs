@@ -2,7 +2,7 @@
 //! namespace connects them. This process has one link to the switch. Turning off a host's port at
 //! the switch disconnects the host.
 //!
-//! The namespaces have no names. A keeper process holds each one, and exits when its standard input
+//! The namespaces have no names. A watchdog process holds each one, and exits when its standard input
 //! closes. So the namespaces and all their interfaces disappear with their owner, however it ends.
 
 use std::collections::BTreeMap;
@@ -12,30 +12,30 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::error::{Error, run};
-use crate::keeper::Keeper;
+use crate::watchdog::Watchdog;
 
 /// A network namespace.
 #[derive(Debug)]
-struct Space {
-    keeper: Keeper,
+struct Namespace {
+    watchdog: Watchdog,
 }
 
-impl Space {
+impl Namespace {
     fn new() -> Result<Self, Error> {
         let fail = |source| Error::Start { command: "unshare".to_owned(), source };
         let script = "ip link set lo up && echo up && exec cat >/dev/null";
         let mut shell = Command::new("unshare");
-        let (keeper, line) =
-            Keeper::start(shell.args(["--net", "sh", "-c", script])).map_err(fail)?;
+        let (watchdog, line) =
+            Watchdog::start(shell.args(["--net", "sh", "-c", script])).map_err(fail)?;
         if line == "up" {
-            return Ok(Self { keeper });
+            return Ok(Self { watchdog });
         }
         Err(fail(std::io::Error::other("no network namespace could be made: not permitted here?")))
     }
 
     /// The command prefix that runs a program inside the namespace, in the same process.
     fn inside(&self) -> Vec<OsString> {
-        let place = format!("--net=/proc/{}/ns/net", self.keeper.id());
+        let place = format!("--net=/proc/{}/ns/net", self.watchdog.id());
         ["nsenter", &place, "--"].map(OsString::from).to_vec()
     }
 
@@ -51,8 +51,8 @@ impl Space {
 #[derive(Debug)]
 pub struct Network {
     /// Dropped before the switch. Its interfaces disappear with it, including this process's own.
-    hosts: BTreeMap<String, (Space, IpAddr)>,
-    switch: Space,
+    hosts: BTreeMap<String, (Namespace, IpAddr)>,
+    switch: Namespace,
     /// Address of this process on the network.
     pub outside: IpAddr,
 }
@@ -69,21 +69,21 @@ impl Network {
         // 198.18.0.0/15 is reserved for network tests.
         let subnet = u8::try_from((process + number) % 250).unwrap_or(0);
         let address = |host: u8| IpAddr::V4(Ipv4Addr::new(198, 18, subnet, host));
-        let switch = Space::new()?;
+        let switch = Namespace::new()?;
         switch.ip("link add switch type bridge")?;
         switch.ip("link set switch up")?;
         let outside = address(1);
         let link = format!("or{process:x}x{number:x}");
         run(Command::new("ip")
             .args(["link", "add", &link, "type", "veth", "peer", "name", "out"])
-            .args(["netns", &switch.keeper.id().to_string()]))?;
+            .args(["netns", &switch.watchdog.id().to_string()]))?;
         switch.ip("link set out master switch up")?;
         run(Command::new("ip").args(["address", "add", &format!("{outside}/24"), "dev", &link]))?;
         run(Command::new("ip").args(["link", "set", &link, "up"]))?;
         let mut joined = BTreeMap::new();
         for (place, host) in (2..).zip(hosts) {
-            let space = Space::new()?;
-            let pid = space.keeper.id();
+            let space = Namespace::new()?;
+            let pid = space.watchdog.id();
             switch.ip(&format!("link add port{place} type veth peer name eth0 netns {pid}"))?;
             switch.ip(&format!("link set port{place} master switch up"))?;
             space.ip(&format!("address add {}/24 dev eth0", address(place)))?;
@@ -93,7 +93,7 @@ impl Network {
         Ok(Self { hosts: joined, switch, outside })
     }
 
-    fn host(&self, host: &str) -> Result<&(Space, IpAddr), Error> {
+    fn host(&self, host: &str) -> Result<&(Namespace, IpAddr), Error> {
         let unknown = || Error::Unknown { kind: "host", name: host.to_owned() };
         self.hosts.get(host).ok_or_else(unknown)
     }

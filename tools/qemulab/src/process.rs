@@ -8,12 +8,12 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::error::Error;
-use crate::keeper::Keeper;
 use crate::wait::until;
+use crate::watchdog::Watchdog;
 
 /// Runs its arguments as a command, prints the process id, and kills the process when standard
 /// input closes.
-const KEEPER: &str = r#"
+const WATCHDOG_SCRIPT: &str = r#"
 exec 3<&0
 "$@" 3<&- </dev/null >>"$OUTRIDER_VM_LOG" 2>&1 &
 vm=$!
@@ -32,7 +32,7 @@ exit $code
 pub struct Process {
     pid: Pid,
     /// `None` for a process that was started elsewhere.
-    keeper: Option<Keeper>,
+    watchdog: Option<Watchdog>,
 }
 
 impl Process {
@@ -45,19 +45,19 @@ impl Process {
         let fail = |source| Error::Start { command: text(), source };
         let mut shell = Command::new("sh");
         shell
-            .args(["-c", KEEPER, "outrider-keeper"])
+            .args(["-c", WATCHDOG_SCRIPT, "outrider-watchdog"])
             .args(command_line)
             .env("OUTRIDER_VM_LOG", log);
-        let (keeper, line) = Keeper::start(&mut shell).map_err(fail)?;
+        let (watchdog, line) = Watchdog::start(&mut shell).map_err(fail)?;
         let pid = line.parse().ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| fail(std::io::Error::other("it tells no process id")))?;
-        Ok(Self { pid, keeper: Some(keeper) })
+        Ok(Self { pid, watchdog: Some(watchdog) })
     }
 
     /// Takes over a process that was started elsewhere.
     #[must_use]
     pub fn adopt(pid: Pid) -> Self {
-        Self { pid, keeper: None }
+        Self { pid, watchdog: None }
     }
 
     /// The process id.
@@ -68,8 +68,8 @@ impl Process {
 
     /// Whether the process is still running.
     pub fn runs(&mut self) -> bool {
-        match &mut self.keeper {
-            Some(keeper) => keeper.runs(),
+        match &mut self.watchdog {
+            Some(watchdog) => watchdog.runs(),
             None => test_kill_process(self.pid).is_ok() && !is_zombie(self.pid),
         }
     }
@@ -80,8 +80,8 @@ impl Process {
             // This fails only if the process has already exited.
             let _ = kill_process(self.pid, Signal::KILL);
         }
-        if let Some(keeper) = self.keeper.take() {
-            keeper.wait();
+        if let Some(watchdog) = self.watchdog.take() {
+            watchdog.wait();
         }
     }
 
@@ -134,10 +134,10 @@ mod tests {
         first.kill();
         watched.ended("sleeper", Duration::from_secs(10)).await.expect("killed");
 
-        // Simulates the end of the owner, which closes the keeper's input.
+        // Simulates the end of the owner, which closes the watchdog's input.
         let mut second = sleeper(dir.path());
         let mut watched = Process::adopt(second.pid());
-        second.keeper.as_mut().expect("it has one").abandon();
-        watched.ended("sleeper", Duration::from_secs(10)).await.expect("killed by its keeper");
+        second.watchdog.as_mut().expect("it has one").abandon();
+        watched.ended("sleeper", Duration::from_secs(10)).await.expect("killed by its watchdog");
     }
 }

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::wait::until;
 
 /// Timeout for QEMU's replies.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connected monitor.
 #[derive(Debug)]
@@ -33,10 +33,11 @@ impl Qmp {
     /// [`Error::Late`] if the socket does not appear, [`Error::Gone`] if QEMU closes the
     /// connection.
     pub async fn connect(vm: &str, socket: &Path) -> Result<Self, Error> {
-        let stream = until(&format!("{vm}'s monitor {}", socket.display()), PATIENCE, async || {
-            Ok(UnixStream::connect(socket).await.map_err(|e| e.to_string()))
-        })
-        .await?;
+        let stream =
+            until(&format!("{vm}'s monitor {}", socket.display()), REPLY_TIMEOUT, async || {
+                Ok(UnixStream::connect(socket).await.map_err(|e| e.to_string()))
+            })
+            .await?;
         let pid = stream.peer_cred().ok().and_then(|c| c.pid()).and_then(Pid::from_raw);
         let (read, write) = stream.into_split();
         let lines = BufReader::new(read).lines();
@@ -57,9 +58,9 @@ impl Qmp {
     }
 
     async fn message(&mut self) -> Result<Value, Error> {
-        let line = tokio::time::timeout(PATIENCE, self.lines.next_line()).await;
+        let line = tokio::time::timeout(REPLY_TIMEOUT, self.lines.next_line()).await;
         match line {
-            Err(_) => Err(self.gone(format!("no answer within {PATIENCE:?}"))),
+            Err(_) => Err(self.gone(format!("no answer within {REPLY_TIMEOUT:?}"))),
             Ok(Err(error)) => Err(self.gone(error)),
             Ok(Ok(None)) => Err(self.gone("it hung up")),
             Ok(Ok(Some(text))) => serde_json::from_str(&text).map_err(|e| self.gone(e)),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::error::Error;
 
 /// Polling interval.
-const STEP: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Calls `look` until its inner result is `Ok`. An inner `Err` describes the current state.
 pub(crate) async fn until<T>(
@@ -20,7 +20,7 @@ pub(crate) async fn until<T>(
             Err(seen) if Instant::now() > give_up => {
                 return Err(Error::Late { what: what.to_owned(), after: patience, seen });
             }
-            Err(_) => tokio::time::sleep(STEP).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

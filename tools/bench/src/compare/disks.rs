@@ -15,24 +15,24 @@ use outrider_terminal::CommandError;
 const MIB: u64 = 1 << 20;
 const BLOCK: usize = 4096;
 /// Of this many MiB, one of each clone is its own.
-const OWN: u64 = 32;
+const UNIQUE_EVERY_MIB: u64 = 32;
 /// Of this many MiB, one is rewritten each day, and another one gets a small write.
-const DAILY: u64 = 12;
+const REWRITTEN_EVERY_MIB: u64 = 12;
 
-pub(super) struct Disks {
+pub(super) struct CloneDisks {
     pub(super) paths: Vec<PathBuf>,
     /// Size of each disk, MiB.
     mib: u64,
 }
 
-impl Disks {
+impl CloneDisks {
     pub(super) fn create(folder: &Path, size: u64, from: &Path) -> Result<Self, CommandError> {
         std::fs::create_dir(folder)?;
         let names = ["clone-1", "clone-2", "clone-3", "other", "database"];
         let paths = names.map(|name| folder.join(format!("{name}.raw"))).to_vec();
         let disks = paths.iter().map(|path| BlockFile::create_new(path));
         let disks = disks.collect::<Result<Vec<_>, _>>()?;
-        let (mib, mut content) = (size.div_ceil(MIB).max(DAILY), content_of(from));
+        let (mib, mut content) = (size.div_ceil(MIB).max(REWRITTEN_EVERY_MIB), content_of(from));
         let too_few = || {
             CommandError::refused(format!(
                 "{} has less than {} MiB of readable files",
@@ -45,7 +45,7 @@ impl Disks {
             let (template, other) = content.next().zip(content.next()).ok_or_else(too_few)?;
             for (number, disk) in (0..).zip(&disks) {
                 match number {
-                    0..3 if n % OWN != 0 => disk.write_all_at(n * MIB, &template)?,
+                    0..3 if n % UNIQUE_EVERY_MIB != 0 => disk.write_all_at(n * MIB, &template)?,
                     3 => disk.write_all_at(n * MIB, &other)?,
                     _ => disk.write_all_at(n * MIB, &rows(0, number, n))?,
                 }
@@ -66,7 +66,7 @@ impl Disks {
         for (number, path) in (0..).zip(&self.paths) {
             let disk = BlockFile::open_writable(path)?;
             for n in 0..self.mib {
-                let len = match (n + day) % DAILY {
+                let len = match (n + day) % REWRITTEN_EVERY_MIB {
                     0 => MIB,
                     6 => 16 << 10,
                     _ => continue,

@@ -9,13 +9,13 @@ use outrider_process::io::uncached;
 use outrider_proto::seal::Sealer;
 
 use super::Stopwatch;
-use super::disks::Disks;
+use super::disks::CloneDisks;
 use crate::sample::{CHUNK, Sample, fill};
 use crate::{network, stages, storage};
 use outrider_terminal::CommandError;
 
 /// Seconds per byte of each stage when it has the machine to itself.
-pub(super) struct Limits {
+pub(super) struct StageCosts {
     /// BLAKE3.
     pub(super) hash: f64,
     /// zstd and AES.
@@ -30,10 +30,10 @@ pub(super) struct Limits {
     pub(super) disk: f64,
 }
 
-impl Limits {
+impl StageCosts {
     /// Measures with every third chunk of the disks that have nothing in common.
     pub(super) async fn measure(
-        disks: &Disks,
+        disks: &CloneDisks,
         sealer: &Sealer,
         (server, client): (&Identity, &Identity),
         workers: usize,

@@ -18,29 +18,29 @@ use outrider_terminal::CommandError;
 use tokio::sync::Notify;
 
 use super::http::Connection;
-use super::{Args, Distribution, Fleet, Measure, Members};
+use super::{Args, CoordinatorProcesses, Distribution, Fleet, Measurement};
 
 /// Goals for 95% of the requests.
-const OVERVIEW: Duration = Duration::from_millis(50);
-const LIST: Duration = Duration::from_millis(300);
-const SCRAPE: Duration = Duration::from_millis(50);
+const OVERVIEW_GOAL: Duration = Duration::from_millis(50);
+const LIST_GOAL: Duration = Duration::from_millis(300);
+const SCRAPE_GOAL: Duration = Duration::from_millis(50);
 /// Goal for all open consoles together, percent of a core.
-const OPEN: f64 = 5.0;
+const CPU_PERCENT_GOAL: f64 = 5.0;
 /// Number of timed requests of each kind, and the pause that spreads them over the leader's periodic
 /// work.
 const REQUESTS: usize = 60;
-const GAP: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// The pages that consoles show, in turn.
 const PAGES: [&str; 3] = ["/api/v1/overview", "/api/v1/vms?limit=100", "/api/v1/jobs?limit=100"];
 /// Shortest time between two loads of a page, as in the console's `main.js`.
-const PAUSE: Duration = Duration::from_secs(3);
+const MIN_RELOAD_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn measure(
     args: &Args,
-    members: &Members,
+    members: &CoordinatorProcesses,
     fleet: &Fleet,
     operator: &Operator,
-) -> Result<Vec<Measure>, CommandError> {
+) -> Result<Vec<Measurement>, CommandError> {
     // VMs with a calendar take longer to judge. Its run is half a day away.
     let hour = (jiff::Timestamp::now().as_second() / 3600 + 12) % 24;
     let rules = Some(vec![format!("daily at {hour:02}:00")]);
@@ -74,11 +74,11 @@ pub(super) async fn measure(
     };
     let console = Connection::console(of_leader("console")?, identity, token)?;
     let mut measures = vec![
-        timed("console: overview", &console, PAGES[0], OVERVIEW).await?,
-        timed("console: list of VMs", &console, PAGES[1], LIST).await?,
+        timed("console: overview", &console, PAGES[0], OVERVIEW_GOAL).await?,
+        timed("console: list of VMs", &console, PAGES[1], LIST_GOAL).await?,
     ];
     let metrics = Connection::plain(of_leader("metrics")?)?;
-    measures.push(timed("one scrape of the leader", &metrics, "/metrics", SCRAPE).await?);
+    measures.push(timed("one scrape of the leader", &metrics, "/metrics", SCRAPE_GOAL).await?);
 
     let busy = async || {
         let (began, before) = (Instant::now(), cpu_seconds(members).await?);
@@ -109,8 +109,8 @@ pub(super) async fn measure(
         loads,
     };
     measures.push(
-        Measure::plain("open consoles: cost to all coordinators", text, facts)
-            .goal(format!("{OPEN}%"), cost < OPEN),
+        Measurement::plain("open consoles: cost to all coordinators", text, facts)
+            .goal(format!("{CPU_PERCENT_GOAL}%"), cost < CPU_PERCENT_GOAL),
     );
     Ok(measures)
 }
@@ -121,15 +121,15 @@ async fn timed(
     connection: &Connection,
     path: &str,
     goal: Duration,
-) -> Result<Measure, CommandError> {
+) -> Result<Measurement, CommandError> {
     let mut times = Distribution::default();
     for _ in 0..REQUESTS {
         let began = Instant::now();
         connection.get(path).await?;
         times.add(began.elapsed());
-        tokio::time::sleep(GAP).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
-    let measure = Measure::plain(name, times.text(), times.facts());
+    let measure = Measurement::plain(name, times.text(), times.facts());
     Ok(measure.goal(format!("95% in {} ms", goal.as_millis()), times.share(0.95) < goal))
 }
 
@@ -164,7 +164,7 @@ async fn stay_open(
             changed.notified().await;
             connection.get(page).await?;
             loads.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(MIN_RELOAD_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -174,7 +174,7 @@ async fn stay_open(
 }
 
 /// Processor time of all coordinators so far.
-async fn cpu_seconds(members: &Members) -> Result<f64, CommandError> {
+async fn cpu_seconds(members: &CoordinatorProcesses) -> Result<f64, CommandError> {
     let mut sum = 0.0;
     for address in members.serving("metrics").into_values() {
         let text = String::from_utf8(Connection::plain(address)?.get("/metrics").await?)?;

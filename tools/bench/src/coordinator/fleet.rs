@@ -14,31 +14,31 @@ use outrider_proto::rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use self::agent::Agent;
-use super::storage::Signers;
+use self::agent::SimulatedAgent;
+use super::storage::ReceiptSigners;
 use super::{Args, Distribution};
 use outrider_client::Operator;
 use outrider_terminal::CommandError;
 
 /// Timeout for events that must happen.
-const PATIENCE: Duration = Duration::from_secs(600);
-const LOOK: Duration = Duration::from_millis(20);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of finished backups that are not yet counted; beyond it, agents wait.
-const ENDED: usize = 1024;
+const MAX_UNCOUNTED_BACKUPS: usize = 1024;
 
 /// State that all agents share.
-struct World {
+struct FleetState {
     /// Host number of each VM, by VM number.
     places: Vec<AtomicU32>,
     guids: Vec<VmGuid>,
-    signers: Signers,
+    signers: ReceiptSigners,
     /// Receives the duration of each backup's commit.
     commits: mpsc::Sender<Duration>,
 }
 
 pub(super) struct Fleet {
-    world: Arc<World>,
-    agents: Vec<Arc<Agent>>,
+    world: Arc<FleetState>,
+    agents: Vec<Arc<SimulatedAgent>>,
     tasks: JoinSet<()>,
     committed: tokio::sync::Mutex<mpsc::Receiver<Duration>>,
     began: Instant,
@@ -49,10 +49,10 @@ impl Fleet {
         args: &Args,
         members: &[String],
         identity: &impl Fn(Role, &str) -> Result<Arc<Identity>, CommandError>,
-        signers: Signers,
+        signers: ReceiptSigners,
     ) -> Result<Self, CommandError> {
-        let (commits, committed) = mpsc::channel(ENDED);
-        let world = Arc::new(World {
+        let (commits, committed) = mpsc::channel(MAX_UNCOUNTED_BACKUPS);
+        let world = Arc::new(FleetState {
             places: (0..args.vms).map(|vm| AtomicU32::new(vm % args.hosts)).collect(),
             guids: (0..args.vms).map(|_| VmGuid::random()).collect(),
             signers,
@@ -61,7 +61,7 @@ impl Fleet {
         let mut agents = Vec::new();
         for host in 0..args.hosts {
             let identity = identity(Role::Node, &name_of(host))?;
-            agents.push(Arc::new(Agent::new(host, members, identity, Arc::clone(&world))));
+            agents.push(Arc::new(SimulatedAgent::new(host, members, identity, Arc::clone(&world))));
         }
         let began = Instant::now();
         let mut tasks = JoinSet::new();
@@ -76,15 +76,15 @@ impl Fleet {
     pub(super) async fn all_placed(&self, operator: &Operator) -> Result<Duration, CommandError> {
         let wanted = self.world.places.len();
         let mut placed = 0;
-        while self.began.elapsed() < PATIENCE {
+        while self.began.elapsed() < EVENT_TIMEOUT {
             placed = operator.hosts().await?.iter().map(|host| host.vms as usize).sum();
             if placed == wanted {
                 return Ok(self.began.elapsed());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(CommandError::new(format!(
-            "only {placed} of {wanted} VMs were placed within {PATIENCE:?}"
+            "only {placed} of {wanted} VMs were placed within {EVENT_TIMEOUT:?}"
         )))
     }
 
@@ -107,12 +107,12 @@ impl Fleet {
         let mut times = Distribution::default();
         let mut committed = self.committed.lock().await;
         for done in 0..count {
-            let left = PATIENCE.saturating_sub(began.elapsed());
+            let left = EVENT_TIMEOUT.saturating_sub(began.elapsed());
             match tokio::time::timeout(left, committed.recv()).await {
                 Ok(Some(time)) => times.add(time),
                 _ => {
                     return Err(CommandError::new(format!(
-                        "only {done} of {count} backups ended within {PATIENCE:?}"
+                        "only {done} of {count} backups ended within {EVENT_TIMEOUT:?}"
                     )));
                 }
             }
@@ -170,9 +170,9 @@ impl Fleet {
         for (vm, guid) in vms.take(usize::try_from(length.as_secs().max(1))?) {
             let run = rpc::RunBackupRequest { vm: format!("{REALM}/{guid}"), ..Default::default() };
             operator.run_backup(run).await?;
-            let ended = tokio::time::timeout(PATIENCE, committed.recv()).await;
+            let ended = tokio::time::timeout(EVENT_TIMEOUT, committed.recv()).await;
             ended.map_err(|_| {
-                CommandError::new(format!("a backup did not end within {PATIENCE:?}"))
+                CommandError::new(format!("a backup did not end within {EVENT_TIMEOUT:?}"))
             })?;
             let from = self.world.places[vm].load(Ordering::Relaxed) as usize;
             self.agents[(from + 1) % self.agents.len()].take_over(vm, &self.agents[from]).await;
@@ -189,25 +189,25 @@ impl Fleet {
         killed: u64,
     ) -> Result<Instant, CommandError> {
         let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < EVENT_TIMEOUT {
             let status = operator.status().await;
             if status.is_ok_and(|status| !status.stale && status.leader_id != killed) {
                 // A leader answers this call only after a majority has confirmed it.
                 operator.hosts().await?;
                 return Ok(Instant::now());
             }
-            tokio::time::sleep(LOOK / 4).await;
+            tokio::time::sleep(POLL_INTERVAL / 4).await;
         }
         Err(CommandError::new("no other coordinator leads"))
     }
 
     /// Waits until every agent has attached after `since`; returns how long that took.
     pub(super) async fn all_attached(&self, since: Instant) -> Result<Duration, CommandError> {
-        while since.elapsed() < PATIENCE {
+        while since.elapsed() < EVENT_TIMEOUT {
             if self.agents.iter().all(|agent| agent.attached_since(since)) {
                 return Ok(since.elapsed());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(CommandError::new("some agents do not find the new leader"))
     }

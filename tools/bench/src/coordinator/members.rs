@@ -18,13 +18,13 @@ use super::DAY;
 /// Timeout for a coordinator to start serving, and to stop.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct Members {
+pub(super) struct CoordinatorProcesses {
     running: BTreeMap<u64, Process>,
     addresses: Vec<SocketAddr>,
     _relays: Vec<Relay>,
 }
 
-impl Members {
+impl CoordinatorProcesses {
     /// Starts `count` coordinators with the round-trip time `rtt` between them, and returns when
     /// all serve requests.
     pub(super) async fn start(

@@ -21,11 +21,11 @@ use outrider_terminal::CommandError;
 
 const NAMES: [&str; 3] = ["s1", "s2", "s3"];
 /// Delay before the next attempt to attach.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 const INCARNATION: u64 = 1;
 
 /// Keys and streams of the storage nodes.
-pub(super) struct Signers {
+pub(super) struct ReceiptSigners {
     fabric: FabricId,
     nodes: Vec<Arc<Identity>>,
     _streams: JoinSet<()>,
@@ -36,7 +36,7 @@ pub(super) async fn attach(
     members: &[String],
     identity: &impl Fn(Role, &str) -> Result<Arc<Identity>, CommandError>,
     fabric: &str,
-) -> Result<Signers, CommandError> {
+) -> Result<ReceiptSigners, CommandError> {
     let mut streams = JoinSet::new();
     let mut nodes = Vec::new();
     for name in NAMES {
@@ -65,12 +65,12 @@ pub(super) async fn attach(
                         leader.learn(&status);
                     }
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         });
         first.cancelled().await;
     }
-    Ok(Signers { fabric: fabric.parse()?, nodes, _streams: streams })
+    Ok(ReceiptSigners { fabric: fabric.parse()?, nodes, _streams: streams })
 }
 
 type Stream = (mpsc::Sender<rpc::StorageUp>, Streaming<rpc::StorageDown>);
@@ -89,7 +89,7 @@ async fn register(leader: &LeaderClient, node: &rpc::StorageNode) -> Result<Stre
     Ok((up, down.into_inner()))
 }
 
-impl Signers {
+impl ReceiptSigners {
     /// The receipts that a commit of one small window needs: for the manifest's PG, and for the
     /// root record.
     pub(super) fn sign(

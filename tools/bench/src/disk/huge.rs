@@ -18,13 +18,13 @@ const REGION_TABLE: (u64, usize) = (192 << 10, 64 << 10);
 
 /// Which blocks are stored.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Huge {
+pub(super) struct HugeDiskLayout {
     block_size: u32,
     /// One of this many blocks is stored.
     every: u64,
 }
 
-impl Huge {
+impl HugeDiskLayout {
     pub(super) fn full(block_size: u32) -> Self {
         Self { block_size, every: 1 }
     }
@@ -58,7 +58,7 @@ impl Huge {
     }
 }
 
-impl fmt::Display for Huge {
+impl fmt::Display for HugeDiskLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let which = if self.every == 1 { "all" } else { "every second" };
         write!(f, "{which} of its blocks of {} stored", bytes(self.block_size.into()))

@@ -12,14 +12,14 @@ use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::Sealer;
 use outrider_proto::ticket::Operations;
 
-use crate::measure::Measure;
-use crate::tier::{self, Tier};
+use crate::measure::Measurement;
+use crate::tier::{self, StorageTier};
 use outrider_terminal::CommandError;
 
 const CHUNK: usize = 256 << 10;
 /// How long a backup runs before it is measured, and how long it is measured.
 const WARM_UP: Duration = Duration::from_secs(2);
-const MEASURED: Duration = Duration::from_secs(10);
+const MEASURING_TIME: Duration = Duration::from_secs(10);
 const PHASES: [(&str, &str); 4] = [
     ("marking", "backup while marking"),
     ("counting", "backup while counting"),
@@ -29,11 +29,11 @@ const PHASES: [(&str, &str); 4] = [
 
 /// Collects everything but `trees` and half of a new backup, and runs a backup in each phase.
 pub(super) async fn measure(
-    tier: &Tier,
+    tier: &StorageTier,
     agent: &Identity,
     sealer: &Arc<Sealer>,
     mut trees: Vec<Link>,
-) -> Result<Vec<Measure>, CommandError> {
+) -> Result<Vec<Measurement>, CommandError> {
     let (before, ids) = back_up(tier, agent, sealer).await?;
     for leaf in ids.chunks(FANOUT) {
         let children = leaf.iter().copied().step_by(2).collect();
@@ -61,14 +61,14 @@ pub(super) async fn measure(
         .hint("Raise --chunks."));
     }
     let (after, _) = back_up(tier, agent, sealer).await?;
-    let alone = Measure::plain(
+    let alone = Measurement::plain(
         "backup alone, before and after",
         format!("{:.0} and {:.0} MB/s", before / 1e6, after / 1e6),
         Facts::BackupRates { mb_per_s: [before / 1e6, after / 1e6] },
     );
     let beside = rates.into_iter().map(|(name, rate)| {
         let share = rate / before.midpoint(after);
-        Measure::plain(name, format!("{:.0}%", share * 100.0), Facts::Share { share })
+        Measurement::plain(name, format!("{:.0}%", share * 100.0), Facts::Share { share })
             .goal("95%", share >= 0.95)
     });
     Ok([alone].into_iter().chain(beside).collect())
@@ -76,7 +76,7 @@ pub(super) async fn measure(
 
 /// Seals and stores new chunks. Returns guest bytes a second, and the chunks.
 async fn back_up(
-    tier: &Tier,
+    tier: &StorageTier,
     agent: &Identity,
     sealer: &Arc<Sealer>,
 ) -> Result<(f64, Vec<ChunkId>), CommandError> {
@@ -85,7 +85,7 @@ async fn back_up(
     let sealing = futures::stream::repeat(Arc::clone(sealer))
         .map(|sealer| tokio::task::spawn_blocking(move || chunk(&sealer)));
     let (mut records, mut ids, mut rate) = (sealing.buffered(2 * workers), Vec::new(), 0.0);
-    for time in [WARM_UP, MEASURED] {
+    for time in [WARM_UP, MEASURING_TIME] {
         let (began, earlier) = (Instant::now(), ids.len());
         while began.elapsed() < time
             && let Some(record) = records.next().await

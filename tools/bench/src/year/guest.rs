@@ -8,13 +8,13 @@ pub(super) const CHUNKS: usize = 3 * FANOUT;
 /// The content of a chunk of zeros.
 pub(super) const ZEROS: u32 = 0;
 /// Most writes go to this many chunks at the start of the disk.
-const BUSY: usize = CHUNKS / 8;
+const HOT_CHUNKS: usize = CHUNKS / 8;
 
 /// Random numbers that depend on the seed alone (SplitMix64).
 #[derive(Debug)]
-pub(super) struct Dice(u64);
+pub(super) struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -58,9 +58,9 @@ impl Guest {
 
     /// Writes as a VM does in this many hours: mostly to the same places, sometimes a copy of what
     /// the disk has elsewhere, sometimes zeros.
-    pub(super) fn work(&mut self, hours: u64, dice: &mut Dice, contents: &mut Contents) {
+    pub(super) fn work(&mut self, hours: u64, dice: &mut SeededRng, contents: &mut Contents) {
         for _ in 0..hours * 2 {
-            let at = if dice.below(4) > 0 { dice.below(BUSY) } else { dice.below(CHUNKS) };
+            let at = if dice.below(4) > 0 { dice.below(HOT_CHUNKS) } else { dice.below(CHUNKS) };
             self.disk[at] = match dice.below(20) {
                 0 => ZEROS,
                 1 => self.disk[dice.below(CHUNKS)],

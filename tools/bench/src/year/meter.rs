@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 
 /// Time, and bytes read and written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Spent {
+pub(super) struct ResourceUse {
     pub(super) time: Duration,
     /// Zero on systems that do not count them (all but Linux).
     pub(super) bytes: u64,
 }
 
-impl AddAssign for Spent {
+impl AddAssign for ResourceUse {
     fn add_assign(&mut self, other: Self) {
         self.time += other.time;
         self.bytes += other.bytes;
     }
 }
 
-impl Spent {
+impl ResourceUse {
     /// What was spent after `before`.
     pub(super) fn since(self, before: Self) -> Self {
         Self { time: self.time - before.time, bytes: self.bytes - before.bytes }
@@ -37,8 +37,8 @@ impl Meter {
         Self { bytes: moved(), began: Instant::now() }
     }
 
-    pub(super) fn read(&self) -> Spent {
-        Spent { time: self.began.elapsed(), bytes: moved().saturating_sub(self.bytes) }
+    pub(super) fn read(&self) -> ResourceUse {
+        ResourceUse { time: self.began.elapsed(), bytes: moved().saturating_sub(self.bytes) }
     }
 }
 

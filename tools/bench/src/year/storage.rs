@@ -24,10 +24,10 @@ use outrider_storage::gc::removal::RootRemover;
 use outrider_storage::{Append, Store};
 
 use super::guest::{CHUNKS, ZEROS};
-use super::meter::{Meter, Spent};
+use super::meter::{Meter, ResourceUse};
 use crate::sample;
 use crate::stages::sealer;
-use crate::tier::{self, Tier};
+use crate::tier::{self, StorageTier};
 use outrider_terminal::CommandError;
 
 /// Chunk size, the smallest of a dedup domain.
@@ -66,7 +66,7 @@ impl Backup {
 }
 
 pub(super) struct Storage {
-    tier: Tier,
+    tier: StorageTier,
     remover: RootRemover,
     sealer: Sealer,
     segments: PathBuf,
@@ -79,7 +79,7 @@ pub(super) struct Storage {
     /// What backups have added, bytes.
     pub(super) added: u64,
     /// What garbage collection has cost.
-    pub(super) spent: Spent,
+    pub(super) spent: ResourceUse,
 }
 
 impl Storage {
@@ -89,7 +89,7 @@ impl Storage {
         identity: Arc<Identity>,
     ) -> Result<Self, CommandError> {
         let segments = dir.join(&identity.peer().name).join("segments");
-        let tier = Tier::start_with(dir, fabric, &[identity], |config| {
+        let tier = StorageTier::start_with(dir, fabric, &[identity], |config| {
             config.segment_size = ByteSize::mib(SEGMENT);
         })
         .await?;
@@ -107,7 +107,7 @@ impl Storage {
             sizes: HashMap::new(),
             compared: HashSet::new(),
             added: 0,
-            spent: Spent::default(),
+            spent: ResourceUse::default(),
             remover,
             tier,
         })

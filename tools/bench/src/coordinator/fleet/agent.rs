@@ -19,32 +19,32 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use super::{REALM, World, name_of};
+use super::{FleetState, REALM, name_of};
 use outrider_terminal::CommandError;
 
 /// Delay before the next attempt to attach; the minimum that real agents use.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// How long a call searches for the leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval for the result of a claim. It is short compared with the target, but long
 /// enough that polling adds little load.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub(super) struct Agent {
+pub(super) struct SimulatedAgent {
     host: u32,
     name: String,
     leader: LeaderClient,
-    world: Arc<World>,
+    world: Arc<FleetState>,
     /// The sending half of the stream, and when it was opened.
     up: Mutex<Option<(mpsc::Sender<rpc::AgentUp>, Instant)>>,
 }
 
-impl Agent {
+impl SimulatedAgent {
     pub(super) fn new(
         host: u32,
         members: &[String],
         identity: Arc<Identity>,
-        world: Arc<World>,
+        world: Arc<FleetState>,
     ) -> Self {
         let leader = LeaderClient::new(members.to_vec(), identity);
         Self { host, name: name_of(host), leader, world, up: Mutex::default() }
@@ -60,7 +60,7 @@ impl Agent {
                 }
             }
             self.up.lock().take();
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -139,7 +139,7 @@ impl Agent {
         let change = |what| agent_up::What::Change(rpc::VmChange { what: Some(what) });
         self.say(change(vm_change::What::Seen(self.facts(vm)))).await;
         source.say(change(vm_change::What::Gone(self.key(vm)))).await;
-        while claimed.elapsed() < PATIENCE {
+        while claimed.elapsed() < LEADER_TIMEOUT {
             // The coordinator answers this call only for the host that has the VM.
             let asked = rpc::AskRequest { job_id: String::new(), vm: Some(self.key(vm)) };
             let answer =
@@ -147,7 +147,7 @@ impl Agent {
             if answer.is_ok() {
                 return Some(claimed.elapsed());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         None
     }
@@ -239,8 +239,9 @@ impl Agent {
     where
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        let answer =
-            self.leader.call(PATIENCE, |channel| call(AgentClient::new(channel), request.clone()));
+        let answer = self
+            .leader
+            .call(LEADER_TIMEOUT, |channel| call(AgentClient::new(channel), request.clone()));
         Ok(answer.await?.into_inner())
     }
 

@@ -9,17 +9,17 @@ use outrider_lab::{DiskSource, Fault, GateSpec, GuestWrite, HoldSpec, MigrationK
 use outrider_proto::rpc::{self, BackupKind};
 
 use super::disks;
-use super::members::{Away, How, Members};
-use super::plan::{MEMBERS, Member, Plan, Step, VMS};
-use crate::Plan as Site;
+use super::members::{Members, Outage, Outages};
+use super::plan::{MEMBERS, Member, SoakPlan, Step, VMS};
+use crate::Plan;
 use crate::fabric::{Fabric, MIB};
 use crate::process::Process;
 use crate::restores::in_place;
 use crate::small_disk::SmallDisk;
 
 /// How long a step waits for the end of a job. Jobs that take longer go on beside the next steps.
-const PATIENCE: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(50);
+const JOB_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Deleted points and their data go while the steps continue.
 const RETENTION: &str =
     "retention = { delete_delay = \"1s\", collect_every = \"1s\", read_time = \"1s\" }";
@@ -29,8 +29,8 @@ const RETENTION: &str =
 /// # Panics
 /// If anything that was reported is not so. The output before has each step, and the settings that
 /// repeat them.
-pub async fn run(plan: &Plan) {
-    let mut world = World::new().await;
+pub async fn run(plan: &SoakPlan) {
+    let mut world = LabSoak::new().await;
     println!("{plan}");
     for (number, step) in &plan.steps {
         let outcome = world.take(step).await;
@@ -52,9 +52,9 @@ enum Undo {
     FreeDisk(usize),
 }
 
-struct World {
+struct LabSoak {
     fabric: Fabric,
-    away: Away,
+    away: Outages,
     later: Vec<(Instant, Undo)>,
     exact: usize,
     disks: Vec<SmallDisk>,
@@ -80,16 +80,16 @@ fn members(fabric: &mut Fabric) -> Members<'_> {
     }
 }
 
-impl World {
+impl LabSoak {
     async fn new() -> Self {
-        let site = Site {
+        let site = Plan {
             coordinators: MEMBERS,
             storage: MEMBERS,
             replicas: MEMBERS,
             min_durable: 2,
             min_free: "16 MiB",
             coordinator_settings: RETENTION.to_owned(),
-            ..Site::default().with_short_leases()
+            ..Plan::default().with_short_leases()
         };
         let mut fabric = Fabric::start(site).await;
         let disks = disks::mount(&mut fabric).await;
@@ -105,7 +105,7 @@ impl World {
         (0..MEMBERS).for_each(|place| disks::save_state(&fabric, place));
         Self {
             fabric,
-            away: Away::default(),
+            away: Outages::default(),
             later: Vec::new(),
             exact: 0,
             disks,
@@ -147,21 +147,21 @@ impl World {
     async fn pass(&mut self, time: Duration) {
         let until = Instant::now() + time;
         while Instant::now() < until {
-            tokio::time::sleep(LOOK.min(time)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(time)).await;
             self.go_on(false).await;
         }
     }
 
     /// Waits for a job while other things go on. `None` if it takes too long.
     async fn ended(&mut self, job: &str) -> Option<rpc::Job> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + JOB_TIMEOUT;
         while Instant::now() < until {
             if let Ok(job) = self.fabric.operator.job(job).await
                 && job.ended_unix_ms != 0
             {
                 return Some(job);
             }
-            self.pass(LOOK).await;
+            self.pass(POLL_INTERVAL).await;
         }
         None
     }
@@ -171,7 +171,7 @@ impl World {
         "begins".to_owned()
     }
 
-    fn send_away(&mut self, member: Member, how: How, ms: u64) -> String {
+    fn send_away(&mut self, member: Member, how: Outage, ms: u64) -> String {
         let dead =
             |undo: &Undo| matches!(undo, Undo::StartHost(host) if Member::Agent(*host) == member);
         if self.later.iter().any(|(_, undo)| dead(undo)) {
@@ -261,10 +261,10 @@ impl World {
                 lab.crash_host(&self.fabric.plan.hosts[*host]).await?;
                 return Ok(self.until(*ms, Undo::StartHost(*host)));
             }
-            Step::Kill { member, ms } => return Ok(self.send_away(*member, How::Killed, *ms)),
-            Step::Freeze { member, ms } => return Ok(self.send_away(*member, How::Frozen, *ms)),
+            Step::Kill { member, ms } => return Ok(self.send_away(*member, Outage::Killed, *ms)),
+            Step::Freeze { member, ms } => return Ok(self.send_away(*member, Outage::Frozen, *ms)),
             Step::CutPower { storage, ms } => {
-                let how = How::WithoutPower(self.fabric.storage_dir(*storage));
+                let how = Outage::WithoutPower(self.fabric.storage_dir(*storage));
                 return Ok(self.send_away(Member::Storage(*storage), how, *ms));
             }
             Step::FillDisk { storage, ms } => {
@@ -275,10 +275,10 @@ impl World {
             }
             Step::EmptyDisk { storage, ms } => {
                 while self.is_full(*storage) {
-                    self.pass(LOOK).await;
+                    self.pass(POLL_INTERVAL).await;
                 }
                 self.wait_for_all(Member::Storage).await;
-                self.send_away(Member::Storage(*storage), How::Killed, *ms);
+                self.send_away(Member::Storage(*storage), Outage::Killed, *ms);
                 if !disks::empty(&self.fabric, *storage, self.was_emptied) {
                     return Ok("only killed".to_owned());
                 }
@@ -290,7 +290,7 @@ impl World {
             }
             Step::StaleState { coordinator, ms } => {
                 let member = Member::Coordinator(*coordinator);
-                if !self.away.take(&mut members(&mut self.fabric), member, How::Killed, *ms) {
+                if !self.away.take(&mut members(&mut self.fabric), member, Outage::Killed, *ms) {
                     return Ok("another one is away".to_owned());
                 }
                 disks::restore_state(&self.fabric, *coordinator);
@@ -312,7 +312,7 @@ impl World {
                 } else {
                     self.wait_for_all(Member::Storage).await;
                 }
-                let how = How::ClockAhead(Duration::from_secs(minutes * 60));
+                let how = Outage::ClockAhead(Duration::from_secs(minutes * 60));
                 return Ok(self.send_away(*member, how, *ms));
             }
             Step::DeletePoint { vm } => {
@@ -346,7 +346,7 @@ impl World {
     /// Waits until no member of a role is away. Rare steps do that, where others are left out.
     async fn wait_for_all(&mut self, role: fn(usize) -> Member) {
         while !(0..MEMBERS).all(|place| self.away.is_here(role(place))) {
-            self.pass(LOOK).await;
+            self.pass(POLL_INTERVAL).await;
         }
     }
 

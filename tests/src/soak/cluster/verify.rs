@@ -3,12 +3,12 @@
 use outrider_lab::{CheckpointOnMigration, WaitFor};
 use outrider_proto::rpc::BackupKind;
 
-use super::{World, members, name};
-use crate::random::members::assert_no_panics;
-use crate::random::plan::VMS;
+use super::{LabSoak, members, name};
+use crate::soak::members::assert_no_panics;
+use crate::soak::plan::VMS;
 use crate::wait::{DEADLINE, eventually};
 
-impl World {
+impl LabSoak {
     pub(super) async fn verify(&mut self) {
         self.go_on(true).await;
         let lab = &self.fabric.lab;

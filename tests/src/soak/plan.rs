@@ -86,7 +86,7 @@ pub enum Member {
 
 /// What a plan is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum On {
+pub enum SoakTarget {
     /// The simulated cluster, which can do everything.
     Cluster,
     /// Real VMs.
@@ -106,9 +106,9 @@ const METHODS: [&str; 4] =
     ["CreateSnapshot", "ConvertToReferencePoint", "DestroySnapshot", "DestroyReferencePoint"];
 
 /// Random numbers that are reproducible from a seed.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn next(&mut self) -> u64 {
         // SplitMix64.
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -157,10 +157,10 @@ impl Dice {
         }
     }
 
-    fn step(&mut self, on: On) -> Step {
+    fn step(&mut self, on: SoakTarget) -> Step {
         let vm = self.below(VMS);
         // What real VMs can do comes first.
-        let step = self.below(if on == On::Machines { 60 } else { 120 });
+        let step = self.below(if on == SoakTarget::Machines { 60 } else { 120 });
         match step {
             0..17 => {
                 let bytes = self.pick(&[4096, 65536, MIB, 3 * MIB, 6 * MIB]);
@@ -215,18 +215,18 @@ impl Dice {
 
 /// A seed, and which of its steps to take.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct SoakPlan {
     /// The seed.
     pub seed: u64,
     /// The steps with their numbers, from 1.
     pub steps: Vec<(usize, Step)>,
 }
 
-impl Plan {
+impl SoakPlan {
     /// The first `count` steps of a seed.
     #[must_use]
-    pub fn new(seed: u64, count: usize, on: On) -> Self {
-        let mut dice = Dice(seed);
+    pub fn new(seed: u64, count: usize, on: SoakTarget) -> Self {
+        let mut dice = SeededRng(seed);
         Self { seed, steps: (1..=count).map(|number| (number, dice.step(on))).collect() }
     }
 
@@ -236,7 +236,7 @@ impl Plan {
     /// # Panics
     /// If one of them is not a number or a list of steps.
     #[must_use]
-    pub fn from_environment(on: On) -> Self {
+    pub fn from_environment(on: SoakTarget) -> Self {
         let number = |name: &str, default: u64| {
             std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
         };
@@ -259,7 +259,7 @@ impl Plan {
 }
 
 /// How to run the plan again.
-impl fmt::Display for Plan {
+impl fmt::Display for SoakPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let numbers: Vec<String> = self.steps.iter().map(|(n, _)| n.to_string()).collect();
         let count = self.steps.last().map_or(0, |(number, _)| *number);
@@ -277,10 +277,10 @@ mod tests {
 
     #[test]
     fn a_seed_gives_the_same_steps_again_and_a_part_of_them() {
-        let plan = Plan::new(7, 400, On::Cluster);
-        assert_eq!(plan.steps, Plan::new(7, 400, On::Cluster).steps);
-        assert_eq!(plan.steps[..40], Plan::new(7, 40, On::Cluster).steps);
-        assert_ne!(plan.steps, Plan::new(8, 400, On::Cluster).steps);
+        let plan = SoakPlan::new(7, 400, SoakTarget::Cluster);
+        assert_eq!(plan.steps, SoakPlan::new(7, 400, SoakTarget::Cluster).steps);
+        assert_eq!(plan.steps[..40], SoakPlan::new(7, 40, SoakTarget::Cluster).steps);
+        assert_ne!(plan.steps, SoakPlan::new(8, 400, SoakTarget::Cluster).steps);
         let has = |wanted: fn(&Step) -> bool| plan.steps.iter().any(|(_, step)| wanted(step));
         assert!(has(|step| matches!(step, Step::CutPower { .. })));
         assert!(has(|step| matches!(step, Step::Kill { member: Member::Coordinator(_), .. })));

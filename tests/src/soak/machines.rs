@@ -5,29 +5,29 @@ use std::time::{Duration, Instant};
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::{Installation, Shape};
 
-use super::members::{Away, How, Members, assert_no_panics};
-use super::plan::{MEMBERS, Member, Plan, Step, VMS};
-use crate::Plan as Site;
+use super::members::{Members, Outage, Outages, assert_no_panics};
+use super::plan::{MEMBERS, Member, SoakPlan, Step, VMS};
+use crate::Plan;
 use crate::fabric::MIB;
-use crate::real::RealFabric;
+use crate::qemu::QemuFabric;
 use crate::wait::eventually;
 
 /// Number of recovery points of each VM that are booted at the end.
-const BOOTED: usize = 3;
-const LOOK: Duration = Duration::from_millis(50);
+const POINTS_TO_BOOT: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a step waits for the end of a backup.
-const PATIENCE: Duration = Duration::from_secs(20);
+const JOB_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct World {
-    fabric: RealFabric,
-    away: Away,
+struct QemuSoak {
+    fabric: QemuFabric,
+    away: Outages,
 }
 
 fn name(vm: usize) -> String {
     format!("vm-{vm}")
 }
 
-fn members(fabric: &mut RealFabric) -> Members<'_> {
+fn members(fabric: &mut QemuFabric) -> Members<'_> {
     Members {
         coordinators: &mut fabric.coordinators,
         storage: &mut fabric.storage,
@@ -40,20 +40,20 @@ fn members(fabric: &mut RealFabric) -> Members<'_> {
 /// # Panics
 /// If anything that was reported is not so. The output before has each step, and the settings that
 /// repeat them.
-pub async fn run(plan: &Plan, installation: &Installation) {
-    let site = Site {
+pub async fn run(plan: &SoakPlan, installation: &Installation) {
+    let site = Plan {
         coordinators: MEMBERS,
         storage: MEMBERS,
         replicas: MEMBERS,
         min_durable: 2,
-        ..Site::default().with_short_leases()
+        ..Plan::default().with_short_leases()
     };
-    let mut fabric = RealFabric::start(site, installation, "").await;
+    let mut fabric = QemuFabric::start(site, installation, "").await;
     for vm in 0..VMS {
         let host = fabric.plan.hosts[vm % fabric.plan.hosts.len()].clone();
         fabric.vm(&name(vm), &host, Shape::Blockdev).await;
     }
-    let mut world = World { fabric, away: Away::default() };
+    let mut world = QemuSoak { fabric, away: Outages::default() };
     println!("{plan}");
     for (number, step) in &plan.steps {
         let outcome = world.take(step).await;
@@ -65,24 +65,24 @@ pub async fn run(plan: &Plan, installation: &Installation) {
     println!("all is as reported: {plan}");
 }
 
-impl World {
+impl QemuSoak {
     async fn pass(&mut self, time: Duration) {
         let until = Instant::now() + time;
         while Instant::now() < until {
-            tokio::time::sleep(LOOK.min(time)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(time)).await;
             self.away.bring_back(&mut members(&mut self.fabric), false).await;
         }
     }
 
     async fn ended(&mut self, job: &str) -> Option<rpc::Job> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + JOB_TIMEOUT;
         while Instant::now() < until {
             if let Ok(job) = self.fabric.operator.job(job).await
                 && job.ended_unix_ms != 0
             {
                 return Some(job);
             }
-            self.pass(LOOK).await;
+            self.pass(POLL_INTERVAL).await;
         }
         None
     }
@@ -92,7 +92,7 @@ impl World {
         self.fabric.plan.hosts.iter().find(|other| *other != host).expect("two hosts").clone()
     }
 
-    fn send_away(&mut self, member: Member, how: How, ms: u64) -> String {
+    fn send_away(&mut self, member: Member, how: Outage, ms: u64) -> String {
         match self.away.take(&mut members(&mut self.fabric), member, how, ms) {
             true => "begins".to_owned(),
             false => "another one is away".to_owned(),
@@ -125,7 +125,7 @@ impl World {
                 "done".to_owned()
             }
             Step::HostDies { host, ms } => {
-                let died = self.send_away(Member::Agent(*host), How::Killed, *ms);
+                let died = self.send_away(Member::Agent(*host), Outage::Killed, *ms);
                 let host = self.fabric.plan.hosts[*host].clone();
                 let other = self.fabric.plan.hosts.iter().find(|other| **other != host);
                 let other = other.expect("two hosts").clone();
@@ -137,11 +137,11 @@ impl World {
                 }
                 died
             }
-            Step::Kill { member, ms } => self.send_away(*member, How::Killed, *ms),
+            Step::Kill { member, ms } => self.send_away(*member, Outage::Killed, *ms),
             Step::CutPower { storage, ms } => {
                 let node = self.fabric.storage[*storage].name();
                 let data = self.fabric.dir().join(format!("storage-{node}"));
-                self.send_away(Member::Storage(*storage), How::WithoutPower(data), *ms)
+                self.send_away(Member::Storage(*storage), Outage::WithoutPower(data), *ms)
             }
             Step::Wait { ms } => {
                 self.pass(Duration::from_millis(*ms)).await;
@@ -171,7 +171,7 @@ impl World {
             self.fabric.assert_restores_exactly(&point, &truth, &host).await;
             self.fabric.assert_clean(&vm).await;
             let points = self.fabric.operator.points(&vm).await;
-            for point in points.iter().rev().take(BOOTED) {
+            for point in points.iter().rev().take(POINTS_TO_BOOT) {
                 let (states, verdict) = self.fabric.boots(point, &host).await;
                 assert!(states.iter().all(|s| s == "clean" || s == "replay"), "{states:?}");
                 assert_eq!((verdict.bad, verdict.errors), (0, 0), "{point:?}");

@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::campaign::{Log, Subject, judge};
+use super::campaign::{AcknowledgementLog, Subject, judge};
 use super::coordinators::Coordinators;
 use super::disk::{Cache, History};
-use super::machine::{PATIENCE, Tools};
+use super::machine::{MACHINE_TIMEOUT, Tools};
 use super::recover;
 use super::site::Site;
 use crate::wait::within;
 
 /// The kind of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// From some moment on, every write and every flush fails.
     Errors,
     /// Another program uses all free space.
@@ -23,9 +23,9 @@ pub enum Fault {
 }
 
 /// Number of changes that are acknowledged before the disk fails.
-const BEFORE: usize = 40;
+const CHANGES_BEFORE_FAULT: usize = 40;
 /// Disk size in bytes; small, so that it fills up quickly.
-const SMALL: u64 = 64 << 20;
+const SMALL_DISK_BYTES: u64 = 64 << 20;
 /// Linux's error number for an I/O error.
 const EIO: i32 = 5;
 /// Fills the disk, after the coordinator has written some changes to its log.
@@ -39,19 +39,21 @@ dd if=/dev/zero of=/disks/c1/filler bs=64k ) &
 ///
 /// # Panics
 /// If one of these requirements is not met.
-pub async fn ends_and_loses_nothing(tools: &Tools, subject: &Coordinators, fault: Fault) {
+pub async fn assert_exits_without_loss(tools: &Tools, subject: &Coordinators, fault: DiskFault) {
     let mut services = subject.services();
-    if fault == Fault::Full {
-        services[0].size = SMALL;
+    if fault == DiskFault::Full {
+        services[0].size = SMALL_DISK_BYTES;
     }
     let site = Site::new(tools.clone(), services);
     let (history, images) = (History::default(), vec![site.first_disk(0)]);
     let disks = site.serve(&images, &history);
-    let more = if fault == Fault::Full { FILL } else { "" };
+    let more = if fault == DiskFault::Full { FILL } else { "" };
     let mut machine = site.boot(&disks, |s, f| subject.config(&site, s, f), &[], more);
-    let (log, failing) = (Log::new(&history), AtomicBool::new(false));
-    let ended = within(PATIENCE, "the coordinator ends", async || {
-        if fault == Fault::Errors && log.count() >= BEFORE && !failing.swap(true, Ordering::Relaxed)
+    let (log, failing) = (AcknowledgementLog::new(&history), AtomicBool::new(false));
+    let ended = within(MACHINE_TIMEOUT, "the coordinator ends", async || {
+        if fault == DiskFault::Errors
+            && log.count() >= CHANGES_BEFORE_FAULT
+            && !failing.swap(true, Ordering::Relaxed)
         {
             disks[0].fail_writes(EIO);
         }

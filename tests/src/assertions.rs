@@ -76,7 +76,7 @@ impl Fabric {
         assert_eq!(
             seen.recovery_checkpoints().count(),
             0,
-            "no checkpoint of ours is left: {seen:?}"
+            "no checkpoint of Outrider is left: {seen:?}"
         );
         assert_eq!(seen.reference_points.len(), 1, "one reference point: {seen:?}");
         for disk in &seen.disks {

@@ -23,7 +23,7 @@ impl Fabric {
             fabric: self.ca.fabric().parse().expect("an id"),
             kek: load_kek(&self.dir().join("kek")).expect("a key"),
             ca: FabricCa::from_key(self.ca.fabric(), &self.ca.key_pkcs8(), begin, end)
-                .expect("an authority"),
+                .expect("a CA"),
             storage,
             made: today(),
         };

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::plan::Member;
 use crate::binary::Program;
+use crate::corruption;
 use crate::process::Process;
-use crate::sabotage;
 
 /// The processes of a fabric.
 pub struct Members<'f> {
@@ -34,7 +34,7 @@ impl Members<'_> {
 
 /// How a process is away.
 #[derive(Debug, Clone)]
-pub enum How {
+pub enum Outage {
     /// It was killed.
     Killed,
     /// It stands still.
@@ -47,12 +47,18 @@ pub enum How {
 
 /// The processes that are away.
 #[derive(Debug, Default)]
-pub struct Away(Vec<(Instant, Member, How)>);
+pub struct Outages(Vec<(Instant, Member, Outage)>);
 
-impl Away {
+impl Outages {
     /// Takes a process away for some time. Returns false if that would be one too many: a fabric
     /// promises to survive the loss of one coordinator and one storage node at a time.
-    pub fn take(&mut self, members: &mut Members<'_>, member: Member, how: How, ms: u64) -> bool {
+    pub fn take(
+        &mut self,
+        members: &mut Members<'_>,
+        member: Member,
+        how: Outage,
+        ms: u64,
+    ) -> bool {
         let kind = std::mem::discriminant(&member);
         let alike = |other: &Member| std::mem::discriminant(other) == kind;
         let is_agent = matches!(member, Member::Agent(_));
@@ -61,12 +67,12 @@ impl Away {
         }
         let process = members.process(member);
         match &how {
-            How::Killed => process.kill(),
-            How::Frozen => process.pause(),
-            How::ClockAhead(by) => process.start_as(Program::native().with_clock_ahead(*by)),
-            How::WithoutPower(data) => {
+            Outage::Killed => process.kill(),
+            Outage::Frozen => process.pause(),
+            Outage::ClockAhead(by) => process.start_as(Program::native().with_clock_ahead(*by)),
+            Outage::WithoutPower(data) => {
                 process.kill();
-                sabotage::power_cut(data);
+                corruption::power_cut(data);
             }
         }
         self.0.push((Instant::now() + Duration::from_millis(ms), member, how));
@@ -88,9 +94,9 @@ impl Away {
         for (_, member, how) in Vec::from_iter::<Vec<_>>(back) {
             let process = members.process(member);
             match how {
-                How::Frozen => process.resume(),
-                How::ClockAhead(_) => process.start_as(Program::native()),
-                How::Killed | How::WithoutPower(_) => process.restart(),
+                Outage::Frozen => process.resume(),
+                Outage::ClockAhead(_) => process.start_as(Program::native()),
+                Outage::Killed | Outage::WithoutPower(_) => process.restart(),
             }
         }
         if all {

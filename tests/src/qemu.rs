@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 
 use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::{
-    Cluster, Disk, Format, Installation, Machine, Network, NewVm, Shape, Verdict, image,
+    Cluster, Disk, Format, Installation, JournalCheck, Machine, Network, NewVm, Shape, image,
 };
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::Plan;
 use crate::binary::Program;
-use crate::config::RealHost;
+use crate::config::QemuHost;
 use crate::eventually;
-use crate::fabric::{Core, Folder, MIB, settled};
+use crate::fabric::{FabricCore, MIB, TestFolder, settled};
 use crate::operator::Operator;
 use crate::process::Process;
 
 /// A fabric over real VMs.
-pub struct RealFabric {
+pub struct QemuFabric {
     /// The coordinators' processes.
     pub coordinators: Vec<Process>,
     /// The storage nodes' processes.
@@ -33,19 +33,19 @@ pub struct RealFabric {
     /// The plan from which the fabric was started.
     pub plan: Plan,
     // Must be dropped last, after the processes have ended.
-    folder: Folder,
+    folder: TestFolder,
     _turn: SemaphorePermit<'static>,
 }
 
 /// Maximum number of fabrics that a test process runs at the same time. Each emulated machine needs
 /// a processor.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static FABRIC_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Copies of a VM's disks at one moment.
 #[derive(Debug)]
-pub struct Truth(Vec<PathBuf>);
+pub struct DiskSnapshots(Vec<PathBuf>);
 
-impl RealFabric {
+impl QemuFabric {
     /// Starts a backup and waits until it reads data.
     pub async fn in_the_middle(&self, vm: &str, kind: BackupKind) -> rpc::Job {
         let job = self.operator.backup(vm, kind).await;
@@ -84,8 +84,8 @@ impl RealFabric {
         more: &str,
         network: Option<Network>,
     ) -> Self {
-        let turn = TURNS.acquire().await.expect("never closed");
-        let core = Core::start(&plan).await;
+        let turn = FABRIC_PERMITS.acquire().await.expect("never closed");
+        let core = FabricCore::start(&plan).await;
         let hosts: Vec<&str> = plan.hosts.iter().map(String::as_str).collect();
         let cluster =
             Cluster::joined(core.dir(), &hosts, installation, network).await.expect("a cluster");
@@ -97,7 +97,7 @@ impl RealFabric {
             .iter()
             .map(|host| {
                 let sockets = &cluster.places(host).expect("a host").sockets;
-                let real = RealHost { sockets, images: &images, more };
+                let real = QemuHost { sockets, images: &images, more };
                 let config = ground.node_with_qemu(host, &real);
                 let runner = cluster.network().map(|n| n.on(host).expect("a host"));
                 let program = Program::native().behind(runner.unwrap_or_default());
@@ -107,7 +107,7 @@ impl RealFabric {
         for agent in &mut agents {
             agent.ready().await;
         }
-        let Core { coordinators, storage, operator, folder, .. } = core;
+        let FabricCore { coordinators, storage, operator, folder, .. } = core;
         settled(&operator, &plan).await;
         Self { coordinators, storage, agents, operator, cluster, plan, folder, _turn: turn }
     }
@@ -154,7 +154,7 @@ impl RealFabric {
     }
 
     /// Copies the current content of a VM's disks. Its guest must not be writing.
-    pub async fn truth(&mut self, name: &str) -> Truth {
+    pub async fn truth(&mut self, name: &str) -> DiskSnapshots {
         let folder = self.dir().join("truth");
         std::fs::create_dir_all(&folder).expect("a folder");
         let taken = std::fs::read_dir(&folder).expect("a folder").count();
@@ -166,12 +166,16 @@ impl RealFabric {
             image::snapshot(&disk.path, disk.format, &to).expect("copied");
             to
         };
-        Truth(machine.disks.iter().enumerate().map(copy).collect())
+        DiskSnapshots(machine.disks.iter().enumerate().map(copy).collect())
     }
 
     /// Backs up a VM whose guest does not write. Returns the recovery point and the bytes of its
     /// checkpoint.
-    pub async fn backed_up_at_rest(&mut self, name: &str, kind: BackupKind) -> (rpc::Point, Truth) {
+    pub async fn backed_up_at_rest(
+        &mut self,
+        name: &str,
+        kind: BackupKind,
+    ) -> (rpc::Point, DiskSnapshots) {
         // Also flushes what the boot left in memory.
         self.cluster.vm(name).expect("it runs").guest.stop().await.expect("it stops");
         let before = self.truth(name).await;
@@ -213,7 +217,12 @@ impl RealFabric {
     }
 
     /// Restores a point as a VM that stays off, and compares its disks with the checkpoint.
-    pub async fn assert_restores_exactly(&self, point: &rpc::Point, truth: &Truth, host: &str) {
+    pub async fn assert_restores_exactly(
+        &self,
+        point: &rpc::Point,
+        truth: &DiskSnapshots,
+        host: &str,
+    ) {
         let machine = self.restored(point, host, false).await;
         assert_eq!(machine.disks.len(), truth.0.len(), "{machine:?}");
         for (disk, truth) in machine.disks.iter().zip(&truth.0) {
@@ -228,7 +237,7 @@ impl RealFabric {
 
     /// Restores a point as a new VM, checks its file systems with `e2fsck`, and boots it. Returns
     /// what its guest reports about its journal. The VM is removed afterwards.
-    pub async fn boots(&mut self, point: &rpc::Point, host: &str) -> (Vec<String>, Verdict) {
+    pub async fn boots(&mut self, point: &rpc::Point, host: &str) -> (Vec<String>, JournalCheck) {
         let sound = self.restored(point, host, false).await;
         for disk in &sound.disks {
             let scratch = self.dir().join("fsck");

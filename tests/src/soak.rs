@@ -1,4 +1,4 @@
-//! Random operation of a fabric, judged by what its VMs really had on their disks.
+//! Random operation of a fabric, verified against what its VMs really had on their disks.
 //!
 //! A seed gives a list of steps: operators, guests and administrators at work, and members that are
 //! killed, frozen, lose power or their disks, run out of space or have wrong clocks meanwhile.

@@ -104,19 +104,19 @@ pub fn power_cut(folder: &Path) -> u64 {
 }
 
 /// Flips a byte in the middle of every data record. Returns the number of damaged records.
-pub fn ruin_data(folder: &Path) -> usize {
-    ruin(folder, SegmentKind::Data, 0)
+pub fn corrupt_data(folder: &Path) -> usize {
+    corrupt(folder, SegmentKind::Data, 0)
 }
 
-/// Like [`ruin_data`], but only for whole chunks of disks. A VM's configuration is smaller, and
+/// Like [`corrupt_data`], but only for whole chunks of disks. A VM's configuration is smaller, and
 /// differs in each recovery point.
-pub fn ruin_disks(folder: &Path) -> usize {
-    ruin(folder, SegmentKind::Data, 64 << 10)
+pub fn corrupt_disk_chunks(folder: &Path) -> usize {
+    corrupt(folder, SegmentKind::Data, 64 << 10)
 }
 
 /// Flips a byte in each record of this kind that has at least `least` bytes. The node may be
 /// running if it writes nothing.
-pub fn ruin(folder: &Path, kind: SegmentKind, least: u64) -> usize {
+pub fn corrupt(folder: &Path, kind: SegmentKind, least: u64) -> usize {
     let mut ruined = 0;
     for (path, _) in segments(folder).iter().filter(|(_, h)| h.kind == kind) {
         let file = OpenOptions::new().read(true).write(true).open(path).expect("writable");
@@ -134,7 +134,7 @@ pub fn ruin(folder: &Path, kind: SegmentKind, least: u64) -> usize {
 
 /// Ids of the chunks and pages of which a node has an intact copy. The node may be running.
 #[must_use]
-pub fn good_records(folder: &Path) -> BTreeSet<ChunkId> {
+pub fn intact_records(folder: &Path) -> BTreeSet<ChunkId> {
     let mut found = BTreeSet::new();
     for (path, header) in segments(folder) {
         // A segment that is being sealed is read at the next attempt.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::plan::MEMBERS;
+use crate::corruption;
 use crate::fabric::{Fabric, MIB};
-use crate::sabotage;
 use crate::small_disk::SmallDisk;
 
 /// Size of a storage node's file system. Only what is used takes memory.
@@ -26,8 +26,8 @@ pub(super) async fn mount(fabric: &mut Fabric) -> Vec<SmallDisk> {
 pub(super) fn empty(fabric: &Fabric, place: usize, careful: bool) -> bool {
     let folder = fabric.storage_dir(place);
     let others = (0..MEMBERS).filter(|other| *other != place);
-    let elsewhere = others.flat_map(|other| sabotage::ids(&fabric.storage_dir(other))).collect();
-    if careful && !sabotage::ids(&folder).is_subset(&elsewhere) {
+    let elsewhere = others.flat_map(|other| corruption::ids(&fabric.storage_dir(other))).collect();
+    if careful && !corruption::ids(&folder).is_subset(&elsewhere) {
         return false;
     }
     let data = std::fs::read_link(folder).expect("on its own file system");

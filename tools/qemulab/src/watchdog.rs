@@ -8,19 +8,19 @@ use std::process::{Child, Command, Stdio};
 
 /// The shell.
 #[derive(Debug)]
-pub(crate) struct Keeper(Child);
+pub(crate) struct Watchdog(Child);
 
-impl Keeper {
-    /// Starts a keeper. Returns it with the line that it prints.
+impl Watchdog {
+    /// Starts a watchdog. Returns it with the line that it prints.
     pub(crate) fn start(command: &mut Command) -> std::io::Result<(Self, String)> {
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         // If it prints nothing, dropping this value ends it.
-        let mut keeper = Self(piped.spawn()?);
+        let mut watchdog = Self(piped.spawn()?);
         let mut line = String::new();
-        if let Some(output) = keeper.0.stdout.take() {
+        if let Some(output) = watchdog.0.stdout.take() {
             BufReader::new(output).read_line(&mut line)?;
         }
-        Ok((keeper, line.trim().to_owned()))
+        Ok((watchdog, line.trim().to_owned()))
     }
 
     /// Its process id.
@@ -46,7 +46,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Watchdog {
     fn drop(&mut self) {
         // These calls fail only if it has already exited.
         let _ = self.0.kill();
