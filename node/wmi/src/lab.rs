@@ -7,12 +7,11 @@ pub mod wire;
 use std::time::Duration;
 
 use async_trait::async_trait;
-
 pub use files::LabFiles;
 pub use link::LabLink;
+use wire::{Answer, Ask, Role};
 
 use crate::{EventStream, Object, Value, Wmi, WmiError};
-use wire::{Answer, Ask, Role};
 
 /// Time limit of a WMI call. After it, the outcome counts as unknown.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,7 +45,7 @@ impl LabWmi {
         Ok(Self { link: LabLink::connect(addr, role, Some(call_timeout)).await? })
     }
 
-    fn odd(what: &str) -> WmiError {
+    fn unexpected(what: &str) -> WmiError {
         WmiError::Invalid {
             what: what.to_owned(),
             reason: "the lab gave an answer of another kind".into(),
@@ -60,7 +59,7 @@ impl Wmi for LabWmi {
         let ask = Ask::Query { namespace: namespace.to_owned(), wql: wql.to_owned() };
         match self.link.call(ask).await? {
             Answer::Objects(objects) => Ok(objects),
-            _ => Err(Self::odd(wql)),
+            _ => Err(Self::unexpected(wql)),
         }
     }
 
@@ -68,7 +67,7 @@ impl Wmi for LabWmi {
         let ask = Ask::Get { namespace: namespace.to_owned(), path: path.to_owned() };
         match self.link.call(ask).await? {
             Answer::Object(object) => Ok(object),
-            _ => Err(Self::odd(path)),
+            _ => Err(Self::unexpected(path)),
         }
     }
 
@@ -87,7 +86,7 @@ impl Wmi for LabWmi {
         };
         match self.link.call(ask).await? {
             Answer::Objects(objects) => Ok(objects),
-            _ => Err(Self::odd(path)),
+            _ => Err(Self::unexpected(path)),
         }
     }
 
@@ -106,7 +105,7 @@ impl Wmi for LabWmi {
         };
         match self.link.call(ask).await? {
             Answer::Object(object) => Ok(object),
-            _ => Err(Self::odd(method)),
+            _ => Err(Self::unexpected(method)),
         }
     }
 
@@ -119,7 +118,7 @@ impl Wmi for LabWmi {
         let (namespace, path) = (namespace.to_owned(), path.to_owned());
         match self.link.call(Ask::Put { namespace, path: path.clone(), properties }).await? {
             Answer::Done => Ok(()),
-            _ => Err(Self::odd(&path)),
+            _ => Err(Self::unexpected(&path)),
         }
     }
 

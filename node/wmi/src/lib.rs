@@ -16,11 +16,10 @@ pub mod lab;
 mod object;
 pub mod virtdisk;
 
-pub use object::{Object, Value};
-
 use std::time::Duration;
 
 use async_trait::async_trait;
+pub use object::{Object, Value};
 
 /// The namespace of the Hyper-V provider (Windows Server 2012 and later).
 pub const NS_VIRTUALIZATION: &str = r"root\virtualization\v2";
@@ -64,7 +63,7 @@ pub trait Wmi: Send + Sync + 'static {
 
     /// Calls `method` on the instance at `path` with named arguments. Returns its out parameters,
     /// including `ReturnValue`. A return value other than zero is not an error here, because the
-    /// meaning of a value such as 4096 depends on the method (facts, rule 5).
+    /// meaning of a value such as 4096 depends on the method.
     async fn exec_method(
         &self,
         namespace: &str,
@@ -170,7 +169,7 @@ pub enum WmiError {
 }
 
 impl WmiError {
-    /// Whether the same request may succeed later without any intervention (facts 1.11).
+    /// Whether the same request may succeed later without any intervention.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unreachable { .. })

@@ -1,4 +1,4 @@
-//! `virtdisk.dll`, for cases that neither WMI nor Outrider's own disk reader can handle (facts 3).
+//! `virtdisk.dll`, for cases that neither WMI nor Outrider's own disk reader can handle.
 //!
 //! Disks are opened read-only with version 2 of the call, which works on a disk of a running VM. If
 //! the system does not allow opening a disk's file, the disk is attached instead and read through

@@ -9,13 +9,13 @@ use outrider_wmi::lab::wire::{Answer, Ask, Role};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
+use crate::commands::CommandError;
 use crate::config::CheckpointOnMigration;
 use crate::control::{
     CallRecord, Command, Comparison, CreateVm, DiskSource, Fault, FileBytes, GateSpec, GuestWrite,
     HoldSpec, HostSetup, LabState, MigrationKind, TruthRecord, VmSetup, VmState, WaitFor,
 };
 use crate::shape::{HostShape, NetworkShape, VmShape};
-use crate::steer::CommandError;
 
 /// Why a command failed.
 #[derive(Debug, Clone, thiserror::Error)]

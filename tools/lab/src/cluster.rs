@@ -1,20 +1,21 @@
 //! The shared state. Changes happen under one lock, wake the tasks that wait for a condition, and
 //! send events to subscribers.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
-use crate::classes;
 use crate::config::LabConfig;
 use crate::error::LabError;
-use crate::guest::Chance;
-use crate::hardware::Equipment;
-use crate::model::{Host, MODIFIED, Notice, State};
+use crate::model::{Event, Host, MODIFIED, State};
+use crate::vm::guest::SeededRng;
+use crate::vm::hardware::HostResources;
+use crate::wmi::classes;
 
 /// Number of events kept for slow subscribers. If there are more, subscribers are notified of the
 /// loss.
@@ -25,7 +26,7 @@ pub(crate) struct Cluster {
     pub(crate) config: LabConfig,
     state: Mutex<State>,
     changed: watch::Sender<u64>,
-    events: broadcast::Sender<Arc<Notice>>,
+    events: broadcast::Sender<Arc<Event>>,
     /// All tasks of the lab, which are joined when it stops.
     pub(crate) tasks: TaskTracker,
     pub(crate) cancel: CancellationToken,
@@ -56,7 +57,7 @@ impl Cluster {
                 connections: 0,
                 life: CancellationToken::new(),
                 wmi: CancellationToken::new(),
-                equipment: Equipment::of(name),
+                resources: HostResources::of(name),
                 initiator: Default::default(),
             };
             (name.clone(), host)
@@ -68,7 +69,7 @@ impl Cluster {
             vms: Default::default(),
             planned: Default::default(),
             jobs: Default::default(),
-            switch: config.checkpoint_on_migration,
+            checkpoint_on_migration: config.checkpoint_on_migration,
             faults: Vec::new(),
             holds: Vec::new(),
             gates: Vec::new(),
@@ -77,10 +78,10 @@ impl Cluster {
             bytes_read: Default::default(),
             calls: Default::default(),
             truth: Vec::new(),
-            chance: Chance::new(config.seed),
+            rng: SeededRng::new(config.seed),
             counter: 0,
             outbox: Vec::new(),
-            around: Default::default(),
+            shape: Default::default(),
         };
         Ok(Arc::new(Self {
             config,
@@ -93,9 +94,7 @@ impl Cluster {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic while the state is locked is a bug that fails the test that causes it. The lab
-        // continues.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Reads the state.
@@ -134,7 +133,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn events(&self) -> broadcast::Receiver<Arc<Notice>> {
+    pub(crate) fn events(&self) -> broadcast::Receiver<Arc<Event>> {
         self.events.subscribe()
     }
 

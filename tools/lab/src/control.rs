@@ -8,10 +8,10 @@ use uuid::Uuid;
 use crate::config::CheckpointOnMigration;
 use crate::shape::{HostShape, NetworkShape, Relation, VmShape};
 
-mod disturb;
+mod faults;
 mod state;
 
-pub use disturb::{Fault, FaultKind, GateSpec, HoldSpec, WaitFor, When};
+pub use faults::{Fault, FaultKind, GateSpec, HoldSpec, WaitFor, When};
 pub use state::{
     CallRecord, CheckpointState, Comparison, DiskState, FileBytes, HostState, LabState,
     ReferencePointState, TruthRecord, VmState,

@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Finds a matching fault for this VM and host, and counts one occurrence.
-    pub(crate) fn strike<R>(
+    pub(crate) fn trigger_fault<R>(
         &mut self,
         vm: Option<Uuid>,
         host: Option<&str>,
@@ -72,7 +72,7 @@ impl State {
     }
 
     /// Whether a matching fault is active. This does not count as an occurrence.
-    pub(crate) fn ails(
+    pub(crate) fn has_fault(
         &self,
         vm: Option<Uuid>,
         host: Option<&str>,

@@ -50,7 +50,7 @@ impl State {
             FaultKind::FileBusy { ends_with } => name.ends_with(ends_with.as_str()).then_some(()),
             _ => None,
         };
-        if self.strike(of, Some(host), busy).is_some() {
+        if self.trigger_fault(of, Some(host), busy).is_some() {
             return Err(sharing());
         }
         let vm = self.vm_of_file(path);
@@ -85,7 +85,7 @@ impl State {
         // In redirected mode, reads go over the cluster's network in small pieces.
         let redirected = self
             .csv_of(&file.path)
-            .is_some_and(|csv| self.around.csvs.get(&csv.name).copied() == Some(REDIRECTED));
+            .is_some_and(|csv| self.shape.csvs.get(&csv.name).copied() == Some(REDIRECTED));
         let wanted = if redirected { wanted.min(REDIRECTED_PIECE) } else { wanted };
         let gates = || self.gates.iter().filter(|g| g.concerns(file));
         let granted = gates().map(|g| g.left).min().map_or(wanted, |left| left.min(wanted));
@@ -124,7 +124,7 @@ impl State {
         let file = self.open_files.get(&id)?;
         let (host, vm) = (file.host.clone(), file.vm);
         let on = self.csv_of(&file.path)?.name.clone();
-        self.strike(vm, Some(&host), |k| match k {
+        self.trigger_fault(vm, Some(&host), |k| match k {
             FaultKind::CsvFails { csv, code } if *csv == on => Some(*code),
             _ => None,
         })
@@ -138,7 +138,7 @@ impl State {
     fn paused_csv(&self, file: &OpenFile) -> Option<&str> {
         let on = self.csv_of(&file.path)?.name.as_str();
         let paused = |k: &FaultKind| matches!(k, FaultKind::CsvPaused { csv } if csv == on);
-        self.ails(file.vm, Some(&file.host), paused).then_some(on)
+        self.has_fault(file.vm, Some(&file.host), paused).then_some(on)
     }
 
     /// The open handles of agents for this file.

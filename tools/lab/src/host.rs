@@ -5,14 +5,12 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::classes;
 use crate::cluster::{Cluster, now};
 use crate::control::MigrationKind;
-use crate::disks::locked;
 use crate::error::LabError;
-use crate::migrate;
 use crate::model::{CREATED, MODIFIED, Power};
-use crate::rct;
+use crate::vm::{migrate, rct};
+use crate::wmi::classes;
 
 /// Changes the power state of a VM. Blocks.
 pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(), LabError> {
@@ -20,7 +18,7 @@ pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(),
         let vm = s.vm(vm_id)?;
         Ok::<_, LabError>((vm.io.clone(), vm.disks.clone()))
     })?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let now = cluster.read(|s| s.vm(vm_id).map(|vm| vm.power))?;
     if !now.holds_disks() && wanted.holds_disks() {
         cluster.read(|s| {
@@ -131,7 +129,7 @@ pub(crate) async fn crash(cluster: &Arc<Cluster>, name: &str) -> Result<(), LabE
             if up.is_empty() {
                 return None;
             }
-            let at = s.chance.below(up.len() as u64) as usize;
+            let at = s.rng.below(up.len() as u64) as usize;
             let target = up.get(at).cloned()?;
             let vm = s.vms.get_mut(&id)?;
             vm.host.clone_from(&target);
@@ -149,14 +147,14 @@ pub(crate) async fn crash(cluster: &Arc<Cluster>, name: &str) -> Result<(), LabE
     Ok(())
 }
 
-struct Died {
+struct CrashedVm {
     clustered: bool,
     ran: bool,
 }
 
-fn die(cluster: &Cluster, id: Uuid) -> Result<Died, LabError> {
+fn die(cluster: &Cluster, id: Uuid) -> Result<CrashedVm, LabError> {
     let io = cluster.read(|s| s.vm(id).map(|vm| vm.io.clone()))?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     io.crash();
     io.coarsen(rct::AFTER_CRASH);
     cluster.change(|s| {
@@ -165,7 +163,7 @@ fn die(cluster: &Cluster, id: Uuid) -> Result<Died, LabError> {
         if ran {
             vm.power = Power::Off;
         }
-        Ok(Died { clustered: vm.owner.is_some(), ran })
+        Ok(CrashedVm { clustered: vm.owner.is_some(), ran })
     })
 }
 

@@ -4,12 +4,13 @@ mod session;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_wmi::Object;
+use parking_lot::Mutex;
 
 pub(crate) use self::session::{Session, discover};
-use crate::wql::path_of;
+use crate::wmi::wql::path_of;
 
 pub(crate) const PORTAL: &str = "MSFT_iSCSITargetPortal";
 pub(crate) const TARGET: &str = "MSFT_iSCSITarget";

@@ -6,45 +6,32 @@
 //! (`outrider_wmi::lab::LabFiles`), and the control client ([`LabControl`]). The lab knows virtual
 //! disks and Hyper-V's rules, but nothing about coordinators, storage or backup jobs.
 //!
-//! | file | idea |
+//! | module | job |
 //! | --- | --- |
 //! | `config`, `control`, `client` | the public interface |
-//! | `serve` | connections |
-//! | `cluster` | the shared state, its changes and events |
-//! | `model`, `rct`, `disks`, `guest`, `truth` | a VM and its bytes |
-//! | `classes`, `wql`, `methods` | the WMI interface |
-//! | `hardware` | hardware of hosts and VMs besides disks |
-//! | `checkpoint`, `merge`, `migrate`, `host`, `import` | operations of Hyper-V and the cluster |
+//! | `serve`, `commands` | connections, and the control client's commands |
+//! | `cluster`, `model`, `host` | the shared state, its changes and events |
+//! | `vm` | disks, guests, checkpoints, change tracking, import and migration |
+//! | `wmi` | the schema, instances, methods and jobs |
 //! | `shape` | further properties that WMI reports for guests, replication and the cluster |
 //! | `faults`, `gate` | interference by tests |
 
-mod checkpoint;
-mod classes;
 mod client;
 mod cluster;
+mod commands;
 mod config;
 mod control;
-mod disks;
 mod error;
 mod faults;
 mod gate;
-mod guest;
-mod hardware;
 mod host;
 mod host_path;
-mod import;
 mod initiator;
-mod jobs;
-mod merge;
-mod methods;
-mod migrate;
 mod model;
-mod rct;
 mod serve;
 mod shape;
-mod steer;
-mod truth;
-mod wql;
+mod vm;
+mod wmi;
 
 pub use client::{ControlError, LabControl};
 pub use config::{CheckpointOnMigration, CsvConfig, Delays, LabConfig, TruthConfig};

@@ -2,23 +2,24 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_wmi::Object;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::config::{CheckpointOnMigration, CsvConfig};
 use crate::control::{CallRecord, FaultKind, FileBytes, TruthRecord};
-use crate::disks::VmIo;
 use crate::error::LabError;
 use crate::faults::{ActiveFault, Hold};
 use crate::gate::{Gate, OpenFile};
-use crate::guest::Chance;
-use crate::hardware::{Equipment, GroupSettings, Hardware};
 use crate::initiator::{HostDisk, Initiator};
-use crate::jobs::Job;
-use crate::shape::{Device, Shape, Surroundings};
+use crate::shape::{ClusterShape, Device, Shape};
+use crate::vm::disks::VmIo;
+use crate::vm::guest::SeededRng;
+use crate::vm::hardware::{GroupSettings, Hardware, HostResources};
+use crate::wmi::jobs::Job;
 
 /// Everything that queries can return.
 pub(crate) struct State {
@@ -29,7 +30,7 @@ pub(crate) struct State {
     /// Planned VMs of imports. Planned VMs of migrations are derived from the VM that moves.
     pub(crate) planned: BTreeMap<Uuid, Vm>,
     pub(crate) jobs: BTreeMap<Uuid, Job>,
-    pub(crate) switch: CheckpointOnMigration,
+    pub(crate) checkpoint_on_migration: CheckpointOnMigration,
     pub(crate) faults: Vec<ActiveFault>,
     pub(crate) holds: Vec<Hold>,
     pub(crate) gates: Vec<Gate>,
@@ -39,15 +40,15 @@ pub(crate) struct State {
     pub(crate) bytes_read: BTreeMap<(String, PathBuf), FileBytes>,
     pub(crate) calls: VecDeque<CallRecord>,
     pub(crate) truth: Vec<TruthRecord>,
-    pub(crate) chance: Chance,
+    pub(crate) rng: SeededRng,
     pub(crate) counter: u64,
-    pub(crate) outbox: Vec<Notice>,
-    pub(crate) around: Surroundings,
+    pub(crate) outbox: Vec<Event>,
+    pub(crate) shape: ClusterShape,
 }
 
 /// A change that subscribers are notified of.
 #[derive(Debug, Clone)]
-pub(crate) struct Notice {
+pub(crate) struct Event {
     /// The host whose provider raises the event. `None` means the cluster, whose events reach all
     /// hosts.
     pub(crate) host: Option<String>,
@@ -73,7 +74,7 @@ pub(crate) struct Host {
     /// files stay open.
     pub(crate) wmi: CancellationToken,
     /// Switches, versions, guardians.
-    pub(crate) equipment: Equipment,
+    pub(crate) resources: HostResources,
     pub(crate) initiator: Initiator,
 }
 
@@ -132,7 +133,7 @@ pub(crate) struct Vm {
     /// Owner node of its cluster group; `None` when not clustered.
     pub(crate) owner: Option<String>,
     /// Host and owner before its last migration. Reads that lag behind events still return these.
-    pub(crate) before: Before,
+    pub(crate) before: PreviousLocation,
     pub(crate) power: Power,
     pub(crate) busy: Option<Busy>,
     pub(crate) migration: Option<Migration>,
@@ -168,7 +169,7 @@ pub(crate) struct Vm {
 
 /// The location of a VM before its last migration.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Before {
+pub(crate) struct PreviousLocation {
     pub(crate) host: Option<String>,
     pub(crate) owner: Option<String>,
 }
@@ -345,7 +346,7 @@ impl State {
 
     /// A new GUID that depends on the lab's seed.
     pub(crate) fn new_guid(&mut self) -> Uuid {
-        self.chance.guid()
+        self.rng.guid()
     }
 
     /// A realized VM by GUID or by name.
@@ -392,14 +393,14 @@ impl State {
     /// The host on which queries currently return a VM.
     pub(crate) fn shown_on<'a>(&self, vm: &'a Vm) -> &'a str {
         let before = vm.before.host.as_deref();
-        let late = || self.ails(Some(vm.id), None, |k| *k == FaultKind::LateReads);
+        let late = || self.has_fault(Some(vm.id), None, |k| *k == FaultKind::LateReads);
         before.filter(|_| late()).unwrap_or(&vm.host)
     }
 
     /// The owner of a VM's group that queries of the cluster's database currently return.
     pub(crate) fn shown_owner<'a>(&self, vm: &'a Vm) -> Option<&'a str> {
         let before = vm.before.owner.as_deref();
-        let late = || self.ails(Some(vm.id), None, |k| *k == FaultKind::LateClusterReads);
+        let late = || self.has_fault(Some(vm.id), None, |k| *k == FaultKind::LateClusterReads);
         before.filter(|_| late()).or(vm.owner.as_deref())
     }
 
@@ -410,6 +411,6 @@ impl State {
         target: Object,
         previous: Option<Object>,
     ) {
-        self.outbox.push(Notice { host: host.map(str::to_owned), kind, target, previous });
+        self.outbox.push(Event { host: host.map(str::to_owned), kind, target, previous });
     }
 }

@@ -13,16 +13,16 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::classes;
 use crate::cluster::Cluster;
+use crate::commands;
 use crate::config::LabConfig;
 use crate::control::FaultKind;
 use crate::error::LabError;
 use crate::host_path::host_path;
-use crate::methods::{self, Args, Call};
-use crate::model::{Notice, State};
-use crate::steer;
-use crate::wql::Query;
+use crate::model::{Event, State};
+use crate::wmi::methods::{Args, Call};
+use crate::wmi::wql::Query;
+use crate::wmi::{classes, methods};
 
 /// Error of a provider that is not available yet.
 const EPT_S_NOT_REGISTERED: u32 = 1753;
@@ -30,11 +30,11 @@ const EPT_S_NOT_REGISTERED: u32 = 1753;
 const WBEM_E_CALL_CANCELLED: u32 = 0x8004_1032;
 /// Maximum number of concurrent calls on one connection. Further requests are read when a call
 /// ends.
-const IN_FLIGHT: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 /// Maximum number of replies in the queue to the socket.
-const OUTGOING: usize = 256;
+const MAX_QUEUED_REPLIES: usize = 256;
 /// How long a closing connection may take to send its last replies.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the lab until `cancel`, or until a control client stops it. When the lab accepts
 /// connections, it sends its address through `ready` and writes it to the configured file.
@@ -78,7 +78,7 @@ pub async fn run(
     while connections.join_next().await.is_some() {}
     cluster.tasks.close();
     cluster.tasks.wait().await;
-    steer::close_all(&cluster).await
+    commands::close_all(&cluster).await
 }
 
 fn write_address(file: &Path, addr: SocketAddr) -> Result<(), LabError> {
@@ -93,7 +93,7 @@ async fn connection(cluster: Arc<Cluster>, stream: TcpStream) {
         tracing::debug!(error = %e, "a connection without nodelay");
     }
     let (mut read, write) = stream.into_split();
-    let (outgoing, frames) = mpsc::channel(OUTGOING);
+    let (outgoing, frames) = mpsc::channel(MAX_QUEUED_REPLIES);
     let writer = tokio::spawn(write_frames(write, frames));
     let role = tokio::select! {
         role = hello(&cluster, &mut read, &outgoing) => role,
@@ -107,7 +107,7 @@ async fn connection(cluster: Arc<Cluster>, stream: TcpStream) {
     // The writer ends when all senders are gone and everything is sent. A client that does not read
     // is disconnected after the timeout.
     let mut writer = writer;
-    if tokio::time::timeout(LAST_WORDS, &mut writer).await.is_err() {
+    if tokio::time::timeout(CLOSE_TIMEOUT, &mut writer).await.is_err() {
         writer.abort();
     }
 }
@@ -165,7 +165,7 @@ struct Session {
     role: Role,
     outgoing: mpsc::Sender<Vec<u8>>,
     gone: CancellationToken,
-    file: std::sync::Mutex<Option<u64>>,
+    file: parking_lot::Mutex<Option<u64>>,
 }
 
 async fn session(
@@ -192,7 +192,7 @@ async fn session(
         role,
         outgoing,
         gone: CancellationToken::new(),
-        file: std::sync::Mutex::new(None),
+        file: parking_lot::Mutex::new(None),
     });
     // A separate task reads requests, because cancelling a read would lose a partial frame.
     let (sender, mut requests) = mpsc::channel(1);
@@ -204,7 +204,7 @@ async fn session(
             () = life.cancelled() => break,
             () = wmi.cancelled(), if speaks_wmi => break,
             Some(_) = calls.join_next() => {}
-            request = requests.recv(), if calls.len() < IN_FLIGHT => match request {
+            request = requests.recv(), if calls.len() < MAX_IN_FLIGHT => match request {
                 Some(request) => {
                     let session = session.clone();
                     calls.spawn(async move { session.handle(request).await });
@@ -252,7 +252,7 @@ impl Session {
                 return;
             }
             Ask::Control(command) if self.role == Role::Control => {
-                let answered = steer::answer(&self.cluster, command).await;
+                let answered = commands::answer(&self.cluster, command).await;
                 reply(&self.outgoing, id, Answer::Value(answered.value)).await;
                 if answered.end {
                     self.cluster.cancel.cancel();
@@ -341,8 +341,8 @@ impl Session {
         }
     }
 
-    fn file_slot(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
-        self.file.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn file_slot(&self) -> parking_lot::MutexGuard<'_, Option<u64>> {
+        self.file.lock()
     }
 
     fn close_file(&self) {
@@ -355,7 +355,7 @@ impl Session {
     /// Fails while a fault makes this host's WMI unavailable.
     fn answers(&self, host: &str) -> Result<(), Refusal> {
         let away = |k: &FaultKind| (*k == FaultKind::WmiAway).then_some(());
-        match self.cluster.change(|s| s.strike(None, Some(host), away)).is_some() {
+        match self.cluster.change(|s| s.trigger_fault(None, Some(host), away)).is_some() {
             true => {
                 Err(Refusal::Paused { what: format!("WMI of {host}"), code: EPT_S_NOT_REGISTERED })
             }
@@ -407,10 +407,10 @@ impl Session {
     async fn delivered(&self, host: &str, namespace: &str, event: Object) -> Option<Answer> {
         let of_cluster = namespace.eq_ignore_ascii_case(outrider_wmi::NS_CLUSTER);
         let held = FaultKind::HoldEvents { cluster: of_cluster };
-        let free = |s: &mut State| (!s.ails(None, Some(host), |k| *k == held)).then_some(());
+        let free = |s: &mut State| (!s.has_fault(None, Some(host), |k| *k == held)).then_some(());
         self.cluster.until(free).await;
         self.cluster.change(|s| {
-            s.strike(None, Some(host), |k| match k {
+            s.trigger_fault(None, Some(host), |k| match k {
                 FaultKind::DropEvents => Some(None),
                 FaultKind::OverflowEvents => Some(Some(Answer::EventsLost)),
                 FaultKind::EndSubscriptions => Some(Some(Answer::Failed(Refusal::Paused {
@@ -423,7 +423,7 @@ impl Session {
         })
     }
 
-    fn heard(&self, host: &str, namespace: &str, query: &Query, notice: &Notice) -> Option<Object> {
+    fn heard(&self, host: &str, namespace: &str, query: &Query, notice: &Event) -> Option<Object> {
         let of_cluster = notice.host.is_none();
         let asked_cluster = namespace.eq_ignore_ascii_case(outrider_wmi::NS_CLUSTER);
         if of_cluster != asked_cluster || notice.host.as_deref().is_some_and(|h| h != host) {

@@ -168,7 +168,7 @@ impl Shape {
 
 /// The properties of hosts, volumes and the cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Surroundings {
+pub(crate) struct ClusterShape {
     /// Properties by host; hosts that are missing have the defaults.
     hosts: BTreeMap<String, HostShape>,
     /// FaultState by CSV.
@@ -177,7 +177,7 @@ pub(crate) struct Surroundings {
     pub(crate) networks: Vec<NetworkShape>,
 }
 
-impl Default for Surroundings {
+impl Default for ClusterShape {
     fn default() -> Self {
         Self {
             hosts: BTreeMap::new(),
@@ -188,7 +188,7 @@ impl Default for Surroundings {
     }
 }
 
-impl Surroundings {
+impl ClusterShape {
     pub(crate) fn change_host(&mut self, host: &str, to: &HostShape) {
         let shape = self.hosts.entry(host.to_owned()).or_default();
         shape.build = to.build.or(shape.build);

@@ -7,26 +7,27 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use windows::Win32::System::Com::{
     COINIT_MULTITHREADED, CoInitializeEx, CoInitializeSecurity, CoUninitialize, EOAC_NONE,
     RPC_C_AUTHN_LEVEL_PKT_PRIVACY, RPC_C_IMP_LEVEL_IMPERSONATE,
 };
 
-use super::failure::Failure;
-use super::session::{CONNECT, Patience, Session};
-use super::status::{self, Doing};
+use super::failure::ComError;
+use super::session::{CONNECT_TIMEOUT, Deadline, Session};
+use super::status::{self, Operation};
 use crate::WmiError;
 
 /// Number of calls that can wait for a thread. Further callers wait until there is room.
-const WAITING: usize = 64;
+const MAX_QUEUED_CALLS: usize = 64;
 /// Maximum number of threads stuck in calls that never return.
 const MAX_STUCK: usize = 8;
 /// Time in which a thread must notice that its call exceeded the limit.
-const NOTICE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 type Work = Box<dyn FnOnce(&mut Sessions) + Send>;
 
@@ -48,7 +49,7 @@ impl Apartment {
     /// # Errors
     /// The system cannot start a thread.
     pub(super) fn start(name: &'static str, threads: usize) -> std::io::Result<Self> {
-        let (calls, queue) = mpsc::channel(WAITING);
+        let (calls, queue) = mpsc::channel(MAX_QUEUED_CALLS);
         let shared = Arc::new(Shared { queue: Mutex::new(queue), stuck: AtomicUsize::new(0) });
         let apartment = Self { name, shared, calls };
         for _ in 0..threads {
@@ -67,10 +68,7 @@ impl Apartment {
             loop {
                 // The lock is held while waiting for work. Another thread can take it once this
                 // thread has work.
-                let work = {
-                    let mut queue = shared.queue.lock().unwrap_or_else(PoisonError::into_inner);
-                    queue.blocking_recv()
-                };
+                let work = shared.queue.lock().blocking_recv();
                 match work {
                     Some(work) => work(&mut sessions),
                     None => break,
@@ -90,11 +88,11 @@ impl Apartment {
         namespace: &str,
         what: &str,
         limit: Duration,
-        again: Again,
-        call: impl Fn(&Session, &Patience<'_>) -> Result<T, Failure> + Send + 'static,
+        reconnect: Reconnect,
+        call: impl Fn(&Session, &Deadline<'_>) -> Result<T, ComError> + Send + 'static,
     ) -> Result<T, WmiError> {
         let started = Instant::now();
-        let doing = |what: &str| Doing {
+        let operation = |what: &str| Operation {
             namespace: namespace.to_owned(),
             what: what.to_owned(),
             waited: started.elapsed(),
@@ -102,47 +100,47 @@ impl Apartment {
         if self.shared.stuck.load(Ordering::Relaxed) >= MAX_STUCK {
             let reason = "too many earlier calls have never returned; WMI on this host hangs \
                           (restart the service \"winmgmt\", then this agent)";
-            return Err(status::unreachable(reason.into(), doing(what)));
+            return Err(status::unreachable(reason.into(), operation(what)));
         }
         let (sender, receiver) = oneshot::channel();
-        let fate = Arc::new(Fate::default());
+        let state = Arc::new(CallState::default());
         let wanted = namespace.to_owned();
-        let (shared, its_fate) = (self.shared.clone(), fate.clone());
+        let (shared, thread_state) = (self.shared.clone(), state.clone());
         let work: Work = Box::new(move |sessions| {
-            let gone = || its_fate.dropped.load(Ordering::Relaxed) || sender.is_closed();
-            let patience = Patience { until: started + limit, cancelled: &gone };
-            let done = sessions.call(&wanted, again, |session| call(session, &patience));
-            if its_fate.settled.swap(true, Ordering::AcqRel) {
+            let gone = || thread_state.dropped.load(Ordering::Relaxed) || sender.is_closed();
+            let deadline = Deadline { until: started + limit, cancelled: &gone };
+            let done = sessions.call(&wanted, reconnect, |session| call(session, &deadline));
+            if thread_state.settled.swap(true, Ordering::AcqRel) {
                 shared.stuck.fetch_sub(1, Ordering::Relaxed);
             }
             // The caller may have stopped waiting.
             let _ = sender.send(done);
         });
-        let _watch = DropFlag(fate.clone());
+        let _watch = DropFlag(state.clone());
         // Connecting has its own limit, which is longer than that of most calls.
-        let bound = limit.max(CONNECT) + NOTICE;
+        let bound = limit.max(CONNECT_TIMEOUT) + GRACE_PERIOD;
         let asked = async {
             self.calls.send(work).await.map_err(|_| None)?;
-            receiver.await.map_err(|_| None::<Failure>)?.map_err(Some)
+            receiver.await.map_err(|_| None::<ComError>)?.map_err(Some)
         };
         match tokio::time::timeout(bound, asked).await {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(Some(Failure::Com { code, message }))) => {
-                Err(status::error(code, &message, doing(what)))
+            Ok(Err(Some(ComError::Com { code, message }))) => {
+                Err(status::error(code, &message, operation(what)))
             }
-            Ok(Err(Some(Failure::Late))) => {
-                Err(status::unreachable("not finished in time".into(), doing(what)))
+            Ok(Err(Some(ComError::Late))) => {
+                Err(status::unreachable("not finished in time".into(), operation(what)))
             }
-            Ok(Err(Some(Failure::Arguments(reason)))) => {
+            Ok(Err(Some(ComError::Arguments(reason)))) => {
                 Err(WmiError::Invalid { what: what.to_owned(), reason })
             }
-            Ok(Err(Some(Failure::Cancelled) | None)) => {
-                Err(status::unreachable("the agent is ending".into(), doing(what)))
+            Ok(Err(Some(ComError::Cancelled) | None)) => {
+                Err(status::unreachable("the agent is ending".into(), operation(what)))
             }
             Err(_) => {
-                // Counted first: the thread takes itself off the count as soon as the fate is settled.
+                // Counted first: the thread takes itself off the count as soon as the state is settled.
                 self.shared.stuck.fetch_add(1, Ordering::Relaxed);
-                if fate.settled.swap(true, Ordering::AcqRel) {
+                if state.settled.swap(true, Ordering::AcqRel) {
                     // The call ended just now, so its thread is free.
                     self.shared.stuck.fetch_sub(1, Ordering::Relaxed);
                 } else {
@@ -151,7 +149,7 @@ impl Apartment {
                         tracing::error!(error = %e, "cannot start a thread to replace it");
                     }
                 }
-                Err(status::unreachable("the call does not return".into(), doing(what)))
+                Err(status::unreachable("the call does not return".into(), operation(what)))
             }
         }
     }
@@ -159,7 +157,7 @@ impl Apartment {
 
 /// Whether a call may be repeated on a new connection if the old one is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Again {
+pub(super) enum Reconnect {
     /// The call only reads.
     Once,
     /// The call may already have taken effect.
@@ -168,13 +166,13 @@ pub(super) enum Again {
 
 /// The state of a call whose caller stopped waiting.
 #[derive(Default)]
-struct Fate {
+struct CallState {
     /// Set by what comes first: the end of the call, or the caller's limit.
     settled: AtomicBool,
     dropped: AtomicBool,
 }
 
-struct DropFlag(Arc<Fate>);
+struct DropFlag(Arc<CallState>);
 
 impl Drop for DropFlag {
     fn drop(&mut self) {
@@ -190,13 +188,13 @@ impl Sessions {
     fn call<T>(
         &mut self,
         namespace: &str,
-        again: Again,
-        call: impl Fn(&Session) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        reconnect: Reconnect,
+        call: impl Fn(&Session) -> Result<T, ComError>,
+    ) -> Result<T, ComError> {
         let kept = self.0.contains_key(namespace);
         match self.call_once(namespace, &call) {
-            Err(Failure::Com { code, .. })
-                if kept && again == Again::Once && status::breaks_connection(code) =>
+            Err(ComError::Com { code, .. })
+                if kept && reconnect == Reconnect::Once && status::breaks_connection(code) =>
             {
                 self.call_once(namespace, &call)
             }
@@ -207,14 +205,14 @@ impl Sessions {
     fn call_once<T>(
         &mut self,
         namespace: &str,
-        call: impl Fn(&Session) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        call: impl Fn(&Session) -> Result<T, ComError>,
+    ) -> Result<T, ComError> {
         if !self.0.contains_key(namespace) {
             self.0.insert(namespace.to_owned(), Session::open(namespace)?);
         }
-        let Some(session) = self.0.get(namespace) else { return Err(Failure::Cancelled) };
+        let Some(session) = self.0.get(namespace) else { return Err(ComError::Cancelled) };
         let done = call(session);
-        if let Err(Failure::Com { code, .. }) = &done
+        if let Err(ComError::Com { code, .. }) = &done
             && status::breaks_connection(*code)
         {
             self.0.remove(namespace);

@@ -1,15 +1,15 @@
-//! Converts CIM values between COM's representation (facts 11.2) and [`Value`].
+//! Converts CIM values between COM's representation and [`Value`].
 //!
 //! COM has fewer types than CIM. It represents `uint16` and `uint32` as 32-bit signed integers,
 //! 64-bit integers as decimal text, and references and dates as text. The property's CIM type gives
 //! the original type.
 
-use crate::com::path::{Place, absolute, relative};
+use crate::com::path::{Scope, absolute, relative};
 use crate::{Object, Value, embedded};
 
 /// A CIM type without its array flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Base {
+pub enum BaseType {
     /// `sint8`
     Sint8,
     /// `sint16`
@@ -48,7 +48,7 @@ pub enum Base {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CimType {
     /// Type of one element.
-    pub base: Base,
+    pub base: BaseType,
     /// Whether it is an array.
     pub array: bool,
 }
@@ -61,22 +61,22 @@ impl CimType {
     #[must_use]
     pub fn from_number(number: i32) -> Self {
         let base = match number & !ARRAY {
-            2 => Base::Sint16,
-            3 => Base::Sint32,
-            4 | 5 => Base::Real,
-            8 => Base::Text,
-            11 => Base::Boolean,
-            13 => Base::Object,
-            16 => Base::Sint8,
-            17 => Base::Uint8,
-            18 => Base::Uint16,
-            19 => Base::Uint32,
-            20 => Base::Sint64,
-            21 => Base::Uint64,
-            101 => Base::DateTime,
-            102 => Base::Reference,
-            103 => Base::Char16,
-            _ => Base::Unknown,
+            2 => BaseType::Sint16,
+            3 => BaseType::Sint32,
+            4 | 5 => BaseType::Real,
+            8 => BaseType::Text,
+            11 => BaseType::Boolean,
+            13 => BaseType::Object,
+            16 => BaseType::Sint8,
+            17 => BaseType::Uint8,
+            18 => BaseType::Uint16,
+            19 => BaseType::Uint32,
+            20 => BaseType::Sint64,
+            21 => BaseType::Uint64,
+            101 => BaseType::DateTime,
+            102 => BaseType::Reference,
+            103 => BaseType::Char16,
+            _ => BaseType::Unknown,
         };
         Self { base, array: number & ARRAY != 0 }
     }
@@ -128,7 +128,7 @@ pub enum Element {
     Object,
 }
 
-impl Base {
+impl BaseType {
     /// The type's name in the text of an embedded instance. `None` if the type alone does not
     /// determine it.
     #[must_use]
@@ -175,37 +175,39 @@ impl Base {
 /// A value that does not fit its CIM type.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("{found} is not a {expected:?}")]
-pub struct Mismatch {
+pub struct TypeMismatch {
     /// What was found.
     pub found: String,
     /// The expected type.
-    pub expected: Base,
+    pub expected: BaseType,
 }
 
 /// Converts a VARIANT of this type. References within the connection's own namespace become
 /// relative.
 ///
 /// # Errors
-/// [`Mismatch`].
-pub fn to_value(variant: Variant, cim: CimType, place: &Place) -> Result<Value, Mismatch> {
-    let wrong =
-        |found: &dyn std::fmt::Debug| Mismatch { found: format!("{found:?}"), expected: cim.base };
+/// [`TypeMismatch`].
+pub fn to_value(variant: Variant, cim: CimType, scope: &Scope) -> Result<Value, TypeMismatch> {
+    let wrong = |found: &dyn std::fmt::Debug| TypeMismatch {
+        found: format!("{found:?}"),
+        expected: cim.base,
+    };
     let number = |n: i64| -> Value {
         #[expect(clippy::cast_sign_loss, reason = "COM carries unsigned numbers in signed types")]
         match cim.base {
-            Base::Uint8 => Value::UInt(n as u64 & 0xff),
-            Base::Uint16 => Value::UInt(n as u64 & 0xffff),
-            Base::Uint32 => Value::UInt(n as u64 & 0xffff_ffff),
-            Base::Uint64 => Value::UInt(n as u64),
-            Base::Boolean => Value::Bool(n != 0),
-            Base::Char16 => Value::Str(
+            BaseType::Uint8 => Value::UInt(n as u64 & 0xff),
+            BaseType::Uint16 => Value::UInt(n as u64 & 0xffff),
+            BaseType::Uint32 => Value::UInt(n as u64 & 0xffff_ffff),
+            BaseType::Uint64 => Value::UInt(n as u64),
+            BaseType::Boolean => Value::Bool(n != 0),
+            BaseType::Char16 => Value::Str(
                 u32::try_from(n & 0xffff)
                     .ok()
                     .and_then(char::from_u32)
                     .unwrap_or(char::REPLACEMENT_CHARACTER)
                     .to_string(),
             ),
-            Base::Text | Base::DateTime | Base::Reference => Value::Str(n.to_string()),
+            BaseType::Text | BaseType::DateTime | BaseType::Reference => Value::Str(n.to_string()),
             _ => Value::Int(n),
         }
     };
@@ -214,39 +216,39 @@ pub fn to_value(variant: Variant, cim: CimType, place: &Place) -> Result<Value, 
         Variant::Array(_, items) => Value::Array(
             items
                 .into_iter()
-                .map(|item| to_value(item, CimType { array: false, ..cim }, place))
+                .map(|item| to_value(item, CimType { array: false, ..cim }, scope))
                 .collect::<Result<_, _>>()?,
         ),
         // A scalar in place of an array becomes an array of one element.
         scalar if cim.array => {
-            Value::Array(vec![to_value(scalar, CimType { array: false, ..cim }, place)?])
+            Value::Array(vec![to_value(scalar, CimType { array: false, ..cim }, scope)?])
         }
         Variant::Bool(b) => match cim.base {
-            Base::Boolean | Base::Unknown => Value::Bool(b),
+            BaseType::Boolean | BaseType::Unknown => Value::Bool(b),
             _ => number(i64::from(b)),
         },
         Variant::U8(n) => match cim.base {
-            Base::Unknown => Value::UInt(u64::from(n)),
+            BaseType::Unknown => Value::UInt(u64::from(n)),
             _ => number(i64::from(n)),
         },
         Variant::I16(n) => number(i64::from(n)),
         Variant::I32(n) => number(i64::from(n)),
         Variant::Signed(n) => number(n),
         Variant::Unsigned(n) => match (cim.base, i64::try_from(n)) {
-            (Base::Unknown, _) => Value::UInt(n),
+            (BaseType::Unknown, _) => Value::UInt(n),
             (_, Ok(small)) => number(small),
-            (Base::Uint64, Err(_)) => Value::UInt(n),
+            (BaseType::Uint64, Err(_)) => Value::UInt(n),
             (_, Err(_)) => return Err(wrong(&n)),
         },
         Variant::Real(n) => Value::Str(n.to_string()),
         Variant::Text(text) => match cim.base {
-            Base::Uint8 | Base::Uint16 | Base::Uint32 | Base::Uint64 => {
+            BaseType::Uint8 | BaseType::Uint16 | BaseType::Uint32 | BaseType::Uint64 => {
                 Value::UInt(text.trim().parse().map_err(|_| wrong(&text))?)
             }
-            Base::Sint8 | Base::Sint16 | Base::Sint32 | Base::Sint64 => {
+            BaseType::Sint8 | BaseType::Sint16 | BaseType::Sint32 | BaseType::Sint64 => {
                 Value::Int(text.trim().parse().map_err(|_| wrong(&text))?)
             }
-            Base::Reference => Value::Ref(relative(&text, place).to_owned()),
+            BaseType::Reference => Value::Ref(relative(&text, scope).to_owned()),
             _ => Value::Str(text),
         },
         Variant::Object(object) => Value::Object(object),
@@ -258,8 +260,8 @@ pub fn to_value(variant: Variant, cim: CimType, place: &Place) -> Result<Value, 
 /// in a text parameter includes server and namespace.
 ///
 /// # Errors
-/// [`Mismatch`].
-pub fn to_variant(value: Value, cim: CimType, place: &Place) -> Result<Variant, Mismatch> {
+/// [`TypeMismatch`].
+pub fn to_variant(value: Value, cim: CimType, scope: &Scope) -> Result<Variant, TypeMismatch> {
     let one = CimType { array: false, ..cim };
     if cim.array {
         let items = match value {
@@ -268,46 +270,51 @@ pub fn to_variant(value: Value, cim: CimType, place: &Place) -> Result<Variant, 
             scalar => vec![scalar],
         };
         let items: Result<Vec<_>, _> =
-            items.into_iter().map(|item| to_variant(item, one, place)).collect();
+            items.into_iter().map(|item| to_variant(item, one, scope)).collect();
         return Ok(Variant::Array(cim.base.element(), items?));
     }
-    let wrong = |found: &Value| Mismatch { found: format!("{found:?}"), expected: cim.base };
+    let wrong = |found: &Value| TypeMismatch { found: format!("{found:?}"), expected: cim.base };
     Ok(match (cim.base, &value) {
         (_, Value::Null) => Variant::Null,
-        (Base::Boolean, Value::Bool(b)) => Variant::Bool(*b),
-        (Base::Uint8, v) => Variant::U8(unsigned(v).ok_or_else(|| wrong(v))?),
-        (Base::Uint16, v) => Variant::I32(i32::from(unsigned::<u16>(v).ok_or_else(|| wrong(v))?)),
-        (Base::Uint32, v) => {
+        (BaseType::Boolean, Value::Bool(b)) => Variant::Bool(*b),
+        (BaseType::Uint8, v) => Variant::U8(unsigned(v).ok_or_else(|| wrong(v))?),
+        (BaseType::Uint16, v) => {
+            Variant::I32(i32::from(unsigned::<u16>(v).ok_or_else(|| wrong(v))?))
+        }
+        (BaseType::Uint32, v) => {
             Variant::I32(unsigned::<u32>(v).ok_or_else(|| wrong(v))?.cast_signed())
         }
-        (Base::Uint64, v) => Variant::Text(v.as_u64().ok_or_else(|| wrong(v))?.to_string()),
-        (Base::Sint8, v) => Variant::I16(i16::from(signed::<i8>(v).ok_or_else(|| wrong(v))?)),
-        (Base::Sint16, v) => Variant::I16(signed(v).ok_or_else(|| wrong(v))?),
+        (BaseType::Uint64, v) => Variant::Text(v.as_u64().ok_or_else(|| wrong(v))?.to_string()),
+        (BaseType::Sint8, v) => Variant::I16(i16::from(signed::<i8>(v).ok_or_else(|| wrong(v))?)),
+        (BaseType::Sint16, v) => Variant::I16(signed(v).ok_or_else(|| wrong(v))?),
         // Classes declare bit masks and handles sometimes as signed, sometimes as unsigned. COM
         // represents both the same way.
-        (Base::Sint32, v) => {
+        (BaseType::Sint32, v) => {
             let bits = || unsigned::<u32>(v).map(u32::cast_signed);
             Variant::I32(signed(v).or_else(bits).ok_or_else(|| wrong(v))?)
         }
-        (Base::Sint64, v) => Variant::Text(signed::<i64>(v).ok_or_else(|| wrong(v))?.to_string()),
-        (Base::Real, v @ Value::Str(text)) => {
+        (BaseType::Sint64, v) => {
+            Variant::Text(signed::<i64>(v).ok_or_else(|| wrong(v))?.to_string())
+        }
+        (BaseType::Real, v @ Value::Str(text)) => {
             Variant::Real(text.trim().parse().map_err(|_| wrong(v))?)
         }
-        (Base::Reference, Value::Ref(path) | Value::Str(path)) => {
-            Variant::Text(absolute(path, place))
+        (BaseType::Reference, Value::Ref(path) | Value::Str(path)) => {
+            Variant::Text(absolute(path, scope))
         }
-        (Base::Object, Value::Object(object)) => Variant::Object(object.clone()),
+        (BaseType::Object, Value::Object(object)) => Variant::Object(object.clone()),
         // Some text settings refer to other objects by their full path, for example an adapter's
         // HostResource to its switch.
-        (Base::Text, Value::Ref(path)) => Variant::Text(absolute(path, place)),
-        (Base::Text | Base::DateTime | Base::Unknown, Value::Str(text) | Value::Ref(text)) => {
-            Variant::Text(text.clone())
-        }
-        (Base::Text | Base::Unknown, Value::Object(object)) => {
+        (BaseType::Text, Value::Ref(path)) => Variant::Text(absolute(path, scope)),
+        (
+            BaseType::Text | BaseType::DateTime | BaseType::Unknown,
+            Value::Str(text) | Value::Ref(text),
+        ) => Variant::Text(text.clone()),
+        (BaseType::Text | BaseType::Unknown, Value::Object(object)) => {
             Variant::Text(embedded::to_text(object))
         }
-        (Base::Text, Value::UInt(n)) => Variant::Text(n.to_string()),
-        (Base::Text, Value::Int(n)) => Variant::Text(n.to_string()),
+        (BaseType::Text, Value::UInt(n)) => Variant::Text(n.to_string()),
+        (BaseType::Text, Value::Int(n)) => Variant::Text(n.to_string()),
         (_, v) => return Err(wrong(v)),
     })
 }
@@ -330,8 +337,8 @@ fn signed<T: TryFrom<i64>>(value: &Value) -> Option<T> {
 mod tests {
     use super::*;
 
-    fn place() -> Place {
-        Place { server: "HOST1".into(), namespace: r"root\virtualization\v2".into() }
+    fn scope() -> Scope {
+        Scope { server: "HOST1".into(), namespace: r"root\virtualization\v2".into() }
     }
 
     fn cim(number: i32) -> CimType {
@@ -340,7 +347,7 @@ mod tests {
 
     #[test]
     fn numbers_come_back_as_what_their_type_says_they_are() {
-        let read = |v, n| to_value(v, cim(n), &place()).expect("of its type");
+        let read = |v, n| to_value(v, cim(n), &scope()).expect("of its type");
         assert_eq!(read(Variant::I32(4096), 19), Value::UInt(4096), "uint32 as VT_I4");
         assert_eq!(read(Variant::I32(-1), 19), Value::UInt(0xffff_ffff), "its upper half, too");
         assert_eq!(read(Variant::I32(32768), 18), Value::UInt(32768), "uint16 as VT_I4");
@@ -352,27 +359,27 @@ mod tests {
         assert_eq!(read(Variant::Null, 0x2000 | 8), Value::Null);
         let numbers = Variant::Array(Element::I32, vec![Variant::I32(2), Variant::I32(11)]);
         assert_eq!(read(numbers, 0x2000 | 18), Value::Array(vec![Value::UInt(2), Value::UInt(11)]));
-        assert!(to_value(Variant::Text("many".into()), cim(21), &place()).is_err());
+        assert!(to_value(Variant::Text("many".into()), cim(21), &scope()).is_err());
     }
 
     #[test]
     fn references_of_the_own_namespace_are_relative_here_and_absolute_there() {
         let full = r#"\\HOST1\root\virtualization\v2:Msvm_ComputerSystem.Name="A:B""#;
-        let value = to_value(Variant::Text(full.into()), cim(102), &place()).expect("a path");
+        let value = to_value(Variant::Text(full.into()), cim(102), &scope()).expect("a path");
         assert_eq!(value, Value::Ref(r#"Msvm_ComputerSystem.Name="A:B""#.into()));
-        let back = to_variant(value, cim(102), &place()).expect("a path");
+        let back = to_variant(value, cim(102), &scope()).expect("a path");
         assert_eq!(back, Variant::Text(full.into()));
         let switch = Value::Array(vec![Value::Ref(r#"Msvm_ComputerSystem.Name="A:B""#.into())]);
-        let texts = to_variant(switch, cim(0x2000 | 8), &place()).expect("a path in a text");
+        let texts = to_variant(switch, cim(0x2000 | 8), &scope()).expect("a path in a text");
         assert_eq!(texts, Variant::Array(Element::Text, vec![Variant::Text(full.into())]));
         let foreign = r#"\\HOST1\root\MSCluster:MSCluster_Node.Name="n""#;
-        let value = to_value(Variant::Text(foreign.into()), cim(102), &place()).expect("a path");
+        let value = to_value(Variant::Text(foreign.into()), cim(102), &scope()).expect("a path");
         assert_eq!(value, Value::Ref(foreign.into()));
     }
 
     #[test]
     fn arguments_travel_as_com_wants_them_and_what_does_not_fit_is_refused() {
-        let write = |v: Value, n| to_variant(v, cim(n), &place());
+        let write = |v: Value, n| to_variant(v, cim(n), &scope());
         assert_eq!(write(Value::UInt(32768), 18), Ok(Variant::I32(32768)));
         assert_eq!(write(Value::UInt(0xffff_ffff), 19), Ok(Variant::I32(-1)));
         assert_eq!(write(Value::UInt(1 << 40), 21), Ok(Variant::Text((1_u64 << 40).to_string())));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 use super::apartment::Com;
-use super::failure::Failure;
+use super::failure::ComError;
 use super::overflow::Overflow;
 use super::session::Session;
 use super::status;
@@ -13,29 +13,29 @@ use crate::{EventStream, Object, WmiError};
 
 /// Number of events that can wait for the reader. Further events are lost, and the reader gets
 /// [`WmiError::EventsLost`].
-const EVENTS: usize = 1024;
+const MAX_QUEUED_EVENTS: usize = 1024;
 
 /// Starts the thread and waits until the subscription is active or was refused. The thread ends
 /// within one time slice after the stream is dropped. It also ends when the provider fails, which
 /// ends the stream.
 pub(super) async fn subscribe(namespace: &str, wql: &str) -> Result<EventStream, WmiError> {
     let started = Instant::now();
-    let doing = || status::Doing {
+    let operation = || status::Operation {
         namespace: namespace.to_owned(),
         what: wql.to_owned(),
         waited: started.elapsed(),
     };
     let (stands, standing) = oneshot::channel();
-    let (sender, receiver) = mpsc::channel(EVENTS);
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
     let (space, query) = (namespace.to_owned(), wql.to_owned());
     std::thread::Builder::new()
         .name("wmi-events".into())
         .spawn(move || listen(&space, &query, stands, &sender))
-        .map_err(|e| status::unreachable(format!("no thread: {e}"), doing()))?;
+        .map_err(|e| status::unreachable(format!("no thread: {e}"), operation()))?;
     match standing.await {
         Ok(Ok(())) => Ok(EventStream::new(receiver)),
-        Ok(Err(Failure::Com { code, message })) => Err(status::error(code, &message, doing())),
-        Ok(Err(_)) | Err(_) => Err(status::unreachable("the thread ended".into(), doing())),
+        Ok(Err(ComError::Com { code, message })) => Err(status::error(code, &message, operation())),
+        Ok(Err(_)) | Err(_) => Err(status::unreachable("the thread ended".into(), operation())),
     }
 }
 
@@ -44,10 +44,10 @@ type Event = Result<Object, WmiError>;
 fn listen(
     namespace: &str,
     wql: &str,
-    stands: oneshot::Sender<Result<(), Failure>>,
+    stands: oneshot::Sender<Result<(), ComError>>,
     sender: &mpsc::Sender<Event>,
 ) {
-    let opened = Com::enter().map_err(Failure::from).and_then(|com| {
+    let opened = Com::enter().map_err(ComError::from).and_then(|com| {
         let session = Session::open(namespace)?;
         let events = session.listen(wql)?;
         Ok((events, session, com))
@@ -76,13 +76,13 @@ fn listen(
                 queue.tell_lost();
             }
             // One event could not be read. The subscription continues.
-            Err(Failure::Arguments(_)) => queue.lose(),
-            Err(Failure::Com { code: QUOTA, message }) => {
+            Err(ComError::Arguments(_)) => queue.lose(),
+            Err(ComError::Com { code: QUOTA, message }) => {
                 queue.lose();
                 match overflow.failed() {
                     Some(pause) => rest(pause, sender),
                     None => {
-                        return end(Failure::Com { code: QUOTA, message }, namespace, wql, sender);
+                        return end(ComError::Com { code: QUOTA, message }, namespace, wql, sender);
                     }
                 }
             }
@@ -94,26 +94,26 @@ fn listen(
 /// `WBEM_E_QUOTA_VIOLATION`: WMI's own queue overflowed.
 const QUOTA: u32 = 0x8004_106C;
 /// Interval at which a pause checks whether the reader still exists.
-const SLICE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn rest(pause: Duration, sender: &mpsc::Sender<Event>) {
     let until = Instant::now() + pause;
     while !sender.is_closed() && Instant::now() < until {
-        std::thread::sleep(SLICE.min(until.saturating_duration_since(Instant::now())));
+        std::thread::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now())));
     }
 }
 
 /// Sends the final error to the reader. Waits until its queue has room or is dropped.
-fn end(failure: Failure, namespace: &str, wql: &str, sender: &mpsc::Sender<Event>) {
+fn end(failure: ComError, namespace: &str, wql: &str, sender: &mpsc::Sender<Event>) {
     tracing::warn!(%namespace, error = ?failure, "the subscription to WMI events ended");
-    let doing = status::Doing {
+    let operation = status::Operation {
         namespace: namespace.to_owned(),
         what: wql.to_owned(),
         waited: Duration::ZERO,
     };
     let error = match failure {
-        Failure::Com { code, message } => status::error(code, &message, doing),
-        other => status::unreachable(format!("the subscription ended: {other:?}"), doing),
+        ComError::Com { code, message } => status::error(code, &message, operation),
+        other => status::unreachable(format!("the subscription ended: {other:?}"), operation),
     };
     // The reader may already be dropped.
     let _ = sender.blocking_send(Err(error));

@@ -15,7 +15,7 @@ use crate::Object;
 
 /// Why a call failed.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum ComError {
     /// COM's status and message.
     Com {
         /// The HRESULT of the call.
@@ -31,7 +31,7 @@ pub(super) enum Failure {
     Arguments(String),
 }
 
-impl From<windows::core::Error> for Failure {
+impl From<windows::core::Error> for ComError {
     fn from(error: windows::core::Error) -> Self {
         let message = provider_message().unwrap_or_else(|| error.message());
         Self::Com { code: error.code().0.cast_unsigned(), message }
@@ -39,7 +39,7 @@ impl From<windows::core::Error> for Failure {
 }
 
 /// Converts a negative status to a failure.
-pub(super) fn failed(code: i32) -> Failure {
+pub(super) fn failed(code: i32) -> ComError {
     windows::core::Error::from_hresult(windows::core::HRESULT(code)).into()
 }
 
@@ -51,7 +51,7 @@ fn provider_message() -> Option<String> {
         let text = |name: &str| {
             let mut value = VARIANT::default();
             reported.Get(&HSTRING::from(name), 0, &raw mut value, None, None).ok()?;
-            match variant::read(&value, &Unread).ok()? {
+            match variant::read(&value, &SkippedObjects).ok()? {
                 Variant::Text(text) => Some(text.trim().to_owned()),
                 Variant::I32(n) if n != 0 => Some(format!("0x{n:08X}")),
                 _ => None,
@@ -65,9 +65,9 @@ fn provider_message() -> Option<String> {
 }
 
 /// Ignores objects within an error.
-struct Unread;
+struct SkippedObjects;
 
-impl Objects for Unread {
+impl Objects for SkippedObjects {
     fn read(&self, _: &IUnknown) -> windows::core::Result<Object> {
         Ok(Object::default())
     }
@@ -77,15 +77,15 @@ impl Objects for Unread {
 }
 
 /// Converts a failure to the error type of COM interfaces.
-pub(super) fn as_com(failure: Failure) -> windows::core::Error {
+pub(super) fn as_com(failure: ComError) -> windows::core::Error {
     match failure {
-        Failure::Com { code, message } => {
+        ComError::Com { code, message } => {
             windows::core::Error::new(windows::core::HRESULT(code.cast_signed()), message)
         }
         other => windows::core::Error::new(
             windows::Win32::Foundation::E_UNEXPECTED,
             match other {
-                Failure::Arguments(text) => text,
+                ComError::Arguments(text) => text,
                 _ => "cancelled".into(),
             },
         ),

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-const FIRST: Duration = Duration::from_millis(200);
-const LONGEST: Duration = Duration::from_secs(30);
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Number of consecutive failures that a subscription survives. With the pauses between them, this
 /// takes about three minutes.
-pub const MOST: u32 = 12;
+pub const MAX_OVERFLOWS: u32 = 12;
 
 /// Number of consecutive failures.
 #[derive(Debug, Default)]
@@ -21,7 +21,8 @@ impl Overflow {
     /// failures.
     pub fn failed(&mut self) -> Option<Duration> {
         self.0 += 1;
-        (self.0 <= MOST).then(|| (FIRST * 2_u32.saturating_pow(self.0 - 1)).min(LONGEST))
+        (self.0 <= MAX_OVERFLOWS)
+            .then(|| (MIN_PAUSE * 2_u32.saturating_pow(self.0 - 1)).min(MAX_PAUSE))
     }
 
     /// Resets the count after a successful call.
@@ -38,10 +39,10 @@ mod tests {
     fn pauses_grow_and_what_lasts_is_given_up() {
         let mut overflow = Overflow::default();
         let pauses: Vec<Duration> = std::iter::from_fn(|| overflow.failed()).take(100).collect();
-        assert_eq!(pauses.len(), MOST as usize);
+        assert_eq!(pauses.len(), MAX_OVERFLOWS as usize);
         assert!(pauses.windows(2).all(|p| p[0] <= p[1]), "{pauses:?}");
-        assert_eq!((pauses[0], pauses[MOST as usize - 1]), (FIRST, LONGEST));
+        assert_eq!((pauses[0], pauses[MAX_OVERFLOWS as usize - 1]), (MIN_PAUSE, MAX_PAUSE));
         overflow.works();
-        assert_eq!(overflow.failed(), Some(FIRST));
+        assert_eq!(overflow.failed(), Some(MIN_PAUSE));
     }
 }

@@ -2,32 +2,32 @@
 
 /// The server and namespace of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Scope {
     /// The machine's name in WMI's spelling, or "." while it is unknown.
     pub server: String,
     /// The namespace without server.
     pub namespace: String,
 }
 
-/// Removes server and namespace from a path if they equal those of `place`. Returns other paths
+/// Removes server and namespace from a path if they equal those of `scope`. Returns other paths
 /// unchanged.
 #[must_use]
-pub fn relative<'a>(path: &'a str, place: &Place) -> &'a str {
+pub fn relative<'a>(path: &'a str, scope: &Scope) -> &'a str {
     let Some((server, rest)) = path.strip_prefix(r"\\").and_then(|p| p.split_once('\\')) else {
         return path;
     };
     let Some((namespace, object)) = rest.split_once(':') else { return path };
-    let own = server == "." || place.server == "." || server.eq_ignore_ascii_case(&place.server);
-    if own && namespace.eq_ignore_ascii_case(&place.namespace) { object } else { path }
+    let own = server == "." || scope.server == "." || server.eq_ignore_ascii_case(&scope.server);
+    if own && namespace.eq_ignore_ascii_case(&scope.namespace) { object } else { path }
 }
 
 /// Adds server and namespace to a path that has none.
 #[must_use]
-pub fn absolute(path: &str, place: &Place) -> String {
+pub fn absolute(path: &str, scope: &Scope) -> String {
     if path.starts_with(r"\\") {
         return path.to_owned();
     }
-    format!(r"\\{}\{}:{path}", place.server, place.namespace)
+    format!(r"\\{}\{}:{path}", scope.server, scope.namespace)
 }
 
 /// The class in a path, or in a bare class name.
@@ -64,13 +64,13 @@ mod tests {
 
     #[test]
     fn paths_are_taken_apart_and_put_together() {
-        let place = Place { server: "H".into(), namespace: r"root\v2".into() };
-        assert_eq!(relative(r#"\\h\ROOT\V2:A.B="c:d""#, &place), r#"A.B="c:d""#);
-        assert_eq!(relative(r#"\\other\root\v2:A.B="c""#, &place), r#"\\other\root\v2:A.B="c""#);
-        assert_eq!(relative("A.B=1", &place), "A.B=1");
-        assert_eq!(relative(r"\\", &place), r"\\");
-        assert_eq!(absolute("A.B=1", &place), r"\\H\root\v2:A.B=1");
-        assert_eq!(absolute(r"\\x\y:A", &place), r"\\x\y:A");
+        let scope = Scope { server: "H".into(), namespace: r"root\v2".into() };
+        assert_eq!(relative(r#"\\h\ROOT\V2:A.B="c:d""#, &scope), r#"A.B="c:d""#);
+        assert_eq!(relative(r#"\\other\root\v2:A.B="c""#, &scope), r#"\\other\root\v2:A.B="c""#);
+        assert_eq!(relative("A.B=1", &scope), "A.B=1");
+        assert_eq!(relative(r"\\", &scope), r"\\");
+        assert_eq!(absolute("A.B=1", &scope), r"\\H\root\v2:A.B=1");
+        assert_eq!(absolute(r"\\x\y:A", &scope), r"\\x\y:A");
         assert_eq!(
             associators("A=1", "L", "B"),
             "ASSOCIATORS OF {A=1} WHERE AssocClass = L ResultClass = B"

@@ -17,9 +17,9 @@ use windows::Win32::System::Wmi::{
 };
 use windows::core::{BSTR, HSTRING, IUnknown, Interface};
 
-use super::cim::{Base, CimType, to_value, to_variant};
-use super::failure::{Failure, as_com, failed};
-use super::path::{Place, class_of};
+use super::cim::{BaseType, CimType, to_value, to_variant};
+use super::failure::{ComError, as_com, failed};
+use super::path::{Scope, class_of};
 use super::proxy::{protect, protect_if_proxy};
 use super::variant::{self, Objects};
 use crate::{Object, Value, embedded};
@@ -29,25 +29,25 @@ const TIMED_OUT: i32 = 0x0004_0004;
 /// `WBEM_S_FALSE`: no more objects.
 const NO_MORE: i32 = 1;
 /// Duration of one poll of an unfinished call, in milliseconds.
-const SLICE_MS: i32 = 200;
+const POLL_INTERVAL_MS: i32 = 200;
 /// Number of objects fetched at once.
-const BATCH: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// Maximum nesting of objects within objects.
 const MAX_DEPTH: u32 = 6;
 
 /// When to stop waiting for a call.
-pub(super) struct Patience<'a> {
+pub(super) struct Deadline<'a> {
     pub(super) until: Instant,
     pub(super) cancelled: &'a dyn Fn() -> bool,
 }
 
-impl Patience<'_> {
-    fn check(&self) -> Result<(), Failure> {
+impl Deadline<'_> {
+    fn check(&self) -> Result<(), ComError> {
         if (self.cancelled)() {
-            return Err(Failure::Cancelled);
+            return Err(ComError::Cancelled);
         }
         if Instant::now() >= self.until {
-            return Err(Failure::Late);
+            return Err(ComError::Late);
         }
         Ok(())
     }
@@ -56,12 +56,12 @@ impl Patience<'_> {
 /// A connection to one namespace.
 pub(super) struct Session {
     services: IWbemServices,
-    place: Place,
+    scope: Scope,
 }
 
 impl Session {
     /// Connects to a namespace of this machine.
-    pub(super) fn open(namespace: &str) -> Result<Self, Failure> {
+    pub(super) fn open(namespace: &str) -> Result<Self, ComError> {
         let nothing = BSTR::new();
         // SAFETY: the thread has entered COM (apartment); all arguments live until the calls return.
         let services = unsafe {
@@ -78,12 +78,16 @@ impl Session {
             services
         };
         protect(&services)?;
-        let place = Place { server: ".".into(), namespace: namespace.to_owned() };
-        Ok(Self { services, place })
+        let scope = Scope { server: ".".into(), namespace: namespace.to_owned() };
+        Ok(Self { services, scope })
     }
 
     /// Runs a query and fetches the objects as they arrive.
-    pub(super) fn query(&self, wql: &str, patience: &Patience<'_>) -> Result<Vec<Object>, Failure> {
+    pub(super) fn query(
+        &self,
+        wql: &str,
+        deadline: &Deadline<'_>,
+    ) -> Result<Vec<Object>, ComError> {
         // SAFETY: the services are connected, the strings live until the call returns.
         let found = unsafe {
             self.services.ExecQuery(
@@ -95,7 +99,7 @@ impl Session {
         };
         protect_if_proxy(&found);
         let mut out = Vec::new();
-        while let Some(objects) = self.next(&found, BATCH, patience)? {
+        while let Some(objects) = self.next(&found, BATCH_SIZE, deadline)? {
             for object in objects {
                 out.push(self.read(&object, 0)?);
             }
@@ -104,7 +108,7 @@ impl Session {
     }
 
     /// Starts an event query.
-    pub(super) fn listen(&self, wql: &str) -> Result<IEnumWbemClassObject, Failure> {
+    pub(super) fn listen(&self, wql: &str) -> Result<IEnumWbemClassObject, ComError> {
         // SAFETY: as in `query`.
         let events = unsafe {
             self.services.ExecNotificationQuery(
@@ -122,13 +126,13 @@ impl Session {
     pub(super) fn next_event(
         &self,
         events: &IEnumWbemClassObject,
-    ) -> Result<Option<Object>, Failure> {
+    ) -> Result<Option<Object>, ComError> {
         let mut one = [None];
         match Self::fetch(events, &mut one)? {
-            Fetched::Nothing => Ok(None),
+            FetchStatus::Nothing => Ok(None),
             // An event query never ends by itself, so its end means that the connection is broken.
-            Fetched::End => Err(failed(windows::Win32::Foundation::RPC_E_DISCONNECTED.0)),
-            Fetched::Some => one[0].take().map(|object| self.read(&object, 0)).transpose(),
+            FetchStatus::End => Err(failed(windows::Win32::Foundation::RPC_E_DISCONNECTED.0)),
+            FetchStatus::Some => one[0].take().map(|object| self.read(&object, 0)).transpose(),
         }
     }
 
@@ -136,16 +140,16 @@ impl Session {
         &self,
         found: &IEnumWbemClassObject,
         count: usize,
-        patience: &Patience<'_>,
-    ) -> Result<Option<Vec<IWbemClassObject>>, Failure> {
+        deadline: &Deadline<'_>,
+    ) -> Result<Option<Vec<IWbemClassObject>>, ComError> {
         let mut batch: Vec<Option<IWbemClassObject>> = vec![None; count];
         loop {
-            patience.check()?;
+            deadline.check()?;
             let fetched = Self::fetch(found, &mut batch)?;
             let objects: Vec<_> = batch.iter_mut().filter_map(Option::take).collect();
             match fetched {
-                Fetched::End if objects.is_empty() => return Ok(None),
-                Fetched::Nothing if objects.is_empty() => {}
+                FetchStatus::End if objects.is_empty() => return Ok(None),
+                FetchStatus::Nothing if objects.is_empty() => {}
                 _ => return Ok(Some(objects)),
             }
         }
@@ -154,26 +158,26 @@ impl Session {
     fn fetch(
         found: &IEnumWbemClassObject,
         into: &mut [Option<IWbemClassObject>],
-    ) -> Result<Fetched, Failure> {
+    ) -> Result<FetchStatus, ComError> {
         let mut count = 0;
         // SAFETY: the slice has the length that it reports; COM has already counted the references
         // that it returns.
-        let status = unsafe { found.Next(SLICE_MS, into, &raw mut count) };
+        let status = unsafe { found.Next(POLL_INTERVAL_MS, into, &raw mut count) };
         match status.0 {
             code if code < 0 => Err(failed(code)),
-            NO_MORE => Ok(Fetched::End),
-            TIMED_OUT => Ok(Fetched::Nothing),
-            _ => Ok(Fetched::Some),
+            NO_MORE => Ok(FetchStatus::End),
+            TIMED_OUT => Ok(FetchStatus::Nothing),
+            _ => Ok(FetchStatus::Some),
         }
     }
 
     /// Reads one instance.
-    pub(super) fn get(&self, path: &str) -> Result<Object, Failure> {
+    pub(super) fn get(&self, path: &str) -> Result<Object, ComError> {
         let object = self.object(path)?;
         self.read(&object, 0)
     }
 
-    fn object(&self, path: &str) -> Result<IWbemClassObject, Failure> {
+    fn object(&self, path: &str) -> Result<IWbemClassObject, ComError> {
         let mut object = None;
         // SAFETY: as in `query`.
         unsafe {
@@ -194,8 +198,8 @@ impl Session {
         path: &str,
         method: &str,
         args: Vec<(String, Value)>,
-        patience: &Patience<'_>,
-    ) -> Result<Object, Failure> {
+        deadline: &Deadline<'_>,
+    ) -> Result<Object, ComError> {
         let class = self.object(class_of(path))?;
         let input = self.input(&class, method, args)?;
         let mut output: Option<IWbemClassObject> = None;
@@ -215,7 +219,7 @@ impl Session {
         // A provider within this process may have finished already.
         let output = match (output, call) {
             (Some(output), _) => Some(output),
-            (None, Some(call)) => finished(&call, patience)?,
+            (None, Some(call)) => finished(&call, deadline)?,
             (None, None) => None,
         };
         match output {
@@ -230,12 +234,12 @@ impl Session {
         &self,
         path: &str,
         properties: &[(String, Value)],
-        patience: &Patience<'_>,
-    ) -> Result<(), Failure> {
+        deadline: &Deadline<'_>,
+    ) -> Result<(), ComError> {
         let object = self.object(path)?;
-        let place = self.place_of(&object);
+        let scope = self.scope_of(&object);
         for (name, value) in properties {
-            self.set(&object, name, value, &place, 0)?;
+            self.set(&object, name, value, &scope, 0)?;
         }
         let mut call: Option<IWbemCallResult> = None;
         // SAFETY: as in `query`; the result is empty before, as COM demands.
@@ -249,7 +253,7 @@ impl Session {
         }
         // A provider within this process may have finished already.
         match call {
-            Some(call) => finished(&call, patience).map(drop),
+            Some(call) => finished(&call, deadline).map(drop),
             None => Ok(()),
         }
     }
@@ -260,29 +264,29 @@ impl Session {
         object: &IWbemClassObject,
         name: &str,
         value: &Value,
-        place: &Place,
+        scope: &Scope,
         depth: u32,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ComError> {
         if depth > MAX_DEPTH {
-            return Err(Failure::Arguments("objects within objects without end".into()));
+            return Err(ComError::Arguments("objects within objects without end".into()));
         }
         let wide = HSTRING::from(name);
         let (mut old, mut number) = (VARIANT::default(), 0);
         // SAFETY: COM writes into both results.
         unsafe { object.Get(&wide, 0, &raw mut old, Some(&raw mut number), None) }
-            .map_err(|_| Failure::Arguments(format!("there is no property {name:?}")))?;
+            .map_err(|_| ComError::Arguments(format!("there is no property {name:?}")))?;
         let new = match (value, variant::held_object(&old)) {
             // Change the embedded object in place: a new object would lose the omitted properties.
             (Value::Object(changes), Some(held)) => {
                 let inner: IWbemClassObject = held.cast()?;
                 for (name, value) in changes.iter() {
-                    self.set(&inner, name, value, place, depth + 1)?;
+                    self.set(&inner, name, value, scope, depth + 1)?;
                 }
                 old
             }
             _ => {
-                let value = to_variant(value.clone(), CimType::from_number(number), place)
-                    .map_err(|e| Failure::Arguments(format!("property {name:?}: {e}")))?;
+                let value = to_variant(value.clone(), CimType::from_number(number), scope)
+                    .map_err(|e| ComError::Arguments(format!("property {name:?}: {e}")))?;
                 variant::write(&value, self)?
             }
         };
@@ -296,8 +300,8 @@ impl Session {
         class: &IWbemClassObject,
         method: &str,
         args: Vec<(String, Value)>,
-    ) -> Result<Option<IWbemClassObject>, Failure> {
-        let place = self.place_of(class);
+    ) -> Result<Option<IWbemClassObject>, ComError> {
+        let scope = self.scope_of(class);
         let mut signature: Option<IWbemClassObject> = None;
         // SAFETY: COM writes the one result that is asked for; the other may be null.
         unsafe {
@@ -307,7 +311,7 @@ impl Session {
             return match args.first() {
                 None => Ok(None),
                 Some((name, _)) => {
-                    Err(Failure::Arguments(format!("{method} takes no argument {name:?}")))
+                    Err(ComError::Arguments(format!("{method} takes no argument {name:?}")))
                 }
             };
         };
@@ -319,11 +323,11 @@ impl Session {
             let mut unset = VARIANT::default();
             // SAFETY: COM writes into both results.
             unsafe { signature.Get(&wide, 0, &raw mut unset, Some(&raw mut number), None) }
-                .map_err(|_| Failure::Arguments(format!("{method} takes no argument {name:?}")))?;
+                .map_err(|_| ComError::Arguments(format!("{method} takes no argument {name:?}")))?;
             let cim = CimType::from_number(number);
             let value = self.with_texts(value, cim)?;
-            let value = to_variant(value, cim, &place)
-                .map_err(|e| Failure::Arguments(format!("argument {name:?} of {method}: {e}")))?;
+            let value = to_variant(value, cim, &scope)
+                .map_err(|e| ComError::Arguments(format!("argument {name:?} of {method}: {e}")))?;
             let value = variant::write(&value, self)?;
             // SAFETY: this function owns the VARIANT; COM copies it.
             unsafe { input.Put(&wide, 0, &raw const value, 0)? };
@@ -332,8 +336,8 @@ impl Session {
     }
 
     /// Converts objects for a text parameter to the text of embedded instances.
-    fn with_texts(&self, value: Value, cim: CimType) -> Result<Value, Failure> {
-        if cim.base != Base::Text {
+    fn with_texts(&self, value: Value, cim: CimType) -> Result<Value, ComError> {
+        if cim.base != BaseType::Text {
             return Ok(value);
         }
         Ok(match value {
@@ -349,7 +353,7 @@ impl Session {
     /// The text of an embedded instance, created as in Microsoft's samples. It takes the instance
     /// that the object was read from, or a new one of its class, sets the values that differ, and
     /// lets WMI write the text. All other properties therefore keep their values and exact types.
-    pub(super) fn text_of(&self, object: &Object) -> Result<String, Failure> {
+    pub(super) fn text_of(&self, object: &Object) -> Result<String, ComError> {
         let (instance, before) = if object.path.is_empty() {
             let class = self.object(&object.class)?;
             // SAFETY: a plain call.
@@ -359,9 +363,9 @@ impl Session {
             let before = self.read(&instance, 0)?;
             (instance, before)
         };
-        let place = self.place_of(&instance);
+        let scope = self.scope_of(&instance);
         for (name, value) in object.iter().filter(|(name, value)| before.get(name) != *value) {
-            self.set(&instance, name, value, &place, 0)?;
+            self.set(&instance, name, value, &scope, 0)?;
         }
         match own_text(&instance) {
             Ok(text) => Ok(text),
@@ -374,10 +378,10 @@ impl Session {
     }
 
     /// The server and namespace of an object, with the machine's name in WMI's own spelling.
-    fn place_of(&self, object: &IWbemClassObject) -> Place {
+    fn scope_of(&self, object: &IWbemClassObject) -> Scope {
         match self.system_text(object, "__SERVER") {
-            Some(server) if !server.is_empty() => Place { server, ..self.place.clone() },
-            _ => self.place.clone(),
+            Some(server) if !server.is_empty() => Scope { server, ..self.scope.clone() },
+            _ => self.scope.clone(),
         }
     }
 
@@ -391,14 +395,14 @@ impl Session {
         }
     }
 
-    fn read(&self, from: &IWbemClassObject, depth: u32) -> Result<Object, Failure> {
+    fn read(&self, from: &IWbemClassObject, depth: u32) -> Result<Object, ComError> {
         if depth > MAX_DEPTH {
-            return Err(Failure::Arguments("objects within objects without end".into()));
+            return Err(ComError::Arguments("objects within objects without end".into()));
         }
         let class = self.system_text(from, "__CLASS").unwrap_or_default();
         let path = self.system_text(from, "__RELPATH").unwrap_or_default();
-        let place = self.place_of(from);
-        let inner = Within { session: self, depth: depth + 1 };
+        let scope = self.scope_of(from);
+        let inner = NestedObjects { session: self, depth: depth + 1 };
         let mut object = Object::new(class, path);
         // SAFETY: enumeration within one thread; COM writes into all four results. The name of the
         // previous iteration is freed before the next one is written.
@@ -416,8 +420,8 @@ impl Session {
             }
             let name = name.to_string();
             let read = variant::read(&value, &inner)?;
-            let value = to_value(read, CimType::from_number(number), &place)
-                .map_err(|e| Failure::Arguments(format!("property {name:?}: {e}")))?;
+            let value = to_value(read, CimType::from_number(number), &scope)
+                .map_err(|e| ComError::Arguments(format!("property {name:?}: {e}")))?;
             object.set(&name, value);
         }
         // SAFETY: ends what was begun above.
@@ -425,9 +429,9 @@ impl Session {
         Ok(object)
     }
 
-    fn make(&self, object: &Object) -> Result<IUnknown, Failure> {
+    fn make(&self, object: &Object) -> Result<IUnknown, ComError> {
         let class = self.object(&object.class)?;
-        let place = self.place_of(&class);
+        let scope = self.scope_of(&class);
         // SAFETY: a plain call.
         let instance = unsafe { class.SpawnInstance(0)? };
         for (name, value) in object.iter().filter(|(_, v)| **v != Value::Null) {
@@ -435,8 +439,8 @@ impl Session {
             let (mut unset, mut number) = (VARIANT::default(), 0);
             // SAFETY: as in `input`.
             unsafe { class.Get(&wide, 0, &raw mut unset, Some(&raw mut number), None)? };
-            let value = to_variant(value.clone(), CimType::from_number(number), &place)
-                .map_err(|e| Failure::Arguments(format!("property {name:?}: {e}")))?;
+            let value = to_variant(value.clone(), CimType::from_number(number), &scope)
+                .map_err(|e| ComError::Arguments(format!("property {name:?}: {e}")))?;
             let value = variant::write(&value, self)?;
             // SAFETY: as in `input`.
             unsafe { instance.Put(&wide, 0, &raw const value, 0)? };
@@ -465,7 +469,7 @@ fn type_name(instance: &IWbemClassObject, name: &str) -> Option<&'static str> {
     CimType::from_number(number).base.name()
 }
 
-enum Fetched {
+enum FetchStatus {
     Some,
     Nothing,
     End,
@@ -475,17 +479,17 @@ enum Fetched {
 /// cannot distinguish "nothing yet", which is a success code, from "finished".
 fn finished(
     call: &IWbemCallResult,
-    patience: &Patience<'_>,
-) -> Result<Option<IWbemClassObject>, Failure> {
+    deadline: &Deadline<'_>,
+) -> Result<Option<IWbemClassObject>, ComError> {
     protect_if_proxy(call);
     let mut status = 0_i32;
     loop {
-        patience.check()?;
+        deadline.check()?;
         // SAFETY: the pointer is a counted one of the right interface; COM writes one number.
         let asked = unsafe {
             (Interface::vtable(call).GetCallStatus)(
                 Interface::as_raw(call),
-                SLICE_MS,
+                POLL_INTERVAL_MS,
                 &raw mut status,
             )
         };
@@ -503,12 +507,12 @@ fn finished(
 }
 
 /// Reads and creates the objects within an object, with their nesting depth.
-struct Within<'a> {
+struct NestedObjects<'a> {
     session: &'a Session,
     depth: u32,
 }
 
-impl Objects for Within<'_> {
+impl Objects for NestedObjects<'_> {
     fn read(&self, unknown: &IUnknown) -> windows::core::Result<Object> {
         self.session.read(&unknown.cast()?, self.depth).map_err(as_com)
     }
@@ -527,7 +531,7 @@ impl Objects for Session {
 }
 
 /// Maximum time for connecting (`WBEM_FLAG_CONNECT_USE_MAX_WAIT`).
-pub(super) const CONNECT: Duration = Duration::from_secs(120);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[cfg(test)]
 mod tests {
@@ -541,10 +545,10 @@ mod tests {
         let _com = Com::enter().expect("COM");
         let session = Session::open(r"root\cimv2").expect("every Windows has it");
         let never = || false;
-        let patience =
-            Patience { until: Instant::now() + Duration::from_secs(30), cancelled: &never };
+        let deadline =
+            Deadline { until: Instant::now() + Duration::from_secs(30), cancelled: &never };
         let wql = "SELECT * FROM Win32_Processor";
-        let mut processor = session.query(wql, &patience).expect("one").remove(0);
+        let mut processor = session.query(wql, &deadline).expect("one").remove(0);
         let caption = processor.str("Manufacturer").expect("a name").to_owned();
         processor.set("Manufacturer", "a < b & \"c\"");
         let text = session.text_of(&processor).expect("a text");
@@ -561,6 +565,6 @@ mod tests {
         let before = session.get(&processor.path).expect("still there");
         assert_eq!(before.str("Manufacturer"), Some(caption.as_str()), "only the text was changed");
         let odd = processor.with("NoSuchProperty", "x");
-        assert!(matches!(session.text_of(&odd), Err(Failure::Arguments(_))));
+        assert!(matches!(session.text_of(&odd), Err(ComError::Arguments(_))));
     }
 }

@@ -1,4 +1,4 @@
-//! Maps a COM status to the caller's next step (facts 1.1 and 11.2): retry later, reconnect, or
+//! Maps a COM status to the caller's next step: retry later, reconnect, or
 //! give up.
 
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::WmiError;
 
 /// A status with its name and meaning.
-struct Known {
+struct StatusCode {
     code: u32,
     name: &'static str,
     meaning: Meaning,
@@ -18,39 +18,39 @@ enum Meaning {
     NoNamespace,
     Denied,
     /// The provider is temporarily unavailable: retry.
-    Away,
+    Unavailable,
     /// The connection is broken: reconnect.
     Broken,
     Refused,
 }
 
-const KNOWN: &[Known] = &[
+const STATUS_CODES: &[StatusCode] = &[
     known(0x8004_1001, "WBEM_E_FAILED", Meaning::Refused),
     known(0x8004_1002, "WBEM_E_NOT_FOUND", Meaning::NotFound),
     known(0x8004_1003, "WBEM_E_ACCESS_DENIED", Meaning::Denied),
     known(0x8004_1004, "WBEM_E_PROVIDER_FAILURE", Meaning::Refused),
     known(0x8004_1005, "WBEM_E_TYPE_MISMATCH", Meaning::Refused),
-    known(0x8004_1006, "WBEM_E_OUT_OF_MEMORY", Meaning::Away),
+    known(0x8004_1006, "WBEM_E_OUT_OF_MEMORY", Meaning::Unavailable),
     known(0x8004_1008, "WBEM_E_INVALID_PARAMETER", Meaning::Refused),
     known(0x8004_100C, "WBEM_E_NOT_SUPPORTED", Meaning::Refused),
     known(0x8004_100E, "WBEM_E_INVALID_NAMESPACE", Meaning::NoNamespace),
     known(0x8004_1010, "WBEM_E_INVALID_CLASS", Meaning::NotFound),
-    known(0x8004_1011, "WBEM_E_PROVIDER_NOT_FOUND", Meaning::Away),
-    known(0x8004_1013, "WBEM_E_PROVIDER_LOAD_FAILURE", Meaning::Away),
-    known(0x8004_1014, "WBEM_E_INITIALIZATION_FAILURE", Meaning::Away),
+    known(0x8004_1011, "WBEM_E_PROVIDER_NOT_FOUND", Meaning::Unavailable),
+    known(0x8004_1013, "WBEM_E_PROVIDER_LOAD_FAILURE", Meaning::Unavailable),
+    known(0x8004_1014, "WBEM_E_INITIALIZATION_FAILURE", Meaning::Unavailable),
     known(0x8004_1015, "WBEM_E_TRANSPORT_FAILURE", Meaning::Broken),
     known(0x8004_1017, "WBEM_E_INVALID_QUERY", Meaning::Refused),
-    known(0x8004_1032, "WBEM_E_CALL_CANCELLED", Meaning::Away),
+    known(0x8004_1032, "WBEM_E_CALL_CANCELLED", Meaning::Unavailable),
     known(0x8004_1033, "WBEM_E_SHUTTING_DOWN", Meaning::Broken),
     known(0x8004_103A, "WBEM_E_INVALID_OBJECT_PATH", Meaning::Refused),
-    known(0x8004_1045, "WBEM_E_SERVER_TOO_BUSY", Meaning::Away),
+    known(0x8004_1045, "WBEM_E_SERVER_TOO_BUSY", Meaning::Unavailable),
     known(0x8004_1055, "WBEM_E_METHOD_DISABLED", Meaning::Refused),
-    known(0x8004_1069, "WBEM_E_TIMED_OUT", Meaning::Away),
-    known(0x8004_106C, "WBEM_E_QUOTA_VIOLATION", Meaning::Away),
+    known(0x8004_1069, "WBEM_E_TIMED_OUT", Meaning::Unavailable),
+    known(0x8004_106C, "WBEM_E_QUOTA_VIOLATION", Meaning::Unavailable),
     known(0x8007_0005, "E_ACCESSDENIED", Meaning::Denied),
-    known(0x8007_0046, "ERROR_SHARING_PAUSED", Meaning::Away),
+    known(0x8007_0046, "ERROR_SHARING_PAUSED", Meaning::Unavailable),
     known(0x8007_06BA, "RPC_S_SERVER_UNAVAILABLE", Meaning::Broken),
-    known(0x8007_06BB, "RPC_S_SERVER_TOO_BUSY", Meaning::Away),
+    known(0x8007_06BB, "RPC_S_SERVER_TOO_BUSY", Meaning::Unavailable),
     known(0x8007_06BE, "RPC_S_CALL_FAILED", Meaning::Broken),
     known(0x8007_06BF, "RPC_S_CALL_FAILED_DNE", Meaning::Broken),
     known(0x8007_06D9, "EPT_S_NOT_REGISTERED", Meaning::Broken),
@@ -61,17 +61,17 @@ const KNOWN: &[Known] = &[
     known(0x8000_4021, "CO_E_OBJNOTREG", Meaning::Broken),
 ];
 
-const fn known(code: u32, name: &'static str, meaning: Meaning) -> Known {
-    Known { code, name, meaning }
+const fn known(code: u32, name: &'static str, meaning: Meaning) -> StatusCode {
+    StatusCode { code, name, meaning }
 }
 
-fn find(code: u32) -> Option<&'static Known> {
-    KNOWN.iter().find(|k| k.code == code)
+fn find(code: u32) -> Option<&'static StatusCode> {
+    STATUS_CODES.iter().find(|k| k.code == code)
 }
 
 /// The operation that returned a status.
 #[derive(Debug, Clone)]
-pub struct Doing {
+pub struct Operation {
     /// WMI namespace.
     pub namespace: String,
     /// Query, object path or method.
@@ -89,7 +89,7 @@ pub fn breaks_connection(code: u32) -> bool {
 /// Converts a failed status to the caller's error. `message` is Windows' description of it, which
 /// may be empty.
 #[must_use]
-pub fn error(code: u32, message: &str, doing: Doing) -> WmiError {
+pub fn error(code: u32, message: &str, operation: Operation) -> WmiError {
     let known = find(code);
     let mut reason = match known {
         Some(known) => format!("{} (0x{code:08X})", known.name),
@@ -100,26 +100,28 @@ pub fn error(code: u32, message: &str, doing: Doing) -> WmiError {
         reason = format!("{reason}: {message}");
     }
     match known.map_or(Meaning::Refused, |k| k.meaning) {
-        Meaning::NotFound => WmiError::NotFound { namespace: doing.namespace, path: doing.what },
-        Meaning::NoNamespace => WmiError::NoNamespace { namespace: doing.namespace },
-        Meaning::Denied => WmiError::AccessDenied { what: doing.what },
-        Meaning::Away | Meaning::Broken => unreachable(reason, doing),
-        Meaning::Refused => WmiError::Invalid { what: doing.what, reason },
+        Meaning::NotFound => {
+            WmiError::NotFound { namespace: operation.namespace, path: operation.what }
+        }
+        Meaning::NoNamespace => WmiError::NoNamespace { namespace: operation.namespace },
+        Meaning::Denied => WmiError::AccessDenied { what: operation.what },
+        Meaning::Unavailable | Meaning::Broken => unreachable(reason, operation),
+        Meaning::Refused => WmiError::Invalid { what: operation.what, reason },
     }
 }
 
 /// The error for a missing response, with its reason.
 #[must_use]
-pub fn unreachable(reason: String, doing: Doing) -> WmiError {
-    WmiError::Unreachable { endpoint: doing.namespace, waited: doing.waited, reason }
+pub fn unreachable(reason: String, operation: Operation) -> WmiError {
+    WmiError::Unreachable { endpoint: operation.namespace, waited: operation.waited, reason }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn doing() -> Doing {
-        Doing {
+    fn operation() -> Operation {
+        Operation {
             namespace: r"root\virtualization\v2".into(),
             what: "SELECT * FROM X".into(),
             waited: Duration::from_secs(1),
@@ -128,7 +130,7 @@ mod tests {
 
     #[test]
     fn each_status_of_the_facts_becomes_its_error() {
-        let kind = |code| error(code, "", doing());
+        let kind = |code| error(code, "", operation());
         assert!(matches!(kind(0x8004_1002), WmiError::NotFound { .. }));
         assert!(matches!(kind(0x8004_100E), WmiError::NoNamespace { .. }));
         assert!(matches!(kind(0x8004_1003), WmiError::AccessDenied { .. }));
@@ -145,7 +147,7 @@ mod tests {
             assert!(kind(transient).is_transient(), "0x{transient:08X}");
         }
         assert!(!kind(0x8004_1004).is_transient());
-        let odd = error(0x8009_0001, "Odd.\r\n", doing()).to_string();
+        let odd = error(0x8009_0001, "Odd.\r\n", operation()).to_string();
         assert!(odd.contains("0x80090001: Odd."), "{odd}");
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::apartment::{Again, Apartment};
+use super::apartment::{Apartment, Reconnect};
 use super::events;
 use crate::{EventStream, Object, Value, Wmi, WmiError};
 
@@ -55,8 +55,8 @@ impl Wmi for ComWmi {
     async fn query(&self, namespace: &str, wql: &str) -> Result<Vec<Object>, WmiError> {
         let query = wql.to_owned();
         self.readers
-            .run(namespace, wql, self.timeout, Again::Once, move |session, patience| {
-                session.query(&query, patience)
+            .run(namespace, wql, self.timeout, Reconnect::Once, move |session, deadline| {
+                session.query(&query, deadline)
             })
             .await
     }
@@ -64,7 +64,9 @@ impl Wmi for ComWmi {
     async fn get(&self, namespace: &str, path: &str) -> Result<Object, WmiError> {
         let wanted = path.to_owned();
         self.readers
-            .run(namespace, path, self.timeout, Again::Once, move |session, _| session.get(&wanted))
+            .run(namespace, path, self.timeout, Reconnect::Once, move |session, _| {
+                session.get(&wanted)
+            })
             .await
     }
 
@@ -88,8 +90,8 @@ impl Wmi for ComWmi {
         let what = format!("{method} of {path}");
         let (path, method) = (path.to_owned(), method.to_owned());
         self.callers
-            .run(namespace, &what, self.timeout, Again::Never, move |session, patience| {
-                session.exec_method(&path, &method, args.clone(), patience)
+            .run(namespace, &what, self.timeout, Reconnect::Never, move |session, deadline| {
+                session.exec_method(&path, &method, args.clone(), deadline)
             })
             .await
     }
@@ -104,8 +106,8 @@ impl Wmi for ComWmi {
         // The write may have succeeded even if the answer is lost. A retry would only write the
         // same values again, but the caller decides.
         self.callers
-            .run(namespace, &what, self.timeout, Again::Never, move |session, patience| {
-                session.put(&path, &properties, patience)
+            .run(namespace, &what, self.timeout, Reconnect::Never, move |session, deadline| {
+                session.put(&path, &properties, deadline)
             })
             .await
     }

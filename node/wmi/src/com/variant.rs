@@ -168,9 +168,9 @@ fn tagged(vt: VARENUM) -> VARIANT {
 }
 
 /// A SAFEARRAY that is destroyed unless its ownership is transferred.
-struct Building(*mut SAFEARRAY);
+struct ArrayBuilder(*mut SAFEARRAY);
 
-impl Drop for Building {
+impl Drop for ArrayBuilder {
     fn drop(&mut self) {
         // SAFETY: made by SafeArrayCreateVector; its ownership was not transferred.
         let _ = unsafe { SafeArrayDestroy(self.0) };
@@ -193,7 +193,7 @@ fn write_array(element: Element, items: &[Variant], objects: &dyn Objects) -> Re
     if array.is_null() {
         return Err(E_OUTOFMEMORY.into());
     }
-    let array = Building(array);
+    let array = ArrayBuilder(array);
     for (index, item) in (0_i32..).zip(items) {
         // COM copies its input: it duplicates strings and counts references to objects.
         match (element, item) {
@@ -223,11 +223,11 @@ fn write_array(element: Element, items: &[Variant], objects: &dyn Objects) -> Re
     Ok(variant)
 }
 
-fn put<T>(array: &Building, index: i32, value: &T) -> Result<()> {
+fn put<T>(array: &ArrayBuilder, index: i32, value: &T) -> Result<()> {
     put_pointer(array, index, std::ptr::from_ref(value).cast())
 }
 
-fn put_pointer(array: &Building, index: i32, value: *const c_void) -> Result<()> {
+fn put_pointer(array: &ArrayBuilder, index: i32, value: *const c_void) -> Result<()> {
     // SAFETY: the array is of the element's type, the index is checked by COM.
     unsafe { SafeArrayPutElement(array.0, &raw const index, value) }
 }

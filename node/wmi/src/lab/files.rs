@@ -5,14 +5,16 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::wire::{self, Answer, Ask, Refusal, Reply, Request, Role};
 use crate::files::{HostFile, HostFiles, positional_read};
 
 /// How long closing a file waits for the lab's confirmation.
-const CLOSE_WAIT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Files of one simulated host. Every open file has its own connection, so that killing a process
 /// closes its files as on a real host. Every read first asks the lab, which counts reads per host
@@ -74,10 +76,7 @@ impl HostFile for LabFile {
         if wanted == 0 {
             return Ok(0);
         }
-        let answer = {
-            let mut link = self.link.lock().map_err(|_| self.broken())?;
-            link.call(Ask::Read { length: wanted })?
-        };
+        let answer = self.link.lock().call(Ask::Read { length: wanted })?;
         let Answer::Granted(granted) = answer else { return Err(self.broken()) };
         let granted = usize::try_from(granted.min(wanted)).map_err(io::Error::other)?;
         let mut done = 0;
@@ -107,13 +106,11 @@ impl Drop for LabFile {
     fn drop(&mut self) {
         // Wait for the answer, so that a merge requested after this does not find the file still
         // open.
-        if let Ok(link) = self.link.get_mut() {
-            let waited = link.stream.set_read_timeout(Some(CLOSE_WAIT));
-            if waited.is_ok()
-                && let Err(e) = link.call(Ask::CloseFile)
-            {
-                tracing::debug!(path = %self.path.display(), error = %e, "file closed by dropping its connection");
-            }
+        let link = self.link.get_mut();
+        if link.stream.set_read_timeout(Some(CLOSE_TIMEOUT)).is_ok()
+            && let Err(e) = link.call(Ask::CloseFile)
+        {
+            tracing::debug!(path = %self.path.display(), error = %e, "file closed by dropping its connection");
         }
     }
 }

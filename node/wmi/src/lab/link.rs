@@ -1,10 +1,11 @@
 //! A connection to the lab that supports concurrent calls. If it breaks, the next call reconnects.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
@@ -14,17 +15,17 @@ use super::wire::{self, Answer, Ask, Reply, Request, Role};
 use crate::{EventStream, Object, WmiError};
 
 /// Number of requests that can wait for the socket. Further callers wait until there is room.
-const OUTGOING: usize = 256;
+const MAX_QUEUED_REQUESTS: usize = 256;
 /// Number of events that can wait for the reader. Further events are lost, and the reader gets
 /// [`WmiError::EventsLost`].
-const EVENTS: usize = 1024;
+const MAX_QUEUED_EVENTS: usize = 1024;
 
 /// The client side of a lab connection.
 pub struct LabLink {
     addr: String,
     role: Role,
     timeout: Option<Duration>,
-    live: tokio::sync::Mutex<Option<Arc<Live>>>,
+    live: tokio::sync::Mutex<Option<Arc<Connection>>>,
 }
 
 impl LabLink {
@@ -56,7 +57,7 @@ impl LabLink {
     pub async fn subscribe(&self, namespace: &str, wql: &str) -> Result<EventStream, WmiError> {
         let live = self.live().await?;
         let id = live.next_id();
-        let (sender, receiver) = mpsc::channel(EVENTS);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         live.pending().streams.insert(id, Subscriber { sender, lost: false });
         let body = Ask::Subscribe { namespace: namespace.to_owned(), wql: wql.to_owned() };
         match self.exchange(&live, id, body).await {
@@ -68,7 +69,7 @@ impl LabLink {
         }
     }
 
-    async fn live(&self) -> Result<Arc<Live>, WmiError> {
+    async fn live(&self) -> Result<Arc<Connection>, WmiError> {
         let mut slot = self.live.lock().await;
         if let Some(live) = slot.as_ref()
             && !live.pending().closed
@@ -79,17 +80,17 @@ impl LabLink {
         let stream =
             TcpStream::connect(&self.addr).await.map_err(|e| self.unreachable(started, &e))?;
         stream.set_nodelay(true).map_err(|e| self.unreachable(started, &e))?;
-        let live = Arc::new(Live::start(stream));
+        let live = Arc::new(Connection::start(stream));
         self.call_on(&live, Ask::Hello(self.role.clone())).await?;
         *slot = Some(live.clone());
         Ok(live)
     }
 
-    async fn call_on(&self, live: &Live, body: Ask) -> Result<Answer, WmiError> {
+    async fn call_on(&self, live: &Connection, body: Ask) -> Result<Answer, WmiError> {
         self.exchange(live, live.next_id(), body).await
     }
 
-    async fn exchange(&self, live: &Live, id: u64, body: Ask) -> Result<Answer, WmiError> {
+    async fn exchange(&self, live: &Connection, id: u64, body: Ask) -> Result<Answer, WmiError> {
         let started = Instant::now();
         let frame = wire::encode(&Request { id, body }).map_err(|e| WmiError::Invalid {
             what: "request to the lab".into(),
@@ -103,7 +104,7 @@ impl LabLink {
             }
             pending.answers.insert(id, sender);
         }
-        let _forget = Forget { live, id };
+        let _forget = PendingGuard { live, id };
         live.outgoing
             .send(frame)
             .await
@@ -131,18 +132,18 @@ impl LabLink {
 }
 
 /// Removes the entry of a call when its future is dropped.
-struct Forget<'a> {
-    live: &'a Live,
+struct PendingGuard<'a> {
+    live: &'a Connection,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.live.pending().answers.remove(&self.id);
     }
 }
 
-struct Live {
+struct Connection {
     outgoing: mpsc::Sender<Vec<u8>>,
     pending: Arc<Mutex<Pending>>,
     ids: AtomicU64,
@@ -162,11 +163,11 @@ struct Subscriber {
     lost: bool,
 }
 
-impl Live {
+impl Connection {
     fn start(stream: TcpStream) -> Self {
         let (read, write) = stream.into_split();
         let pending = Arc::new(Mutex::new(Pending::default()));
-        let (outgoing, frames) = mpsc::channel(OUTGOING);
+        let (outgoing, frames) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let reader = tokio::spawn(read_replies(read, pending.clone()));
         let writer = tokio::spawn(write_frames(write, frames));
         Self { outgoing, pending, ids: AtomicU64::new(0), reader, writer }
@@ -177,20 +178,15 @@ impl Live {
     }
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
-        locked(&self.pending)
+        self.pending.lock()
     }
 }
 
-impl Drop for Live {
+impl Drop for Connection {
     fn drop(&mut self) {
         self.reader.abort();
         self.writer.abort();
     }
-}
-
-fn locked(pending: &Mutex<Pending>) -> MutexGuard<'_, Pending> {
-    // No update under this lock can panic halfway, so a poisoned lock still holds valid data.
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn write_frames(mut socket: OwnedWriteHalf, mut frames: mpsc::Receiver<Vec<u8>>) {
@@ -205,7 +201,7 @@ async fn write_frames(mut socket: OwnedWriteHalf, mut frames: mpsc::Receiver<Vec
 async fn read_replies(mut socket: OwnedReadHalf, pending: Arc<Mutex<Pending>>) {
     loop {
         match wire::read::<Reply>(&mut socket).await {
-            Ok(Some(reply)) => locked(&pending).deliver(reply),
+            Ok(Some(reply)) => pending.lock().deliver(reply),
             Ok(None) => break,
             Err(e) => {
                 tracing::debug!(error = %e, "lab connection broke");
@@ -213,7 +209,7 @@ async fn read_replies(mut socket: OwnedReadHalf, pending: Arc<Mutex<Pending>>) {
             }
         }
     }
-    let mut pending = locked(&pending);
+    let mut pending = pending.lock();
     // Dropping the senders wakes every caller and ends every stream.
     pending.closed = true;
     pending.answers.clear();

@@ -30,9 +30,9 @@ use crate::files::{Attached, DiskFacts};
 
 /// Size of the answer buffer in bytes. Answers have at most a few hundred bytes, but some exceed
 /// the structure's own size.
-const ANSWER: usize = 4096;
+const INFO_BUFFER_SIZE: usize = 4096;
 /// Maximum number of changed ranges per query.
-const RANGES: u32 = 4096;
+const MAX_RANGES: u32 = 4096;
 /// `PROVIDER_SUBTYPE` of a fixed disk.
 const FIXED: u32 = 2;
 
@@ -45,7 +45,7 @@ pub struct VirtualDisk {
 
 /// Memory for one answer, aligned like its structure.
 #[repr(C, align(8))]
-struct Answer([u8; ANSWER]);
+struct Answer([u8; INFO_BUFFER_SIZE]);
 
 impl VirtualDisk {
     /// Opens a disk. The operating system locates its parents.
@@ -90,9 +90,9 @@ impl VirtualDisk {
 
     /// Queries one type of information. Returns the complete answer and the number of valid bytes.
     fn ask(&self, version: GET_VIRTUAL_DISK_INFO_VERSION) -> io::Result<(Box<Answer>, usize)> {
-        let mut answer = Box::new(Answer([0; ANSWER]));
+        let mut answer = Box::new(Answer([0; INFO_BUFFER_SIZE]));
         answer.0[..4].copy_from_slice(&version.0.to_le_bytes());
-        let (mut size, mut used) = (ANSWER as u32, 0);
+        let (mut size, mut used) = (INFO_BUFFER_SIZE as u32, 0);
         // SAFETY: the memory is as large as `size` says and aligned as the structure; the version lies at its start.
         let asked = unsafe {
             GetVirtualDiskInformation(
@@ -104,7 +104,7 @@ impl VirtualDisk {
         };
         check(asked, "ask about", &self.path)?;
         let valid = if used == 0 { size } else { used };
-        Ok((answer, (valid as usize).min(ANSWER)))
+        Ok((answer, (valid as usize).min(INFO_BUFFER_SIZE)))
     }
 
     /// As `ask`, for types of fixed length. Returns the answer as its structure.
@@ -168,10 +168,10 @@ impl VirtualDisk {
     /// progress. The disk must then be read in full.
     pub fn changes(&self, tracking_id: &str, size: u64) -> io::Result<Vec<Range>> {
         let id = HSTRING::from(tracking_id);
-        let mut room =
-            vec![QUERY_CHANGES_VIRTUAL_DISK_RANGE::default(); RANGES as usize].into_boxed_slice();
+        let mut room = vec![QUERY_CHANGES_VIRTUAL_DISK_RANGE::default(); MAX_RANGES as usize]
+            .into_boxed_slice();
         let collected = changes::collect(size, |offset, length| {
-            let (mut count, mut processed) = (RANGES, 0);
+            let (mut count, mut processed) = (MAX_RANGES, 0);
             // SAFETY: room for as many ranges as `count` says; the id lives until the call returns.
             let asked = unsafe {
                 QueryChangesVirtualDisk(

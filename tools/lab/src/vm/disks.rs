@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use outrider_disk::{DiskChain, DiskFormat, DiskInfo, DiskKind, DiskWriter, NewDisk, ReadDisk};
 use uuid::Uuid;
@@ -11,8 +10,8 @@ use uuid::Uuid;
 use crate::control::DiskSource;
 use crate::error::LabError;
 use crate::model::{Disk, guid};
-use crate::rct::Tracker;
 use crate::shape::Device;
+use crate::vm::rct::Tracker;
 
 /// Default VHDX block size of disks that the lab creates.
 const DEFAULT_BLOCK: u32 = 2 << 20;
@@ -24,11 +23,6 @@ pub(crate) struct VmIo {
     trackers: BTreeMap<Uuid, Tracker>,
     /// DataWriteGuid of each closed leaf, as it was when the leaf was closed.
     left: BTreeMap<Uuid, Uuid>,
-}
-
-/// Locks a VM's disk content. Call it only on threads that may block.
-pub(crate) fn locked(io: &Mutex<VmIo>) -> MutexGuard<'_, VmIo> {
-    io.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl VmIo {

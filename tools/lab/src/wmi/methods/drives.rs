@@ -9,11 +9,12 @@ use uuid::Uuid;
 use super::{Call, INVALID, Outcome, WRONG_STATE};
 use crate::cluster::Cluster;
 use crate::host_path::host_path;
-use crate::jobs::JobError;
+use crate::initiator;
 use crate::model::{Busy, Disk, Power, State};
 use crate::shape::Device;
-use crate::wql::ObjectPath;
-use crate::{disks, import, initiator};
+use crate::vm::{disks, import};
+use crate::wmi::jobs::JobError;
+use crate::wmi::wql::ObjectPath;
 
 pub(super) fn add(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
     let parts = call.args.embedded_array("ResourceSettings")?;

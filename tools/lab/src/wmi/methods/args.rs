@@ -1,13 +1,13 @@
 //! Named arguments of a call, and the VM that the call concerns.
 
+use outrider_wmi::lab::wire::Refusal;
 use outrider_wmi::{Object, Value, embedded};
 use uuid::Uuid;
 
 use super::{Call, invalid};
 use crate::host_path::host_path;
 use crate::model::{Checkpoint, State, Vm};
-use crate::wql::ObjectPath;
-use outrider_wmi::lab::wire::Refusal;
+use crate::wmi::wql::ObjectPath;
 
 /// In parameters.
 #[derive(Debug, Clone)]

@@ -7,12 +7,10 @@ use uuid::Uuid;
 
 use crate::cluster::{Cluster, now};
 use crate::control::FaultKind;
-use crate::disks::{VmIo, locked};
 use crate::error::LabError;
-use crate::import;
-use crate::merge;
 use crate::model::{Checkpoint, Disk, FrozenDisk, Merge, Power, ReferencePoint, State, Vm, guid};
-use crate::truth;
+use crate::vm::disks::VmIo;
+use crate::vm::{import, merge, truth};
 
 /// Describes a checkpoint to create.
 #[derive(Debug, Clone)]
@@ -45,7 +43,7 @@ pub(crate) fn create(cluster: &Cluster, vm_id: Uuid, new: &NewCheckpoint) -> Res
         Ok::<_, LabError>((vm.io.clone(), vm.disks.clone()))
     })?;
     let frozen = {
-        let mut io = locked(&io);
+        let mut io = io.lock();
         let runs = cluster.read(|s| s.vm(vm_id).map(|vm| vm.power.holds_disks()))?;
         let made =
             freeze(&mut io, &disks, new, runs).inspect_err(|_| undo(&mut io, &disks, new, runs))?;
@@ -78,7 +76,7 @@ pub(crate) fn create(cluster: &Cluster, vm_id: Uuid, new: &NewCheckpoint) -> Res
     truth::record(cluster, vm_id, new.id, &frozen)
 }
 
-struct Made {
+struct FrozenState {
     frozen: Vec<FrozenDisk>,
     children: Vec<PathBuf>,
 }
@@ -102,8 +100,8 @@ fn freeze(
     disks: &[Disk],
     new: &NewCheckpoint,
     runs: bool,
-) -> Result<Made, LabError> {
-    let mut made = Made { frozen: Vec::new(), children: Vec::new() };
+) -> Result<FrozenState, LabError> {
+    let mut made = FrozenState { frozen: Vec::new(), children: Vec::new() };
     for disk in disks {
         let (Some(leaf), Some(child)) = (disk.leaf(), child_path(disk, new.id)) else { continue };
         if !io.close(disk.id)? {
@@ -203,7 +201,7 @@ pub(crate) fn take_out(
 /// Drops change tracking marks that no checkpoint or reference point refers to. Blocks.
 pub(crate) fn forget_marks(cluster: &Cluster, vm_id: Uuid) -> Result<(), LabError> {
     let io = cluster.read(|s| s.vm(vm_id).map(|vm| vm.io.clone()))?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let wanted: Vec<(Uuid, String)> = cluster.read(|s| {
         let vm = s.vm(vm_id)?;
         let open = vm.checkpoints.iter().flat_map(|c| &c.disks);
@@ -219,7 +217,7 @@ pub(crate) fn forget_marks(cluster: &Cluster, vm_id: Uuid) -> Result<(), LabErro
 /// VM must be off. Blocks.
 pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<(), LabError> {
     let io = cluster.read(|s| s.vm(vm_id).map(|vm| vm.io.clone()))?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let moves = cluster.change(|s| {
         let fresh = s.new_guid();
         let vm = s.vm(vm_id)?;
@@ -235,7 +233,7 @@ pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<
             let disk = vm.disk(frozen.disk)?;
             let old = disk.leaf()?.to_owned();
             let new = child_path(disk, fresh)?;
-            Some(Moved { disk: disk.id, chain: frozen.chain.clone(), old, new })
+            Some(RevertedDisk { disk: disk.id, chain: frozen.chain.clone(), old, new })
         });
         Ok(moved.collect::<Vec<_>>())
     })?;
@@ -245,7 +243,7 @@ pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<
         DiskWriter::create_child(&moved.new, frozen, None)?.close()?;
         io.changed(moved.disk);
     }
-    if !cluster.read(|s| s.ails(Some(vm_id), None, |k| *k == FaultKind::IdsSurviveApply)) {
+    if !cluster.read(|s| s.has_fault(Some(vm_id), None, |k| *k == FaultKind::IdsSurviveApply)) {
         io.forget_all();
     }
     cluster.change_vm(vm_id, |vm| {
@@ -263,7 +261,7 @@ pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<
 }
 
 /// A disk that continues from another file.
-struct Moved {
+struct RevertedDisk {
     disk: Uuid,
     /// The files that it continues from, base first.
     chain: Vec<PathBuf>,

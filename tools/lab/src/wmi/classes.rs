@@ -1,23 +1,22 @@
-//! The WMI classes: instances, object paths and associations, as the facts describe them.
+//! The WMI classes: instances, object paths and associations.
 
 mod cluster;
 mod devices;
-mod facts;
+mod status;
 mod virtualization;
-
-use outrider_wmi::lab::wire::Refusal;
-use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_HGS, NS_STORAGE, NS_VIRTUALIZATION, Object};
 
 pub(crate) use cluster::{group_objects, nodes};
 pub(crate) use devices::{image_path, port_path, switch_of};
-pub(crate) use facts::summary_of;
+use outrider_wmi::lab::wire::Refusal;
+use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_HGS, NS_STORAGE, NS_VIRTUALIZATION, Object};
+pub(crate) use status::summary_of;
 pub(crate) use virtualization::{
     checkpoint_path, computer_system, disk_path, job_path, planned_system, reference_point_path,
     system_path,
 };
 
 use crate::model::State;
-use crate::wql::{ObjectPath, Query};
+use crate::wmi::wql::{ObjectPath, Query};
 
 /// All instances of a class that the providers of `host` return.
 fn instances(
@@ -31,7 +30,7 @@ fn instances(
     } else if namespace.eq_ignore_ascii_case(NS_CLUSTER) {
         cluster::instances(state, class)
     } else if namespace.eq_ignore_ascii_case(NS_CIM) {
-        facts::windows(state, host, class)
+        status::windows(state, host, class)
     } else if namespace.eq_ignore_ascii_case(NS_HGS) {
         state.hosts.get(host).and_then(|h| devices::guardians(h, class))
     } else if namespace.eq_ignore_ascii_case(NS_STORAGE) {

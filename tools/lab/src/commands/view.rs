@@ -10,9 +10,9 @@ use crate::control::{
 };
 use crate::error::LabError;
 use crate::faults::Progress;
-use crate::hardware::Hardware;
-use crate::merge::Obstacle;
 use crate::model::{State, Vm};
+use crate::vm::hardware::Hardware;
+use crate::vm::merge::Obstacle;
 
 pub(super) fn describe(s: &State) -> LabState {
     let hosts = s.hosts.iter().map(|(name, h)| HostState {
@@ -27,7 +27,7 @@ pub(super) fn describe(s: &State) -> LabState {
         realm: s.realm.clone(),
         hosts: hosts.collect(),
         vms,
-        checkpoint_on_migration: s.switch,
+        checkpoint_on_migration: s.checkpoint_on_migration,
         planned: s.planned.values().map(|vm| (vm.host.clone(), vm.name.clone())).collect(),
     }
 }

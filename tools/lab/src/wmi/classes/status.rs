@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::virtualization::{RASD, SASD, datetime};
 use crate::model::{Disk, Power, State, Vm, guid};
 use crate::shape::Device;
-use crate::wql::path_of;
+use crate::wmi::wql::path_of;
 
 /// Integration components of a VM.
 pub(super) const COMPONENTS: [&str; 6] = [
@@ -25,8 +25,8 @@ pub(super) fn windows(state: &State, host: &str, class: &str) -> Option<Vec<Obje
     Some(if is("Win32_OperatingSystem") {
         vec![
             Object::new("Win32_OperatingSystem", "Win32_OperatingSystem=@")
-                .with("BuildNumber", state.around.build(host).to_string())
-                .with("Version", format!("10.0.{}", state.around.build(host)))
+                .with("BuildNumber", state.shape.build(host).to_string())
+                .with("Version", format!("10.0.{}", state.shape.build(host)))
                 .with("Caption", "Microsoft Windows Server")
                 .with("CSName", host)
                 .with("LastBootUpTime", datetime(state.hosts.get(host).map_or(0, |h| h.started))),

@@ -50,15 +50,15 @@ pub(crate) fn byte(byte: u8) -> Value {
     Value::UInt(byte.into())
 }
 
-/// The equipment that a host offers to VMs.
+/// The resources that a host offers to VMs.
 #[derive(Debug, Clone)]
-pub(crate) struct Equipment {
+pub(crate) struct HostResources {
     pub(crate) switches: Vec<Switch>,
     pub(crate) versions: Vec<String>,
     pub(crate) guardians: Vec<Guardian>,
 }
 
-impl Equipment {
+impl HostResources {
     /// The host's own guardian, and a switch that has the same name on all hosts but a different
     /// GUID on each.
     pub(crate) fn of(host: &str) -> Self {
@@ -243,7 +243,7 @@ impl Vm {
             ));
         }
         let tpm = hardware.security.as_ref().filter(|s| s.tpm)?;
-        let opens = |g: &Guardian| host.equipment.guardians.contains(g);
+        let opens = |g: &Guardian| host.resources.guardians.contains(g);
         (!tpm.guardians.iter().any(opens)).then(|| {
             format!(
                 "'{}' failed to start: The key protector for the virtual machine could not be unwrapped. Details are \
@@ -268,16 +268,16 @@ impl Vm {
         let mut problems = Vec::new();
         for nic in &self.hardware.nics {
             let Some(port) = nic.port.as_ref().filter(|p| p.enabled) else { continue };
-            if !host.equipment.switches.iter().any(|s| s.id == port.switch) {
+            if !host.resources.switches.iter().any(|s| s.id == port.switch) {
                 problems.push((
-                    crate::classes::port_path(self.id, nic),
+                    crate::wmi::classes::port_path(self.id, nic),
                     format!("Could not find Ethernet switch '{}'.", port.name),
                 ));
             }
         }
         if let Some(image) = self.hardware.missing_image() {
             problems.push((
-                crate::classes::image_path(self.id, &self.hardware),
+                crate::wmi::classes::image_path(self.id, &self.hardware),
                 format!(
                     "Virtual CD/DVD disk '{}': the system cannot find the file specified.",
                     image.display()
@@ -291,14 +291,14 @@ impl Vm {
         ] {
             if let Some(root) = root.as_ref().filter(|r| !r.exists()) {
                 problems.push((
-                    crate::classes::checkpoint_path(self.id),
+                    crate::wmi::classes::checkpoint_path(self.id),
                     format!("The {what} '{}' does not exist or cannot be reached.", root.display()),
                 ));
             }
         }
         for missing in self.checkpoints.iter().filter(|c| c.missing) {
             problems.push((
-                crate::classes::checkpoint_path(missing.id),
+                crate::wmi::classes::checkpoint_path(missing.id),
                 format!("The checkpoint '{}' is missing its configuration file.", missing.name),
             ));
         }
@@ -315,12 +315,12 @@ impl Hardware {
 /// Applies a test's settings to a VM.
 pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), LabError> {
     let host = s.vm(id)?.host.clone();
-    let equipment = s.host_mut(&host)?.equipment.clone();
+    let resources = s.host_mut(&host)?.resources.clone();
     let mut nics = Vec::new();
     for (at, nic) in setup.nics.iter().enumerate() {
         let port = match &nic.switch {
             Some(name) => {
-                let found = equipment.switch(name);
+                let found = resources.switch(name);
                 let found = found.ok_or_else(|| LabError::unknown("switch", name))?;
                 Some(Port { switch: found.id, name: found.name.clone(), enabled: true })
             }
@@ -342,7 +342,7 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
         vm.hardware.drives = vec![Drive { id: drive, location, image: Some(image.clone()) }];
     }
     if setup.tpm {
-        let guardians = equipment.guardians.iter().take(1).cloned().collect();
+        let guardians = resources.guardians.iter().take(1).cloned().collect();
         vm.hardware.security = Some(Security { tpm: true, shielded: false, guardians });
     }
     vm.hardware.snapshot_root.clone_from(&setup.snapshot_root);
@@ -357,7 +357,7 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
         vm.group.anti_affinity.clone_from(&group.anti_affinity);
         vm.group.preferred_owners.clone_from(&group.preferred_owners);
     }
-    crate::import::write_vm_files(vm)?;
+    crate::vm::import::write_vm_files(vm)?;
     s.announce_vm(id);
     Ok(())
 }
@@ -366,18 +366,18 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
 pub(crate) fn set_up_host(s: &mut State, name: &str, setup: &HostSetup) -> Result<(), LabError> {
     let mut guardians = Vec::new();
     for from in &setup.guardians_of {
-        guardians.extend(s.host_mut(from)?.equipment.guardians.iter().cloned());
+        guardians.extend(s.host_mut(from)?.resources.guardians.iter().cloned());
     }
     let host = s.host_mut(name)?;
     if let Some(switches) = &setup.switches {
-        host.equipment.switches = switches.iter().map(|s| switch(name, s)).collect();
+        host.resources.switches = switches.iter().map(|s| switch(name, s)).collect();
     }
     if let Some(versions) = &setup.versions {
-        host.equipment.versions.clone_from(versions);
+        host.resources.versions.clone_from(versions);
     }
     for guardian in guardians {
-        if !host.equipment.guardians.contains(&guardian) {
-            host.equipment.guardians.push(guardian);
+        if !host.resources.guardians.contains(&guardian) {
+            host.resources.guardians.push(guardian);
         }
     }
     Ok(())

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::classes;
 use crate::cluster::{Cluster, now};
-use crate::disks;
 use crate::error::LabError;
-use crate::hardware::{GroupSettings, Hardware};
-use crate::jobs::JobError;
 use crate::model::{CREATED, Checkpoint, DELETED, Disk, FrozenDisk, Power, State, Vm, guid};
 use crate::shape::{Device, Shape};
+use crate::vm::disks;
+use crate::vm::hardware::{GroupSettings, Hardware};
+use crate::wmi::classes;
+use crate::wmi::jobs::JobError;
 
 /// Maximum size of a definition file in bytes.
 const MAX_DEFINITION: u64 = 1 << 20;
@@ -393,7 +393,7 @@ pub(crate) fn validate(
         let vm = s.planned.get(&id)?;
         let host = s.hosts.get(&vm.host)?;
         let mut problems = vm.device_problems(host);
-        if !host.equipment.versions.contains(&vm.version) {
+        if !host.resources.versions.contains(&vm.version) {
             let text =
                 format!("Configuration version '{}' is not supported on this host.", vm.version);
             problems.push((classes::checkpoint_path(vm.id), text));

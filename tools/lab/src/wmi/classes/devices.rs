@@ -3,9 +3,9 @@
 use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
-use crate::hardware::{Drive, Hardware, Nic, Security};
 use crate::model::{Host, Vm, guid};
-use crate::wql::path_of;
+use crate::vm::hardware::{Drive, Hardware, Nic, Security};
+use crate::wmi::wql::path_of;
 
 pub(super) const PORT: &str = "Msvm_SyntheticEthernetPortSettingData";
 pub(super) const CONNECTION: &str = "Msvm_EthernetPortAllocationSettingData";
@@ -31,7 +31,7 @@ pub(crate) fn switch_of(path: &str) -> Option<Uuid> {
 }
 
 pub(super) fn switches(host: &Host) -> Vec<Object> {
-    let switch = |s: &crate::hardware::Switch| {
+    let switch = |s: &crate::vm::hardware::Switch| {
         Object::new(SWITCH, switch_path(s.id))
             .with("CreationClassName", SWITCH)
             .with("Name", guid(s.id))
@@ -39,7 +39,7 @@ pub(super) fn switches(host: &Host) -> Vec<Object> {
             .with("HealthState", 5_u16)
             .with("EnabledState", 2_u16)
     };
-    host.equipment.switches.iter().map(switch).collect()
+    host.resources.switches.iter().map(switch).collect()
 }
 
 /// Object path of an adapter's settings.
@@ -135,13 +135,13 @@ pub(super) fn definitions(host: &Host) -> Vec<Object> {
     let isolation =
         settings(VSSD, "Microsoft:Definition\\VirtualSystem\\GuestStateIsolationType\\1")
             .with("GuestStateIsolationType", 1_u32);
-    host.equipment.versions.iter().map(version).chain([isolation]).collect()
+    host.resources.versions.iter().map(version).chain([isolation]).collect()
 }
 
 /// `root\Microsoft\Windows\Hgs`.
 pub(super) fn guardians(host: &Host, class: &str) -> Option<Vec<Object>> {
     if class.eq_ignore_ascii_case("MSFT_HgsGuardian") {
-        return Some(host.equipment.guardians.iter().map(|g| g.object(true)).collect());
+        return Some(host.resources.guardians.iter().map(|g| g.object(true)).collect());
     }
     // Its methods are static: callers address the class, not an instance.
     class

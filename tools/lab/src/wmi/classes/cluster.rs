@@ -6,7 +6,7 @@ use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
 use crate::model::{Host, Power, State, Vm, guid};
-use crate::wql::path_of;
+use crate::wmi::wql::path_of;
 
 /// The hosts as they appear in the cluster database.
 pub(crate) fn nodes(state: &State) -> Vec<Object> {
@@ -20,12 +20,12 @@ pub(crate) fn nodes(state: &State) -> Vec<Object> {
         keyed("MSCluster_Node", name)
             .with("Id", id.to_string())
             .with("State", up_down_paused)
-            .with("StatusInformation", state.around.node_status(name))
+            .with("StatusInformation", state.shape.node_status(name))
             .with(
                 "NodeDrainStatus",
-                state.around.drain_status(name).unwrap_or(if host.paused { 2 } else { 0 }),
+                state.shape.drain_status(name).unwrap_or(if host.paused { 2 } else { 0 }),
             )
-            .with("BuildNumber", state.around.build(name))
+            .with("BuildNumber", state.shape.build(name))
     };
     numbered.map(node).collect()
 }
@@ -58,13 +58,13 @@ pub(super) fn instances(state: &State, class: &str) -> Option<Vec<Object>> {
                 let path = csv.path.display().to_string();
                 keyed("MSCluster_ClusterSharedVolume", &path)
                     .with("VolumeName", format!("{}\\", volume_path(&csv.name)))
-                    .with("FaultState", state.around.csvs.get(&csv.name).copied().unwrap_or(0))
+                    .with("FaultState", state.shape.csvs.get(&csv.name).copied().unwrap_or(0))
                     .with("BackupState", 0_u32)
                     .with("VolumeOffset", 0_u64)
             })
             .collect(),
         "mscluster_network" => state
-            .around
+            .shape
             .networks
             .iter()
             .map(|network| {
@@ -135,7 +135,7 @@ fn keyed(class: &str, name: &str) -> Object {
 
 fn cluster(state: &State) -> Object {
     keyed("MSCluster_Cluster", &state.realm)
-        .with("ClusterFunctionalLevel", state.around.functional_level)
+        .with("ClusterFunctionalLevel", state.shape.functional_level)
         .with("ClusterUpgradeVersion", 8_u32)
         .with("BackupInProgress", 0_u32)
 }

@@ -1,6 +1,6 @@
 //! Guests that write to their disks. Positions and content depend only on a seed.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -8,16 +8,15 @@ use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::control::GuestWrite;
-use crate::disks::locked;
 use crate::error::LabError;
 use crate::model::{Disk, Power};
 use crate::shape::Device;
 
 /// A reproducible stream of random numbers (SplitMix64). They need not be unpredictable.
 #[derive(Debug, Clone)]
-pub(crate) struct Chance(u64);
+pub(crate) struct SeededRng(u64);
 
-impl Chance {
+impl SeededRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -54,10 +53,10 @@ pub(crate) fn fill(seed: u64, offset: u64, buf: &mut [u8]) {
     while done < buf.len() {
         let at = offset + done as u64;
         let number = at / BLOCK;
-        let mut chance = Chance::new(seed ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
+        let mut rng = SeededRng::new(seed ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
         let (noise, text) = block.split_at_mut(BLOCK as usize / 2);
         for word in noise.chunks_exact_mut(8) {
-            word.copy_from_slice(&chance.next().to_le_bytes());
+            word.copy_from_slice(&rng.next().to_le_bytes());
         }
         let line = format!("guest {seed:016x} wrote block {number:012x}\n");
         for part in text.chunks_mut(line.len()) {
@@ -72,14 +71,14 @@ pub(crate) fn fill(seed: u64, offset: u64, buf: &mut [u8]) {
 
 /// The pieces of a write, as disk position, offset and length.
 fn pieces(write: &GuestWrite, sizes: &[u64]) -> Vec<(usize, u64, u64)> {
-    let mut chance = Chance::new(write.seed);
+    let mut rng = SeededRng::new(write.seed);
     let candidates: Vec<usize> =
         (0..sizes.len()).filter(|i| sizes[*i] > 0 && write.disk.is_none_or(|d| d == *i)).collect();
     let mut out = Vec::new();
     let mut left = write.bytes;
     let mut place = 0;
     while left > 0 && !candidates.is_empty() {
-        let disk = candidates[chance.below(candidates.len() as u64) as usize];
+        let disk = candidates[rng.below(candidates.len() as u64) as usize];
         let (start, window) = write.window.unwrap_or((0, sizes[disk]));
         let window = window.min(sizes[disk].saturating_sub(start));
         if window == 0 {
@@ -88,7 +87,7 @@ fn pieces(write: &GuestWrite, sizes: &[u64]) -> Vec<(usize, u64, u64)> {
         let (offset, room) = if write.sequential {
             (place % window, window - place % window)
         } else {
-            let offset = chance.below(window.div_ceil(BLOCK)) * BLOCK;
+            let offset = rng.below(window.div_ceil(BLOCK)) * BLOCK;
             (offset, window - offset)
         };
         let len = left.min(PIECE).min(room);
@@ -114,7 +113,7 @@ pub(crate) fn apply_log(
         }
         Ok((vm.io.clone(), vm.disks.clone()))
     })?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let sizes: Vec<u64> = disks.iter().map(|d| if d.is_virtual() { d.size } else { 0 }).collect();
     let all = GuestWrite { disk: None, ..GuestWrite::scattered("", bytes, seed) };
     let mut written = 0;
@@ -168,11 +167,11 @@ fn write_pieces(
         })?;
         match of_host {
             Some(disk) => {
-                let mut session = disk.session.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut session = disk.session.lock();
                 let written = session.write(disk.lun, *offset, part);
                 written.map_err(LabError::io("write to the iSCSI disk", &disk.serial))?;
             }
-            None => locked(&io).write(disk, *offset, part)?,
+            None => io.lock().write(disk, *offset, part)?,
         }
         written += len;
     }

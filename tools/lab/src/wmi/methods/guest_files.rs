@@ -11,7 +11,7 @@ use outrider_wmi::{Object, Value};
 use super::{Call, Outcome};
 use crate::cluster::Cluster;
 use crate::host_path::host_path;
-use crate::jobs::JobError;
+use crate::wmi::jobs::JobError;
 
 pub(super) fn copy(
     cluster: &Arc<Cluster>,

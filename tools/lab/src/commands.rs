@@ -8,22 +8,15 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::Value as Json;
 use uuid::Uuid;
+pub(crate) use vms::replace_file;
 
-use crate::checkpoint;
 use crate::cluster::Cluster;
 use crate::control::Command;
-use crate::disks::locked;
 use crate::error::LabError;
 use crate::gate::Gate;
-use crate::guest;
-use crate::hardware;
 use crate::host;
-use crate::import;
-use crate::migrate;
 use crate::model::Power;
-use crate::truth;
-
-pub(crate) use vms::replace_file;
+use crate::vm::{checkpoint, guest, hardware, import, migrate, truth};
 
 /// A refusal in a reply.
 #[derive(Debug, Serialize, serde::Deserialize)]
@@ -33,14 +26,14 @@ pub(crate) struct CommandError {
 }
 
 /// The reply to a control client, and whether the lab stops after sending it.
-pub(crate) struct Answered {
+pub(crate) struct ControlReply {
     pub(crate) value: Json,
     pub(crate) end: bool,
 }
 
 /// Executes a command of a control client. The work continues if the client disconnects; only waits
 /// end with it.
-pub(crate) async fn answer(cluster: &Arc<Cluster>, command: Json) -> Answered {
+pub(crate) async fn answer(cluster: &Arc<Cluster>, command: Json) -> ControlReply {
     let mut end = false;
     let result = match serde_json::from_value::<Command>(command) {
         Ok(Command::Wait { condition, deadline_ms }) => {
@@ -54,7 +47,7 @@ pub(crate) async fn answer(cluster: &Arc<Cluster>, command: Json) -> Answered {
             let inner = cluster.clone();
             let work = cluster.tasks.spawn(async move {
                 tokio::select! {
-                    result = obey(&inner, command) => result,
+                    result = execute(&inner, command) => result,
                     () = inner.cancel.cancelled() => Err(LabError::Ending),
                 }
             });
@@ -67,14 +60,14 @@ pub(crate) async fn answer(cluster: &Arc<Cluster>, command: Json) -> Answered {
         message: e.to_string(),
     });
     // Results consist of plain maps and lists, so this cannot fail.
-    Answered { value: serde_json::to_value(result).unwrap_or(Json::Null), end }
+    ControlReply { value: serde_json::to_value(result).unwrap_or(Json::Null), end }
 }
 
 fn json(value: impl Serialize) -> Result<Json, LabError> {
     serde_json::to_value(value).map_err(|e| LabError::Config(e.to_string()))
 }
 
-async fn obey(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabError> {
+async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabError> {
     let id_of = |vm: &str| cluster.read(|s| s.find_vm(vm).map(|vm| vm.id));
     match command {
         Command::State => json(cluster.read(view::describe)),
@@ -132,8 +125,8 @@ async fn obey(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabError
         }
         Command::ShapeHost { host, shape } => json(cluster.change(|s| {
             s.host_mut(&host)?;
-            s.around.change_host(&host, &shape);
-            let was = crate::classes::nodes(s)
+            s.shape.change_host(&host, &shape);
+            let was = crate::wmi::classes::nodes(s)
                 .iter()
                 .find(|n| n.str("Name") == Some(host.as_str()))
                 .and_then(|n| n.u64("State"))
@@ -143,18 +136,18 @@ async fn obey(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabError
             Ok::<_, LabError>(())
         })?),
         Command::ShapeCluster { functional_level } => {
-            cluster.change(|s| s.around.functional_level = functional_level);
+            cluster.change(|s| s.shape.functional_level = functional_level);
             json(())
         }
         Command::ShapeNetworks { networks } => {
-            cluster.change(|s| s.around.networks = networks);
+            cluster.change(|s| s.shape.networks = networks);
             json(())
         }
         Command::ShapeCsv { csv, fault_state } => json(cluster.change(|s| {
             if s.csvs.iter().all(|c| c.name != csv) {
                 return Err(LabError::unknown("CSV", &csv));
             }
-            s.around.csvs.insert(csv, fault_state);
+            s.shape.csvs.insert(csv, fault_state);
             Ok(())
         })?),
         Command::GuestWrite(write) => guest::write(cluster, write).await.and_then(json),
@@ -195,7 +188,7 @@ async fn obey(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabError
         }
         Command::RestartWmi { host } => json(host::restart_wmi(cluster, &host)?),
         Command::SetCheckpointOnMigration(switch) => {
-            cluster.change(|s| s.switch = switch);
+            cluster.change(|s| s.checkpoint_on_migration = switch);
             json(())
         }
         Command::TruthList { vm } => {
@@ -223,7 +216,7 @@ async fn obey(cluster: &Arc<Cluster>, command: Command) -> Result<Json, LabError
             let id = id_of(&vm)?;
             on_disks(cluster, move |c| {
                 let io = c.read(|s| s.vm(id).map(|vm| vm.io.clone()))?;
-                locked(&io).forget_all();
+                io.lock().forget_all();
                 Ok(())
             })
             .await
@@ -283,7 +276,7 @@ async fn power(cluster: &Arc<Cluster>, id: Uuid, wanted: Power) -> Result<Json, 
 pub(crate) async fn close_all(cluster: &Arc<Cluster>) -> Result<(), LabError> {
     on_disks(cluster, |c| {
         let all: Vec<_> = c.read(|s| s.vms.values().map(|vm| vm.io.clone()).collect());
-        all.iter().try_for_each(|io| locked(io).close_all())
+        all.iter().try_for_each(|io| io.lock().close_all())
     })
     .await
 }

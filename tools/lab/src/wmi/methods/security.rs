@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{Call, DONE, INVALID, Outcome};
 use crate::cluster::Cluster;
-use crate::hardware::{Security, byte};
+use crate::vm::hardware::{Security, byte};
 
 /// The value for a VM without a key protector.
 const NONE: [u8; 4] = [0, 0, 0, 4];
@@ -44,7 +44,7 @@ fn read(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
     let Some(guardians) = Security::read(&call.args.bytes("Bytes")) else {
         return Ok(Outcome::code(INVALID));
     };
-    let held = cluster.read(|s| s.hosts.get(&call.host).map(|h| h.equipment.guardians.clone()));
+    let held = cluster.read(|s| s.hosts.get(&call.host).map(|h| h.resources.guardians.clone()));
     let held = held.unwrap_or_default();
     let objects: Vec<Object> = guardians.iter().map(|g| g.object(held.contains(g))).collect();
     let embedded = |o: &Object| Value::Object(Box::new(o.clone()));

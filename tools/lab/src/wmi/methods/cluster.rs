@@ -7,14 +7,14 @@ use outrider_wmi::lab::wire::Refusal;
 use uuid::Uuid;
 
 use super::{Call, Outcome, invalid};
-use crate::classes;
 use crate::cluster::Cluster;
 use crate::control::MigrationKind;
 use crate::error::LabError;
-use crate::hardware::GroupSettings;
 use crate::host;
-use crate::migrate;
 use crate::model::{CREATED, DELETED, Power, State, Vm};
+use crate::vm::hardware::GroupSettings;
+use crate::vm::migrate;
+use crate::wmi::classes;
 
 /// ERROR_INVALID_PARAMETER, ERROR_GROUP_NOT_FOUND, ERROR_OBJECT_ALREADY_EXISTS.
 const BAD_PARAMETER: u32 = 87;

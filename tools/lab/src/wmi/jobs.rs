@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use crate::classes;
 use crate::cluster::{Cluster, now};
 use crate::control::FaultKind;
 use crate::error::LabError;
 use crate::model::{Busy, State, guid};
+use crate::wmi::classes;
 
 pub(crate) const RUNNING: u16 = 4;
 pub(crate) const COMPLETED: u16 = 7;
@@ -60,7 +60,7 @@ impl From<LabError> for JobError {
 }
 
 /// A started job: its reference, and a signal of its end.
-pub(crate) struct Started {
+pub(crate) struct StartedJob {
     pub(crate) id: Uuid,
     pub(crate) done: oneshot::Receiver<()>,
 }
@@ -104,7 +104,7 @@ impl State {
         let Some(job) = self.jobs.get(&id) else { return };
         let (vm, host, method) = (job.vm, job.host.clone(), job.method.clone());
         let warned = self
-            .strike(vm, Some(&host), |k| {
+            .trigger_fault(vm, Some(&host), |k| {
                 (matches!(k, FaultKind::JobWarns { .. }) && k.is_about(&method)).then_some(())
             })
             .is_some();
@@ -138,7 +138,7 @@ impl Cluster {
         self: &Arc<Self>,
         id: Uuid,
         work: impl FnOnce(&Arc<Self>) -> Result<Vec<String>, JobError> + Send + 'static,
-    ) -> Started {
+    ) -> StartedJob {
         let (sender, done) = oneshot::channel();
         let cluster = self.clone();
         self.tasks.spawn(async move {
@@ -146,7 +146,7 @@ impl Cluster {
             let failure = cluster.change(|s| {
                 let job = s.jobs.get(&id)?;
                 let (vm, host, method) = (job.vm, job.host.clone(), job.method.clone());
-                s.strike(vm, Some(&host), |k| match k {
+                s.trigger_fault(vm, Some(&host), |k| match k {
                     FaultKind::JobFails { code, description, .. } if k.is_about(&method) => {
                         let code = u16::try_from(*code).unwrap_or(32768);
                         Some(JobError::new(code, description.clone()))
@@ -168,7 +168,7 @@ impl Cluster {
                 let job = s.jobs.get(&id).map(|j| (j.vm, j.host.clone(), j.method.clone()));
                 s.end_job(id, result);
                 let forgotten = job.and_then(|(vm, host, method)| {
-                    s.strike(vm, Some(&host), |k| {
+                    s.trigger_fault(vm, Some(&host), |k| {
                         (matches!(k, FaultKind::JobVanishes { .. }) && k.is_about(&method))
                             .then_some(())
                     })
@@ -186,7 +186,7 @@ impl Cluster {
                 () = cluster.cancel.cancelled() => {}
             }
         });
-        Started { id, done }
+        StartedJob { id, done }
     }
 }
 

@@ -6,12 +6,13 @@ use outrider_wmi::lab::wire::Refusal;
 use uuid::Uuid;
 
 use super::{Call, IN_USE, INVALID, Outcome, WRONG_STATE};
-use crate::checkpoint::{self, NewCheckpoint};
-use crate::classes;
 use crate::cluster::Cluster;
 use crate::control::FaultKind;
-use crate::jobs::JobError;
 use crate::model::{Busy, Power, State, Vm};
+use crate::vm::checkpoint;
+use crate::vm::checkpoint::NewCheckpoint;
+use crate::wmi::classes;
+use crate::wmi::jobs::JobError;
 
 /// SnapshotType of a backup checkpoint.
 const RECOVERY: u64 = 32768;
@@ -51,7 +52,7 @@ fn guest_refuses(vm: &Vm) -> Option<JobError> {
 fn create(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
     let settings = call.args.embedded("SnapshotSettings")?;
     // Server 2016 does not have this property.
-    let old = cluster.read(|s| s.around.build(&call.host)) < 15_063;
+    let old = cluster.read(|s| s.shape.build(&call.host)) < 15_063;
     if old && settings.as_ref().is_some_and(|s| s.iter().any(|(name, _)| name == "GuestBackupType"))
     {
         return Ok(Outcome::code(INVALID));
@@ -177,7 +178,7 @@ fn convert(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
         let id = cluster.change(State::new_guid);
         checkpoint::remove(cluster, vm, checkpoint, Some(id))?;
         let silent = cluster.change(|s| {
-            s.strike(Some(vm), Some(&host), |k| {
+            s.trigger_fault(Some(vm), Some(&host), |k| {
                 (matches!(k, FaultKind::NullResult { .. }) && k.is_about(&method)).then_some(())
             })
         });

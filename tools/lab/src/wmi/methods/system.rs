@@ -8,15 +8,15 @@ use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
 use super::{Call, INVALID, Outcome};
-use crate::classes;
 use crate::cluster::Cluster;
-use crate::hardware::Port;
 use crate::host;
 use crate::host_path::host_path;
-use crate::import;
-use crate::jobs::JobError;
 use crate::model::{Busy, CREATED, Disk, Power, State, Vm, guid};
-use crate::wql::ObjectPath;
+use crate::vm::hardware::Port;
+use crate::vm::import;
+use crate::wmi::classes;
+use crate::wmi::jobs::JobError;
+use crate::wmi::wql::ObjectPath;
 
 const PLANNED: &str = "Msvm_PlannedComputerSystem";
 
@@ -356,7 +356,7 @@ fn modify_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
         for (_, disk, settings) in &changes {
             let path = host_resource(settings)
                 .ok_or_else(|| JobError::new(32773, "no file for the disk"))?;
-            crate::steer::replace_file(cluster, vm, *disk, &path)?;
+            crate::commands::replace_file(cluster, vm, *disk, &path)?;
         }
         Ok(Vec::new())
     })))
@@ -380,7 +380,7 @@ fn modify_planned(
     settings: &Object,
 ) -> Result<(), JobError> {
     let host = s.planned.get(&vm).and_then(|p| s.hosts.get(&p.host));
-    let switches = host.map(|h| h.equipment.switches.clone()).unwrap_or_default();
+    let switches = host.map(|h| h.resources.switches.clone()).unwrap_or_default();
     let gone = || JobError::new(32773, "no such part of the planned VM");
     let planned = s.planned.get_mut(&vm).ok_or_else(gone)?;
     let hardware = planned.hardware_of(config).ok_or_else(gone)?;

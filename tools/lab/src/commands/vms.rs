@@ -6,16 +6,15 @@ use std::sync::Arc;
 use outrider_disk::DiskChain;
 use uuid::Uuid;
 
-use crate::checkpoint::{self, NewCheckpoint};
 use crate::cluster::Cluster;
 use crate::control::{CreateVm, DiskSource};
-use crate::disks::{self, locked};
 use crate::error::LabError;
-use crate::guest::{self, Chance};
 use crate::host;
-use crate::import;
-use crate::methods::announce_new;
 use crate::model::{Busy, Disk, Power, State, SteadyGuest, Vm, guid};
+use crate::vm::checkpoint::NewCheckpoint;
+use crate::vm::guest::SeededRng;
+use crate::vm::{checkpoint, disks, guest, import};
+use crate::wmi::methods::announce_new;
 
 /// Fails while another operation is changing the VM.
 pub(super) fn idle(cluster: &Cluster, id: Uuid) -> Result<(), LabError> {
@@ -70,8 +69,8 @@ pub(super) fn create_vm(cluster: &Arc<Cluster>, new: &CreateVm) -> Result<Uuid, 
         s.host_mut(&new.host)?;
         let volume = s.csvs.iter().find(|c| c.name == new.csv).map(|c| c.path.clone());
         let volume = volume.ok_or_else(|| LabError::unknown("CSV", &new.csv))?;
-        let wanted = Chance::new(s.chance.clone().next() ^ new.seed).guid();
-        s.chance.next();
+        let wanted = SeededRng::new(s.rng.clone().next() ^ new.seed).guid();
+        s.rng.next();
         Ok::<_, LabError>((if s.vms.contains_key(&wanted) { s.new_guid() } else { wanted }, volume))
     })?;
     let folder = volume.join(folder_name(&new.name, id));
@@ -136,7 +135,7 @@ pub(super) fn add_disk(
         })
     })?;
     let disk = make_disk(cluster, &shape, place, source)?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let runs = cluster.read(|s| s.vm(id).map(|vm| vm.power.holds_disks()))?;
     if runs && let Some(leaf) = disk.leaf() {
         io.open(disk.id, leaf)?;
@@ -154,7 +153,7 @@ pub(super) fn add_disk(
 pub(super) fn remove_disk(cluster: &Cluster, id: Uuid, place: usize) -> Result<(), LabError> {
     idle(cluster, id)?;
     let io = cluster.read(|s| s.vm(id).map(|vm| vm.io.clone()))?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     cluster.change(|s| {
         let vm = s.vm_mut(id)?;
         if place >= vm.disks.len() {
@@ -177,7 +176,7 @@ pub(crate) fn replace_file(
     path: &Path,
 ) -> Result<(), LabError> {
     let io = cluster.read(|s| s.vm(id).map(|vm| vm.io.clone()))?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let info = disks::info(path)?;
     let was_open = io.close(disk)?;
     io.forget(disk);
@@ -239,7 +238,7 @@ pub(super) fn resize_disk(
     let Some(old) = disk.leaf().map(Path::to_owned) else { return Ok(()) };
     let io = cluster.read(|s| s.vm(id).map(|vm| vm.io.clone()))?;
     {
-        let mut io = locked(&io);
+        let mut io = io.lock();
         let was_open = io.close(disk.id)?;
         let grown = disks::grow(&old, size);
         io.forget(disk.id);
@@ -275,7 +274,7 @@ pub(super) async fn guest_rate(
     cluster.change(|s| s.vm_mut(id).map(|vm| vm.steady = Some(steady.clone())))?;
     let inner = cluster.clone();
     cluster.tasks.spawn(async move {
-        let _says_so = steady.stopped.drop_guard();
+        let _guard = steady.stopped.drop_guard();
         if let Err(e) = guest::write_steadily(&inner, id, rate, seed, &steady.stop).await {
             tracing::debug!(vm = %id, error = %e, "a guest stopped writing");
         }

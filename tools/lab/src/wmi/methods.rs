@@ -14,21 +14,21 @@ mod system;
 use std::path::Path;
 use std::sync::Arc;
 
+pub(crate) use args::Args;
 use outrider_wmi::lab::wire::Refusal;
 use outrider_wmi::{
     NS_CIM, NS_CLUSTER, NS_HGS, NS_STORAGE, NS_VIRTUALIZATION, Object, Value, embedded,
 };
+pub(crate) use system::announce_new;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::control::{CallRecord, FaultKind, When};
-use crate::jobs::{self, Started};
 use crate::model::guid;
-
-pub(crate) use args::Args;
-pub(crate) use system::announce_new;
+use crate::wmi::jobs;
+use crate::wmi::jobs::StartedJob;
 
 /// Maximum number of recorded calls.
 const MAX_CALLS: usize = 100_000;
@@ -65,7 +65,7 @@ impl Outcome {
     }
 
     /// Return value 4096 and the reference to a job.
-    pub(crate) fn job(started: Started) -> Self {
+    pub(crate) fn job(started: StartedJob) -> Self {
         let mut outcome = Self::code(STARTED).with("Job", Value::Ref(jobs::path(started.id)));
         outcome.done = Some(started.done);
         outcome
@@ -119,11 +119,11 @@ async fn released(cluster: &Cluster, hold: u64) {
 async fn perform(cluster: &Arc<Cluster>, call: Call, vm: Option<Uuid>) -> Result<Object, Refusal> {
     let (delay, code) = cluster.change(|s| {
         let host = Some(call.host.as_str());
-        let delay = s.strike(vm, host, |k| match k {
+        let delay = s.trigger_fault(vm, host, |k| match k {
             FaultKind::Delay { ms, .. } if k.is_about(&call.method) => Some(*ms),
             _ => None,
         });
-        let code = s.strike(vm, host, |k| match k {
+        let code = s.trigger_fault(vm, host, |k| match k {
             FaultKind::MethodReturns { code, .. } if k.is_about(&call.method) => Some(*code),
             _ => None,
         });
@@ -177,7 +177,7 @@ async fn dispatch(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
     }
     // The provider of this host must have the object.
     let target =
-        cluster.read(|s| crate::classes::get(s, &call.host, &call.namespace, &call.path))?;
+        cluster.read(|s| crate::wmi::classes::get(s, &call.host, &call.namespace, &call.path))?;
     if is_initiator {
         return initiator::call(cluster, call, target).await;
     }
@@ -240,7 +240,7 @@ pub(crate) fn put(
     path: &str,
     properties: &[(String, Value)],
 ) -> Result<(), Refusal> {
-    let target = cluster.read(|s| crate::classes::get(s, host, namespace, path))?;
+    let target = cluster.read(|s| crate::wmi::classes::get(s, host, namespace, path))?;
     if target.class != "MSCluster_ResourceGroup" {
         return Err(invalid(path, "instances of this class cannot be written"));
     }

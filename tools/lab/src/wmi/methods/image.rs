@@ -11,10 +11,9 @@ use uuid::Uuid;
 use super::{Call, FILE_NOT_FOUND, IN_USE, INVALID, Outcome, invalid};
 use crate::cluster::Cluster;
 use crate::control::FaultKind;
-use crate::disks::locked;
 use crate::host_path::host_path;
-use crate::jobs::JobError;
 use crate::model::guid;
+use crate::wmi::jobs::JobError;
 
 /// Maximum number of ranges in one reply; the caller requests the rest with further calls.
 const RANGES_PER_CALL: usize = 64;
@@ -65,7 +64,7 @@ async fn changes(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
         Err(code) => return Ok(Outcome::code(code)),
     };
     let rejected = cluster.change(|s| {
-        s.strike(Some(frozen.vm), Some(&call.host), |k| match k {
+        s.trigger_fault(Some(frozen.vm), Some(&call.host), |k| match k {
             FaultKind::RejectIds { as_job } => Some(*as_job),
             _ => None,
         })
@@ -79,7 +78,8 @@ async fn changes(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
     }
     let changed = if rejected.is_some() {
         None
-    } else if cluster.read(|s| s.ails(Some(frozen.vm), None, |k| *k == FaultKind::HideChanges)) {
+    } else if cluster.read(|s| s.has_fault(Some(frozen.vm), None, |k| *k == FaultKind::HideChanges))
+    {
         Some(RangeSet::new())
     } else {
         tracked(cluster, &frozen, call.args.str("LimitId")).await?
@@ -100,7 +100,7 @@ async fn tracked(
     let (disk, size) = (frozen.disk, frozen.size);
     let (mark, limit) = (frozen.mark.clone(), limit.to_owned());
     cluster
-        .blocking(move || locked(&io).tracker(disk).and_then(|t| t.changes(&limit, &mark, size)))
+        .blocking(move || io.lock().tracker(disk).and_then(|t| t.changes(&limit, &mark, size)))
         .await
         .map_err(|e| invalid("GetVirtualDiskChanges", &e.to_string()))
 }
@@ -134,7 +134,7 @@ async fn settings(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
     });
     let read = cluster
         .blocking(move || {
-            let _still = io.as_deref().map(locked);
+            let _still = io.as_deref().map(parking_lot::Mutex::lock);
             describe(&path)
         })
         .await;

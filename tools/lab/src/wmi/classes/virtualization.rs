@@ -5,14 +5,14 @@ use std::path::MAIN_SEPARATOR;
 use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
-use super::devices;
-use super::facts::{self, COMPONENTS, integration, summary};
-use crate::import::{CHECKPOINT_FOLDER, VM_FOLDER};
+use super::status::{COMPONENTS, integration, summary};
+use super::{devices, status};
 use crate::initiator;
-use crate::jobs::{COMPLETED, Job, RUNNING, WARNINGS};
 use crate::model::{Checkpoint, Disk, Power, ReferencePoint, State, Vm, guid};
 use crate::shape::Device;
-use crate::wql::path_of;
+use crate::vm::import::{CHECKPOINT_FOLDER, VM_FOLDER};
+use crate::wmi::jobs::{COMPLETED, Job, RUNNING, WARNINGS};
+use crate::wmi::wql::path_of;
 
 const VSSD: &str = "Msvm_VirtualSystemSettingData";
 pub(super) const SASD: &str = "Msvm_StorageAllocationSettingData";
@@ -95,7 +95,7 @@ pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Ob
     } else if is("Msvm_SummaryInformation") {
         here().map(summary).collect()
     } else if is("Msvm_ReplicationRelationship") {
-        here().flat_map(facts::relationships).collect()
+        here().flat_map(status::relationships).collect()
     } else {
         return None;
     })
@@ -207,7 +207,7 @@ pub(crate) fn computer_system(vm: &Vm) -> Object {
         .with("ElementName", vm.name.as_str())
         .with("Caption", "Virtual Machine")
         .with("Description", "Microsoft Virtual Computer System")
-        .with("EnabledState", facts::enabled_state(vm))
+        .with("EnabledState", status::enabled_state(vm))
         .with("RequestedState", 12_u16)
         .with("HealthState", 5_u16)
         .with("OperationalStatus", vm.operational_status().to_vec())
@@ -310,8 +310,8 @@ fn disk_settings(config: Uuid, disk: &Disk, path: Option<&std::path::Path>) -> V
         .with("InstanceID", drive)
         .with("ResourceType", 17_u16)
         .with("AddressOnParent", disk.location.to_string())
-        .with("Parent", facts::controller_of(config, disk));
-    if let Some((kind, device)) = facts::device(config, disk, &drive_path) {
+        .with("Parent", status::controller_of(config, disk));
+    if let Some((kind, device)) = status::device(config, disk, &drive_path) {
         // An adapter has no drive.
         return if kind.is_empty() {
             vec![device]
@@ -355,10 +355,10 @@ fn all_parts(vm: &Vm) -> Vec<Object> {
 
 /// Drives and disks of the active settings and of every checkpoint.
 fn all_disks(vm: &Vm) -> Vec<Object> {
-    let mut out = facts::controllers(vm, vm.id);
+    let mut out = status::controllers(vm, vm.id);
     out.extend(vm.disks.iter().flat_map(|d| disk_settings(vm.id, d, d.leaf())));
     for checkpoint in &vm.checkpoints {
-        out.extend(facts::controllers(vm, checkpoint.id));
+        out.extend(status::controllers(vm, checkpoint.id));
         for frozen in &checkpoint.disks {
             let former = || Disk {
                 id: frozen.disk,

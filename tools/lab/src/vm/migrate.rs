@@ -5,17 +5,14 @@ use std::sync::Arc;
 use outrider_disk::DiskChain;
 use uuid::Uuid;
 
-use crate::checkpoint;
-use crate::classes;
 use crate::cluster::Cluster;
 use crate::config::CheckpointOnMigration;
 use crate::control::MigrationKind;
-use crate::disks::locked;
 use crate::error::LabError;
 use crate::host;
-use crate::merge;
 use crate::model::{Busy, CREATED, DELETED, Migration, Power, State};
-use crate::rct;
+use crate::vm::{checkpoint, merge, rct};
+use crate::wmi::classes;
 
 /// The cluster's error code for a group with a locked resource.
 const LOCKED: u32 = 5960;
@@ -55,7 +52,9 @@ fn begin(s: &mut State, id: Uuid, target: &str) -> Result<String, LabError> {
     if let Some((_, why)) = s.obstacle(vm) {
         return Err(LabError::refused(&vm.name, LOCKED, why));
     }
-    if s.switch == CheckpointOnMigration::Blocks && vm.recovery_checkpoint().is_some() {
+    if s.checkpoint_on_migration == CheckpointOnMigration::Blocks
+        && vm.recovery_checkpoint().is_some()
+    {
         return Err(LabError::refused(&vm.name, LOCKED, "the VM is being backed up"));
     }
     let source = vm.host.clone();
@@ -89,9 +88,9 @@ async fn go(
     }
     cluster.pause(step).await;
     let io = cluster.read(|s| s.vm(id).map(|vm| vm.io.clone()))?;
-    cluster.blocking(move || locked(&io).coarsen(rct::AFTER_MOVE)).await?;
+    cluster.blocking(move || io.lock().coarsen(rct::AFTER_MOVE)).await?;
 
-    let owner_first = cluster.change(|s| s.chance.below(2) == 0);
+    let owner_first = cluster.change(|s| s.rng.below(2) == 0);
     if owner_first {
         cluster.change(|s| hand_over_group(s, id, target))?;
         cluster.pause(step).await;
@@ -146,7 +145,7 @@ fn hand_over_vm(
     target: &str,
 ) -> Result<Option<u64>, LabError> {
     still_moving(s, id, target)?;
-    let loses = s.switch == CheckpointOnMigration::Lost;
+    let loses = s.checkpoint_on_migration == CheckpointOnMigration::Lost;
     let merge = s.next();
     let vm = s.vm_mut(id)?;
     let gone = classes::computer_system(vm);
@@ -186,7 +185,7 @@ pub(crate) fn storage(cluster: &Cluster, id: Uuid, csv: &str) -> Result<(), LabE
         s.announce_vm(id);
         Ok((io, folder))
     })?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let moved = move_disks(cluster, &mut io, id, &folder);
     cluster.change_vm(id, |vm| vm.busy = None)?;
     moved
@@ -194,7 +193,7 @@ pub(crate) fn storage(cluster: &Cluster, id: Uuid, csv: &str) -> Result<(), LabE
 
 fn move_disks(
     cluster: &Cluster,
-    io: &mut crate::disks::VmIo,
+    io: &mut crate::vm::disks::VmIo,
     id: Uuid,
     folder: &std::path::Path,
 ) -> Result<(), LabError> {
@@ -219,10 +218,10 @@ fn move_disks(
     }
     cluster.change(|s| {
         let vm = s.vm_mut(id)?;
-        crate::import::remove_vm_files(vm);
+        crate::vm::import::remove_vm_files(vm);
         vm.disks = disks;
         vm.folder = folder.to_owned();
-        crate::import::write_vm_files(vm)?;
+        crate::vm::import::write_vm_files(vm)?;
         s.announce_vm(id);
         Ok::<_, LabError>(())
     })?;

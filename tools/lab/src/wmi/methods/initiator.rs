@@ -1,10 +1,11 @@
 //! Methods of the iSCSI initiator, of its service and of its disks.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use outrider_wmi::Object;
 use outrider_wmi::lab::wire::Refusal;
+use parking_lot::Mutex;
 
 use super::{Call, DONE, Outcome, invalid};
 use crate::cluster::Cluster;

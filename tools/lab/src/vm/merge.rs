@@ -9,9 +9,9 @@ use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::control::FaultKind;
-use crate::disks::{VmIo, locked};
 use crate::error::LabError;
 use crate::model::{Merge, State, Vm};
+use crate::vm::disks::VmIo;
 
 /// Delay in milliseconds before a failed merge is retried.
 const RETRY_MS: u64 = 200;
@@ -25,7 +25,7 @@ pub(crate) enum Obstacle {
 impl State {
     /// What prevents a merge: a fault, or agents that still have one of its files open.
     pub(crate) fn merge_obstacle(&self, vm: &Vm, merge: &Merge) -> Option<Obstacle> {
-        if self.ails(Some(vm.id), Some(&vm.host), |k| *k == FaultKind::StuckMerge) {
+        if self.has_fault(Some(vm.id), Some(&vm.host), |k| *k == FaultKind::StuckMerge) {
             return Some(Obstacle::Stuck);
         }
         merge.frozen.iter().find_map(|(disk, frozen)| {
@@ -89,7 +89,7 @@ async fn run(cluster: &Arc<Cluster>, vm_id: Uuid, merge: u64) {
 
 fn merge_now(cluster: &Cluster, vm_id: Uuid, merge_id: u64) -> Result<(), LabError> {
     let io = cluster.read(|s| s.vm(vm_id).map(|vm| vm.io.clone()))?;
-    let mut io = locked(&io);
+    let mut io = io.lock();
     let merge = cluster.read(|s| {
         s.vms.get(&vm_id).and_then(|vm| vm.merges.iter().find(|m| m.id == merge_id)).cloned()
     });
