@@ -67,7 +67,7 @@ pub struct Attached {
 }
 
 /// The properties of a virtual disk that the operating system reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DiskFacts {
     /// Guest-visible size in bytes.
     pub size: u64,
@@ -112,7 +112,7 @@ impl HostFiles for PlainFiles {
     }
 }
 
-struct PlainFile(File);
+pub(crate) struct PlainFile(pub(crate) File);
 
 impl HostFile for PlainFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {

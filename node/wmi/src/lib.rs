@@ -6,6 +6,8 @@
 //! cluster). The backend cannot distinguish them: the names of classes, methods and properties, the
 //! return codes and the job objects are the same.
 //!
+//! A [`tape`] records the calls of either, and replays them.
+//!
 //! This crate does not depend on backups, Outrider's jobs, leases or storage.
 
 pub mod com;
@@ -14,6 +16,7 @@ pub mod embedded;
 pub mod files;
 pub mod lab;
 mod object;
+pub mod tape;
 pub mod virtdisk;
 
 use std::time::Duration;
@@ -45,7 +48,8 @@ pub trait Wmi: Send + Sync + 'static {
     /// Runs a WQL `SELECT` and returns the matching instances.
     async fn query(&self, namespace: &str, wql: &str) -> Result<Vec<Object>, WmiError>;
 
-    /// Reads one instance by its object path (`Class.Key="value",...`).
+    /// Reads one instance by its object path (`Class.Key="value",...`). A class name alone returns the
+    /// definition of the class: its properties, without values.
     ///
     /// # Errors
     /// [`WmiError::NotFound`] if the instance does not exist, or no longer exists.
@@ -117,7 +121,7 @@ impl EventStream {
 }
 
 /// Why a WMI request failed. A method's return code is not an error of this type.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum WmiError {
     /// `WBEM_E_NOT_FOUND`: the instance does not exist, or no longer exists.
     #[error("no WMI object {path:?} in namespace {namespace:?}")]

@@ -60,6 +60,11 @@ impl From<u16> for Value {
         Self::UInt(u64::from(n))
     }
 }
+impl From<Object> for Value {
+    fn from(object: Object) -> Self {
+        Self::Object(Box::new(object))
+    }
+}
 impl<T: Into<Value>> From<Vec<T>> for Value {
     fn from(v: Vec<T>) -> Self {
         Self::Array(v.into_iter().map(Into::into).collect())
@@ -103,6 +108,12 @@ impl Object {
     pub fn get(&self, name: &str) -> &Value {
         const NULL: &Value = &Value::Null;
         self.properties.get(&name.to_ascii_lowercase()).map_or(NULL, |(_, v)| v)
+    }
+
+    /// Whether the class has this property, with or without a value.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.properties.contains_key(&name.to_ascii_lowercase())
     }
 
     /// Names (in their first spelling) and values.
@@ -168,6 +179,15 @@ impl Value {
             Self::Int(n) => u64::try_from(*n).ok(),
             Self::Str(s) => s.parse().ok(),
             _ => None,
+        }
+    }
+
+    /// The value as an embedded instance, which providers return as an object or as text.
+    #[must_use]
+    pub fn to_instance(&self) -> Option<Object> {
+        match self {
+            Self::Object(object) => Some((**object).clone()),
+            value => crate::embedded::from_text(value.as_str()?).ok(),
         }
     }
 

@@ -59,7 +59,7 @@ async fn alarm_becomes(fabric: &Fabric, active: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_applied_checkpoint_is_detected_although_the_host_accepts_the_tracking_id() {
     let fabric = fabric().await;
-    fabric.lab.set_fault(Fault::new(FaultKind::IdsSurviveApply)).await.expect("in force");
+    fabric.lab.set_fault(outrider_lab::Quirk::IdsSurviveApply.into()).await.expect("in force");
     let checkpoint = fabric.lab.user_checkpoint(VM, "before the update").await.expect("made");
     write(&fabric, 3).await;
     back_up(&fabric, BackupKind::Full, "").await;

@@ -9,9 +9,11 @@ use crate::config::CheckpointOnMigration;
 use crate::shape::{HostShape, NetworkShape, Relation, VmShape};
 
 mod faults;
+mod quirks;
 mod state;
 
 pub use faults::{Fault, FaultKind, GateSpec, HoldSpec, WaitFor, When};
+pub use quirks::Quirk;
 pub use state::{
     CallRecord, CheckpointState, Comparison, DiskState, FileBytes, HostState, LabState,
     ReferencePointState, TruthRecord, VmState,

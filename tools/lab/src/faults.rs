@@ -2,6 +2,7 @@
 
 use uuid::Uuid;
 
+use crate::control::Quirk;
 use crate::control::{Fault, FaultKind, HoldSpec, When};
 use crate::error::LabError;
 use crate::model::State;
@@ -79,6 +80,10 @@ impl State {
         mut is: impl FnMut(&FaultKind) -> bool,
     ) -> bool {
         self.faults.iter().any(|f| f.concerns(vm, host) && is(&f.kind))
+    }
+
+    pub(crate) fn has_quirk(&self, quirk: Quirk) -> bool {
+        self.faults.iter().any(|fault| fault.kind == FaultKind::Quirk(quirk))
     }
 
     /// The free space that a CSV reports because of a fault, in bytes.

@@ -8,8 +8,9 @@ use outrider_wmi::lab::wire::Refusal;
 use uuid::Uuid;
 
 use crate::config::CsvConfig;
+use crate::control::Quirk;
 use crate::control::{FaultKind, FileBytes};
-use crate::model::State;
+use crate::model::{State, Vm};
 
 /// FaultState of a redirected CSV, and the longest read that it answers at once.
 const REDIRECTED: u32 = 1;
@@ -54,7 +55,12 @@ impl State {
             return Err(sharing());
         }
         let vm = self.vm_of_file(path);
-        if vm.is_some_and(|vm| vm.writes(path) || vm.merging(path)) {
+        let is_locked = |vm: &Vm| {
+            self.has_quirk(Quirk::FrozenFilesAreLocked)
+                && vm.power.holds_disks()
+                && vm.disks.iter().any(|d| d.chain.iter().any(|p| p == path))
+        };
+        if vm.is_some_and(|vm| vm.writes(path) || vm.merging(path) || is_locked(vm)) {
             return Err(sharing());
         }
         let vm = vm.map(|vm| vm.id);

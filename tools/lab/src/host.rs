@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, now};
 use crate::control::MigrationKind;
 use crate::error::LabError;
 use crate::model::{CREATED, MODIFIED, Power};
+use crate::vm::boot;
 use crate::vm::{migrate, rct};
 use crate::wmi::classes;
 
@@ -32,6 +33,8 @@ pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(),
     }
     match (now.holds_disks(), wanted.holds_disks()) {
         (false, true) => {
+            let boot_write =
+                if now == Power::Off { boot::first_write(cluster, vm_id) } else { None };
             let mut seen = Vec::new();
             for disk in &disks {
                 if let Some(leaf) = disk.leaf() {
@@ -39,6 +42,9 @@ pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(),
                 }
             }
             io.open_all(&disks)?;
+            if let Some(write) = boot_write {
+                write.perform(&mut io)?;
+            }
             cluster.change(|s| {
                 let vm = s.vm_mut(vm_id)?;
                 for (id, info) in seen {
@@ -61,6 +67,7 @@ pub(crate) fn power(cluster: &Cluster, vm_id: Uuid, wanted: Power) -> Result<(),
     cluster.change(|s| {
         let vm = s.vm_mut(vm_id)?;
         vm.power = wanted;
+        vm.merges_paused &= wanted != Power::Off;
         if wanted != Power::Saved {
             vm.hardware.saved_on = None;
         }

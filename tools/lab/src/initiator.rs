@@ -35,6 +35,7 @@ pub(crate) struct HostDisk {
     pub(crate) lun: u8,
     pub(crate) size: u64,
     pub(crate) offline: bool,
+    pub(crate) read_only: bool,
     pub(crate) session: Arc<Mutex<Session>>,
 }
 
@@ -66,7 +67,10 @@ impl Initiator {
         };
         let disk = |(number, disk): (&u64, &HostDisk)| {
             let object = object(DISK, "SerialNumber", &disk.serial);
-            object.with("Number", *number).with("IsOffline", disk.offline)
+            object
+                .with("Number", *number)
+                .with("IsOffline", disk.offline)
+                .with("IsReadOnly", disk.read_only)
         };
         match class {
             PORTAL if self.running => Some(self.portals.keys().map(portal).collect()),

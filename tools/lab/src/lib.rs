@@ -30,6 +30,7 @@ mod initiator;
 mod model;
 mod serve;
 mod shape;
+mod virtdisk;
 mod vm;
 mod wmi;
 
@@ -38,7 +39,8 @@ pub use config::{CheckpointOnMigration, CsvConfig, Delays, LabConfig, TruthConfi
 pub use control::{
     CallRecord, CheckpointState, Comparison, CreateVm, DiskSource, DiskState, Fault, FaultKind,
     FileBytes, GateSpec, GroupSetup, GuestWrite, HoldSpec, HostSetup, HostState, LabState,
-    MigrationKind, NicSetup, ReferencePointState, TruthRecord, VmSetup, VmState, WaitFor, When,
+    MigrationKind, NicSetup, Quirk, ReferencePointState, TruthRecord, VmSetup, VmState, WaitFor,
+    When,
 };
 pub use error::LabError;
 pub use serve::run;

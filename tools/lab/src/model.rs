@@ -144,6 +144,8 @@ pub(crate) struct Vm {
     pub(crate) current: Option<Uuid>,
     pub(crate) reference_points: Vec<ReferencePoint>,
     pub(crate) merges: Vec<Merge>,
+    /// Whether an export without storage has paused its merges.
+    pub(crate) merges_paused: bool,
     /// Its folder, with configuration files in `Virtual Machines` and `Snapshots`.
     pub(crate) folder: PathBuf,
     pub(crate) created: u64,

@@ -20,7 +20,9 @@ use crate::control::FaultKind;
 use crate::error::LabError;
 use crate::host_path::host_path;
 use crate::model::{Event, State};
+use crate::virtdisk;
 use crate::wmi::methods::{Args, Call};
+use crate::wmi::schema;
 use crate::wmi::wql::Query;
 use crate::wmi::{classes, methods};
 
@@ -271,6 +273,7 @@ impl Session {
     async fn ask(&self, host: &str, ask: Ask) -> Result<Answer, Refusal> {
         let cluster = &self.cluster;
         self.answers(host)?;
+        schema::check_request(host, &ask)?;
         match ask {
             Ask::Query { namespace, wql } => {
                 cluster.read(|s| classes::query(s, host, &namespace, &wql)).map(Answer::Objects)
@@ -332,6 +335,10 @@ impl Session {
                     Refusal::NotFound { namespace: "lab".into(), path: folder.clone() }
                 })?;
                 methods::grant(&self.cluster, &vm, &folder).map(|()| Answer::Done)
+            }
+            Ask::Attach { path } => virtdisk::attach(&self.cluster, host, host_path(&path)).await,
+            Ask::Changes { path, id } => {
+                virtdisk::changes(&self.cluster, host, &host_path(&path), &id).await
             }
             Ask::CloseFile => {
                 self.close_file();

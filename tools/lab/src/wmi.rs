@@ -3,4 +3,5 @@
 pub(crate) mod classes;
 pub(crate) mod jobs;
 pub(crate) mod methods;
+pub(crate) mod schema;
 pub(crate) mod wql;

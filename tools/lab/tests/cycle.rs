@@ -296,7 +296,7 @@ async fn a_restore_imports_realizes_becomes_clustered_and_starts() {
     let add = args(&[("VirtualMachine", id.as_str().into())]);
     let path = clusters.expect("a cluster").remove(0).path;
     let out = beta.wmi.exec_method(NS_CLUSTER, &path, "AddVirtualMachine", add).await;
-    assert_eq!(code(&out.expect("an answer")), 0);
+    assert!(!out.expect("an answer").has("ReturnValue"));
     let start = args(&[("RequestedState", 2_u32.into())]);
     let start = || {
         beta.wmi.exec_method(NS_VIRTUALIZATION, &restored.path, "RequestStateChange", start.clone())

@@ -131,6 +131,9 @@ impl Apartment {
             Ok(Err(Some(ComError::Late))) => {
                 Err(status::unreachable("not finished in time".into(), operation(what)))
             }
+            Ok(Err(Some(ComError::NoResult))) => {
+                Err(status::unreachable("the method returned no result".into(), operation(what)))
+            }
             Ok(Err(Some(ComError::Arguments(reason)))) => {
                 Err(WmiError::Invalid { what: what.to_owned(), reason })
             }
@@ -232,8 +235,7 @@ impl Com {
         // SAFETY: balanced by CoUninitialize in drop, on this thread (`Com` is not sent: it lives on its stack).
         unsafe { CoInitializeEx(None, COINIT_MULTITHREADED).ok()? };
         SECURITY.get_or_init(|| {
-            // SAFETY: no pointer is passed. The call fails if the process has already set its
-            // security, which is also fine.
+            // SAFETY: no pointer is passed.
             let set = unsafe {
                 CoInitializeSecurity(
                     None,
@@ -248,7 +250,7 @@ impl Com {
                 )
             };
             if let Err(e) = set {
-                tracing::debug!(error = %e, "COM security is as the process had it");
+                tracing::warn!(error = %e, "cannot set the COM security of the process; each proxy gets its own");
             }
         });
         Ok(Self(()))

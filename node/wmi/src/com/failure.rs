@@ -27,6 +27,8 @@ pub(super) enum ComError {
     Late,
     /// The caller stopped waiting.
     Cancelled,
+    /// The call succeeded without the results that its method declares.
+    NoResult,
     /// The arguments do not match the method's signature.
     Arguments(String),
 }

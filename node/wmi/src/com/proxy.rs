@@ -10,12 +10,23 @@ use windows::Win32::System::Rpc::{RPC_C_AUTHN_WINNT, RPC_C_AUTHZ_NONE};
 use windows::core::{IUnknown, Interface};
 
 /// Signs and encrypts the calls through a proxy. The namespace of failover clusters requires this.
+///
+/// Each interface of an object has a proxy of its own. Calls use the given one; `QueryInterface` and
+/// `Release` use that of the object's `IUnknown`.
 pub(super) fn protect(proxy: &impl Interface) -> windows::core::Result<()> {
-    let proxy: IUnknown = proxy.cast()?;
+    let raw = proxy.as_raw();
+    // SAFETY: every COM interface begins with IUnknown's methods, and `proxy` outlives the borrow.
+    if let Some(interface) = unsafe { IUnknown::from_raw_borrowed(&raw) } {
+        set_blanket(interface)?;
+    }
+    set_blanket(&proxy.cast::<IUnknown>()?)
+}
+
+fn set_blanket(proxy: &IUnknown) -> windows::core::Result<()> {
     // SAFETY: the proxy lives until the call returns; no other pointer is passed.
     unsafe {
         CoSetProxyBlanket(
-            &proxy,
+            proxy,
             RPC_C_AUTHN_WINNT,
             RPC_C_AUTHZ_NONE,
             None,

@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 use windows::Win32::System::Com::{CLSCTX_INPROC_SERVER, CoCreateInstance};
 use windows::Win32::System::Variant::VARIANT;
 use windows::Win32::System::Wmi::{
-    IEnumWbemClassObject, IWbemCallResult, IWbemClassObject, IWbemLocator, IWbemObjectTextSrc,
-    IWbemServices, WBEM_FLAG_CONNECT_USE_MAX_WAIT, WBEM_FLAG_FORWARD_ONLY,
-    WBEM_FLAG_NONSYSTEM_ONLY, WBEM_FLAG_RETURN_IMMEDIATELY, WBEM_FLAG_RETURN_WBEM_COMPLETE,
-    WBEM_FLAG_UPDATE_ONLY, WBEM_GENERIC_FLAG_TYPE, WMI_OBJ_TEXT_WMI_DTD_2_0, WbemLocator,
-    WbemObjectTextSrc,
+    IEnumWbemClassObject, IWbemClassObject, IWbemLocator, IWbemObjectTextSrc, IWbemServices,
+    WBEM_FLAG_CONNECT_USE_MAX_WAIT, WBEM_FLAG_FORWARD_ONLY, WBEM_FLAG_NONSYSTEM_ONLY,
+    WBEM_FLAG_RETURN_IMMEDIATELY, WBEM_FLAG_RETURN_WBEM_COMPLETE, WBEM_FLAG_UPDATE_ONLY,
+    WBEM_GENERIC_FLAG_TYPE, WMI_OBJ_TEXT_WMI_DTD_2_0, WbemLocator, WbemObjectTextSrc,
 };
 use windows::core::{BSTR, HSTRING, IUnknown, Interface};
 
@@ -192,7 +191,8 @@ impl Session {
         object.ok_or_else(|| failed(windows::Win32::Foundation::E_POINTER.0))
     }
 
-    /// Calls a method.
+    /// Calls a method synchronously, as Microsoft's C++ sample and Bareos do. Long operations return a
+    /// job at once, and the apartment replaces a thread whose call does not return.
     pub(super) fn exec_method(
         &self,
         path: &str,
@@ -203,28 +203,37 @@ impl Session {
         let class = self.object(class_of(path))?;
         let input = self.input(&class, method, args)?;
         let mut output: Option<IWbemClassObject> = None;
-        let mut call: Option<IWbemCallResult> = None;
-        // SAFETY: as in `query`; both results are empty before, as COM demands.
+        // A call that waited in the queue must not take effect after its caller has given up.
+        deadline.check()?;
+        // SAFETY: as in `query`; the result is empty before, as COM demands.
         unsafe {
             self.services.ExecMethod(
                 &BSTR::from(path),
                 &BSTR::from(method),
-                WBEM_FLAG_RETURN_IMMEDIATELY,
+                WBEM_FLAG_RETURN_WBEM_COMPLETE,
                 None,
                 input.as_ref(),
                 Some(&raw mut output),
-                Some(&raw mut call),
+                None,
             )?;
         }
-        // A provider within this process may have finished already.
-        let output = match (output, call) {
-            (Some(output), _) => Some(output),
-            (None, Some(call)) => finished(&call, deadline)?,
-            (None, None) => None,
-        };
         match output {
             Some(output) => self.read(&output, 0),
+            None if self.has_results(&class, method)? => Err(ComError::NoResult),
             None => Ok(Object::new("__PARAMETERS", "")),
+        }
+    }
+
+    /// Whether a method declares a return value or out parameters.
+    fn has_results(&self, class: &IWbemClassObject, method: &str) -> Result<bool, ComError> {
+        let mut signature: Option<IWbemClassObject> = None;
+        // SAFETY: COM writes the one result that is asked for; the other may be null.
+        unsafe {
+            class.GetMethod(&HSTRING::from(method), 0, std::ptr::null_mut(), &raw mut signature)?;
+        }
+        match signature {
+            Some(signature) => Ok(self.read(&signature, 0)?.iter().next().is_some()),
+            None => Ok(false),
         }
     }
 
@@ -241,21 +250,17 @@ impl Session {
         for (name, value) in properties {
             self.set(&object, name, value, &scope, 0)?;
         }
-        let mut call: Option<IWbemCallResult> = None;
-        // SAFETY: as in `query`; the result is empty before, as COM demands.
+        deadline.check()?;
+        // SAFETY: as in `query`.
         unsafe {
             self.services.PutInstance(
                 &object,
-                WBEM_GENERIC_FLAG_TYPE(WBEM_FLAG_UPDATE_ONLY.0 | WBEM_FLAG_RETURN_IMMEDIATELY.0),
+                WBEM_GENERIC_FLAG_TYPE(WBEM_FLAG_UPDATE_ONLY.0),
                 None,
-                Some(&raw mut call),
+                None,
             )?;
         }
-        // A provider within this process may have finished already.
-        match call {
-            Some(call) => finished(&call, deadline).map(drop),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Sets one property of an object in memory.
@@ -473,37 +478,6 @@ enum FetchStatus {
     Some,
     Nothing,
     End,
-}
-
-/// Waits for a running call. Uses the raw interface to poll its status, because the safe wrapper
-/// cannot distinguish "nothing yet", which is a success code, from "finished".
-fn finished(
-    call: &IWbemCallResult,
-    deadline: &Deadline<'_>,
-) -> Result<Option<IWbemClassObject>, ComError> {
-    protect_if_proxy(call);
-    let mut status = 0_i32;
-    loop {
-        deadline.check()?;
-        // SAFETY: the pointer is a counted one of the right interface; COM writes one number.
-        let asked = unsafe {
-            (Interface::vtable(call).GetCallStatus)(
-                Interface::as_raw(call),
-                POLL_INTERVAL_MS,
-                &raw mut status,
-            )
-        };
-        match asked.0 {
-            TIMED_OUT => {}
-            code if code < 0 => return Err(failed(code)),
-            _ => break,
-        }
-    }
-    if status < 0 {
-        return Err(failed(status));
-    }
-    // SAFETY: a plain call. A method without out parameters has no result object, which is not a failure.
-    Ok(unsafe { call.GetResultObject(0) }.ok())
 }
 
 /// Reads and creates the objects within an object, with their nesting depth.

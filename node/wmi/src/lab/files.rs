@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::wire::{self, Answer, Ask, Refusal, Reply, Request, Role};
-use crate::files::{HostFile, HostFiles, positional_read};
+use crate::files::{Attached, DiskFacts, HostFile, HostFiles, PlainFile, positional_read};
 
 /// How long closing a file waits for the lab's confirmation.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +39,13 @@ impl LabFiles {
         link.call(Ask::Hello(Role::Files(self.host.clone())))?;
         Ok(link)
     }
+
+    fn value<T: serde::de::DeserializeOwned>(&self, ask: Ask) -> io::Result<T> {
+        match self.link()?.call(ask)? {
+            Answer::Value(value) => Ok(serde_json::from_value(value)?),
+            _ => Err(io::Error::other("the lab gave an answer of another kind")),
+        }
+    }
 }
 
 impl HostFiles for LabFiles {
@@ -48,6 +55,18 @@ impl HostFiles for LabFiles {
         link.call(Ask::OpenFile { path: name.to_owned() })?;
         let file = File::open(path)?;
         Ok(Arc::new(LabFile { file, path: path.to_owned(), link: Mutex::new(link) }))
+    }
+
+    fn attach(&self, path: &Path) -> io::Result<Option<Attached>> {
+        let (raw, facts): (PathBuf, DiskFacts) =
+            self.value(Ask::Attach { path: unicode(path)?.to_owned() })?;
+        let file = File::open(&raw)?;
+        std::fs::remove_file(&raw)?;
+        Ok(Some(Attached { bytes: Arc::new(PlainFile(file)), facts }))
+    }
+
+    fn changes(&self, path: &Path, id: &str, _size: u64) -> io::Result<Option<Vec<(u64, u64)>>> {
+        self.value(Ask::Changes { path: unicode(path)?.to_owned(), id: id.to_owned() }).map(Some)
     }
 
     fn grant(&self, vm: uuid::Uuid, folder: &Path) -> io::Result<()> {

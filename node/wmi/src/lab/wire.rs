@@ -82,6 +82,20 @@ pub enum Ask {
         /// The folder.
         folder: String,
     },
+    /// Attaches a virtual disk. The answer is the path of a raw copy, which the client removes, and
+    /// the disk's [`DiskFacts`](crate::files::DiskFacts).
+    Attach {
+        /// Full path.
+        path: String,
+    },
+    /// Lists the changes of a virtual disk as the system's own functions do. The answer has offsets
+    /// and lengths.
+    Changes {
+        /// Full path.
+        path: String,
+        /// Change tracking id.
+        id: String,
+    },
     /// Subscribes to events.
     Subscribe {
         /// WMI namespace.

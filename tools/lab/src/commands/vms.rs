@@ -12,8 +12,9 @@ use crate::error::LabError;
 use crate::host;
 use crate::model::{Busy, Disk, Power, State, SteadyGuest, Vm, guid};
 use crate::vm::checkpoint::NewCheckpoint;
+use crate::vm::definition;
 use crate::vm::guest::SeededRng;
-use crate::vm::{checkpoint, disks, guest, import};
+use crate::vm::{checkpoint, disks, guest};
 use crate::wmi::methods::announce_new;
 
 /// Fails while another operation is changing the VM.
@@ -82,7 +83,7 @@ pub(super) fn create_vm(cluster: &Arc<Cluster>, new: &CreateVm) -> Result<Uuid, 
         let disk = make_disk(cluster, &vm, place, source)?;
         vm.disks.push(disk);
     }
-    import::write_vm_files(&vm)?;
+    definition::write_vm_files(&vm)?;
     cluster.change(|s| s.vms.insert(id, vm));
     announce_new(cluster, id);
     if new.start {
@@ -143,7 +144,7 @@ pub(super) fn add_disk(
     cluster.change(|s| {
         let vm = s.vm_mut(id)?;
         vm.disks.push(disk);
-        import::write_vm_files(vm)?;
+        definition::write_vm_files(vm)?;
         s.announce_vm(id);
         Ok(place)
     })
@@ -162,7 +163,7 @@ pub(super) fn remove_disk(cluster: &Cluster, id: Uuid, place: usize) -> Result<(
         let disk = vm.disks.remove(place);
         io.close(disk.id)?;
         io.forget(disk.id);
-        import::write_vm_files(vm)?;
+        definition::write_vm_files(vm)?;
         s.announce_vm(id);
         Ok(())
     })
@@ -190,7 +191,7 @@ pub(crate) fn replace_file(
         slot.chain = vec![path.to_owned()];
         slot.size = info.size;
         slot.disk_id = info.disk_id;
-        import::write_vm_files(vm)?;
+        definition::write_vm_files(vm)?;
         s.announce_vm(id);
         Ok(())
     })

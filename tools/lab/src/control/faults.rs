@@ -99,9 +99,8 @@ pub enum FaultKind {
         /// Whether the error is that of a job (true) or a return value (false).
         as_job: bool,
     },
-    /// Change tracking ids stay valid when a checkpoint is applied, and the discarded writes are not
-    /// reported as changes.
-    IdsSurviveApply,
+    /// Hosts behave in the other way that no source rules out.
+    Quirk(super::Quirk),
     /// Change tracking reports that nothing has changed.
     HideChanges,
     /// Events are lost without notice.

@@ -96,6 +96,11 @@ impl Session {
         Ok(())
     }
 
+    /// Reads the first sectors of a LUN.
+    pub(crate) fn read_start(&mut self, lun: u8, sectors: u8) -> io::Result<Vec<u8>> {
+        self.command(lun, &[0x28, 0, 0, 0, 0, 0, 0, 0, sectors, 0], &[])
+    }
+
     /// Repeats a command in a new connection if the target is lost.
     fn command(&mut self, lun: u8, cdb: &[u8], out: &[u8]) -> io::Result<Vec<u8>> {
         let until = Instant::now() + HOLD;

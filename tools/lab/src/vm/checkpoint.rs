@@ -6,11 +6,13 @@ use outrider_disk::DiskWriter;
 use uuid::Uuid;
 
 use crate::cluster::{Cluster, now};
-use crate::control::FaultKind;
+use crate::control::Quirk;
+use crate::vm::definition;
+
 use crate::error::LabError;
 use crate::model::{Checkpoint, Disk, FrozenDisk, Merge, Power, ReferencePoint, State, Vm, guid};
 use crate::vm::disks::VmIo;
-use crate::vm::{import, merge, truth};
+use crate::vm::{merge, truth};
 
 /// Describes a checkpoint to create.
 #[derive(Debug, Clone)]
@@ -67,7 +69,7 @@ pub(crate) fn create(cluster: &Cluster, vm_id: Uuid, new: &NewCheckpoint) -> Res
                 file_id: new.id,
                 missing: false,
             });
-            import::write_checkpoint_files(vm, new.id)?;
+            definition::write_checkpoint_files(vm, new.id)?;
             s.announce_vm(vm_id);
             Ok::<_, LabError>(())
         })?;
@@ -194,7 +196,7 @@ pub(crate) fn take_out(
     }
     let frozen = gone.disks.into_iter().map(|d| (d.disk, d.path)).collect();
     vm.merges.push(Merge { id: merge_id, frozen, waits: None });
-    import::remove_checkpoint_files(vm, checkpoint);
+    definition::remove_checkpoint_files(vm, checkpoint);
     Ok(merge_id)
 }
 
@@ -243,7 +245,7 @@ pub(crate) fn apply(cluster: &Cluster, vm_id: Uuid, checkpoint: Uuid) -> Result<
         DiskWriter::create_child(&moved.new, frozen, None)?.close()?;
         io.changed(moved.disk);
     }
-    if !cluster.read(|s| s.has_fault(Some(vm_id), None, |k| *k == FaultKind::IdsSurviveApply)) {
+    if !cluster.read(|s| s.has_quirk(Quirk::IdsSurviveApply)) {
         io.forget_all();
     }
     cluster.change_vm(vm_id, |vm| {

@@ -166,6 +166,9 @@ fn write_pieces(
             Ok::<_, LabError>((vm.io.clone(), disk.id, of_host))
         })?;
         match of_host {
+            Some(disk) if disk.read_only => {
+                return Err(LabError::refused(&disk.serial, 19, "the disk is write-protected"));
+            }
             Some(disk) => {
                 let mut session = disk.session.lock();
                 let written = session.write(disk.lun, *offset, part);

@@ -99,6 +99,11 @@ pub(crate) struct Hardware {
     pub(crate) snapshot_root: Option<PathBuf>,
     pub(crate) swap_root: Option<PathBuf>,
     pub(crate) suspend_root: Option<PathBuf>,
+    /// The guest state folder of a planned VM, if it cannot be changed.
+    #[serde(skip)]
+    pub(crate) fixed_guest_state_root: Option<PathBuf>,
+    /// Devices of the VM that were taken out of a checkpoint.
+    pub(crate) detached: Vec<Uuid>,
 }
 
 /// A network adapter.
@@ -357,7 +362,7 @@ pub(crate) fn set_up_vm(s: &mut State, id: Uuid, setup: &VmSetup) -> Result<(), 
         vm.group.anti_affinity.clone_from(&group.anti_affinity);
         vm.group.preferred_owners.clone_from(&group.preferred_owners);
     }
-    crate::vm::import::write_vm_files(vm)?;
+    crate::vm::definition::write_vm_files(vm)?;
     s.announce_vm(id);
     Ok(())
 }

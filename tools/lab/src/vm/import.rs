@@ -1,15 +1,16 @@
-//! Configuration files, and the creation of VMs from them: import, planned VM, realization.
-//!
-//! The lab's `.vmcx` is JSON. `.vmrs` and `.vmgs` hold arbitrary bytes that a restore must return
-//! unchanged.
+//! Creates VMs from configuration files: import, planned VM, realization.
 
+use super::definition::{
+    CHECKPOINT_FOLDER, Definition, VM_FOLDER, checkpoint_stem, definition_of, remove_set,
+    remove_vm_files, save, write_vm_files,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::cluster::{Cluster, now};
+use crate::control::Quirk;
 use crate::error::LabError;
 use crate::model::{CREATED, Checkpoint, DELETED, Disk, FrozenDisk, Power, State, Vm, guid};
 use crate::shape::{Device, Shape};
@@ -20,182 +21,6 @@ use crate::wmi::jobs::JobError;
 
 /// Maximum size of a definition file in bytes.
 const MAX_DEFINITION: u64 = 1 << 20;
-
-/// Size of the runtime state of a saved VM in bytes.
-const SAVED_MEMORY: usize = (9 << 20) + 123;
-
-/// The content of a definition file.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Definition {
-    id: Uuid,
-    name: String,
-    generation: u8,
-    version: String,
-    checkpoint: Option<Uuid>,
-    disks: Vec<DefinedDisk>,
-    #[serde(default)]
-    hardware: Hardware,
-    /// GUID and name of the checkpoints that it descends from, oldest first.
-    #[serde(default)]
-    ancestors: Vec<(Uuid, String)>,
-    /// Its parent checkpoint.
-    #[serde(default)]
-    parent: Option<Uuid>,
-    /// In a checkpoint's definition: the name of the checkpoint.
-    #[serde(default)]
-    own_name: Option<String>,
-    /// In a checkpoint's definition: the checkpoint's notes, and whether it has a saved state.
-    #[serde(default)]
-    notes: String,
-    #[serde(default)]
-    saved: bool,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct DefinedDisk {
-    id: Uuid,
-    location: u32,
-    /// `None` for a disk that checkpoints cannot hold.
-    path: Option<PathBuf>,
-    /// The kind of such a disk; `None` means pass-through.
-    #[serde(default)]
-    device: Option<Device>,
-}
-
-/// Subfolder for the VM's own configuration.
-pub(crate) const VM_FOLDER: &str = "Virtual Machines";
-/// Subfolder for the configurations of its checkpoints.
-pub(crate) const CHECKPOINT_FOLDER: &str = "Snapshots";
-
-fn write_set(vm: &Vm, stem: &Path, checkpoint: Option<Uuid>) -> Result<(), LabError> {
-    write_definition(vm, stem, checkpoint)?;
-    let what = format!("of {} at {}", vm.guid(), stem.display());
-    let mut runtime = format!("runtime state {what}").into_bytes();
-    if vm.power == Power::Saved {
-        runtime = memory(runtime);
-    }
-    for (extension, content) in
-        [("vmrs", runtime), ("vmgs", format!("guest state {what}").into_bytes())]
-    {
-        let path = stem.with_extension(extension);
-        std::fs::write(&path, content).map_err(LabError::io("write", path))?;
-    }
-    Ok(())
-}
-
-/// The runtime state of a saved VM, followed by its memory. Much of it is zeros, and its length is
-/// not a round number.
-fn memory(mut state: Vec<u8>) -> Vec<u8> {
-    state.resize(SAVED_MEMORY, 0);
-    for (at, byte) in state.iter_mut().enumerate().skip(SAVED_MEMORY - (1 << 20)) {
-        *byte = (at / 300) as u8;
-    }
-    state
-}
-
-fn write_definition(vm: &Vm, stem: &Path, checkpoint: Option<Uuid>) -> Result<(), LabError> {
-    let frozen = checkpoint.and_then(|id| vm.checkpoints.iter().find(|c| c.id == id));
-    let virtual_disks: Vec<DefinedDisk> = match frozen {
-        // Includes disks that the VM itself no longer has.
-        Some(c) => {
-            let disk = |f: &FrozenDisk| DefinedDisk {
-                id: f.disk,
-                location: f.location,
-                path: Some(f.path.clone()),
-                device: None,
-            };
-            c.disks.iter().map(disk).collect()
-        }
-        None => {
-            let virtual_disks = vm.disks.iter().filter(|d| d.is_virtual());
-            let disk = |d: &Disk| DefinedDisk {
-                id: d.id,
-                location: d.location,
-                path: d.leaf().map(Path::to_owned),
-                device: None,
-            };
-            virtual_disks.map(disk).collect()
-        }
-    };
-    // A checkpoint's definition also lists the disks that it does not hold.
-    let others = vm.disks.iter().filter(|d| !d.is_virtual()).map(|d| DefinedDisk {
-        id: d.id,
-        location: d.location,
-        path: None,
-        device: d.device.clone(),
-    });
-    let mut disks: Vec<DefinedDisk> = virtual_disks.into_iter().chain(others).collect();
-    disks.sort_by_key(|d| d.location);
-    let of = frozen.map_or(&vm.hardware, |c| &c.hardware);
-    let definition = Definition {
-        id: vm.id,
-        name: vm.name.clone(),
-        generation: vm.generation,
-        version: vm.version.clone(),
-        checkpoint,
-        disks,
-        hardware: Hardware {
-            saved_on: (vm.power == Power::Saved)
-                .then(|| of.saved_on.clone().unwrap_or_else(|| vm.host.clone())),
-            ..of.clone()
-        },
-        ancestors: vm
-            .checkpoints
-            .iter()
-            .take_while(|c| Some(c.id) != checkpoint)
-            .filter(|c| !c.recovery)
-            .map(|c| (c.id, c.name.clone()))
-            .collect(),
-        own_name: frozen.map(|c| c.name.clone()),
-        parent: match frozen {
-            Some(c) => c.parent,
-            None => vm.current,
-        },
-        notes: frozen.map(|c| c.notes.clone()).unwrap_or_default(),
-        saved: frozen.is_some_and(|c| c.saved),
-    };
-    let text =
-        serde_json::to_vec_pretty(&definition).map_err(|e| LabError::Config(e.to_string()))?;
-    let folder = stem.parent().unwrap_or(stem);
-    std::fs::create_dir_all(folder).map_err(LabError::io("make the folder", folder))?;
-    let path = stem.with_extension("vmcx");
-    std::fs::write(&path, text).map_err(LabError::io("write", path))
-}
-
-/// Writes the files of the VM's own configuration.
-pub(crate) fn write_vm_files(vm: &Vm) -> Result<(), LabError> {
-    write_set(vm, &vm.folder.join(VM_FOLDER).join(vm.guid()), None)
-}
-
-fn checkpoint_stem(vm: &Vm, checkpoint: Uuid) -> PathBuf {
-    vm.folder.join(CHECKPOINT_FOLDER).join(guid(checkpoint))
-}
-
-/// Writes the files of a checkpoint's configuration.
-pub(crate) fn write_checkpoint_files(vm: &Vm, checkpoint: Uuid) -> Result<(), LabError> {
-    write_set(vm, &checkpoint_stem(vm, checkpoint), Some(checkpoint))
-}
-
-/// Removes the files of a checkpoint's configuration.
-pub(crate) fn remove_checkpoint_files(vm: &Vm, checkpoint: Uuid) {
-    remove_set(&checkpoint_stem(vm, checkpoint));
-}
-
-/// Removes the files of the VM's own configuration.
-pub(crate) fn remove_vm_files(vm: &Vm) {
-    remove_set(&vm.folder.join(VM_FOLDER).join(vm.guid()));
-}
-
-fn remove_set(stem: &Path) {
-    for extension in ["vmcx", "vmrs", "vmgs"] {
-        let path = stem.with_extension(extension);
-        if let Err(e) = std::fs::remove_file(&path)
-            && e.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::warn!(path = %path.display(), error = %e, "a configuration file stays behind");
-        }
-    }
-}
 
 /// Reads a definition file, and creates a planned VM on `host` from it. Blocks.
 pub(crate) fn import(
@@ -231,8 +56,11 @@ pub(crate) fn import(
     });
     let disks: Vec<Disk> = disks.collect();
     cluster.change(|s| {
-        let id = if new_id { s.new_guid() } else { definition.id };
-        if s.vms.contains_key(&id) || s.planned.contains_key(&id) {
+        let own_id = definition.checkpoint.filter(|_| s.has_quirk(Quirk::CheckpointFileHasOwnId));
+        let id = if new_id { s.new_guid() } else { own_id.unwrap_or(definition.id) };
+        if s.vms.contains_key(&id) && !s.has_quirk(Quirk::PlannedVmMayShareId)
+            || s.planned.contains_key(&id)
+        {
             return Err(JobError::new(
                 32775,
                 format!("a virtual machine with the identifier {} exists already", guid(id)),
@@ -245,7 +73,12 @@ pub(crate) fn import(
         vm.power = if definition.hardware.saved_on.is_some() { Power::Saved } else { Power::Off };
         vm.hardware = definition.hardware.clone();
         vm.rights = false;
-        vm.checkpoints = planned_checkpoints(&definition.ancestors, snapshots);
+        vm.hardware.fixed_guest_state_root =
+            s.has_quirk(Quirk::GuestStateRootIsFixed).then(|| folder.join("original"));
+        if definition.checkpoint.is_none() || !s.has_quirk(Quirk::CheckpointFileListsNoCheckpoints)
+        {
+            vm.checkpoints = planned_checkpoints(&definition.ancestors, snapshots);
+        }
         vm.current = definition.parent.filter(|p| vm.checkpoints.iter().any(|c| c.id == *p));
         if new_id {
             // For a copy, the checkpoints get new GUIDs too.
@@ -278,6 +111,7 @@ impl Vm {
             current: None,
             reference_points: Vec::new(),
             merges: Vec::new(),
+            merges_paused: false,
             folder,
             created: now(),
             vss: true,
@@ -393,6 +227,12 @@ pub(crate) fn validate(
         let vm = s.planned.get(&id)?;
         let host = s.hosts.get(&vm.host)?;
         let mut problems = vm.device_problems(host);
+        if s.vms.contains_key(&id) {
+            problems.push((
+                classes::checkpoint_path(id),
+                "A virtual machine with the same identifier exists.".into(),
+            ));
+        }
         if !host.resources.versions.contains(&vm.version) {
             let text =
                 format!("Configuration version '{}' is not supported on this host.", vm.version);
@@ -473,7 +313,7 @@ fn keep_checkpoint_files(vm: &mut Vm) -> Result<(), LabError> {
                 std::fs::rename(&from, &to).map_err(LabError::io("rename", from))?;
             }
         }
-        write_definition(vm, &to, Some(id))?;
+        save(&definition_of(vm, Some(id)), &to)?;
         if from != to {
             remove_set(&from);
         }
@@ -488,6 +328,7 @@ pub(crate) fn realize(cluster: &Cluster, id: Uuid) -> Result<(), JobError> {
         let mut vm =
             s.planned.remove(&id).ok_or_else(|| JobError::new(32773, "no such planned VM"))?;
         s.notify(Some(&vm.host), DELETED, classes::planned_system(&vm, &vm.host), None);
+        vm.hardware.fixed_guest_state_root = None;
         vm.disks = disks;
         vm.checkpoints = checkpoints;
         keep_checkpoint_files(&mut vm)?;

@@ -25,7 +25,9 @@ pub(crate) enum Obstacle {
 impl State {
     /// What prevents a merge: a fault, or agents that still have one of its files open.
     pub(crate) fn merge_obstacle(&self, vm: &Vm, merge: &Merge) -> Option<Obstacle> {
-        if self.has_fault(Some(vm.id), Some(&vm.host), |k| *k == FaultKind::StuckMerge) {
+        if vm.merges_paused
+            || self.has_fault(Some(vm.id), Some(&vm.host), |k| *k == FaultKind::StuckMerge)
+        {
             return Some(Obstacle::Stuck);
         }
         merge.frozen.iter().find_map(|(disk, frozen)| {

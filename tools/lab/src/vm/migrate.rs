@@ -8,6 +8,7 @@ use uuid::Uuid;
 use crate::cluster::Cluster;
 use crate::config::CheckpointOnMigration;
 use crate::control::MigrationKind;
+use crate::control::Quirk;
 use crate::error::LabError;
 use crate::host;
 use crate::model::{Busy, CREATED, DELETED, Migration, Power, State};
@@ -163,11 +164,23 @@ fn hand_over_vm(
     Ok(lost)
 }
 
-/// Moves a VM's disks to another CSV. This resets change tracking. Blocks.
+/// Moves a VM's files to another CSV. Blocks.
 pub(crate) fn storage(cluster: &Cluster, id: Uuid, csv: &str) -> Result<(), LabError> {
-    let (io, folder) = cluster.change(|s| {
-        let volume = s.csvs.iter().find(|c| c.name == csv).map(|c| c.path.clone());
-        let volume = volume.ok_or_else(|| LabError::unknown("CSV", csv))?;
+    let folder = cluster.read(|s| {
+        let volume =
+            s.csvs.iter().find(|c| c.name == csv).ok_or_else(|| LabError::unknown("CSV", csv))?;
+        Ok::<_, LabError>(volume.path.join(s.vm(id)?.folder.file_name().unwrap_or_default()))
+    })?;
+    storage_to(cluster, id, &folder)
+}
+
+/// Moves a VM's files into a folder. Blocks.
+pub(crate) fn storage_to(
+    cluster: &Cluster,
+    id: Uuid,
+    folder: &std::path::Path,
+) -> Result<(), LabError> {
+    let io = cluster.change(|s| {
         let vm = s.vm(id)?;
         if let Some((code, why)) = s.obstacle(vm) {
             return Err(LabError::refused(&vm.name, code, why));
@@ -175,7 +188,7 @@ pub(crate) fn storage(cluster: &Cluster, id: Uuid, csv: &str) -> Result<(), LabE
         if !vm.checkpoints.is_empty() {
             return Err(LabError::refused(&vm.name, 32775, "the VM has checkpoints"));
         }
-        let folder = volume.join(vm.folder.file_name().unwrap_or_default());
+
         if folder == vm.folder {
             return Err(LabError::refused(&vm.name, 32775, "the VM is there already"));
         }
@@ -183,10 +196,10 @@ pub(crate) fn storage(cluster: &Cluster, id: Uuid, csv: &str) -> Result<(), LabE
         vm.busy = Some(Busy::MovingStorage);
         let io = vm.io.clone();
         s.announce_vm(id);
-        Ok((io, folder))
+        Ok(io)
     })?;
     let mut io = io.lock();
-    let moved = move_disks(cluster, &mut io, id, &folder);
+    let moved = move_disks(cluster, &mut io, id, folder);
     cluster.change_vm(id, |vm| vm.busy = None)?;
     moved
 }
@@ -212,16 +225,18 @@ fn move_disks(
         disk.chain = vec![to];
         old.push(from);
     }
-    io.forget_all();
+    if !cluster.read(|s| s.has_quirk(Quirk::IdsSurviveStorageMove)) {
+        io.forget_all();
+    }
     if runs {
         io.open_all(&disks)?;
     }
     cluster.change(|s| {
         let vm = s.vm_mut(id)?;
-        crate::vm::import::remove_vm_files(vm);
+        crate::vm::definition::remove_vm_files(vm);
         vm.disks = disks;
         vm.folder = folder.to_owned();
-        crate::vm::import::write_vm_files(vm)?;
+        crate::vm::definition::write_vm_files(vm)?;
         s.announce_vm(id);
         Ok::<_, LabError>(())
     })?;

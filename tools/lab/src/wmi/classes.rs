@@ -15,6 +15,9 @@ pub(crate) use virtualization::{
     system_path,
 };
 
+use super::methods::invalid;
+use super::schema;
+use crate::control::Quirk;
 use crate::model::State;
 use crate::wmi::wql::{ObjectPath, Query};
 
@@ -38,26 +41,45 @@ fn instances(
     } else {
         return Err(Refusal::NoNamespace(namespace.to_owned()));
     };
-    found.ok_or_else(|| Refusal::Invalid {
-        what: class.to_owned(),
-        reason: "invalid class (0x80041010)".into(),
-    })
+    match found {
+        // The provider of the iSCSI initiator does not load while its service is stopped.
+        None if namespace.eq_ignore_ascii_case(NS_STORAGE) => {
+            Err(invalid(class, "WBEM_E_FAILED (0x80041001)"))
+        }
+        found => Ok(found.unwrap_or_default()),
+    }
 }
 
-/// Answers a WQL query.
+/// Answers a WQL query, with the instances of derived classes.
 pub(crate) fn query(
     state: &State,
     host: &str,
     namespace: &str,
     wql: &str,
 ) -> Result<Vec<Object>, Refusal> {
-    let query = Query::parse(wql)
-        .map_err(|e| Refusal::Invalid { what: wql.to_owned(), reason: e.to_string() })?;
-    let all = instances(state, host, namespace, &query.class)?;
-    Ok(all.into_iter().filter(|o| query.accepts(o)).map(|o| query.project(o)).collect())
+    let query = Query::parse(wql).map_err(|e| invalid(wql, &e.to_string()))?;
+    if state.has_quirk(Quirk::NoQueriesOnPrivateProperties)
+        && query.properties().contains(&"PrivateProperties")
+    {
+        return Err(invalid(wql, "WBEM_E_INVALID_QUERY (0x80041017)"));
+    }
+    let classes = schema::derived(namespace, &query.class);
+    if classes.is_empty() {
+        instances(state, host, namespace, &query.class)?;
+        return Err(Refusal::NotFound { namespace: namespace.to_owned(), path: query.class });
+    }
+    let mut found = Vec::new();
+    for class in classes {
+        for object in
+            instances(state, host, namespace, class.name)?.into_iter().filter(|o| query.accepts(o))
+        {
+            found.push(query.project(schema::complete(host, object)?));
+        }
+    }
+    Ok(found)
 }
 
-/// Returns one instance.
+/// Returns one instance, or the definition of a class.
 pub(crate) fn get(
     state: &State,
     host: &str,
@@ -66,8 +88,11 @@ pub(crate) fn get(
 ) -> Result<Object, Refusal> {
     let not_found = || Refusal::NotFound { namespace: namespace.to_owned(), path: path.to_owned() };
     let parsed = ObjectPath::parse(path).ok_or_else(not_found)?;
+    if parsed.class == path {
+        return schema::definition(path).ok_or_else(not_found);
+    }
     let all = instances(state, host, namespace, &parsed.class)?;
-    all.into_iter().find(|o| parsed.names(o)).ok_or_else(not_found)
+    schema::complete(host, all.into_iter().find(|o| parsed.names(o)).ok_or_else(not_found)?)
 }
 
 /// Instances associated with the one at `path`.
@@ -85,6 +110,9 @@ pub(crate) fn associators(
     } else {
         cluster::associated(state, &source, assoc_class)
     };
-    let wanted = |o: &Object| result_class.is_empty() || o.class.eq_ignore_ascii_case(result_class);
-    Ok(found.into_iter().filter(wanted).collect())
+    let is_wanted = |o: &Object| {
+        (assoc_class.is_empty() || schema::connects(assoc_class, &source.class, &o.class))
+            && (result_class.is_empty() || schema::is_a(&o.class, result_class))
+    };
+    found.into_iter().filter(is_wanted).map(|object| schema::complete(host, object)).collect()
 }

@@ -4,9 +4,12 @@
 mod args;
 mod cluster;
 mod drives;
+mod export;
 mod guest_files;
-mod image;
+pub(crate) mod image;
 mod initiator;
+mod migration;
+mod planned;
 mod security;
 mod snapshot;
 mod system;
@@ -25,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::cluster::Cluster;
+use crate::control::Quirk;
 use crate::control::{CallRecord, FaultKind, When};
 use crate::model::guid;
 use crate::wmi::jobs;
@@ -154,7 +158,10 @@ async fn perform(cluster: &Arc<Cluster>, call: Call, vm: Option<Uuid>) -> Result
             code: code.unwrap_or(FAILED),
         });
     });
-    let outcome = result?;
+    let mut outcome = result?;
+    if cluster.read(|s| s.has_quirk(Quirk::MethodsFinishAtOnce)) {
+        outcome = finish_at_once(cluster, &call.method, outcome).await;
+    }
     if let Some(hold) = cluster.change(|s| s.catch(&call.method, vm, &call.host, When::After)) {
         if let Some(done) = outcome.done {
             // The job ends, or the lab stops.
@@ -166,7 +173,28 @@ async fn perform(cluster: &Arc<Cluster>, call: Call, vm: Option<Uuid>) -> Result
             () = cluster.cancel.cancelled() => {}
         }
     }
-    Ok(outcome.out)
+    let with_code = !cluster.read(|s| s.has_quirk(Quirk::ClusterErrorsLackCodes));
+    super::schema::finish_method(&call.path, &call.method, &outcome.out, with_code)
+}
+
+/// Waits for the job of a call, and returns its result instead.
+async fn finish_at_once(cluster: &Cluster, method: &str, mut outcome: Outcome) -> Outcome {
+    let Some(done) = outcome.done.take() else { return outcome };
+    // The job ends, or the lab stops.
+    let _ = done.await;
+    let job = cluster.read(|s| {
+        s.jobs.values().find(|j| outcome.out.str("Job") == Some(&jobs::path(j.id))).cloned()
+    });
+    let Some(job) = job else { return Outcome::code(FAILED) };
+    let parameter = match method {
+        "DefineSystem" | "RealizePlannedSystem" => "ResultingSystem",
+        "ImportSystemDefinition" => "ImportedSystem",
+        "CreateSnapshot" => "ResultingSnapshot",
+        "ConvertToReferencePoint" => "ResultingReferencePoint",
+        _ => return Outcome::code(job.error_code.into()),
+    };
+    Outcome::code(job.error_code.into())
+        .with(parameter, job.affected.first().cloned().map_or(Value::Null, Value::Ref))
 }
 
 async fn dispatch(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
@@ -202,6 +230,7 @@ async fn dispatch(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
         "Msvm_VirtualSystemManagementService" | "Msvm_ComputerSystem" => {
             system::call(cluster, call).unwrap_or_else(|| Err(unknown()))
         }
+        "Msvm_VirtualSystemMigrationService" => migration::move_storage(cluster, call),
         "Msvm_SecurityService" => security::call(cluster, call).unwrap_or_else(|| Err(unknown())),
         "Msvm_GuestFileService" if call.method == "CopyFilesToGuest" => {
             guest_files::copy(cluster, call, &target)

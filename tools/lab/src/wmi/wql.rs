@@ -1,7 +1,10 @@
 //! The subset of WQL that callers use: `SELECT columns FROM class [WITHIN n] [WHERE condition]`,
 //! and object paths.
 
+mod path;
+
 use outrider_wmi::{Object, Value};
+pub(crate) use path::{ObjectPath, path_of};
 
 /// A parsed query.
 #[derive(Debug, Clone, PartialEq)]
@@ -83,6 +86,22 @@ impl Query {
         self.filter.as_ref().is_none_or(|f| f.holds(object))
     }
 
+    /// The properties of the class that the query names.
+    pub(crate) fn properties(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.columns.iter().map(String::as_str).collect();
+        let mut open: Vec<&Condition> = self.filter.iter().collect();
+        while let Some(condition) = open.pop() {
+            match condition {
+                Condition::Any(parts) | Condition::All(parts) => open.extend(parts),
+                Condition::Not(part) => open.push(part),
+                Condition::Isa(path, _) | Condition::Compare(path, ..) => {
+                    names.extend(path.first().map(String::as_str))
+                }
+            }
+        }
+        names
+    }
+
     /// Keeps only the selected columns.
     pub(crate) fn project(&self, object: Object) -> Object {
         if self.columns.is_empty() {
@@ -105,7 +124,7 @@ impl Condition {
             Self::All(all) => all.iter().all(|c| c.holds(object)),
             Self::Not(c) => !c.holds(object),
             Self::Isa(path, class) => match lookup(object, path) {
-                Value::Object(o) => o.class.eq_ignore_ascii_case(class),
+                Value::Object(o) => super::schema::is_a(&o.class, class),
                 _ => false,
             },
             Self::Compare(path, operator, operand) => {
@@ -349,61 +368,6 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
         }
     }
     None
-}
-
-/// An object path, `[\\host\namespace:]Class.Key="value",Key=...`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ObjectPath {
-    pub(crate) class: String,
-    keys: Vec<(String, String)>,
-}
-
-impl ObjectPath {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let relative = if text.starts_with(r"\\") { text.split_once(':')?.1 } else { text };
-        let (class, mut rest) = match relative.split_once(['.', '=']) {
-            // `Class=@` refers to the only instance.
-            Some(_) if relative.ends_with("=@") => (relative.trim_end_matches("=@"), ""),
-            Some((class, rest)) => (class, rest),
-            None => (relative, ""),
-        };
-        let mut keys = Vec::new();
-        while !rest.is_empty() {
-            let (key, after) = rest.split_once('=')?;
-            let quote = after.chars().next()?;
-            let (value, after) = if matches!(quote, '"' | '\'') {
-                quoted(&after[1..], quote)?
-            } else {
-                let end = after.find(',').unwrap_or(after.len());
-                (after[..end].to_owned(), &after[end..])
-            };
-            keys.push((key.trim().to_owned(), value));
-            rest = after.strip_prefix(',').unwrap_or(after);
-        }
-        Some(Self { class: class.to_owned(), keys })
-    }
-
-    /// Whether the path refers to this instance.
-    pub(crate) fn names(&self, object: &Object) -> bool {
-        self.class.eq_ignore_ascii_case(&object.class)
-            && self.keys.iter().all(|(key, value)| {
-                object.str(key).is_some_and(|v| v.to_lowercase() == value.to_lowercase())
-            })
-    }
-
-    /// The value of a key.
-    pub(crate) fn key(&self, name: &str) -> Option<&str> {
-        self.keys.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)).map(|(_, v)| v.as_str())
-    }
-}
-
-/// Formats a relative object path.
-pub(crate) fn path_of(class: &str, keys: &[(&str, &str)]) -> String {
-    let keys: Vec<String> = keys
-        .iter()
-        .map(|(k, v)| format!("{k}=\"{}\"", v.replace('\\', r"\\").replace('"', "\\\"")))
-        .collect();
-    format!("{class}.{}", keys.join(","))
 }
 
 #[cfg(test)]

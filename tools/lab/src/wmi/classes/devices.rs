@@ -3,7 +3,7 @@
 use outrider_wmi::{Object, Value};
 use uuid::Uuid;
 
-use crate::model::{Host, Vm, guid};
+use crate::model::{Host, guid};
 use crate::vm::hardware::{Drive, Hardware, Nic, Security};
 use crate::wmi::wql::path_of;
 
@@ -12,6 +12,8 @@ pub(super) const CONNECTION: &str = "Msvm_EthernetPortAllocationSettingData";
 pub(super) const SWITCH: &str = "Msvm_VirtualEthernetSwitch";
 pub(super) const SECURITY: &str = "Msvm_SecuritySettingData";
 pub(super) const CAPABILITIES: &str = "Msvm_VirtualSystemManagementCapabilities";
+const MEMORY: &str = "Msvm_MemorySettingData";
+const PROCESSOR: &str = "Msvm_ProcessorSettingData";
 const SASD: &str = "Msvm_StorageAllocationSettingData";
 const RASD: &str = "Msvm_ResourceAllocationSettingData";
 const VSSD: &str = "Msvm_VirtualSystemSettingData";
@@ -98,6 +100,14 @@ pub(super) fn of(config: Uuid, hardware: &Hardware) -> Vec<Object> {
         }
         out.push(slot);
     }
+    // Every VM has 2 GiB of memory and two processors.
+    for (class, kind, quantity) in [(MEMORY, "Memory", 2048_u64), (PROCESSOR, "Processor", 2)] {
+        let part = settings(class, &format!("Microsoft:{}\\{kind}", guid(config)));
+        out.push(
+            part.with("ResourceSubType", format!("Microsoft:Hyper-V:{kind}"))
+                .with("VirtualQuantity", quantity),
+        );
+    }
     let none = Security { tpm: false, shielded: false, guardians: Vec::new() };
     let security = hardware.security.as_ref().unwrap_or(&none);
     out.push(
@@ -112,10 +122,21 @@ pub(super) fn of(config: Uuid, hardware: &Hardware) -> Vec<Object> {
     out
 }
 
-/// The devices of the active settings and of every checkpoint.
-pub(super) fn all(vm: &Vm) -> Vec<Object> {
-    let checkpoints = vm.checkpoints.iter().flat_map(|c| of(c.id, &c.hardware));
-    of(vm.id, &vm.hardware).into_iter().chain(checkpoints).collect()
+/// The settings from which devices are added.
+pub(super) fn defaults() -> impl Iterator<Item = Object> {
+    let kinds = [
+        (SASD, super::virtualization::DISK),
+        (RASD, super::virtualization::DRIVE),
+        (RASD, super::virtualization::PASS_THROUGH),
+        (RASD, super::status::SCSI),
+        (PORT, "Microsoft:Hyper-V:Synthetic Ethernet Port"),
+        (CONNECTION, "Microsoft:Hyper-V:Ethernet Connection"),
+        (MEMORY, "Microsoft:Hyper-V:Memory"),
+    ];
+    kinds.into_iter().map(|(class, kind)| {
+        settings(class, &format!("Microsoft:Definition\\{kind}\\Default"))
+            .with("ResourceSubType", kind)
+    })
 }
 
 pub(super) fn capabilities() -> Object {
@@ -143,8 +164,5 @@ pub(super) fn guardians(host: &Host, class: &str) -> Option<Vec<Object>> {
     if class.eq_ignore_ascii_case("MSFT_HgsGuardian") {
         return Some(host.resources.guardians.iter().map(|g| g.object(true)).collect());
     }
-    // Its methods are static: callers address the class, not an instance.
-    class
-        .eq_ignore_ascii_case("MSFT_HgsKeyProtector")
-        .then(|| vec![Object::new("MSFT_HgsKeyProtector", "MSFT_HgsKeyProtector")])
+    None
 }

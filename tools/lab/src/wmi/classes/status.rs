@@ -164,7 +164,7 @@ fn controller_id(config: Uuid, kind: &str) -> String {
     format!("Microsoft:{}\\{id}\\0", guid(config))
 }
 
-const SCSI: &str = "Microsoft:Hyper-V:Synthetic SCSI Controller";
+pub(super) const SCSI: &str = "Microsoft:Hyper-V:Synthetic SCSI Controller";
 const IDE: &str = "Microsoft:Hyper-V:Emulated IDE Controller";
 const PMEM: &str = "Microsoft:Hyper-V:Persistent Memory Controller";
 
@@ -176,6 +176,7 @@ pub(super) fn controllers(vm: &Vm, config: Uuid) -> Vec<Object> {
             .with("InstanceID", id)
             .with("ResourceType", number)
             .with("ResourceSubType", kind)
+            .with("Address", "0")
     };
     let mut out = Vec::new();
     if vm.generation == 1 || !vm.shape.scsi {
@@ -191,9 +192,10 @@ pub(super) fn controllers(vm: &Vm, config: Uuid) -> Vec<Object> {
 }
 
 /// Object path of the controller that a disk's drive is attached to.
-pub(super) fn controller_of(config: Uuid, disk: &Disk) -> Value {
+pub(super) fn controller_of(vm: &Vm, config: Uuid, disk: &Disk) -> Value {
     let kind = match disk.device {
         Some(Device::PersistentMemory(_)) => PMEM,
+        _ if !vm.shape.scsi || vm.generation == 1 && disk.location == 0 => IDE,
         _ => SCSI,
     };
     Value::Ref(path_of(RASD, &[("InstanceID", &controller_id(config, kind))]))

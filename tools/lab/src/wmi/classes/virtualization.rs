@@ -7,19 +7,21 @@ use uuid::Uuid;
 
 use super::status::{COMPONENTS, integration, summary};
 use super::{devices, status};
+use crate::control::Quirk;
 use crate::initiator;
 use crate::model::{Checkpoint, Disk, Power, ReferencePoint, State, Vm, guid};
 use crate::shape::Device;
-use crate::vm::import::{CHECKPOINT_FOLDER, VM_FOLDER};
+use crate::vm::definition::{CHECKPOINT_FOLDER, VM_FOLDER};
 use crate::wmi::jobs::{COMPLETED, Job, RUNNING, WARNINGS};
+use crate::wmi::schema;
 use crate::wmi::wql::path_of;
 
 const VSSD: &str = "Msvm_VirtualSystemSettingData";
 pub(super) const SASD: &str = "Msvm_StorageAllocationSettingData";
 pub(super) const RASD: &str = "Msvm_ResourceAllocationSettingData";
-const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
-const PASS_THROUGH: &str = "Microsoft:Hyper-V:Physical Disk Drive";
-const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
+pub(super) const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
+pub(super) const PASS_THROUGH: &str = "Microsoft:Hyper-V:Physical Disk Drive";
+pub(super) const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
 const REFERENCE_POINT: &str = "Msvm_VirtualSystemReferencePoint";
 
 /// Class and name of each service.
@@ -65,25 +67,11 @@ pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Ob
         };
         let definitions = state.hosts.get(host).map(devices::definitions).unwrap_or_default();
         here().flat_map(of_vm).chain(planned().flat_map(of_planned)).chain(definitions).collect()
-    } else if is(SASD) {
-        here()
-            .chain(planned())
-            .flat_map(all_parts)
-            .filter(|o| o.class == SASD)
-            .chain([default_settings(SASD, DISK)])
-            .collect()
-    } else if is(RASD) {
-        here()
-            .chain(planned())
-            .flat_map(all_parts)
-            .filter(|o| o.class == RASD)
-            .chain([DRIVE, PASS_THROUGH].map(|kind| default_settings(RASD, kind)))
-            .collect()
+    } else if schema::is_a(class, "CIM_ResourceAllocationSettingData") || is(devices::SECURITY) {
+        let parts = here().chain(planned()).flat_map(|vm| all_parts(state, vm));
+        parts.chain(devices::defaults()).filter(|o| is(&o.class)).collect()
     } else if is(initiator::DRIVE) {
         state.hosts.get(host).map(|host| host.initiator.drives()).unwrap_or_default()
-    } else if is(devices::PORT) || is(devices::CONNECTION) || is(devices::SECURITY) {
-        let parts = here().chain(planned()).flat_map(devices::all);
-        parts.filter(|o| o.class.eq_ignore_ascii_case(class)).collect()
     } else if is(devices::SWITCH) {
         state.hosts.get(host).map(devices::switches).unwrap_or_default()
     } else if is(devices::CAPABILITIES) {
@@ -91,7 +79,9 @@ pub(super) fn instances(state: &State, host: &str, class: &str) -> Option<Vec<Ob
     } else if is("Msvm_ConcreteJob") {
         state.jobs.values().filter(|j| j.host == host).map(job).collect()
     } else if is(REFERENCE_POINT) {
-        here().flat_map(|vm| vm.reference_points.iter().map(|r| reference_point(vm, r))).collect()
+        here()
+            .flat_map(|vm| vm.reference_points.iter().map(|r| reference_point(state, vm, r)))
+            .collect()
     } else if is("Msvm_SummaryInformation") {
         here().map(summary).collect()
     } else if is("Msvm_ReplicationRelationship") {
@@ -108,14 +98,18 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
     let with_planned = || all_vms().chain(state.planned.values().filter(|vm| vm.host == host));
     match source.class.as_str() {
         "Msvm_ComputerSystem" | "Msvm_PlannedComputerSystem" => {
-            for vm in with_planned().filter(|vm| source.str("Name") == Some(&vm.guid())) {
+            let planned = source.class == "Msvm_PlannedComputerSystem";
+            let vms: Vec<&Vm> = if planned {
+                state.planned.values().filter(|vm| vm.host == host).collect()
+            } else {
+                all_vms().collect()
+            };
+            for vm in vms.into_iter().filter(|vm| source.str("Name") == Some(&vm.guid())) {
                 if is("Msvm_SettingsDefineState") {
-                    let planned = state.planned.contains_key(&vm.id);
                     let kind = if planned { "Planned" } else { "Realized" };
                     out.push(active_settings(vm, &format!("Microsoft:Hyper-V:System:{kind}")));
                 }
                 if is("Msvm_SnapshotOfVirtualSystem") {
-                    let planned = state.planned.contains_key(&vm.id);
                     let settings = if planned { planned_checkpoint } else { checkpoint_settings };
                     out.extend(vm.checkpoints.iter().map(|c| settings(vm, c)));
                 }
@@ -128,7 +122,7 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
                     out.extend(current.map(|c| checkpoint_settings(vm, c)));
                 }
                 if is("Msvm_ReferencePointOfVirtualSystem") {
-                    out.extend(vm.reference_points.iter().map(|r| reference_point(vm, r)));
+                    out.extend(vm.reference_points.iter().map(|r| reference_point(state, vm, r)));
                 }
                 if is("Msvm_SystemDevice") {
                     out.extend(COMPONENTS.iter().map(|c| integration(vm, c)));
@@ -141,11 +135,12 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
         }
         VSSD => {
             let id = source.str("InstanceID").unwrap_or_default().to_owned();
+            // The schema keeps the security settings out of this association.
             if is("Msvm_VirtualSystemSettingDataComponent") {
                 let prefix = format!("{id}\\");
                 let of_settings =
                     |o: &Object| o.str("InstanceID").is_some_and(|i| i.starts_with(&prefix));
-                out.extend(with_planned().flat_map(all_parts).filter(of_settings));
+                out.extend(with_planned().flat_map(|vm| all_parts(state, vm)).filter(of_settings));
             }
             let owner =
                 all_vms().find(|vm| source.str("VirtualSystemIdentifier") == Some(&vm.guid()));
@@ -163,7 +158,9 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
             let owner = |vm: &&Vm| source.str("VirtualSystemIdentifier") == Some(&vm.guid());
             out.extend(all_vms().find(owner).map(computer_system));
         }
-        "Msvm_ConcreteJob" if is("Msvm_AffectedJobElement") => {
+        "Msvm_ConcreteJob"
+            if is("Msvm_AffectedJobElement") && !state.has_quirk(Quirk::JobsNameNoResult) =>
+        {
             let job = state.jobs.values().find(|j| source.str("InstanceID") == Some(&guid(j.id)));
             for path in job.iter().flat_map(|j| &j.affected) {
                 // What the job created may have been removed since.
@@ -173,13 +170,6 @@ pub(super) fn associated(state: &State, host: &str, source: &Object, assoc: &str
         _ => {}
     }
     out
-}
-
-/// The settings from which a device of this kind is added.
-fn default_settings(class: &str, kind: &str) -> Object {
-    let id = format!("Microsoft:Definition\\{kind}\\Default");
-    let object = Object::new(class, path_of(class, &[("InstanceID", &id)]));
-    object.with("InstanceID", id).with("ResourceSubType", kind)
 }
 
 /// Object path of a VM.
@@ -251,7 +241,7 @@ fn settings(vm: &Vm, id: Uuid, kind: &str, folder: &str) -> Object {
         .with("ConfigurationID", guid(id))
         .with("ConfigurationDataRoot", root.as_str())
         .with("ConfigurationFile", file("vmcx"))
-        .with("GuestStateDataRoot", root.as_str())
+        .with("GuestStateDataRoot", other(&vm.hardware.fixed_guest_state_root))
         .with("GuestStateFile", file("vmgs"))
         .with("SnapshotDataRoot", other(&vm.hardware.snapshot_root))
         .with("SuspendDataRoot", other(&vm.hardware.suspend_root))
@@ -303,14 +293,19 @@ fn drive_id(config: Uuid, disk: &Disk) -> String {
     format!("Microsoft:{}\\{}\\0\\{}\\D", guid(config), guid(disk.id), disk.location)
 }
 
-fn disk_settings(config: Uuid, disk: &Disk, path: Option<&std::path::Path>) -> Vec<Object> {
+fn disk_settings(
+    vm: &Vm,
+    config: Uuid,
+    disk: &Disk,
+    path: Option<&std::path::Path>,
+) -> Vec<Object> {
     let drive = drive_id(config, disk);
     let drive_path = path_of(RASD, &[("InstanceID", &drive)]);
     let slot = Object::new(RASD, drive_path.clone())
         .with("InstanceID", drive)
         .with("ResourceType", 17_u16)
         .with("AddressOnParent", disk.location.to_string())
-        .with("Parent", status::controller_of(config, disk));
+        .with("Parent", status::controller_of(vm, config, disk));
     if let Some((kind, device)) = status::device(config, disk, &drive_path) {
         // An adapter has no drive.
         return if kind.is_empty() {
@@ -347,16 +342,19 @@ pub(crate) fn disk_path(config: Uuid, disk: &Disk) -> String {
 }
 
 /// All devices of the active settings and of every checkpoint.
-fn all_parts(vm: &Vm) -> Vec<Object> {
+fn all_parts(state: &State, vm: &Vm) -> Vec<Object> {
     let mut parts = all_disks(vm);
-    parts.extend(devices::all(vm));
+    parts.extend(devices::of(vm.id, &vm.hardware));
+    let has_security = !state.has_quirk(Quirk::NoSecurityAtCheckpoints);
+    let of_checkpoints = vm.checkpoints.iter().flat_map(|c| devices::of(c.id, &c.hardware));
+    parts.extend(of_checkpoints.filter(|part| has_security || part.class != devices::SECURITY));
     parts
 }
 
 /// Drives and disks of the active settings and of every checkpoint.
 fn all_disks(vm: &Vm) -> Vec<Object> {
     let mut out = status::controllers(vm, vm.id);
-    out.extend(vm.disks.iter().flat_map(|d| disk_settings(vm.id, d, d.leaf())));
+    out.extend(vm.disks.iter().flat_map(|d| disk_settings(vm, vm.id, d, d.leaf())));
     for checkpoint in &vm.checkpoints {
         out.extend(status::controllers(vm, checkpoint.id));
         for frozen in &checkpoint.disks {
@@ -369,32 +367,40 @@ fn all_disks(vm: &Vm) -> Vec<Object> {
                 disk_id: Uuid::nil(),
             };
             let disk = vm.disk(frozen.disk).cloned().unwrap_or_else(former);
-            out.extend(disk_settings(checkpoint.id, &disk, Some(&frozen.path)));
+            out.extend(disk_settings(vm, checkpoint.id, &disk, Some(&frozen.path)));
         }
         // Includes disks that the checkpoint left out.
-        for disk in vm.disks.iter().filter(|d| !d.is_virtual()) {
-            out.extend(disk_settings(checkpoint.id, disk, None));
+        for disk in vm
+            .disks
+            .iter()
+            .filter(|d| !d.is_virtual() && !checkpoint.hardware.detached.contains(&d.id))
+        {
+            out.extend(disk_settings(vm, checkpoint.id, disk, None));
         }
     }
     out
 }
 
-fn reference_point_id(vm: &Vm, id: Uuid) -> String {
-    format!("Microsoft:{}\\{}", vm.guid(), guid(id))
+fn reference_point_id(state: &State, vm: &Vm, id: Uuid) -> String {
+    match state.has_quirk(Quirk::ReferencePointIdLacksVm) {
+        true => format!("Microsoft:{}", guid(id)),
+        false => format!("Microsoft:{}\\{}", vm.guid(), guid(id)),
+    }
 }
 
 /// Object path of a reference point.
-pub(crate) fn reference_point_path(vm: &Vm, id: Uuid) -> String {
-    path_of(REFERENCE_POINT, &[("InstanceID", &reference_point_id(vm, id))])
+pub(crate) fn reference_point_path(state: &State, vm: &Vm, id: Uuid) -> String {
+    path_of(REFERENCE_POINT, &[("InstanceID", &reference_point_id(state, vm, id))])
 }
 
-fn reference_point(vm: &Vm, point: &ReferencePoint) -> Object {
+fn reference_point(state: &State, vm: &Vm, point: &ReferencePoint) -> Object {
     // Deliberately not in the order of the disks, because callers must match them by identifier.
     let pairs = || point.marks.iter().rev().filter_map(|(id, mark)| Some((vm.disk(*id)?, mark)));
-    let disks: Vec<String> = pairs().map(|(d, _)| sasd_id(vm.id, d)).collect();
+    let id_of = if state.has_quirk(Quirk::ReferencePointsRenameDisks) { drive_id } else { sasd_id };
+    let disks: Vec<String> = pairs().map(|(d, _)| id_of(vm.id, d)).collect();
     let ids: Vec<String> = pairs().map(|(_, mark)| mark.clone()).collect();
-    Object::new(REFERENCE_POINT, reference_point_path(vm, point.id))
-        .with("InstanceID", reference_point_id(vm, point.id))
+    Object::new(REFERENCE_POINT, reference_point_path(state, vm, point.id))
+        .with("InstanceID", reference_point_id(state, vm, point.id))
         .with("VirtualSystemIdentifier", vm.guid())
         .with("ReferencePointType", 2_u16)
         .with("ConsistencyLevel", u32::from(point.consistency))

@@ -67,11 +67,6 @@ impl Args {
         self.0.array(name).iter().map(each).collect()
     }
 
-    /// The texts and references of an array.
-    pub(crate) fn text_list(&self, name: &str) -> Vec<String> {
-        self.0.array(name).iter().filter_map(Value::as_str).map(str::to_owned).collect()
-    }
-
     /// The numbers of an array.
     pub(crate) fn number_list(&self, name: &str) -> Vec<u64> {
         self.0.array(name).iter().filter_map(Value::as_u64).collect()
@@ -89,6 +84,11 @@ fn key_guid(reference: &str, last: bool) -> Option<Uuid> {
     let text = text.strip_prefix("Microsoft:").unwrap_or(text);
     let part = if last { text.rsplit('\\').next() } else { text.split('\\').next() };
     part?.parse().ok()
+}
+
+/// The GUID of the VM or checkpoint that settings belong to.
+pub(super) fn settings_id(settings: &Object) -> Option<Uuid> {
+    settings.str("InstanceID")?.strip_prefix("Microsoft:")?.split('\\').next()?.parse().ok()
 }
 
 impl State {

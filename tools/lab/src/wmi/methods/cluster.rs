@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::{Call, Outcome, invalid};
 use crate::cluster::Cluster;
 use crate::control::MigrationKind;
+use crate::control::Quirk;
 use crate::error::LabError;
 use crate::host;
 use crate::model::{CREATED, DELETED, Power, State, Vm};
@@ -32,7 +33,7 @@ pub(super) async fn call(
     Some(match (target.class.as_str(), call.method.as_str()) {
         ("MSCluster_Cluster", "AddVirtualMachine") => Ok(Outcome::code(add(cluster, call))),
         ("MSCluster_ResourceGroup", "DestroyGroup") => Ok(Outcome::code(destroy(cluster, group))),
-        ("MSCluster_ResourceGroup", "MoveToNewNode") => {
+        ("MSCluster_ResourceGroup", "MoveToNewNode" | "MoveToNewNodeParams") => {
             Ok(Outcome::code(move_to(cluster, group, call.args.str("NodeName")).await))
         }
         ("MSCluster_ResourceGroup", "BringOnline") => {
@@ -94,7 +95,9 @@ pub(super) fn vm_of_group(s: &State, target: &Object) -> Option<Uuid> {
 /// Makes a VM highly available. The VM is given by its GUID, or by its name if that is unique.
 fn add(cluster: &Cluster, call: &Call) -> u32 {
     cluster.change(|s| {
-        let found = call.args.texts().find_map(|t| s.find_vm(t).ok().map(|vm| vm.id));
+        let named = call.args.str("VirtualMachine");
+        let is_understood = |vm: &&Vm| vm.name == named || !s.has_quirk(Quirk::ClusterWantsVmName);
+        let found = s.find_vm(named).ok().filter(is_understood).map(|vm| vm.id);
         let Some(vm) = found.and_then(|id| s.vms.get_mut(&id)) else { return BAD_PARAMETER };
         if vm.owner.is_some() {
             return EXISTS;
@@ -127,7 +130,9 @@ fn destroy(cluster: &Cluster, vm: Option<Uuid>) -> u32 {
 
 async fn move_to(cluster: &Arc<Cluster>, vm: Option<Uuid>, node: &str) -> u32 {
     let Some(vm) = vm else { return NO_GROUP };
-    match migrate::migrate(cluster, vm, node, MigrationKind::Live).await {
+    let node =
+        cluster.read(|s| s.hosts.keys().find(|host| host.eq_ignore_ascii_case(node)).cloned());
+    match migrate::migrate(cluster, vm, &node.unwrap_or_default(), MigrationKind::Live).await {
         Ok(()) => 0,
         Err(LabError::Refused { code, .. }) => code,
         Err(_) => BAD_PARAMETER,

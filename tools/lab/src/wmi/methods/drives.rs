@@ -1,4 +1,4 @@
-//! Adds and removes the drives and disks of a VM that is off.
+//! Adds and removes the drives, disks and adapters of a VM that is off.
 
 use std::sync::Arc;
 
@@ -10,9 +10,13 @@ use super::{Call, INVALID, Outcome, WRONG_STATE};
 use crate::cluster::Cluster;
 use crate::host_path::host_path;
 use crate::initiator;
+use crate::model::guid;
 use crate::model::{Busy, Disk, Power, State};
 use crate::shape::Device;
-use crate::vm::{disks, import};
+use crate::vm::definition;
+use crate::vm::hardware::{Nic, Port};
+use crate::vm::disks;
+use crate::wmi::classes;
 use crate::wmi::jobs::JobError;
 use crate::wmi::wql::ObjectPath;
 
@@ -57,11 +61,20 @@ fn refused(why: &str) -> JobError {
 fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), JobError> {
     let resource = part.array("HostResource").first().and_then(Value::as_str).unwrap_or_default();
     let device = match part.str("ResourceSubType").unwrap_or_default() {
+        "Microsoft:Hyper-V:Synthetic SCSI Controller" => {
+            s.vm_mut(vm)?.shape.scsi = true;
+            return Ok(());
+        }
+        "Microsoft:Hyper-V:Synthetic Ethernet Port" | "Microsoft:Hyper-V:Ethernet Connection" => {
+            return add_adapter(s, host, vm, part);
+        }
         "Microsoft:Hyper-V:Synthetic Disk Drive" => Device::Empty,
         "Microsoft:Hyper-V:Physical Disk Drive" => {
             let disks = &s.host_mut(host)?.initiator.disks;
-            let found =
-                disks.iter().find(|(n, d)| d.offline && initiator::drive_path(**n) == resource);
+            let found = disks.iter().find(|(n, d)| {
+                d.offline
+                    && ObjectPath::parse(&initiator::drive_path(**n)) == ObjectPath::parse(resource)
+            });
             Device::OfHost(*found.ok_or_else(|| refused("no such disk is offline on the host"))?.0)
         }
         _ => {
@@ -98,6 +111,36 @@ fn add_part(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), Jo
     Ok(())
 }
 
+/// Adds a network adapter, or its connection.
+fn add_adapter(s: &mut State, host: &str, vm: Uuid, part: &Object) -> Result<(), JobError> {
+    let (id, switches) = (s.new_guid(), s.host_mut(host)?.resources.switches.clone());
+    let nics = &mut s.vm_mut(vm)?.hardware.nics;
+    let Some(parent) = part.str("Parent") else {
+        let text = |name| part.str(name).unwrap_or_default().to_owned();
+        let static_mac = part.bool("StaticMacAddress") == Some(true);
+        nics.push(Nic {
+            id,
+            name: text("ElementName"),
+            mac: text("Address"),
+            static_mac,
+            port: None,
+        });
+        return Ok(());
+    };
+    let wanted =
+        part.array("HostResource").first().and_then(Value::as_str).and_then(classes::switch_of);
+    let switch = switches
+        .into_iter()
+        .find(|s| Some(s.id) == wanted)
+        .ok_or_else(|| refused("no such switch"))?;
+    let nic = nics
+        .iter_mut()
+        .find(|nic| parent.contains(&guid(nic.id)))
+        .ok_or_else(|| refused("no such adapter"))?;
+    nic.port = Some(Port { switch: switch.id, name: switch.name, enabled: true });
+    Ok(())
+}
+
 fn change(
     cluster: &Arc<Cluster>,
     call: &Call,
@@ -121,7 +164,7 @@ fn change(
     Outcome::job(cluster.run_job(job, move |cluster| {
         cluster.change(|s| {
             change(s, vm)?;
-            import::write_vm_files(s.vm(vm)?)?;
+            definition::write_vm_files(s.vm(vm)?)?;
             s.announce_vm(vm);
             Ok(Vec::new())
         })

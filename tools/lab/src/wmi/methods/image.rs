@@ -11,14 +11,15 @@ use uuid::Uuid;
 use super::{Call, FILE_NOT_FOUND, IN_USE, INVALID, Outcome, invalid};
 use crate::cluster::Cluster;
 use crate::control::FaultKind;
+use crate::control::Quirk;
 use crate::host_path::host_path;
-use crate::model::guid;
+use crate::model::{State, guid};
 use crate::wmi::jobs::JobError;
 
 /// Maximum number of ranges in one reply; the caller requests the rest with further calls.
 const RANGES_PER_CALL: usize = 64;
 /// ERROR_VHD_INVALID_CHANGE_TRACKING_ID.
-const INVALID_TRACKING_ID: u32 = 0xC03A_0029;
+pub(crate) const INVALID_TRACKING_ID: u32 = 0xC03A_0029;
 
 pub(super) async fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome, Refusal>> {
     Some(match call.method.as_str() {
@@ -28,7 +29,8 @@ pub(super) async fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<O
     })
 }
 
-struct Frozen {
+/// A disk of a recovery checkpoint.
+pub(crate) struct TrackedDisk {
     vm: Uuid,
     disk: Uuid,
     size: u64,
@@ -45,24 +47,24 @@ async fn changes(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
     if !call.args.str("TargetSnapshotId").is_empty() {
         return Ok(Outcome::code(INVALID));
     }
-    let found = cluster.read(|s| {
-        let mut here = s.vms.values().filter(|vm| vm.host == call.host);
-        let frozen = here.find_map(|vm| {
-            let checkpoints = vm.checkpoints.iter().rev();
-            let frozen = checkpoints.flat_map(|c| &c.disks).find(|f| f.path == path)?;
-            let mark = frozen.mark.clone()?;
-            let size = vm.disk(frozen.disk)?.size;
-            Some(Frozen { vm: vm.id, disk: frozen.disk, size, mark })
-        });
-        frozen.ok_or_else(|| {
-            let live = s.vm_of_file(&path).is_some_and(|vm| vm.writes(&path) || vm.merging(&path));
-            if live { IN_USE } else { FILE_NOT_FOUND }
-        })
-    });
+    let found = cluster.read(|s| tracked_disk(s, &call.host, &path));
     let frozen = match found {
         Ok(frozen) => frozen,
         Err(code) => return Ok(Outcome::code(code)),
     };
+    if length >= frozen.size && cluster.read(|s| s.has_quirk(Quirk::ChangesOnlyInParts)) {
+        return Ok(Outcome::code(INVALID));
+    }
+    let job = cluster.change(|s| {
+        let previous =
+            s.calls.iter().rev().find(|c| c.method == call.method && c.vm == Some(frozen.vm));
+        let is_first = previous.is_none_or(|c| c.code != super::STARTED);
+        (is_first && s.has_quirk(Quirk::ChangesAfterJob))
+            .then(|| s.begin_job(&call.host, None, &call.method, 0, None))
+    });
+    if let Some(job) = job {
+        return Ok(Outcome::job(cluster.run_job(job, |_| Ok(Vec::new()))));
+    }
     let rejected = cluster.change(|s| {
         s.trigger_fault(Some(frozen.vm), Some(&call.host), |k| match k {
             FaultKind::RejectIds { as_job } => Some(*as_job),
@@ -78,9 +80,6 @@ async fn changes(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
     }
     let changed = if rejected.is_some() {
         None
-    } else if cluster.read(|s| s.has_fault(Some(frozen.vm), None, |k| *k == FaultKind::HideChanges))
-    {
-        Some(RangeSet::new())
     } else {
         tracked(cluster, &frozen, call.args.str("LimitId")).await?
     };
@@ -90,11 +89,31 @@ async fn changes(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal
     })
 }
 
-async fn tracked(
+/// The disk that a checkpoint froze in this file, or the return value that says why there is none.
+pub(crate) fn tracked_disk(s: &State, host: &str, path: &Path) -> Result<TrackedDisk, u32> {
+    let mut here = s.vms.values().filter(|vm| vm.host == host);
+    let frozen = here.find_map(|vm| {
+        let checkpoints = vm.checkpoints.iter().rev();
+        let frozen = checkpoints.flat_map(|c| &c.disks).find(|f| f.path == path)?;
+        let mark = frozen.mark.clone()?;
+        let size = vm.disk(frozen.disk)?.size;
+        Some(TrackedDisk { vm: vm.id, disk: frozen.disk, size, mark })
+    });
+    frozen.ok_or_else(|| {
+        let live = s.vm_of_file(path).is_some_and(|vm| vm.writes(path) || vm.merging(path));
+        if live { IN_USE } else { FILE_NOT_FOUND }
+    })
+}
+
+/// The changes since the id `limit`; `None` if that is invalid.
+pub(crate) async fn tracked(
     cluster: &Arc<Cluster>,
-    frozen: &Frozen,
+    frozen: &TrackedDisk,
     limit: &str,
 ) -> Result<Option<RangeSet>, Refusal> {
+    if cluster.read(|s| s.has_fault(Some(frozen.vm), None, |k| *k == FaultKind::HideChanges)) {
+        return Ok(Some(RangeSet::new()));
+    }
     let io = cluster.read(|s| s.vm(frozen.vm).map(|vm| vm.io.clone()));
     let io = io.map_err(|e| invalid("GetVirtualDiskChanges", &e.to_string()))?;
     let (disk, size) = (frozen.disk, frozen.size);
@@ -132,6 +151,9 @@ async fn settings(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusa
             .filter(|vm| vm.writes(&path) || vm.merging(&path))
             .map(|vm| vm.io.clone())
     });
+    if io.is_some() && cluster.read(|s| s.has_quirk(Quirk::ActiveDiskHasNoSettings)) {
+        return Ok(Outcome::code(IN_USE));
+    }
     let read = cluster
         .blocking(move || {
             let _still = io.as_deref().map(parking_lot::Mutex::lock);

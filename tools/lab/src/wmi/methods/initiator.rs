@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::{Call, DONE, Outcome, invalid};
 use crate::cluster::Cluster;
+use crate::control::Quirk;
 use crate::initiator::{self, HostDisk, Initiator, Session};
 use crate::shape::Device;
 
@@ -38,6 +39,11 @@ fn perform(cluster: &Cluster, call: &Call, target: &Object) -> Result<(), String
         ("Win32_Service", "StartService") => change(&|initiator| initiator.running = true),
         (initiator::PORTAL, "New") => {
             let portal = portal()?;
+            if portal.ip() != std::net::Ipv4Addr::LOCALHOST
+                && cluster.read(|s| s.has_quirk(Quirk::PortalsOnlyAtLocalhost))
+            {
+                return Err("the connection failed (0xefff0003)".into());
+            }
             let name = initiator::discover(portal).map_err(|e| e.to_string())?;
             change(&|initiator| drop(initiator.portals.insert(portal, name.clone())))
         }
@@ -46,7 +52,9 @@ fn perform(cluster: &Cluster, call: &Call, target: &Object) -> Result<(), String
             change(&|initiator| drop(initiator.portals.remove(&portal)))
         }
         (initiator::TARGET, "Connect") => {
-            let disks = connect(call, portal()?).map_err(|e| e.to_string())?;
+            let disks =
+                connect(call, portal()?, cluster.read(|s| s.has_quirk(Quirk::NewDisksAreReadOnly)))
+                    .map_err(|e| e.to_string())?;
             let first = cluster.change(|s| (0..disks.len()).map(|_| s.next()).collect::<Vec<_>>());
             change(&|initiator| initiator.disks.extend(first.iter().copied().zip(disks.clone())))
         }
@@ -69,12 +77,17 @@ fn perform(cluster: &Cluster, call: &Call, target: &Object) -> Result<(), String
                 disk.offline = true;
             }
         }),
+        (initiator::DISK, "SetAttributes") => change(&|initiator| {
+            if let Some(disk) = target.u64("Number").and_then(|n| initiator.disks.get_mut(&n)) {
+                disk.read_only = call.args.bool("IsReadOnly");
+            }
+        }),
         _ => Err("no such method on this class".into()),
     }
 }
 
-/// Logs in. The disks come online, as on a host whose SAN policy says so.
-fn connect(call: &Call, portal: SocketAddr) -> std::io::Result<Vec<HostDisk>> {
+/// Logs in. The SAN policy decides whether the disks come online, or stay offline and read-only.
+fn connect(call: &Call, portal: SocketAddr, read_only: bool) -> std::io::Result<Vec<HostDisk>> {
     let target = call.args.str("NodeAddress");
     let login = (call.args.str("ChapUsername").into(), call.args.str("ChapSecret").into());
     let mut session = Session::open(portal, target, login)?;
@@ -85,7 +98,8 @@ fn connect(call: &Call, portal: SocketAddr) -> std::io::Result<Vec<HostDisk>> {
         serial,
         lun,
         size,
-        offline: false,
+        offline: read_only,
+        read_only,
         session: session.clone(),
     };
     Ok(luns.into_iter().map(disk).collect())

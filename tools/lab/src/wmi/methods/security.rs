@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use outrider_wmi::lab::wire::Refusal;
 use outrider_wmi::{Object, Value};
-use uuid::Uuid;
 
 use super::{Call, DONE, INVALID, Outcome};
 use crate::cluster::Cluster;
@@ -16,6 +15,8 @@ const NONE: [u8; 4] = [0, 0, 0, 4];
 pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome, Refusal>> {
     Some(match call.method.as_str() {
         "GetKeyProtector" => key_protector(cluster, call),
+        "SetKeyProtector" | "ModifySecuritySettings" => modify(cluster, call),
+        "NewByGuardians" => new_protector(cluster, call),
         "ConvertToByRawBytes" => read(cluster, call),
         _ => return None,
     })
@@ -23,9 +24,7 @@ pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome
 
 fn key_protector(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
     let settings = call.args.embedded("SecuritySettingData")?.unwrap_or_default();
-    let config = settings
-        .str("InstanceID")
-        .and_then(|id| id.strip_prefix("Microsoft:")?.split('\\').next()?.parse::<Uuid>().ok());
+    let config = super::args::settings_id(&settings);
     let Some(config) = config else { return Ok(Outcome::code(INVALID)) };
     let protector = cluster.read(|s| {
         let all = s.vms.values().chain(s.planned.values()).filter(|vm| vm.host == call.host);
@@ -53,4 +52,36 @@ fn read(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
         .with("Owner", owner)
         .with("Guardians", Value::Array(objects.iter().map(embedded).collect()));
     Ok(Outcome::code(DONE).with("cmdletOutput", Value::Object(Box::new(output))))
+}
+
+fn new_protector(cluster: &Cluster, call: &Call) -> Result<Outcome, Refusal> {
+    let owner = call.args.embedded("Owner")?.unwrap_or_default();
+    let guardians =
+        cluster.read(|s| s.hosts.get(&call.host).map(|h| h.resources.guardians.clone()));
+    let found =
+        guardians.unwrap_or_default().into_iter().find(|g| owner.str("Name") == Some(&g.name));
+    let Some(guardian) = found else { return Ok(Outcome::code(INVALID)) };
+    let raw = Security { tpm: false, shielded: false, guardians: vec![guardian] }.protector();
+    let output = Object::new("MSFT_HgsKeyProtector", "")
+        .with("RawData", Value::Array(raw.into_iter().map(byte).collect()));
+    Ok(Outcome::code(DONE).with("cmdletOutput", output))
+}
+
+/// Sets the key protector of a VM, or turns on its TPM, which needs one.
+fn modify(cluster: &Cluster, call: &Call) -> Result<Outcome, Refusal> {
+    let settings = call.args.embedded("SecuritySettingData")?.unwrap_or_default();
+    let guardians = Security::read(&call.args.bytes("KeyProtector"));
+    Ok(Outcome::code(cluster.change(|s| {
+        let Some(vm) = super::args::settings_id(&settings).and_then(|id| s.vms.get_mut(&id)) else {
+            return INVALID;
+        };
+        match (guardians, &mut vm.hardware.security) {
+            (Some(guardians), security) => {
+                *security = Some(Security { tpm: false, shielded: false, guardians })
+            }
+            (None, Some(security)) => security.tpm = settings.bool("TpmEnabled") == Some(true),
+            (None, None) => return INVALID,
+        }
+        DONE
+    })))
 }

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::{Call, IN_USE, INVALID, Outcome, WRONG_STATE};
 use crate::cluster::Cluster;
 use crate::control::FaultKind;
+use crate::control::Quirk;
 use crate::model::{Busy, Power, State, Vm};
 use crate::vm::checkpoint;
 use crate::vm::checkpoint::NewCheckpoint;
@@ -81,6 +82,12 @@ fn create(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
             return Ok(Err(WRONG_STATE));
         }
         let mut failure = if recovery && consistency == 1 { guest_refuses(vm) } else { None };
+        if vm.shape.user_snapshot_type == 2
+            && (!recovery || s.has_quirk(Quirk::DisabledCheckpointsBlockBackups))
+        {
+            failure =
+                Some(JobError::new(32770, format!("'{}': checkpoints are disabled", vm.name)));
+        }
         if !ignore && vm.disks.iter().any(|d| !d.is_virtual()) {
             let text = format!("'{}' has a disk that cannot be part of a checkpoint", vm.name);
             failure = Some(JobError::new(32768, text));
@@ -185,7 +192,7 @@ fn convert(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
         if silent.is_some() {
             return Ok(Vec::new());
         }
-        Ok(cluster.read(|s| s.vm(vm).map(|vm| vec![classes::reference_point_path(vm, id)]))?)
+        Ok(cluster.read(|s| s.vm(vm).map(|vm| vec![classes::reference_point_path(s, vm, id)]))?)
     })))
 }
 

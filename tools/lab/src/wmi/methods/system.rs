@@ -1,4 +1,4 @@
-//! Methods for VMs: define, import, realize, modify, destroy, and change the power state.
+//! Methods for VMs: define, modify, destroy, and change the power state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,14 +11,15 @@ use super::{Call, INVALID, Outcome};
 use crate::cluster::Cluster;
 use crate::host;
 use crate::host_path::host_path;
-use crate::model::{Busy, CREATED, Disk, Power, State, Vm, guid};
-use crate::vm::hardware::Port;
+use crate::model::{Busy, CREATED, Disk, Power, Vm, guid};
 use crate::vm::import;
 use crate::wmi::classes;
 use crate::wmi::jobs::JobError;
 use crate::wmi::wql::ObjectPath;
 
-const PLANNED: &str = "Msvm_PlannedComputerSystem";
+use super::planned::{
+    import_checkpoints, import_definition, modify_planned, planned_with, realize, validate,
+};
 
 pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome, Refusal>> {
     Some(match call.method.as_str() {
@@ -27,6 +28,8 @@ pub(super) fn call(cluster: &Arc<Cluster>, call: &Call) -> Option<Result<Outcome
         "ImportSnapshotDefinitions" => import_checkpoints(cluster, call),
         "AddResourceSettings" => super::drives::add(cluster, call),
         "RemoveResourceSettings" => remove_resources(cluster, call),
+        "ExportSystemDefinition" => super::export::export(cluster, call),
+        "ModifyDiskMergeSettings" => super::export::modify_merge_settings(cluster, call),
         "ValidatePlannedSystem" => validate(cluster, call),
         "RealizePlannedSystem" => realize(cluster, call),
         "DestroySystem" => destroy(cluster, call),
@@ -61,7 +64,7 @@ fn define(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
         };
         let mut vm = Vm::new(id, name, &call.host, root);
         if settings.str("VirtualSystemSubType") == Some("Microsoft:Hyper-V:SubType:1") {
-            vm.generation = 1;
+            (vm.generation, vm.shape.scsi) = (1, false);
         }
         let paths = resources.iter().filter_map(host_resource);
         vm.disks = (0..)
@@ -88,7 +91,7 @@ fn new_disk(id: Uuid, location: u32, path: PathBuf) -> Disk {
 /// Summaries of the VMs that the given settings belong to, or of all VMs on this host if there are
 /// none.
 fn summaries(cluster: &Cluster, call: &Call) -> Outcome {
-    let wanted = call.args.text_list("SettingData");
+    let wanted = call.args.text_array("SettingData");
     let requested = call.args.number_list("RequestedInformation");
     let found: Vec<Value> = cluster.read(|s| {
         s.vms
@@ -101,34 +104,8 @@ fn summaries(cluster: &Cluster, call: &Call) -> Outcome {
     Outcome::code(0).with("SummaryInformation", Value::Array(found))
 }
 
-fn host_resource(settings: &Object) -> Option<PathBuf> {
+pub(super) fn host_resource(settings: &Object) -> Option<PathBuf> {
     settings.array("HostResource").first().and_then(Value::as_str).map(host_path)
-}
-
-fn import_definition(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
-    let file = host_path(call.args.str("SystemDefinitionFile"));
-    let snapshots = match call.args.str("SnapshotFolder") {
-        "" if call.args.has("SnapshotFolder") => return Ok(Outcome::code(INVALID)),
-        "" => PathBuf::new(),
-        folder => host_path(folder),
-    };
-    let new_id = call.args.bool("GenerateNewSystemIdentifier");
-    let job = cluster.change(|s| s.begin_job(&call.host, None, &call.method, 61, None));
-    let host = call.host.clone();
-    Ok(Outcome::job(cluster.run_job(job, move |cluster| {
-        let id = import::import(cluster, &host, &file, &snapshots, new_id)?;
-        Ok(vec![classes::system_path(PLANNED, &guid(id))])
-    })))
-}
-
-fn import_checkpoints(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
-    let id = cluster
-        .read(|s| s.planned_by_ref(&call.host, call.args.str("PlannedSystem")).map(|vm| vm.id))?;
-    let folder = host_path(call.args.str("SnapshotFolder"));
-    let job = cluster.change(|s| s.begin_job(&call.host, Some(id), &call.method, 61, None));
-    Ok(Outcome::job(
-        cluster.run_job(job, move |cluster| import::import_checkpoints(cluster, id, &folder)),
-    ))
 }
 
 /// Removes an image from its drive, a connection from its adapter, or a disk. The target is a
@@ -170,6 +147,7 @@ fn remove_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
                 }
                 for checkpoint in planned.checkpoints.iter_mut().filter(|c| c.id == *config) {
                     checkpoint.disks.retain(|d| d.disk != *part);
+                    checkpoint.hardware.detached.push(*part);
                 }
                 let Some(hardware) = planned.hardware_of(*config) else { continue };
                 for drive in hardware.drives.iter_mut().filter(|d| d.id == *part) {
@@ -181,25 +159,6 @@ fn remove_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
             }
             Ok(Vec::new())
         })
-    })))
-}
-
-fn validate(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
-    let id = cluster
-        .read(|s| s.planned_by_ref(&call.host, call.args.str("PlannedSystem")).map(|vm| vm.id))?;
-    let job = cluster.change(|s| s.begin_job(&call.host, Some(id), &call.method, 140, None));
-    Ok(Outcome::job(
-        cluster.run_job(job, move |cluster| import::validate(cluster, id).map(|_| Vec::new())),
-    ))
-}
-
-fn realize(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
-    let id = cluster
-        .read(|s| s.planned_by_ref(&call.host, call.args.str("PlannedSystem")).map(|vm| vm.id))?;
-    let job = cluster.change(|s| s.begin_job(&call.host, Some(id), &call.method, 141, None));
-    Ok(Outcome::job(cluster.run_job(job, move |cluster| {
-        import::realize(cluster, id)?;
-        Ok(vec![classes::system_path("Msvm_ComputerSystem", &guid(id))])
     })))
 }
 
@@ -273,6 +232,15 @@ fn modify_settings(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refus
         let root = settings.str("ConfigurationDataRoot").map(host_path);
         cluster.change(|s| {
             if let Some(planned) = s.planned.get_mut(&id) {
+                let asked = settings.str("GuestStateDataRoot").map(host_path);
+                if planned
+                    .hardware
+                    .fixed_guest_state_root
+                    .as_ref()
+                    .is_some_and(|fixed| asked.as_ref() != Some(fixed))
+                {
+                    return Err(JobError::new(32773, "the guest state folder cannot be changed"));
+                }
                 planned.name = name.unwrap_or_else(|| planned.name.clone());
                 planned.folder = root.unwrap_or_else(|| planned.folder.clone());
                 let hardware = &mut planned.hardware;
@@ -292,6 +260,9 @@ fn modify_settings(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refus
             if let Some(action) = settings.u64("AutomaticStartupAction").filter(|_| found.id == id)
             {
                 found.start_action = action;
+            }
+            if let Some(kind) = settings.u64("UserSnapshotType").filter(|_| found.id == id) {
+                found.shape.user_snapshot_type = kind as u16;
             }
             let Some(name) = name else { return Ok(Vec::new()) };
             match found.checkpoints.iter_mut().find(|c| c.id == id) {
@@ -360,50 +331,6 @@ fn modify_resources(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refu
         }
         Ok(Vec::new())
     })))
-}
-
-/// The planned VM that the settings belong to, directly or through one of its checkpoints. If there
-/// is none, returns `config`.
-fn planned_with(cluster: &Cluster, config: Uuid) -> Uuid {
-    cluster.read(|s| {
-        let of = |vm: &&Vm| vm.id == config || vm.checkpoints.iter().any(|c| c.id == config);
-        s.planned.values().find(of).map_or(config, |vm| vm.id)
-    })
-}
-
-/// Changes one disk, adapter connection or drive of a planned VM.
-fn modify_planned(
-    s: &mut State,
-    vm: Uuid,
-    config: Uuid,
-    part: Uuid,
-    settings: &Object,
-) -> Result<(), JobError> {
-    let host = s.planned.get(&vm).and_then(|p| s.hosts.get(&p.host));
-    let switches = host.map(|h| h.resources.switches.clone()).unwrap_or_default();
-    let gone = || JobError::new(32773, "no such part of the planned VM");
-    let planned = s.planned.get_mut(&vm).ok_or_else(gone)?;
-    let hardware = planned.hardware_of(config).ok_or_else(gone)?;
-    if let Some(nic) = hardware.nics.iter_mut().find(|n| n.id == part) {
-        let asked = settings.array("HostResource").first().and_then(Value::as_str);
-        let id = asked.and_then(classes::switch_of);
-        let found = switches.iter().find(|s| Some(s.id) == id);
-        let enabled = settings.u64("EnabledState") != Some(3);
-        nic.port = match found {
-            Some(found) => Some(Port { switch: found.id, name: found.name.clone(), enabled }),
-            None => nic.port.take().map(|port| Port { enabled, ..port }),
-        };
-        return Ok(());
-    }
-    let path = host_resource(settings).ok_or_else(gone)?;
-    if config != vm {
-        let checkpoint = planned.checkpoints.iter_mut().find(|c| c.id == config);
-        let disk = checkpoint.and_then(|c| c.disks.iter_mut().find(|d| d.disk == part));
-        disk.ok_or_else(gone)?.path = path;
-        return Ok(());
-    }
-    planned.disks.iter_mut().find(|d| d.id == part).ok_or_else(gone)?.chain = vec![path];
-    Ok(())
 }
 
 fn request_state(cluster: &Arc<Cluster>, call: &Call) -> Result<Outcome, Refusal> {
