@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hyperv::HyperV;
-use outrider_hyperv::contract::{CLASSES, Class, Kind, Need};
+use outrider_hyperv::contract::{CLASSES, Class, ValueKind, Need};
 use outrider_hypervisor::facts::HyperVRelease;
 use outrider_hypervisor::{BackupSource, HostInventory, VmState};
 #[cfg(unix)]
@@ -111,7 +111,7 @@ async fn classes(wmi: &dyn Wmi, out: &mut Vec<Finding>) -> bool {
             Err(e) => {
                 let verdict = match class.need {
                     Need::Always | Need::Clustered => Verdict::Stops,
-                    Need::Helps => Verdict::Differs,
+                    Need::Optional => Verdict::Differs,
                 };
                 out.push(Finding::new("classes", class.name, verdict, e.to_string()));
             }
@@ -147,14 +147,14 @@ fn compared(class: &Class, found: &[Object]) -> Finding {
     }
 }
 
-fn is_of(kind: Kind, value: &Value) -> bool {
+fn is_of(kind: ValueKind, value: &Value) -> bool {
     match kind {
         // 64-bit numbers and references are transferred as text.
-        Kind::Text => matches!(value, Value::Str(_) | Value::Ref(_)),
-        Kind::Number => value.as_u64().is_some() || matches!(value, Value::Int(_)),
-        Kind::Truth => matches!(value, Value::Bool(_)),
-        Kind::List => matches!(value, Value::Array(_)),
-        Kind::Embedded => matches!(value, Value::Object(_)),
+        ValueKind::Text => matches!(value, Value::Str(_) | Value::Ref(_)),
+        ValueKind::Number => value.as_u64().is_some() || matches!(value, Value::Int(_)),
+        ValueKind::Boolean => matches!(value, Value::Bool(_)),
+        ValueKind::List => matches!(value, Value::Array(_)),
+        ValueKind::Embedded => matches!(value, Value::Object(_)),
     }
 }
 

@@ -1,5 +1,9 @@
 //! Reads the failover cluster's database: the owners of VMs, the hosts that are up, and free space.
 
+pub(crate) mod group;
+mod networks;
+pub(crate) mod volumes;
+
 use std::collections::HashMap;
 use std::path::PathBuf;
 
@@ -10,7 +14,7 @@ use outrider_wmi::{Object, Value};
 use super::HyperV;
 
 /// Resource type of VMs; type names are not localized.
-pub(super) const VM_RESOURCE: &str = "Virtual Machine";
+pub(crate) const VM_RESOURCE: &str = "Virtual Machine";
 /// Node states.
 const UP: u64 = 0;
 const DOWN: u64 = 1;
@@ -19,7 +23,7 @@ const PAUSED: u64 = 2;
 const ISOLATED: u64 = 1;
 
 /// The VM and the owner in a cluster resource.
-pub(super) fn owner_of(resource: &Object) -> Option<(VmGuid, String)> {
+pub(crate) fn owner_of(resource: &Object) -> Option<(VmGuid, String)> {
     if resource.str("Type") != Some(VM_RESOURCE) {
         return None;
     }
@@ -49,34 +53,34 @@ fn node_state(node: &Object) -> Option<(String, bool)> {
 
 /// The cluster's database as this host reads it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct ClusterView {
+pub(crate) struct ClusterView {
     /// Owner by VM.
-    pub(super) owners: HashMap<VmGuid, String>,
+    pub(crate) owners: HashMap<VmGuid, String>,
     /// Name of the cluster group by VM.
-    pub(super) groups: HashMap<VmGuid, String>,
+    pub(crate) groups: HashMap<VmGuid, String>,
     /// Members, and whether each works; those that are neither up nor down are omitted.
-    pub(super) hosts: HashMap<String, bool>,
+    pub(crate) hosts: HashMap<String, bool>,
     /// Name of this host in Windows.
-    pub(super) this: String,
+    pub(crate) this: String,
     /// Whether this host is currently part of the cluster. An isolated host may read outdated data
-    /// and report running hosts as down. Only the cluster's own view counts (facts, section 4.3).
-    pub(super) speaks: bool,
+    /// and report running hosts as down. Only the cluster's own view counts.
+    pub(crate) is_current: bool,
     /// All members, in any state.
-    pub(super) members: Vec<String>,
+    pub(crate) members: Vec<String>,
     /// Number of clustered VMs whose resource does not name its VM.
-    pub(super) nameless: usize,
+    pub(crate) unidentified: usize,
 }
 
 impl ClusterView {
     /// Whether a VM has a cluster role, and its owner if this host's view of the cluster is valid.
-    pub(super) fn owner_of(&self, vm: VmGuid) -> (bool, Option<&str>) {
+    pub(crate) fn owner_of(&self, vm: VmGuid) -> (bool, Option<&str>) {
         let owner = self.owners.get(&vm).map(String::as_str);
-        (owner.is_some(), owner.filter(|_| self.speaks))
+        (owner.is_some(), owner.filter(|_| self.is_current))
     }
 }
 
 /// Whether the cluster's database is valid on a host whose own node has this state.
-fn speaks(own: Option<&Object>) -> bool {
+fn is_current(own: Option<&Object>) -> bool {
     // A stand-alone host, or an unrecognized name. Neither invalidates the view.
     let Some(own) = own else { return true };
     let reported = !matches!(own.get("State"), Value::Null);
@@ -117,7 +121,7 @@ fn folder_of(partition: &Object, volumes: &[Object]) -> Option<PathBuf> {
 
 impl HyperV {
     /// The cluster's current state, as this host reads it.
-    pub(super) async fn cluster_view(&self) -> Result<ClusterView, HypervisorError> {
+    pub(crate) async fn cluster_view(&self) -> Result<ClusterView, HypervisorError> {
         let nodes =
             self.cluster_query("list the cluster's hosts", "SELECT * FROM MSCluster_Node").await?;
         let wql = format!("SELECT * FROM MSCluster_Resource WHERE Type='{VM_RESOURCE}'");
@@ -129,17 +133,17 @@ impl HyperV {
         let group = |r: &Object| Some((owner_of(r)?.0, r.str("OwnerGroup")?.to_owned()));
         Ok(ClusterView {
             members: nodes.iter().filter_map(|n| n.str("Name")).map(str::to_owned).collect(),
-            nameless: resources.len().saturating_sub(owners.len()),
+            unidentified: resources.len().saturating_sub(owners.len()),
             owners: owners.into_iter().collect(),
             groups: resources.iter().filter_map(group).collect(),
             hosts: nodes.iter().filter_map(node_state).collect(),
-            speaks: speaks(own),
+            is_current: is_current(own),
             this,
         })
     }
 
     /// Cluster Shared Volumes, each with its free bytes.
-    pub(super) async fn shared_volumes(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
+    pub(crate) async fn shared_volumes(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
         let doing = "ask for the free space of volumes";
         let partitions = self.cluster_query(doing, "SELECT * FROM MSCluster_DiskPartition").await?;
         let volumes =
@@ -161,7 +165,7 @@ mod tests {
             .with("StatusInformation", status)
     }
 
-    /// Facts, sections 4.1 and 4.3: states of nodes, and their status bits.
+    /// States of nodes, and their status bits.
     #[test]
     fn a_node_works_or_is_down_or_is_neither() {
         let table = [
@@ -176,16 +180,16 @@ mod tests {
             (3, 0, None, false),
             (-1, 0, None, false),
         ];
-        for (state, status, works, may_speak) in table {
+        for (state, status, works, current) in table {
             let node = node(state, status);
             assert_eq!(node_state(&node).map(|(_, up)| up), works, "{state} {status}");
-            assert_eq!(speaks(Some(&node)), may_speak, "{state} {status}");
+            assert_eq!(is_current(Some(&node)), current, "{state} {status}");
         }
-        assert!(speaks(None), "a stand-alone host");
+        assert!(is_current(None), "a stand-alone host");
     }
 
     #[test]
-    fn a_shared_volume_is_reason_of_any_name_of_its_partition() {
+    fn a_shared_volume_follows_from_any_name_of_its_partition() {
         let guid = "4d2bb1b3-0000-11ee-8000-806e6f6e6963";
         let volumes = [
             Object::new("MSCluster_ClusterSharedVolume", "a")
@@ -210,11 +214,11 @@ mod tests {
     #[test]
     fn a_host_that_does_not_speak_for_the_cluster_names_no_owners() {
         let vm = VmGuid(uuid::Uuid::from_u128(1));
-        let mut view = ClusterView { speaks: true, ..ClusterView::default() };
+        let mut view = ClusterView { is_current: true, ..ClusterView::default() };
         assert_eq!(view.owner_of(vm), (false, None));
         view.owners.insert(vm, "hv1".into());
         assert_eq!(view.owner_of(vm), (true, Some("hv1")));
-        view.speaks = false;
+        view.is_current = false;
         assert_eq!(view.owner_of(vm), (true, None));
     }
 }

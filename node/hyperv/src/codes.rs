@@ -299,7 +299,7 @@ mod tests {
         }
     }
 
-    /// Facts, section 1.5: both code sets of the methods; sections 1.11 and 4.3: the classes.
+    /// Both code sets of the methods; sections 1.11 and 4.3: the classes.
     #[test]
     fn both_code_sets_are_reported_and_sorted_alike() {
         for (cim, vmms) in [(1, 32770), (2, 32768), (3, 32772), (4, 32773), (5, 32775), (6, 32776)]
@@ -344,8 +344,8 @@ mod tests {
         let text = "Zugriff verweigert (0x80070005), VSS meldet 0x8004231F.";
         assert_eq!(of(2, text).map(|k| k.code), Some(0x8004_231F), "nearer to the cause");
         assert_eq!(of(32774, text).map(|k| k.code), Some(32774), "a code that speaks is believed");
-        for odd in ["", "0x", "0xZZ", "0x80", "0x800423F", "0x800423F40", "é0x800423F4"] {
-            let _ = in_text(odd);
+        for unexpected in ["", "0x", "0xZZ", "0x80", "0x800423F", "0x800423F40", "é0x800423F4"] {
+            let _ = in_text(unexpected);
         }
         assert!(in_text("0x800423F40").is_none(), "nine digits are no code");
     }

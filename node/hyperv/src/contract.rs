@@ -6,13 +6,13 @@ use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION};
 
 /// The type of a property's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     /// `string`, `datetime`, references.
     Text,
     /// Integers of any width.
     Number,
     /// `boolean`
-    Truth,
+    Boolean,
     /// An array.
     List,
     /// An embedded object.
@@ -27,7 +27,7 @@ pub enum Need {
     /// Required in a failover cluster.
     Clustered,
     /// Optional: without it, less is known about a VM, which blocks no backup.
-    Helps,
+    Optional,
 }
 
 /// A class and the properties that are read.
@@ -40,7 +40,7 @@ pub struct Class {
     /// Whether backups need it.
     pub need: Need,
     /// Properties and their types.
-    pub properties: &'static [(&'static str, Kind)],
+    pub properties: &'static [(&'static str, ValueKind)],
     /// The purpose of the class, and the parts that were never seen on a real host.
     pub remark: &'static str,
     /// Public sources that it was compared with, as letters of [`SOURCES`].
@@ -76,8 +76,8 @@ pub const SOURCES: &[(char, &str)] = &[
     ('N', "nxmBackup (backup with change tracking)"),
 ];
 
-use Kind::{Embedded, List, Number, Text, Truth};
-use Need::{Always, Clustered, Helps};
+use Need::{Always, Clustered, Optional};
+use ValueKind::{Boolean, Embedded, List, Number, Text};
 
 /// All classes, in the order of the document.
 #[rustfmt::skip]
@@ -90,10 +90,10 @@ pub const CLASSES: &[Class] = &[
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_VirtualSystemSettingData", need: Always,
         properties: &[("InstanceID", Text), ("VirtualSystemIdentifier", Text), ("VirtualSystemType", Text), ("VirtualSystemSubType", Text), ("ElementName", Text),
             ("Version", Text), ("UserSnapshotType", Number), ("ConfigurationDataRoot", Text), ("ConfigurationFile", Text), ("SnapshotDataRoot", Text), ("Parent", Text), ("CreationTime", Text),
-            ("IsSaved", Truth), ("Notes", List)],
+            ("IsSaved", Boolean), ("Notes", List)],
         remark: "active settings and checkpoints; whether a disabled UserSnapshotType keeps backup checkpoints from being made is not known: it is a warning; that Parent is the path of the checkpoint that is followed is what the documentation says", source: "R B A N" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_StorageAllocationSettingData", need: Always,
-        properties: &[("InstanceID", Text), ("ResourceType", Number), ("ResourceSubType", Text), ("HostResource", List), ("Parent", Text), ("PersistentReservationsSupported", Truth)],
+        properties: &[("InstanceID", Text), ("ResourceType", Number), ("ResourceSubType", Text), ("HostResource", List), ("Parent", Text), ("PersistentReservationsSupported", Boolean)],
         remark: "disks; that the tail of InstanceID is the same in a VM and in its checkpoints is our reading", source: "R B A" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_ResourceAllocationSettingData", need: Always,
         properties: &[("InstanceID", Text), ("ResourceType", Number), ("ResourceSubType", Text), ("Parent", Text)],
@@ -105,20 +105,20 @@ pub const CLASSES: &[Class] = &[
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_VirtualSystemSnapshotService", need: Always, properties: &[("Name", Text)], remark: "", source: "R B S" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_VirtualSystemReferencePointService", need: Always, properties: &[("Name", Text)], remark: "absent before Server 2016", source: "R B A" },
     Class { namespace: NS_VIRTUALIZATION, name: "Msvm_ImageManagementService", need: Always, properties: &[("Name", Text)], remark: "", source: "R B S" },
-    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_VssComponent", need: Helps,
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_VssComponent", need: Optional,
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List)], remark: "whether the guest can bring its data to rest", source: "R B" },
-    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_HeartbeatComponent", need: Helps,
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_HeartbeatComponent", need: Optional,
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List)], remark: "whether a restored VM boots: 2 is taken for yes", source: "R B" },
-    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_GuestServiceInterfaceComponent", need: Helps,
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_GuestServiceInterfaceComponent", need: Optional,
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List)], remark: "whether files can be restored into the guest; the reference lists neither state, so a copy is tried if they are missing", source: "R" },
-    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_GuestFileService", need: Helps, properties: &[], remark: "found through Msvm_RegisteredGuestService", source: "R" },
-    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_KvpExchangeComponent", need: Helps,
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_GuestFileService", need: Optional, properties: &[], remark: "found through Msvm_RegisteredGuestService", source: "R" },
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_KvpExchangeComponent", need: Optional,
         properties: &[("SystemName", Text), ("EnabledState", Number), ("OperationalStatus", List), ("GuestIntrinsicExchangeItems", List)],
         remark: "the guest's operating system; the list of keys is not settled: OSName and OSVersion are read, the rest is left", source: "R B" },
-    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_ReplicationRelationship", need: Helps,
+    Class { namespace: NS_VIRTUALIZATION, name: "Msvm_ReplicationRelationship", need: Optional,
         properties: &[("InstanceID", Text), ("ReplicationState", Number), ("ReplicationHealth", Number)],
         remark: "Hyper-V Replica; a VM's own ReplicationMode shows which side it is; that a log is being applied is in no state that is known: a refusal on the receiving side is taken for it", source: "R B" },
-    Class { namespace: NS_CIM, name: "Win32_OperatingSystem", need: Helps, properties: &[("BuildNumber", Text), ("CSName", Text), ("LastBootUpTime", Text)], remark: "release of the host, its name, and whether it was started anew", source: "B" },
+    Class { namespace: NS_CIM, name: "Win32_OperatingSystem", need: Optional, properties: &[("BuildNumber", Text), ("CSName", Text), ("LastBootUpTime", Text)], remark: "release of the host, its name, and whether it was started anew", source: "B" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_Cluster", need: Clustered, properties: &[("Name", Text), ("ClusterFunctionalLevel", Number)], remark: "", source: "C B O" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_Node", need: Clustered,
         properties: &[("Name", Text), ("State", Number), ("StatusInformation", Number), ("NodeDrainStatus", Number)], remark: "up, paused, draining, isolated, quarantined", source: "B" },
@@ -127,12 +127,12 @@ pub const CLASSES: &[Class] = &[
         remark: "who owns which VM, by VmID in PrivateProperties; OfflineAction there", source: "C B O" },
     Class { namespace: NS_CLUSTER, name: "MSCluster_ResourceGroup", need: Clustered,
         properties: &[("Name", Text), ("OwnerNode", Text), ("StatusInformation", Number)], remark: "locked, queued, unmonitored", source: "B O" },
-    Class { namespace: NS_CLUSTER, name: "MSCluster_Network", need: Helps,
+    Class { namespace: NS_CLUSTER, name: "MSCluster_Network", need: Optional,
         properties: &[("Name", Text), ("Role", Number), ("IPv4Addresses", List), ("IPv4PrefixLengths", List), ("IPv6Addresses", List), ("IPv6PrefixLengths", List), ("Address", Text), ("AddressMask", Text)],
         remark: "networks of role 1 (cluster only) are not used; which ones live migration prefers is not read", source: "B" },
-    Class { namespace: NS_CLUSTER, name: "MSCluster_ClusterSharedVolume", need: Helps,
+    Class { namespace: NS_CLUSTER, name: "MSCluster_ClusterSharedVolume", need: Optional,
         properties: &[("Name", Text), ("VolumeName", Text), ("FaultState", Number)], remark: "redirected or not; FaultState speaks of the whole cluster and not of block redirection: a volume that only another node cannot reach counts as away here, too, and is waited for", source: "C B" },
-    Class { namespace: NS_CLUSTER, name: "MSCluster_DiskPartition", need: Helps, properties: &[("Path", Text), ("FreeSpace", Number)], remark: "free space, in MiB; Path, VolumeGuid or MountPoints are matched with the names of shared volumes, for which of them such a volume has is not documented", source: "C B" },
+    Class { namespace: NS_CLUSTER, name: "MSCluster_DiskPartition", need: Optional, properties: &[("Path", Text), ("FreeSpace", Number)], remark: "free space, in MiB; Path, VolumeGuid or MountPoints are matched with the names of shared volumes, for which of them such a volume has is not documented", source: "C B" },
 ];
 
 /// All methods, in the order of the document.
@@ -278,12 +278,12 @@ mod tests {
                 let need = match c.need {
                     Always => "always",
                     Clustered => "in a cluster",
-                    Helps => "no",
+                    Optional => "no",
                 };
-                let kind = |k: Kind| match k {
+                let kind = |k: ValueKind| match k {
                     Text => "text",
                     Number => "number",
-                    Truth => "boolean",
+                    Boolean => "boolean",
                     List => "array",
                     Embedded => "object",
                 };

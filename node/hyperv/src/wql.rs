@@ -4,58 +4,58 @@ use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 use uuid::Uuid;
 
-pub(super) const SYSTEM: &str = "Msvm_ComputerSystem";
-pub(super) const PLANNED: &str = "Msvm_PlannedComputerSystem";
-pub(super) const SETTINGS: &str = "Msvm_VirtualSystemSettingData";
-pub(super) const STORAGE: &str = "Msvm_StorageAllocationSettingData";
-pub(super) const RESOURCE: &str = "Msvm_ResourceAllocationSettingData";
-pub(super) const REFERENCE_POINT: &str = "Msvm_VirtualSystemReferencePoint";
+pub(crate) const SYSTEM: &str = "Msvm_ComputerSystem";
+pub(crate) const PLANNED: &str = "Msvm_PlannedComputerSystem";
+pub(crate) const SETTINGS: &str = "Msvm_VirtualSystemSettingData";
+pub(crate) const STORAGE: &str = "Msvm_StorageAllocationSettingData";
+pub(crate) const RESOURCE: &str = "Msvm_ResourceAllocationSettingData";
+pub(crate) const REFERENCE_POINT: &str = "Msvm_VirtualSystemReferencePoint";
 
-pub(super) const RECOVERY: &str = "Microsoft:Hyper-V:Snapshot:Recovery";
-pub(super) const REALIZED: &str = "Microsoft:Hyper-V:System:Realized";
+pub(crate) const RECOVERY: &str = "Microsoft:Hyper-V:Snapshot:Recovery";
+pub(crate) const REALIZED: &str = "Microsoft:Hyper-V:System:Realized";
 
 /// Formats a GUID as Hyper-V does.
-pub(super) fn guid(id: Uuid) -> String {
+pub(crate) fn guid(id: Uuid) -> String {
     id.hyphenated().to_string().to_uppercase()
 }
 
 /// The object path of a VM.
-pub(super) fn vm_path(vm: VmGuid) -> String {
+pub(crate) fn vm_path(vm: VmGuid) -> String {
     format!("{SYSTEM}.CreationClassName=\"{SYSTEM}\",Name=\"{}\"", guid(vm.0))
 }
 
 /// A text literal, including its quotes.
-pub(super) fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 /// The GUID that an InstanceID of settings starts with (`Microsoft:<GUID>...`).
-pub(super) fn settings_guid(object: &Object) -> Option<Uuid> {
+pub(crate) fn settings_guid(object: &Object) -> Option<Uuid> {
     let id = object.str("InstanceID")?.strip_prefix("Microsoft:")?;
     id.split('\\').next()?.parse().ok()
 }
 
 /// The stable last part of a disk's InstanceID, after the configuration's GUID.
-pub(super) fn slot(instance_id: &str) -> Option<&str> {
+pub(crate) fn slot(instance_id: &str) -> Option<&str> {
     instance_id.strip_prefix("Microsoft:")?.split_once('\\').map(|(_, tail)| tail)
 }
 
 /// The InstanceID in an object path (`...Class.InstanceID="..."`), with its doubled backslashes
 /// undone.
-pub(super) fn instance_id_of(path: &str) -> Option<String> {
+pub(crate) fn instance_id_of(path: &str) -> Option<String> {
     let (_, rest) = path.split_once("InstanceID=\"")?;
     Some(rest.strip_suffix('"')?.replace("\\\\", "\\"))
 }
 
 /// Sort key of disks: by controller and location, the order that administrators use.
-pub(super) fn order_of(slot: &str) -> (u32, u32, &str) {
+pub(crate) fn order_of(slot: &str) -> (u32, u32, &str) {
     let mut parts = slot.split('\\').skip(1).map(|p| p.parse().unwrap_or(u32::MAX));
     (parts.next().unwrap_or(u32::MAX), parts.next().unwrap_or(u32::MAX), slot)
 }
 
 /// Converts a WMI time (`yyyymmddHHMMSS.ffffff+UUU`, minutes east of Greenwich) to Unix
 /// milliseconds.
-pub(super) fn unix_ms(text: &str) -> Option<u64> {
+pub(crate) fn unix_ms(text: &str) -> Option<u64> {
     let local = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", text.get(..14)?).ok()?;
     let east: i64 = text.get(21..25)?.parse().ok()?;
     let utc = local.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp().as_millisecond();
@@ -63,7 +63,7 @@ pub(super) fn unix_ms(text: &str) -> Option<u64> {
 }
 
 /// The VM that an object belongs to, by its Name.
-pub(super) fn named_guid(object: &Object) -> Option<VmGuid> {
+pub(crate) fn named_guid(object: &Object) -> Option<VmGuid> {
     object.str("Name")?.parse().ok()
 }
 

@@ -1,0 +1,130 @@
+//! Backups: checkpoints, change tracking, and what a recovery point records of a VM.
+
+pub(crate) mod attached;
+pub(crate) mod changes;
+pub(crate) mod checkpoint;
+pub(crate) mod machine;
+pub(crate) mod reference_point;
+pub(crate) mod user_checkpoints;
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use outrider_disk::{DiskError, RangeSet};
+use outrider_hypervisor::history::DiskHistory;
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{
+    BackupSource, Checkpoint, CheckpointRequest, CheckpointTrees, FrozenDisk, FrozenSource,
+    HostInventory, HypervisorError, NewDisk, ReferencePoint, UserCheckpoints, new_child,
+};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::{Machine, Security};
+
+use crate::HyperV;
+
+#[async_trait]
+impl BackupSource for HyperV {
+    fn open_disk(&self, path: &Path) -> Result<Box<dyn FrozenSource>, DiskError> {
+        attached::open(&self.files, path)
+    }
+
+    async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
+        self.recovery_checkpoints(vm).await
+    }
+
+    async fn create_checkpoint(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        name: &str,
+        request: CheckpointRequest,
+    ) -> Result<Checkpoint, HypervisorError> {
+        self.create_recovery_checkpoint(lease, vm, name, request).await
+    }
+
+    async fn checkpoint_disks(
+        &self,
+        checkpoint: &Checkpoint,
+    ) -> Result<Vec<FrozenDisk>, HypervisorError> {
+        self.frozen_disks(checkpoint).await
+    }
+
+    async fn checkpoint_config(
+        &self,
+        checkpoint: &Checkpoint,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        self.config_files(checkpoint).await
+    }
+
+    async fn changes(
+        &self,
+        disk: &Path,
+        size: u64,
+        tracking_id: &str,
+    ) -> Result<RangeSet, HypervisorError> {
+        self.disk_changes(disk, size, tracking_id).await
+    }
+
+    async fn histories(
+        &self,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+        disks: &[PathBuf],
+    ) -> Result<Vec<DiskHistory>, HypervisorError> {
+        Ok(vec![DiskHistory::HyperV(self.history_at(vm, checkpoint).await?); disks.len()])
+    }
+
+    async fn reference_points(&self, vm: VmGuid) -> Result<Vec<ReferencePoint>, HypervisorError> {
+        self.list_reference_points(vm).await
+    }
+
+    async fn convert(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+    ) -> Result<ReferencePoint, HypervisorError> {
+        self.convert_checkpoint(lease, vm, checkpoint).await
+    }
+
+    async fn destroy_checkpoint(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), HypervisorError> {
+        self.remove_checkpoint(lease, vm, checkpoint).await
+    }
+
+    async fn destroy_reference_point(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        point: &ReferencePoint,
+    ) -> Result<(), HypervisorError> {
+        self.remove_reference_point(lease, vm, point).await
+    }
+
+    async fn machine(&self, checkpoint: &Checkpoint) -> Result<Machine, HypervisorError> {
+        self.machine_at(checkpoint).await
+    }
+}
+
+#[async_trait]
+impl CheckpointTrees for HyperV {
+    async fn user_checkpoints(
+        &self,
+        vm: VmGuid,
+        at: &Checkpoint,
+    ) -> Result<UserCheckpoints, HypervisorError> {
+        self.tree_at(vm, at).await
+    }
+
+    async fn security(&self, checkpoint: &Checkpoint) -> Result<Option<Security>, HypervisorError> {
+        self.security_of(checkpoint).await
+    }
+
+    fn create_child(&self, path: &Path, parent: &Path) -> Result<Box<dyn NewDisk>, DiskError> {
+        new_child(path, parent)
+    }
+}

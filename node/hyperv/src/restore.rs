@@ -1,0 +1,127 @@
+//! Restores: defines VMs from restored files, and replaces existing VMs.
+
+pub(crate) mod adjust;
+pub(crate) mod import;
+pub(crate) mod replace;
+pub(crate) mod slots;
+pub(crate) mod target_path;
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use outrider_disk::{DiskError, DiskWriter, ReadDisk};
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{
+    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, PowerState, RestoreTarget, VmDisk,
+    VmToReplace, image_extension, new_image,
+};
+use outrider_proto::ids::VmGuid;
+use outrider_proto::manifest::DiskManifest;
+
+use crate::HyperV;
+
+#[async_trait]
+impl RestoreTarget for HyperV {
+    fn path_obstacle(&self, path: &Path) -> Option<String> {
+        target_path::obstacle(path)
+    }
+
+    fn folder_warning(&self, folder: &Path) -> Option<String> {
+        target_path::warning(folder)
+    }
+
+    fn create_disk(
+        &self,
+        path: &Path,
+        disk: &DiskManifest,
+        keep_disk_id: bool,
+    ) -> Result<Box<dyn NewDisk>, DiskError> {
+        new_image(path, disk, keep_disk_id)
+    }
+
+    fn continue_disk(&self, path: &Path) -> Result<Option<Box<dyn NewDisk>>, DiskError> {
+        Ok(Some(Box::new(DiskWriter::open(path)?)))
+    }
+
+    fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
+        outrider_disk::open_disk(&disk.path).ok()
+    }
+
+    fn disk_extension(&self, disk: &DiskManifest) -> &'static str {
+        image_extension(disk)
+    }
+
+    fn is_definition(&self, file: &Path) -> bool {
+        file.extension().is_some_and(|e| e.eq_ignore_ascii_case("vmcx"))
+    }
+
+    async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
+        self.import_vm(lease, new).await
+    }
+
+    async fn rehearse_vm(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
+        self.rehearse(lease, new).await
+    }
+
+    async fn prepare_replacement(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        lost: &mut Vec<String>,
+    ) -> Result<VmToReplace, HypervisorError> {
+        self.take_out_of_service(lease, vm, lost).await
+    }
+
+    async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        // An earlier attempt may have started it, and Hyper-V refuses the state that a VM has.
+        if self.power(vm).await? == PowerState::Running {
+            return Ok(());
+        }
+        // Start the VM through its cluster, which would otherwise consider it stopped.
+        if self.bring_online(lease, vm).await? {
+            return Ok(());
+        }
+        self.request_state(lease, vm, import::RUN, "start").await
+    }
+
+    async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.request_state(lease, vm, import::TURN_OFF, "turn off").await
+    }
+
+    async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        self.destroy_system(lease, vm).await
+    }
+
+    async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        match self.power(vm).await {
+            Ok(PowerState::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
+            Ok(_) => self.stop_vm(lease, vm).await?,
+            Err(e) => return Err(e),
+        }
+        self.remove_vm(lease, vm).await
+    }
+}
+
+#[async_trait]
+impl PlannedVms for HyperV {
+    async fn finish_vm(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        self.finish(lease, vm, new).await
+    }
+
+    async fn remove_planned(&self, lease: &Lease, folder: &Path) -> Result<(), HypervisorError> {
+        self.forget_planned_in(lease, folder).await
+    }
+
+    async fn realized_in(&self, folder: &Path) -> Result<Option<VmGuid>, HypervisorError> {
+        self.real_vm_in(folder).await
+    }
+
+    async fn config_files_of(&self, vm: VmGuid) -> Result<Vec<PathBuf>, HypervisorError> {
+        self.files_of_vm(vm).await
+    }
+}
