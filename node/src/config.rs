@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use outrider_hypervisor::config::{ByteCount, JobTimes, QemuConfig};
+use outrider_hypervisor::config::{ByteCount, HyperVConfig, JobTimes, QemuConfig};
 use outrider_process::net::network::NetworkConfig;
 use outrider_process::telemetry::{LogConfig, TraceConfig};
 use serde::Deserialize;
@@ -37,6 +37,9 @@ pub struct Config {
     /// Address of the simulated cluster; only with `hypervisor = "lab"`.
     #[serde(default)]
     pub lab: Option<LabConfig>,
+    /// Hyper-V settings.
+    #[serde(default)]
+    pub hyperv: HyperVConfig,
     /// QEMU settings; only for `hypervisor = "qemu"` and `"libvirt"`.
     #[serde(default)]
     pub qemu: QemuConfig,

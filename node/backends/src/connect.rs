@@ -43,7 +43,9 @@ pub(crate) async fn connect(
                 }
             };
             let files = Arc::new(LabFiles::new(&lab.address, config.name.clone()));
-            Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone())))
+            Ok(Arc::new(
+                HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv),
+            ))
         }
     }
 }
@@ -87,7 +89,7 @@ async fn connect_qemu(
 fn this_host(config: &Config) -> Result<Arc<dyn Hypervisor>, NodeError> {
     let wmi = outrider_wmi::com::ComWmi::start().map_err(NodeError::Hypervisor)?;
     let files = Arc::new(outrider_wmi::files::WindowsFiles::new());
-    Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone())))
+    Ok(Arc::new(HyperV::new(Arc::new(wmi), files, config.jobs.clone()).with_config(config.hyperv)))
 }
 
 #[cfg(not(windows))]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use outrider_hyperv::HyperV;
-use outrider_hyperv::contract::{CLASSES, Class, ValueKind, Need};
+use outrider_hyperv::contract::{CLASSES, Class, Need, ValueKind};
 use outrider_hypervisor::facts::HyperVRelease;
 use outrider_hypervisor::{BackupSource, HostInventory, VmState};
 #[cfg(unix)]
@@ -80,7 +80,7 @@ async fn transport(config: &Config) -> Result<Option<Transport>, Finding> {
         HypervisorKind::Hyperv => {
             let wmi =
                 outrider_wmi::com::ComWmi::start_with(ANSWER).map_err(|e| stops(e.to_string()))?;
-            Ok(Some((Arc::new(wmi), Arc::new(outrider_wmi::files::PlainFiles))))
+            Ok(Some((Arc::new(wmi), Arc::new(outrider_wmi::files::WindowsFiles::new()))))
         }
         #[cfg(not(windows))]
         HypervisorKind::Hyperv => Err(stops(outrider_node::NodeError::NoHyperV.to_string())),
@@ -187,7 +187,7 @@ async fn services(wmi: &dyn Wmi, clustered: bool, out: &mut Vec<Finding>) {
 }
 
 async fn host(hyperv: &HyperV, out: &mut Vec<Finding>) {
-    let host = match hyperv.host().await {
+    let host = match hyperv.host_state().await {
         Ok(host) => host,
         Err(e) => {
             out.push(Finding::new("host", "release", Verdict::Stops, e.to_string()));

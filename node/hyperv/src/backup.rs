@@ -3,10 +3,13 @@
 pub(crate) mod attached;
 pub(crate) mod changes;
 pub(crate) mod checkpoint;
+mod definition_export;
 pub(crate) mod machine;
 pub(crate) mod reference_point;
+pub(crate) mod security;
 pub(crate) mod user_checkpoints;
 
+use crate::error::unless_lease_lost;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -15,7 +18,7 @@ use outrider_hypervisor::history::DiskHistory;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
     BackupSource, Checkpoint, CheckpointRequest, CheckpointTrees, FrozenDisk, FrozenSource,
-    HostInventory, HypervisorError, NewDisk, ReferencePoint, UserCheckpoints, new_child,
+    HypervisorError, NewDisk, ReferencePoint, UserCheckpoints, new_child,
 };
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::{Machine, Security};
@@ -39,7 +42,14 @@ impl BackupSource for HyperV {
         name: &str,
         request: CheckpointRequest,
     ) -> Result<Checkpoint, HypervisorError> {
-        self.create_recovery_checkpoint(lease, vm, name, request).await
+        let checkpoint = self.create_recovery_checkpoint(lease, vm, name, request).await?;
+        if self.config.export_definition
+            && let Err(error) =
+                unless_lease_lost(self.export_definition(lease, vm, &checkpoint).await)?
+        {
+            tracing::warn!(%vm, %error, "cannot export the VM's definition; the backup takes the files of its checkpoint");
+        }
+        Ok(checkpoint)
     }
 
     async fn checkpoint_disks(
@@ -121,7 +131,7 @@ impl CheckpointTrees for HyperV {
     }
 
     async fn security(&self, checkpoint: &Checkpoint) -> Result<Option<Security>, HypervisorError> {
-        self.security_of(checkpoint).await
+        self.security_at(&self.settings_of(checkpoint).await?).await
     }
 
     fn create_child(&self, path: &Path, parent: &Path) -> Result<Box<dyn NewDisk>, DiskError> {

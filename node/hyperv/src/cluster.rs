@@ -4,14 +4,17 @@ pub(crate) mod group;
 mod networks;
 pub(crate) mod volumes;
 
+use crate::error::{unexpected, wmi_error};
+use crate::provider::Provider;
+use outrider_wmi::{NS_CIM, NS_CLUSTER, WmiError};
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::OnceCell;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
 use outrider_wmi::{Object, Value};
-
-use super::HyperV;
 
 /// Resource type of VMs; type names are not localized.
 pub(crate) const VM_RESOURCE: &str = "Virtual Machine";
@@ -119,14 +122,54 @@ fn folder_of(partition: &Object, volumes: &[Object]) -> Option<PathBuf> {
     partition.str("Path").filter(|path| volume_guid(path).is_none()).map(PathBuf::from)
 }
 
-impl HyperV {
+/// The failover cluster of a host. A stand-alone host has one without members.
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    provider: Provider,
+    pub(crate) usual: Arc<volumes::UsualAccess>,
+    /// This host's name, after the first successful query.
+    this_host: Arc<OnceCell<String>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(provider: Provider) -> Self {
+        Self { provider, usual: Arc::default(), this_host: Arc::default() }
+    }
+
+    pub(crate) async fn query(
+        &self,
+        doing: &str,
+        wql: &str,
+    ) -> Result<Vec<Object>, HypervisorError> {
+        match self.provider.wmi.query(NS_CLUSTER, wql).await {
+            Err(WmiError::NoNamespace { .. }) => Ok(Vec::new()),
+            answer => answer.map_err(wmi_error(doing)),
+        }
+    }
+
+    /// The name of this host in Windows and its cluster.
+    pub(crate) async fn this_host(&self) -> Result<String, HypervisorError> {
+        let doing = "read the name of this host";
+        let read = || async {
+            let found = self
+                .provider
+                .query_in(NS_CIM, doing, "SELECT CSName FROM Win32_OperatingSystem")
+                .await?;
+            found
+                .first()
+                .and_then(|o| o.str("CSName"))
+                .map(str::to_owned)
+                .ok_or_else(|| unexpected(doing, "Windows reports none"))
+        };
+        self.this_host.get_or_try_init(read).await.cloned()
+    }
+
     /// The cluster's current state, as this host reads it.
-    pub(crate) async fn cluster_view(&self) -> Result<ClusterView, HypervisorError> {
-        let nodes =
-            self.cluster_query("list the cluster's hosts", "SELECT * FROM MSCluster_Node").await?;
+    pub(crate) async fn view(&self) -> Result<ClusterView, HypervisorError> {
+        let nodes = self.query("list the cluster's hosts", "SELECT * FROM MSCluster_Node").await?;
         let wql = format!("SELECT * FROM MSCluster_Resource WHERE Type='{VM_RESOURCE}'");
-        let resources = self.cluster_query("list the cluster's VMs", &wql).await?;
-        let this = self.this_host().await;
+        let resources = self.query("list the cluster's VMs", &wql).await?;
+        let this = self.this_host().await?;
         let own =
             nodes.iter().find(|n| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&this)));
         let owners: Vec<_> = resources.iter().filter_map(owner_of).collect();
@@ -145,9 +188,8 @@ impl HyperV {
     /// Cluster Shared Volumes, each with its free bytes.
     pub(crate) async fn shared_volumes(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
         let doing = "ask for the free space of volumes";
-        let partitions = self.cluster_query(doing, "SELECT * FROM MSCluster_DiskPartition").await?;
-        let volumes =
-            self.cluster_query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
+        let partitions = self.query(doing, "SELECT * FROM MSCluster_DiskPartition").await?;
+        let volumes = self.query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
         // FreeSpace is in MiB.
         let volume = |p: &Object| Some((folder_of(p, &volumes)?, p.u64("FreeSpace")? << 20));
         Ok(partitions.iter().filter_map(volume).collect())

@@ -12,7 +12,7 @@ use outrider_hypervisor::RetryHint;
 
 /// The component that a code comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum CodeOrigin {
     /// Return value of a method, or error code of its job.
     Method,
     /// Windows error, bare or in an HRESULT.
@@ -29,7 +29,7 @@ pub enum Origin {
 
 /// How Outrider continues after an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum Reaction {
     /// Busy: retry with increasing pauses, until the job's timeout.
     Wait,
     /// The outcome is unknown: inspect the current state, then retry.
@@ -45,7 +45,7 @@ pub enum Next {
     Act,
 }
 
-impl Next {
+impl Reaction {
     /// The corresponding [`Retry`] for the caller of one method.
     #[must_use]
     pub fn retry(self) -> RetryHint {
@@ -72,11 +72,11 @@ impl Next {
 
 /// An entry of the table.
 #[derive(Debug, Clone, Copy)]
-pub struct Known {
+pub struct KnownCode {
     /// The code.
     pub code: u32,
     /// The component that it comes from.
-    pub origin: Origin,
+    pub origin: CodeOrigin,
     /// Its meaning.
     pub meaning: &'static str,
     /// Its usual cause.
@@ -84,13 +84,13 @@ pub struct Known {
     /// What the operator can do.
     pub remedy: &'static str,
     /// How Outrider continues.
-    pub next: Next,
+    pub next: Reaction,
 }
 
 macro_rules! table {
     ($($origin:ident { $($code:literal $next:ident $meaning:literal, $cause:literal, $remedy:literal;)* })*) => {
-        &[$($(Known {
-            code: $code, origin: Origin::$origin, next: Next::$next,
+        &[$($(KnownCode {
+            code: $code, origin: CodeOrigin::$origin, next: Reaction::$next,
             meaning: $meaning, cause: $cause, remedy: $remedy,
         },)*)*]
     };
@@ -98,7 +98,7 @@ macro_rules! table {
 
 /// All known codes.
 #[rustfmt::skip]
-pub const ALL: &[Known] = table! {
+pub const ALL: &[KnownCode] = table! {
     Method {
         1 Act "not supported", "the host or the VM's configuration version lacks the feature", "check that host and VM support it";
         2 OtherWay "it failed", "mostly the guest's writers; the job's text says more", "look at the host's Hyper-V-VMMS event log and at the guest's writers (vssadmin list writers)";
@@ -239,7 +239,7 @@ pub fn from_signed(number: i64) -> Option<u32> {
 
 /// Finds the entry of a code.
 #[must_use]
-pub fn find(code: u32) -> Option<&'static Known> {
+pub fn find(code: u32) -> Option<&'static KnownCode> {
     let exact = |code: u32| ALL.iter().find(|k| k.code == code);
     // A Windows error in an HRESULT, which the table lists without one.
     exact(code).or_else(|| (code >> 16 == 0x8007).then(|| exact(code & 0xFFFF)).flatten())
@@ -248,9 +248,9 @@ pub fn find(code: u32) -> Option<&'static Known> {
 /// Finds the codes in a text, written as "0x" and eight hexadecimal digits; returns the most
 /// specific entry.
 #[must_use]
-pub fn in_text(text: &str) -> Option<&'static Known> {
+pub fn in_text(text: &str) -> Option<&'static KnownCode> {
     let mut rest = text;
-    let mut found: Option<&'static Known> = None;
+    let mut found: Option<&'static KnownCode> = None;
     while let Some(at) = rest.find("0x").or_else(|| rest.find("0X")) {
         rest = &rest[at + 2..];
         let digits: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
@@ -263,8 +263,8 @@ pub fn in_text(text: &str) -> Option<&'static Known> {
         match (known, found) {
             (Some(known), None) => found = Some(known),
             (Some(known), Some(before))
-                if matches!(known.origin, Origin::Guest | Origin::Disk)
-                    && before.origin == Origin::Windows =>
+                if matches!(known.origin, CodeOrigin::Guest | CodeOrigin::Disk)
+                    && before.origin == CodeOrigin::Windows =>
             {
                 found = Some(known);
             }
@@ -276,7 +276,7 @@ pub fn in_text(text: &str) -> Option<&'static Known> {
 
 /// The meaning of a refusal. If the code reports only a failure, the code in the text is used.
 #[must_use]
-pub fn of(code: u32, text: &str) -> Option<&'static Known> {
+pub fn of(code: u32, text: &str) -> Option<&'static KnownCode> {
     match code {
         2 | 32768 | 0 => in_text(text).or_else(|| find(code)),
         code => find(code),
@@ -308,19 +308,19 @@ mod tests {
             assert_eq!((a.meaning, a.next), (b.meaning, b.next), "{cim} {vmms}");
         }
         let classes = [
-            (32774, Next::Wait),
-            (32778, Next::Wait),
-            (32772, Next::Inspect),
-            (32769, Next::Act),
-            (5960, Next::Wait),
-            (5959, Next::Wait),
-            (5016, Next::Follow),
-            (0x8007_1398, Next::Follow),
-            (0x8007_1748, Next::Wait),
-            (0x8007_0020, Next::Wait),
-            (0xC03A_0029, Next::ReadAll),
-            (0x8004_23F3, Next::OtherWay),
-            (0x8007_06BA, Next::Inspect),
+            (32774, Reaction::Wait),
+            (32778, Reaction::Wait),
+            (32772, Reaction::Inspect),
+            (32769, Reaction::Act),
+            (5960, Reaction::Wait),
+            (5959, Reaction::Wait),
+            (5016, Reaction::Follow),
+            (0x8007_1398, Reaction::Follow),
+            (0x8007_1748, Reaction::Wait),
+            (0x8007_0020, Reaction::Wait),
+            (0xC03A_0029, Reaction::ReadAll),
+            (0x8004_23F3, Reaction::OtherWay),
+            (0x8007_06BA, Reaction::Inspect),
         ];
         for (code, next) in classes {
             assert_eq!(find(code).map(|k| k.next), Some(next), "{code:#X}");

@@ -337,19 +337,19 @@ mod tests {
     /// `docs/hyperv-errors.md`, in the same way.
     #[test]
     fn the_document_of_codes_is_up_to_date() {
-        use crate::codes::{ALL, Origin};
+        use crate::codes::{ALL, CodeOrigin};
         let mut page = String::from(
             "# Codes of Hyper-V, guests, cluster and WMI\n\nGenerated from `node/hyperv/src/codes.rs`; a test fails \
              when it is out of date. Outrider's own codes are in [errors](errors.md). A job that failed says 32768 and names \
              the cause in its text only: a code that stands there is looked up here, too.\n",
         );
         let parts = [
-            (Origin::Method, "Return values of methods, error codes of jobs"),
-            (Origin::Windows, "Windows"),
-            (Origin::Cluster, "Failover cluster"),
-            (Origin::Disk, "Virtual disks and change tracking"),
-            (Origin::Guest, "Volume shadow copies and writers in the guest"),
-            (Origin::Wmi, "WMI"),
+            (CodeOrigin::Method, "Return values of methods, error codes of jobs"),
+            (CodeOrigin::Windows, "Windows"),
+            (CodeOrigin::Cluster, "Failover cluster"),
+            (CodeOrigin::Disk, "Virtual disks and change tracking"),
+            (CodeOrigin::Guest, "Volume shadow copies and writers in the guest"),
+            (CodeOrigin::Wmi, "WMI"),
         ];
         for (origin, title) in parts {
             page += &format!(

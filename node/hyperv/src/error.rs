@@ -3,7 +3,7 @@
 use outrider_hypervisor::{BackendError, HypervisorError, RetryHint};
 use outrider_wmi::WmiError;
 
-use crate::codes::{self, Next};
+use crate::codes::{self, Reaction};
 
 /// The WMI provider did not answer.
 #[derive(Debug, thiserror::Error)]
@@ -30,8 +30,8 @@ pub(crate) struct Refusal {
 impl From<Refusal> for HypervisorError {
     fn from(Refusal { doing, code, reason, remedy }: Refusal) -> Self {
         let next = codes::of(code, &reason).map(|known| known.next);
-        let retry = next.map_or(RetryHint::Never, Next::retry);
-        let guest_failure = next == Some(Next::OtherWay);
+        let retry = next.map_or(RetryHint::Never, Reaction::retry);
+        let guest_failure = next == Some(Reaction::OtherWay);
         Self::Refused { doing, code, reason, remedy, retry, guest_failure }
     }
 }
@@ -44,4 +44,22 @@ pub(crate) fn meaning(code: u32, text: &str) -> (&'static str, &'static str) {
         .map_or(("unknown reason", "look at the host's Hyper-V-VMMS event log"), |known| {
             (known.meaning, known.remedy)
         })
+}
+
+pub(crate) fn wmi_error(doing: &str) -> impl FnOnce(WmiError) -> HypervisorError + '_ {
+    move |source| ProviderError { doing: doing.to_owned(), source }.into()
+}
+
+pub(crate) fn unexpected(doing: &str, detail: impl Into<String>) -> HypervisorError {
+    HypervisorError::UnexpectedResponse { doing: doing.to_owned(), detail: detail.into() }
+}
+
+/// Separates the loss of the lease, which ends the job, from a failure that is only reported.
+pub(crate) fn unless_lease_lost<T>(
+    result: Result<T, HypervisorError>,
+) -> Result<Result<T, HypervisorError>, HypervisorError> {
+    match result {
+        Err(lost @ HypervisorError::Lease(_)) => Err(lost),
+        result => Ok(result),
+    }
 }

@@ -10,6 +10,8 @@
 
 mod initiator;
 
+use self::initiator::Initiator;
+use outrider_export::hydration::HydrationSource;
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -60,6 +62,13 @@ struct ExportRecord {
     returned: bool,
     /// The operator was asked to shut the VM down, so it is started again.
     restarts: bool,
+}
+
+/// An [`ExportedDisk`] with any source.
+pub(crate) struct DiskToServe {
+    pub(crate) image: PathBuf,
+    pub(crate) create: Option<(DiskManifest, bool)>,
+    pub(crate) source: Arc<dyn HydrationSource>,
 }
 
 /// An export of this agent. It outlasts an attempt, because the VM loses its disks without it.
@@ -119,25 +128,12 @@ impl InstantRecovery for HyperV {
         folder: &Path,
         disks: Vec<ExportedDisk>,
     ) -> Result<ExportGuard, HypervisorError> {
-        lease.may_mutate()?;
-        if disks.iter().any(|disk| disk.create.is_some()) {
-            // An earlier attempt may have connected with another secret.
-            self.end_export(lease).await?;
-        }
-        let (job, mut exports) = (lease.job(), self.exports.0.lock().await);
-        match exports.get(&job) {
-            Some(export) => {
-                export.disks.iter().zip(disks).for_each(|(at, new)| at.read_from(new.source));
-            }
-            None => drop(exports.insert(job, begin(job, folder, disks).await?)),
-        }
-        let count = exports.get(&job).map_or(0, |export| export.images.len());
-        drop(exports);
-        // Now, while a VM that is to be replaced still runs.
-        let record = read(folder).await?;
-        if !record.returned {
-            self.connect(lease, &record.secret, count).await?;
-        }
+        let disks = disks.into_iter().map(|disk| DiskToServe {
+            image: disk.image,
+            create: disk.create,
+            source: disk.source,
+        });
+        self.serve(lease, folder, disks.collect()).await?;
         Ok(ExportGuard::new(()))
     }
 
@@ -158,7 +154,7 @@ impl InstantRecovery for HyperV {
         // Windows numbers the disks anew when the host starts. A VM that started by itself then
         // might get the disks of another one.
         self.set_start_action(lease, vm, DO_NOT_START).await?;
-        let drives = self.connect(lease, &record.secret, export.images.len()).await?;
+        let drives = self.initiator(lease).connect(&record.secret, export.images.len()).await?;
         for (place, drive) in record.places.iter().zip(drives) {
             self.put_into(lease, vm, place, Some(DriveMedium::Drive(&drive))).await?;
         }
@@ -189,7 +185,7 @@ impl InstantRecovery for HyperV {
 
     async fn end_export(&self, lease: &Lease) -> Result<(), HypervisorError> {
         // The initiator logs out first, so that it does not try to reconnect.
-        let disconnected = self.disconnect(lease).await;
+        let disconnected = self.initiator(lease).disconnect().await;
         let export = self.exports.0.lock().await.remove(&lease.job());
         if let Some(export) = export {
             // The files were closed before, or they are about to be removed.
@@ -200,6 +196,39 @@ impl InstantRecovery for HyperV {
 }
 
 impl HyperV {
+    /// Serves disks to the initiator, and creates their images in `folder`.
+    pub(crate) async fn serve(
+        &self,
+        lease: &Lease,
+        folder: &Path,
+        disks: Vec<DiskToServe>,
+    ) -> Result<(), HypervisorError> {
+        lease.may_mutate()?;
+        if disks.iter().any(|disk| disk.create.is_some()) {
+            // An earlier attempt may have connected with another secret.
+            self.end_export(lease).await?;
+        }
+        let (job, mut exports) = (lease.job(), self.exports.0.lock().await);
+        match exports.get(&job) {
+            Some(export) => {
+                export.disks.iter().zip(disks).for_each(|(at, new)| at.read_from(new.source));
+            }
+            None => drop(exports.insert(job, begin(job, folder, disks).await?)),
+        }
+        let count = exports.get(&job).map_or(0, |export| export.images.len());
+        drop(exports);
+        // Now, while a VM that is to be replaced still runs.
+        let record = read(folder).await?;
+        if !record.returned {
+            self.initiator(lease).connect(&record.secret, count).await?;
+        }
+        Ok(())
+    }
+
+    fn initiator<'a>(&'a self, lease: &'a Lease) -> Initiator<'a> {
+        Initiator { provider: &self.provider, lease }
+    }
+
     async fn active_export(&self, lease: &Lease) -> Result<ActiveExport, HypervisorError> {
         let export = self.exports.0.lock().await.get(&lease.job()).cloned();
         export.ok_or_else(|| export_error("the disks are not served"))
@@ -296,7 +325,7 @@ async fn copy(
 async fn begin(
     job: JobId,
     folder: &Path,
-    disks: Vec<ExportedDisk>,
+    disks: Vec<DiskToServe>,
 ) -> Result<ActiveExport, HypervisorError> {
     let images = disks.iter().map(|disk| disk.image.clone()).collect();
     let mut export =
@@ -324,7 +353,7 @@ async fn begin(
     if record.returned {
         return Ok(export);
     }
-    let open = |disk: ExportedDisk| {
+    let open = |disk: DiskToServe| {
         if let Some((like, keep_id)) = disk.create {
             // Windows would fill a fixed disk with zeros up to the guest's first write.
             new_image(&disk.image, &DiskManifest { fixed: false, ..like }, keep_id)?.finish()?;

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use outrider_hypervisor::{
-    FailoverCluster, FrozenSource, HostFacts, HostInventory, HypervisorError, Inventory,
+    FailoverCluster, HostFacts, HostInventory, HypervisorError, Inventory,
     InventoryEvent, VmSearchResult, VmState,
 };
-use outrider_process::network::Subnet;
+use outrider_process::net::network::Subnet;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::model::Capabilities;
 use outrider_wmi::files::HostFiles;
@@ -60,7 +60,7 @@ impl HostInventory for HyperV {
     }
 
     async fn storage_roots(&self) -> Result<Vec<(PathBuf, u64)>, HypervisorError> {
-        self.shared_volumes().await
+        self.cluster.shared_volumes().await
     }
 
     async fn host_started(&self) -> Result<Option<u64>, HypervisorError> {
@@ -79,10 +79,10 @@ impl FailoverCluster for HyperV {
     }
 
     async fn cluster_only_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
-        self.networks_of_cluster().await
+        self.cluster.reserved_networks().await
     }
 
     async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
-        self.cluster_owner(vm).await
+        self.cluster.owner_of(vm).await
     }
 }

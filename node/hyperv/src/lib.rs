@@ -23,12 +23,13 @@ mod restore;
 mod vm;
 mod wql;
 
+use outrider_hypervisor::config::HyperVConfig;
 use std::sync::Arc;
 
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{
-    BootTest, CheckpointTrees, FailoverCluster, FrozenSource, GuestFileCopy, HostInventory,
-    Hypervisor, HypervisorError, InstantRecovery, PlannedVms, SavedState,
+    BootTest, CheckpointTrees, FailoverCluster, GuestFileCopy,
+    Hypervisor, InstantRecovery, PlannedVms, SavedState,
 };
 use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;
@@ -36,37 +37,33 @@ use outrider_wmi::files::HostFiles;
 /// The Hyper-V of one host.
 #[derive(Clone)]
 pub struct HyperV {
-    wmi: Arc<dyn Wmi>,
+    provider: provider::Provider,
+    cluster: cluster::Cluster,
     files: Arc<dyn HostFiles>,
-    times: JobTimes,
-    usual: Arc<cluster::volumes::UsualAccess>,
+    config: HyperVConfig,
     disk_cache: Arc<inventory::disks::DiskCache>,
     exports: Arc<instant_recovery::Exports>,
-    /// This host's name, after the first successful query.
-    this: Arc<tokio::sync::OnceCell<String>>,
 }
 
 impl HyperV {
-    /// Facts about this host.
-    ///
-    /// # Errors
-    /// When the provider does not answer.
-    pub async fn host(&self) -> Result<outrider_hypervisor::facts::HostState, HypervisorError> {
-        self.host_facts().await
-    }
-
     /// The Hyper-V behind `wmi`; `files` opens the files of the same host.
     #[must_use]
     pub fn new(wmi: Arc<dyn Wmi>, files: Arc<dyn HostFiles>, times: JobTimes) -> Self {
+        let provider = provider::Provider { wmi, times };
         Self {
-            wmi,
+            cluster: cluster::Cluster::new(provider.clone()),
+            provider,
             files,
-            times,
-            usual: Arc::default(),
+            config: HyperVConfig::default(),
             disk_cache: Arc::default(),
             exports: Arc::default(),
-            this: Arc::default(),
         }
+    }
+
+    /// Replaces the default settings.
+    #[must_use]
+    pub fn with_config(self, config: HyperVConfig) -> Self {
+        Self { config, ..self }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Restores: defines VMs from restored files, and replaces existing VMs.
 
-pub(crate) mod adjust;
-pub(crate) mod import;
+mod adapters;
+mod adjust;
+mod import;
+mod planned;
 pub(crate) mod replace;
 pub(crate) mod slots;
 pub(crate) mod target_path;
@@ -12,7 +14,7 @@ use async_trait::async_trait;
 use outrider_disk::{DiskError, DiskWriter, ReadDisk};
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{
-    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, PowerState, RestoreTarget, VmDisk,
+    DefinedVm, HypervisorError, NewDisk, NewVm, PlannedVms, RestoreTarget, VmDisk,
     VmToReplace, image_extension, new_image,
 };
 use outrider_proto::ids::VmGuid;
@@ -73,19 +75,11 @@ impl RestoreTarget for HyperV {
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        // An earlier attempt may have started it, and Hyper-V refuses the state that a VM has.
-        if self.power(vm).await? == PowerState::Running {
-            return Ok(());
-        }
-        // Start the VM through its cluster, which would otherwise consider it stopped.
-        if self.bring_online(lease, vm).await? {
-            return Ok(());
-        }
-        self.request_state(lease, vm, import::RUN, "start").await
+        self.start(lease, vm).await
     }
 
     async fn stop_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.request_state(lease, vm, import::TURN_OFF, "turn off").await
+        self.turn_off(lease, vm).await
     }
 
     async fn remove_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
@@ -93,17 +87,20 @@ impl RestoreTarget for HyperV {
     }
 
     async fn discard_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        match self.power(vm).await {
-            Ok(PowerState::Off) | Err(HypervisorError::NoSuchVm { .. }) => {}
-            Ok(_) => self.stop_vm(lease, vm).await?,
-            Err(e) => return Err(e),
+        match self.turn_off(lease, vm).await {
+            Ok(()) | Err(HypervisorError::NoSuchVm { .. }) => self.remove_vm(lease, vm).await,
+            Err(e) => Err(e),
         }
-        self.remove_vm(lease, vm).await
     }
 }
 
 #[async_trait]
 impl PlannedVms for HyperV {
+    async fn check_definition(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
+        self.check_guid(lease, new).await?;
+        self.check_checkpoints(lease, new).await
+    }
+
     async fn finish_vm(
         &self,
         lease: &Lease,
@@ -114,11 +111,11 @@ impl PlannedVms for HyperV {
     }
 
     async fn remove_planned(&self, lease: &Lease, folder: &Path) -> Result<(), HypervisorError> {
-        self.forget_planned_in(lease, folder).await
+        self.remove_planned_in(lease, folder).await
     }
 
     async fn realized_in(&self, folder: &Path) -> Result<Option<VmGuid>, HypervisorError> {
-        self.real_vm_in(folder).await
+        self.realized_vm_in(folder).await
     }
 
     async fn config_files_of(&self, vm: VmGuid) -> Result<Vec<PathBuf>, HypervisorError> {

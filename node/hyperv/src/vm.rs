@@ -24,7 +24,7 @@ impl SavedState for HyperV {
     }
 
     async fn resume_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        self.resume(lease, vm).await
+        self.start(lease, vm).await
     }
 }
 

@@ -53,15 +53,6 @@ pub(crate) fn order_of(slot: &str) -> (u32, u32, &str) {
     (parts.next().unwrap_or(u32::MAX), parts.next().unwrap_or(u32::MAX), slot)
 }
 
-/// Converts a WMI time (`yyyymmddHHMMSS.ffffff+UUU`, minutes east of Greenwich) to Unix
-/// milliseconds.
-pub(crate) fn unix_ms(text: &str) -> Option<u64> {
-    let local = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", text.get(..14)?).ok()?;
-    let east: i64 = text.get(21..25)?.parse().ok()?;
-    let utc = local.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp().as_millisecond();
-    u64::try_from(utc.checked_sub(east.checked_mul(60_000)?)?).ok()
-}
-
 /// The VM that an object belongs to, by its Name.
 pub(crate) fn named_guid(object: &Object) -> Option<VmGuid> {
     object.str("Name")?.parse().ok()

@@ -8,6 +8,15 @@ use serde::Deserialize;
 
 pub use qemu::QemuConfig;
 
+/// The section `[hyperv]`.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct HyperVConfig {
+    /// Whether a backup has Hyper-V export the VM's definition, instead of copying the files of its
+    /// checkpoint.
+    pub export_definition: bool,
+}
+
 /// `[jobs]`: timeouts and intervals of jobs.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]

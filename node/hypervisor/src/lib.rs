@@ -45,7 +45,8 @@ pub use inventory::{
 pub use names::{CHECKPOINT_PREFIX, is_outrider_name};
 pub use new_disk::{CreateImage, ImageKind, NewDisk, image_extension, new_child, new_image};
 pub use new_vm::{
-    DefinedVm, DiskToReplace, HostFacts, NetworkMapping, NewVm, RestoredCheckpoint, VmToReplace,
+    DefinedVm, DiskToReplace, HostFacts, NetworkMapping, NewVm, OriginalVm, RestoredCheckpoint,
+    VmToReplace,
 };
 pub use planned_vms::PlannedVms;
 pub use restore::RestoreTarget;

@@ -13,8 +13,6 @@ pub struct NewVm {
     pub definition: PathBuf,
     /// The properties that the VM had at the recovery point, whichever hypervisor ran it.
     pub machine: Machine,
-    /// The GUID of the VM of the recovery point.
-    pub original: Option<VmGuid>,
     /// The slots of the disks whose logical sectors have 4,096 bytes.
     pub disks_with_4k_sectors: Vec<String>,
     /// Folder with all files of the VM.
@@ -23,6 +21,8 @@ pub struct NewVm {
     pub name: String,
     /// Whether to keep the GUID of the definition.
     pub keep_guid: bool,
+    /// The VM that was backed up; `None` if the VM is defined from its own files.
+    pub original: Option<OriginalVm>,
     /// The VM of this host that it replaces.
     pub replaces: Option<VmGuid>,
     /// Disk files by slot.
@@ -45,6 +45,15 @@ pub struct NewVm {
     pub checkpoints: Option<PathBuf>,
     /// Its checkpoints, if they are restored.
     pub restored_checkpoints: Vec<RestoredCheckpoint>,
+}
+
+/// The VM that a recovery point was taken of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OriginalVm {
+    /// Its GUID.
+    pub guid: VmGuid,
+    /// Whether it ran on the host of this restore.
+    pub ran_here: bool,
 }
 
 /// A checkpoint that is restored with its VM.

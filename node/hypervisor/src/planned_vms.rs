@@ -11,6 +11,10 @@ use crate::{HypervisorError, NewVm};
 /// Completes or undoes an import that was interrupted between two stages.
 #[async_trait]
 pub trait PlannedVms: Send + Sync {
+    /// Checks with a trial import that the definition yields the GUID and the checkpoints that `new` asks
+    /// for. Needs no disks, and touches no existing VM.
+    async fn check_definition(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError>;
+
     /// Repeats the steps of [`crate::RestoreTarget::define_vm`] that follow the realization: an earlier attempt may
     /// have died in between.
     async fn finish_vm(

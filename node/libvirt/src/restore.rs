@@ -181,7 +181,7 @@ impl RestoreTarget for Libvirt {
 
     async fn define_vm(&self, lease: &Lease, new: &NewVm) -> Result<DefinedVm, HypervisorError> {
         let folder = folder_of(&new.definition).to_owned();
-        let vm = new.original.filter(|_| new.keep_guid).unwrap_or_else(VmGuid::random);
+        let vm = new.original.filter(|_| new.keep_guid).map_or_else(VmGuid::random, |vm| vm.guid);
         let plan = self.host.plan(new, vm, folder.join(NVRAM)).await?;
         let domain = Domain::parse(&plan.xml)?;
         let vm = domain.vm;

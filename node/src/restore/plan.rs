@@ -128,7 +128,12 @@ fn guardians(machine: &Machine, facts: &HostFacts, host: &str) -> Vec<String> {
             "the VM is shielded: it starts on {host} only if the host guardian service that protects it attests that host"
         ));
     }
-    if !security.tpm || security.guardians.is_empty() {
+    if !security.tpm {
+        return warnings;
+    }
+    if security.guardians.is_empty() {
+        warnings.push(format!("the VM has a virtual TPM whose guardians the backup could not read: it starts on {host} only if that host has the \
+             certificates in \"Shielded VM Local Certificates\" of host {:?}", machine.host));
         return warnings;
     }
     let Some(here) = &facts.guardians else {
@@ -250,5 +255,7 @@ mod tests {
         assert_eq!(describe(&manifest, &work, &facts), Ok(String::new()));
         facts.guardians = None;
         assert!(describe(&manifest, &work, &facts).expect("allowed").contains("does not report"));
+        manifest.machine.security = Some(Security { tpm: true, ..Security::default() });
+        assert!(describe(&manifest, &work, &facts).expect("allowed").contains("could not read"));
     }
 }

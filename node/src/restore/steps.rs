@@ -7,7 +7,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use outrider_hypervisor::{DefinedVm, ExportGuard, NetworkMapping, NewVm, RestoredCheckpoint};
+use outrider_hypervisor::{
+    DefinedVm, ExportGuard, NetworkMapping, NewVm, OriginalVm, RestoredCheckpoint,
+};
 use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
@@ -200,7 +202,11 @@ impl<'a> Restore<'a> {
             ))
         })?;
         // Check now: writing the disks may take hours before the VM is defined.
-        context.hypervisor.precheck_vm(&self.new_vm(definition.clone())).await?;
+        let new = self.new_vm(definition.clone());
+        context.hypervisor.precheck_vm(&new).await?;
+        if let Some(planned_vms) = context.hypervisor.planned_vms() {
+            planned_vms.check_definition(&context.lease, &new).await?;
+        }
         if self.work.instant {
             self.export().await?;
             return Ok(definition);
@@ -250,10 +256,10 @@ impl<'a> Restore<'a> {
     }
 
     fn new_vm(&self, definition: PathBuf) -> NewVm {
+        let host = &self.manifest.machine.host;
         let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
         NewVm {
             definition,
-            original: Some(self.manifest.vm.guid),
             disks_with_4k_sectors: {
                 let disks = self.manifest.disks.iter().filter(|disk| disk.logical_sector == 4096);
                 disks.map(|disk| disk.slot.clone()).collect()
@@ -262,6 +268,10 @@ impl<'a> Restore<'a> {
             folder: self.target.folder.clone(),
             name: self.target.name.clone(),
             keep_guid: self.work.keep_guid,
+            original: Some(OriginalVm {
+                guid: self.manifest.vm.guid,
+                ran_here: host.is_empty() || *host == self.context.host,
+            }),
             replaces: self.target.replaces,
             disks: self.disks_of(None),
             from_own_files: false,

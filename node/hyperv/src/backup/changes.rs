@@ -1,6 +1,7 @@
 //! Finds the ranges of a disk that changed since a reference point. Queries the image service
 //! first, and the system's own virtual disk functions if the service's answer is unusable.
 
+use crate::error::unexpected;
 use std::path::Path;
 
 use outrider_disk::{ByteRange, RangeSet};
@@ -8,7 +9,7 @@ use outrider_hypervisor::{HypervisorError, RetryHint};
 use outrider_wmi::{Object, Value};
 
 use crate::HyperV;
-use crate::codes::{self, Next};
+use crate::codes::{self, Reaction};
 use crate::provider::{Call, JOB_STARTED};
 
 /// Return values for an invalid parameter, in both code sets.
@@ -57,23 +58,17 @@ impl HyperV {
         let (mut offset, mut most, mut asked_again) = (0, size, false);
         while offset < size {
             let length = most.min(size - offset);
-            let call = Call {
-                doing: doing.clone(),
-                service: "Msvm_ImageManagementService",
-                path: String::new(),
-                method: "GetVirtualDiskChanges",
-                // TargetSnapshotId is for VHD sets only.
-                args: vec![
-                    ("Path", disk.display().to_string().into()),
-                    ("LimitId", tracking_id.into()),
-                    ("ByteOffset", offset.into()),
-                    ("ByteLength", length.into()),
-                ],
-            };
-            let out = match self.ask(&call).await {
-                Ok(finished) => finished.out,
+            // TargetSnapshotId is for VHD sets only.
+            let call =
+                Call::service(&doing, "Msvm_ImageManagementService", "GetVirtualDiskChanges")
+                    .arg("Path", disk.display().to_string())
+                    .arg("LimitId", tracking_id)
+                    .arg("ByteOffset", offset)
+                    .arg("ByteLength", length);
+            let out = match self.provider.read(call).await {
+                Ok(out) => out,
                 Err(HypervisorError::Refused { code, reason, .. })
-                    if codes::of(code, &reason).is_some_and(|k| k.next == Next::ReadAll) =>
+                    if codes::of(code, &reason).is_some_and(|k| k.next == Reaction::ReadAll) =>
                 {
                     return Err(lost(disk, reason));
                 }
@@ -96,14 +91,9 @@ impl HyperV {
                 continue;
             }
             asked_again = false;
-            let (ranges, processed) = portion(&out).map_err(|detail| {
-                HypervisorError::UnexpectedResponse { doing: doing.clone(), detail }
-            })?;
+            let (ranges, processed) =
+                portion(&out, offset, length).map_err(|detail| unexpected(&doing, detail))?;
             changed.extend(ranges);
-            if processed == 0 {
-                let detail = format!("no progress at offset {offset}");
-                return Err(HypervisorError::UnexpectedResponse { doing, detail });
-            }
             offset = offset.saturating_add(processed);
         }
         Ok(within(changed, size))
@@ -142,16 +132,27 @@ fn within(ranges: impl IntoIterator<Item = ByteRange>, size: u64) -> RangeSet {
     changed
 }
 
-/// The ranges of an answer, and the length of the disk that it covers.
-fn portion(out: &Object) -> Result<(Vec<ByteRange>, u64), String> {
-    let numbers =
-        |name: &str| -> Option<Vec<u64>> { out.array(name).iter().map(Value::as_u64).collect() };
+/// The ranges in the answer for `length` bytes at `offset`, and how many of these bytes it covers. An
+/// answer that counts from elsewhere is refused: it would hide changes.
+fn portion(out: &Object, offset: u64, length: u64) -> Result<(Vec<ByteRange>, u64), &'static str> {
+    let numbers = |name: &str| -> Option<Vec<u64>> {
+        match out.get(name) {
+            Value::Null => Some(Vec::new()),
+            Value::Array(items) => items.iter().map(Value::as_u64).collect(),
+            _ => None,
+        }
+    };
     let (starts, lengths) = numbers("ChangedByteOffsets")
         .zip(numbers("ChangedByteLengths"))
         .filter(|(s, l)| s.len() == l.len())
         .ok_or("the answer's offsets and lengths do not pair")?;
+    if starts.iter().zip(&lengths).any(|(start, len)| start.saturating_add(*len) <= offset) {
+        return Err("the answer has ranges before the requested one");
+    }
+    let processed =
+        out.u64("ProcessedByteLength").filter(|processed| (1..=length).contains(processed));
     let ranges = starts.into_iter().zip(lengths).map(|(s, l)| ByteRange::new(s, l)).collect();
-    Ok((ranges, out.u64("ProcessedByteLength").unwrap_or(0)))
+    Ok((ranges, processed.ok_or("the answer covers nothing, or more than was requested")?))
 }
 
 #[cfg(test)]
@@ -279,7 +280,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_of_no_use_leads_to_the_system_itself_and_else_to_a_full_read() {
         let changed = vec![(4096, 512), (SIZE - 10, 100)];
-        for useless in [code(0), answer(0, &[]), code(32770)] {
+        for useless in [code(0), answer(0, &[]), answer(SIZE + 1, &[]), code(32770)] {
             let (reported, _) = ask(vec![useless], Some(changed.clone())).await;
             assert_eq!(reported.expect("an answer"), [(4096, 512), (SIZE - 10, 10)]);
         }

@@ -5,19 +5,21 @@
 //! belong to another product, because its recovery checkpoint would have made this call fail. If
 //! the agent dies in between, the duty covers the checkpoint: see `backup::cleanup`.
 
+use super::definition_export;
+use crate::error::{unexpected, unless_lease_lost};
 use std::path::PathBuf;
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, CheckpointRequest, FrozenDisk, HypervisorError, RetryHint};
 use outrider_proto::ids::{CheckpointId, VmGuid};
-use outrider_wmi::{NS_VIRTUALIZATION, Object, Value, WmiError};
+use outrider_wmi::Object;
 
 use crate::inventory::disks::described;
-use crate::provider::{Call, provider};
+use crate::provider::Call;
 use crate::wql::{RECOVERY, SETTINGS, literal};
 use crate::{HyperV, wql};
 
-const SERVICE: &str = "Msvm_VirtualSystemSnapshotService";
+pub(crate) const SERVICE: &str = "Msvm_VirtualSystemSnapshotService";
 const SNAPSHOT_TYPE_RECOVERY: u32 = 32768;
 /// ConsistencyLevel and GuestBackupType.
 const APPLICATION: u32 = 1;
@@ -43,7 +45,7 @@ impl HyperV {
             literal(&wql::guid(vm.0)),
             literal(RECOVERY)
         );
-        let found = self.query("list the checkpoints of a VM", &wql).await?;
+        let found = self.provider.query("list the checkpoints of a VM", &wql).await?;
         if found.is_empty() {
             self.is_here(vm).await?;
         }
@@ -68,40 +70,30 @@ impl HyperV {
         let before = self.recovery_checkpoints(vm).await?;
         // If the job is cancelled now, its cleanup must find the checkpoint, so it has to wait for it.
         let _until_it_is_there = lease.begin_call();
-        let call = Call {
-            doing: doing.clone(),
-            service: SERVICE,
-            path: String::new(),
-            method: "CreateSnapshot",
-            args: vec![
-                ("AffectedSystem", Value::Ref(wql::vm_path(vm))),
-                ("SnapshotSettings", Value::Object(Box::new(settings))),
-                ("SnapshotType", SNAPSHOT_TYPE_RECOVERY.into()),
-            ],
-        };
+        let call = Call::service(doing, SERVICE, "CreateSnapshot")
+            .reference("AffectedSystem", &wql::vm_path(vm))
+            .arg("SnapshotSettings", settings)
+            .arg("SnapshotType", SNAPSHOT_TYPE_RECOVERY);
         let occupied = || async {
             match self.made_since(vm, &before).await? {
                 Some(other) => Err(HypervisorError::ForeignCheckpoint { vm, name: other.name }),
                 None => Ok(()),
             }
         };
-        match self.change_unless(lease, &call, occupied).await {
-            Ok(_) => {}
-            // The checkpoint may have been made: check.
+        let made = match self.provider.change_unless(lease, call, occupied).await {
+            Ok(change) => {
+                change
+                    .read_back("there is no new recovery checkpoint", || {
+                        self.made_since(vm, &before)
+                    })
+                    .await?
+            }
             Err(e) if e.retry() == RetryHint::Inspect => {
                 tracing::warn!(error = %e, "looking for the checkpoint that may have been made");
-                if self.made_since(vm, &before).await?.is_none() {
-                    return Err(e);
-                }
+                self.made_since(vm, &before).await?.ok_or(e)?
             }
             Err(e) => return Err(self.unless_gone(vm, e).await),
-        }
-        let made = self.made_since(vm, &before).await?.ok_or_else(|| {
-            HypervisorError::UnexpectedResponse {
-                doing: doing.clone(),
-                detail: "it reports success, but there is no new recovery checkpoint".into(),
-            }
-        })?;
+        };
         let checkpoint = made.id.to_string();
         match self.name_checkpoint(lease, made, name).await {
             Ok(named) => Ok(named),
@@ -145,26 +137,18 @@ impl HyperV {
         let doing = format!("name the checkpoint {}", made.id);
         let mut settings = self.settings_of(&made).await?;
         settings.set("ElementName", name);
-        let call = Call {
-            doing,
-            service: "Msvm_VirtualSystemManagementService",
-            path: String::new(),
-            method: "ModifySystemSettings",
-            args: vec![("SystemSettings", Value::Object(Box::new(settings)))],
-        };
-        self.change(lease, &call).await?;
+        self.provider.modify_system(lease, &doing, &settings, &["ElementName"]).await?;
         made.name = name.to_owned();
         Ok(made)
     }
 
-    async fn settings_of(&self, checkpoint: &Checkpoint) -> Result<Object, HypervisorError> {
-        match self.wmi.get(NS_VIRTUALIZATION, &checkpoint.path).await {
-            Ok(object) => Ok(object),
-            Err(WmiError::NotFound { .. }) => {
-                Err(HypervisorError::CheckpointGone { checkpoint: checkpoint.name.clone() })
-            }
-            Err(e) => Err(provider("read a checkpoint's settings")(e)),
-        }
+    pub(crate) async fn settings_of(
+        &self,
+        checkpoint: &Checkpoint,
+    ) -> Result<Object, HypervisorError> {
+        let settings = self.provider.get("read a checkpoint's settings", &checkpoint.path).await?;
+        settings
+            .ok_or_else(|| HypervisorError::CheckpointGone { checkpoint: checkpoint.name.clone() })
     }
 
     pub(crate) async fn frozen_disks(
@@ -174,9 +158,7 @@ impl HyperV {
         let doing = "list the disks of a checkpoint";
         // This call also detects a missing checkpoint.
         self.settings_of(checkpoint).await?;
-        let parts = self
-            .associated(doing, &checkpoint.path, "Msvm_VirtualSystemSettingDataComponent", "")
-            .await?;
+        let parts = self.provider.components(doing, &checkpoint.path).await?;
         // Settings may list disks that the checkpoint did not freeze, such as shared ones: the
         // guest continues to write there.
         let left_out: Vec<String> = described(&parts)
@@ -184,21 +166,24 @@ impl HyperV {
             .filter(|disk| disk.uncapturable.is_some())
             .map(|disk| disk.slot)
             .collect();
-        let mut disks: Vec<FrozenDisk> = parts
-            .iter()
-            .filter(|o| is_virtual_disk(o))
-            .filter_map(frozen)
-            .filter(|disk| !left_out.contains(&disk.slot))
-            .collect();
+        let disks: Option<Vec<FrozenDisk>> =
+            parts.iter().filter(|o| is_virtual_disk(o)).map(frozen).collect();
+        let mut disks =
+            disks.ok_or_else(|| unexpected(doing, "the settings of a disk name no file"))?;
+        disks.retain(|disk| !left_out.contains(&disk.slot));
         disks.sort_by(|a, b| wql::order_of(&a.slot).cmp(&wql::order_of(&b.slot)));
         Ok(disks)
     }
 
+    /// The files of the exported definition if there is one, otherwise those of the checkpoint itself.
     pub(crate) async fn config_files(
         &self,
         checkpoint: &Checkpoint,
     ) -> Result<Vec<PathBuf>, HypervisorError> {
-        files_of(&self.settings_of(checkpoint).await?).await
+        let settings = self.settings_of(checkpoint).await?;
+        let exported =
+            files_of(&definition_export::exported_settings(&settings, checkpoint)).await?;
+        if exported.is_empty() { files_of(&settings).await } else { Ok(exported) }
     }
 
     /// Removes a checkpoint of any kind, of a VM or of a planned VM.
@@ -208,14 +193,9 @@ impl HyperV {
         doing: &str,
         path: &str,
     ) -> Result<(), HypervisorError> {
-        let call = Call {
-            doing: doing.to_owned(),
-            service: SERVICE,
-            path: String::new(),
-            method: "DestroySnapshot",
-            args: vec![("AffectedSnapshot", Value::Ref(path.to_owned()))],
-        };
-        self.change(lease, &call).await.map(drop)
+        let call =
+            Call::service(doing, SERVICE, "DestroySnapshot").reference("AffectedSnapshot", path);
+        self.provider.confirm_removed(&self.provider.change(lease, call).await?, path).await
     }
 
     pub(crate) async fn remove_checkpoint(
@@ -224,17 +204,12 @@ impl HyperV {
         vm: VmGuid,
         checkpoint: &Checkpoint,
     ) -> Result<(), HypervisorError> {
-        let call = Call {
-            doing: format!("remove the checkpoint {:?} of VM {vm}", checkpoint.name),
-            service: SERVICE,
-            path: String::new(),
-            method: "DestroySnapshot",
-            args: vec![("AffectedSnapshot", Value::Ref(checkpoint.path.clone()))],
-        };
-        let failure = match self.change(lease, &call).await {
-            Ok(_) => return Ok(()),
-            Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-            Err(failure) => failure,
+        self.remove_exported_definition(lease, vm).await?;
+        let doing = format!("remove the checkpoint {:?} of VM {vm}", checkpoint.name);
+        let Err(failure) =
+            unless_lease_lost(self.destroy_snapshot(lease, &doing, &checkpoint.path).await)?
+        else {
+            return Ok(());
         };
         let left = self.recovery_checkpoints(vm).await?;
         if left.iter().any(|c| c.id == checkpoint.id) { Err(failure) } else { Ok(()) }

@@ -1,35 +1,28 @@
 //! The properties of a VM besides its disks, and the matching resources of a host: adapters and
-//! switches, images, vTPM and guardians, versions.
+//! switches, images, guardians, versions.
 //!
 //! The configuration versions of a host are the settings that
 //! Msvm_VirtualSystemManagementCapabilities is associated with through
 //! Msvm_SettingsDefineCapabilities, each with a Version. This is known from other programs' code,
 //! and was never seen on a real host.
 
+use super::security::guardian;
 use outrider_hypervisor::{Checkpoint, HostFacts, HypervisorError};
 use outrider_proto::manifest::Hardware;
-use outrider_proto::manifest::{Guardian, Image, Machine, Nic, Security, Switch};
-use outrider_wmi::{NS_HGS, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
+use outrider_proto::manifest::{Image, Machine, Nic, Switch};
+use outrider_wmi::{NS_HGS, Object, Value, WmiError};
 
-use crate::provider::{Call, provider};
 use crate::wql::{SETTINGS, STORAGE};
 use crate::{HyperV, wql};
 
-const COMPONENT: &str = "Msvm_VirtualSystemSettingDataComponent";
 pub(crate) const PORT: &str = "Msvm_SyntheticEthernetPortSettingData";
 const OLD_PORT: &str = "Msvm_EmulatedEthernetPortSettingData";
 pub(crate) const CONNECTION: &str = "Msvm_EthernetPortAllocationSettingData";
 const SWITCH: &str = "Msvm_VirtualEthernetSwitch";
-const SECURITY: &str = "Msvm_SecuritySettingData";
+
 const IMAGE: &str = "Microsoft:Hyper-V:Virtual CD/DVD Disk";
 /// EnabledState of a disconnected adapter.
 pub(crate) const DISABLED: u64 = 3;
-/// A real key protector has at least this many bytes; without one, the hypervisor returns only a
-/// few.
-const MIN_PROTECTOR_BYTES: usize = 16;
-/// Upper bound in bytes; a key protector with many guardians has some ten kilobytes.
-const MAX_PROTECTOR_BYTES: usize = 1 << 20;
-
 impl HyperV {
     /// The properties of a VM at a checkpoint, besides its disks.
     pub(crate) async fn machine_at(
@@ -37,9 +30,8 @@ impl HyperV {
         checkpoint: &Checkpoint,
     ) -> Result<Machine, HypervisorError> {
         let doing = "read what a checkpoint holds besides disks";
-        let settings =
-            self.wmi.get(NS_VIRTUALIZATION, &checkpoint.path).await.map_err(provider(doing))?;
-        let parts = self.associated(doing, &settings.path, COMPONENT, "").await?;
+        let settings = self.settings_of(checkpoint).await?;
+        let parts = self.provider.components(doing, &settings.path).await?;
         let vm = settings.str("VirtualSystemIdentifier").and_then(|id| id.parse().ok());
         Ok(Machine {
             host: String::new(),
@@ -52,18 +44,19 @@ impl HyperV {
             saved_state: settings.bool("IsSaved").unwrap_or(false),
             nics: adapters(&parts, &self.switches().await?),
             images: images(&parts),
-            security: self.security_at(&parts).await?,
+            security: self.security_at(&settings).await?,
             group: match vm {
-                Some(vm) => self.group_of(vm).await?.map(|(_, group)| group),
+                Some(vm) => self.cluster.group_of(vm).await?.map(|(_, group)| group),
                 None => None,
             },
-            hardware: Hardware::default(),
+            hardware: hardware(&settings, &parts),
         })
     }
 
     /// The switches of this host.
     pub(crate) async fn switches(&self) -> Result<Vec<Switch>, HypervisorError> {
         let found = self
+            .provider
             .query("list the virtual switches of this host", &format!("SELECT * FROM {SWITCH}"))
             .await?;
         let switch = |o: &Object| {
@@ -75,64 +68,14 @@ impl HyperV {
         Ok(found.iter().filter_map(switch).collect())
     }
 
-    pub(crate) async fn security_at(
-        &self,
-        parts: &[Object],
-    ) -> Result<Option<Security>, HypervisorError> {
-        let Some(settings) = parts.iter().find(|o| o.class == SECURITY) else { return Ok(None) };
-        let on = |name| settings.bool(name).unwrap_or(false);
-        if !(on("TpmEnabled") || on("ShieldingRequested") || on("KsdEnabled")) {
-            return Ok(None);
-        }
-        let call = Call {
-            doing: "read the key protector of a VM".into(),
-            service: "Msvm_SecurityService",
-            path: String::new(),
-            method: "GetKeyProtector",
-            args: vec![("SecuritySettingData", Value::Object(Box::new(settings.clone())))],
-        };
-        let key_protector = bytes(self.ask(&call).await?.out.array("KeyProtector"));
-        let usable = (MIN_PROTECTOR_BYTES..=MAX_PROTECTOR_BYTES).contains(&key_protector.len());
-        let guardians = if usable { self.guardians_in(&key_protector).await } else { Vec::new() };
-        Ok(Some(Security {
-            tpm: on("TpmEnabled") || on("KsdEnabled"),
-            shielded: on("ShieldingRequested"),
-            key_protector: if usable { key_protector } else { Vec::new() },
-            guardians,
-        }))
-    }
-
-    /// The guardians that can open a key protector; empty when this host cannot determine them.
-    async fn guardians_in(&self, protector: &[u8]) -> Vec<Guardian> {
-        let value = Value::Array(protector.iter().map(|b| Value::UInt((*b).into())).collect());
-        let args = vec![("Bytes".to_owned(), value)];
-        let answer =
-            self.wmi.exec_method(NS_HGS, "MSFT_HgsKeyProtector", "ConvertToByRawBytes", args).await;
-        let out = match answer {
-            Ok(out) => out,
-            Err(e) => {
-                tracing::warn!(error = %e, "cannot read the guardians of a key protector");
-                return Vec::new();
-            }
-        };
-        let Some(protector) = object_in(out.get("cmdletOutput")) else { return Vec::new() };
-        let mut guardians: Vec<Guardian> = Vec::new();
-        let named = std::iter::once(protector.get("Owner")).chain(protector.array("Guardians"));
-        for found in named.filter_map(object_in).map(|o| guardian(&o)) {
-            if guardians.iter().all(|g| g.signing != found.signing) {
-                guardians.push(found);
-            }
-        }
-        guardians
-    }
-
     /// The facts about this host that a restore needs.
     pub(crate) async fn facts_of_host(&self) -> Result<HostFacts, HypervisorError> {
         Ok(HostFacts {
             host: String::new(),
             versions: self.versions().await,
             switches: self.switches().await?,
-            guardians: match self.wmi.query(NS_HGS, "SELECT * FROM MSFT_HgsGuardian").await {
+            guardians: match self.provider.wmi.query(NS_HGS, "SELECT * FROM MSFT_HgsGuardian").await
+            {
                 Ok(found) => Some(found.iter().map(guardian).collect()),
                 Err(WmiError::NoNamespace { .. }) => None,
                 Err(e) => {
@@ -147,7 +90,7 @@ impl HyperV {
     async fn versions(&self) -> Vec<String> {
         let doing = "ask for the configuration versions of this host";
         let capabilities = "SELECT * FROM Msvm_VirtualSystemManagementCapabilities";
-        let found = match self.query(doing, capabilities).await {
+        let found = match self.provider.query(doing, capabilities).await {
             Ok(found) => found,
             Err(e) => {
                 tracing::warn!(error = %e, "cannot read this host's configuration versions");
@@ -157,7 +100,7 @@ impl HyperV {
         let mut versions: Vec<String> = Vec::new();
         for object in found {
             let association = "Msvm_SettingsDefineCapabilities";
-            match self.associated(doing, &object.path, association, SETTINGS).await {
+            match self.provider.associated(doing, &object.path, association, SETTINGS).await {
                 Ok(settings) => {
                     for version in settings.iter().filter_map(|s| s.str("Version")) {
                         if !version.is_empty() && versions.iter().all(|v| v != version) {
@@ -169,6 +112,18 @@ impl HyperV {
             }
         }
         versions
+    }
+}
+
+fn hardware(settings: &Object, parts: &[Object]) -> Hardware {
+    let quantity = |class| {
+        parts.iter().find(|o| o.class == class).and_then(|o| o.u64("VirtualQuantity")).unwrap_or(0)
+    };
+    Hardware {
+        // In MiB.
+        memory_bytes: quantity("Msvm_MemorySettingData").saturating_mul(1 << 20),
+        processors: u32::try_from(quantity("Msvm_ProcessorSettingData")).unwrap_or(0),
+        secure_boot: settings.bool("SecureBootEnabled").unwrap_or(false),
     }
 }
 
@@ -233,32 +188,6 @@ fn images(parts: &[Object]) -> Vec<Image> {
         })
     };
     parts.iter().filter(|o| is_image(o)).filter_map(image).collect()
-}
-
-fn guardian(object: &Object) -> Guardian {
-    let thumbprint = |name| {
-        let certificate = bytes(object.array(name));
-        let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, &certificate);
-        hex::encode_upper(digest.as_ref())
-    };
-    Guardian {
-        name: object.str("Name").unwrap_or_default().to_owned(),
-        signing: thumbprint("SigningCertificate"),
-        encryption: thumbprint("EncryptionCertificate"),
-        private_keys: object.bool("HasPrivateSigningKey").unwrap_or(false),
-    }
-}
-
-/// An embedded object, given as an object or as text.
-fn object_in(value: &Value) -> Option<Object> {
-    match value {
-        Value::Object(object) => Some((**object).clone()),
-        value => embedded::from_text(value.as_str()?).ok(),
-    }
-}
-
-fn bytes(values: &[Value]) -> Vec<u8> {
-    values.iter().filter_map(Value::as_u64).filter_map(|b| u8::try_from(b).ok()).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Reference points: lists, creates and removes them.
 
+use super::checkpoint::SERVICE;
+use crate::error::{unexpected, unless_lease_lost};
+use crate::provider::is_same_path;
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{Checkpoint, HypervisorError, ReferencePoint, RetryHint};
 use outrider_proto::ids::VmGuid;
@@ -18,7 +21,7 @@ impl HyperV {
             "SELECT * FROM {REFERENCE_POINT} WHERE VirtualSystemIdentifier={}",
             literal(&wql::guid(vm.0))
         );
-        let found = self.query("list the reference points of a VM", &wql).await?;
+        let found = self.provider.query("list the reference points of a VM", &wql).await?;
         if found.is_empty() {
             self.is_here(vm).await?;
         }
@@ -36,51 +39,55 @@ impl HyperV {
         let doing =
             format!("convert the checkpoint {:?} of VM {vm} to a reference point", checkpoint.name);
         let before = self.list_reference_points(vm).await?;
-        let call = Call {
-            doing: doing.clone(),
-            service: "Msvm_VirtualSystemSnapshotService",
-            path: String::new(),
-            method: "ConvertToReferencePoint",
-            // No other known program passes ReferencePointSettings, and the documentation does not
-            // say that they may be empty.
-            args: vec![("AffectedSnapshot", Value::Ref(checkpoint.path.clone()))],
-        };
-        let finished = self.change(lease, &call).await;
-        let failure = match finished {
-            Ok(finished) => {
-                if let Some(point) = finished.affected(REFERENCE_POINT).and_then(reference_point) {
-                    return Ok(point);
-                }
-                None
+        self.remove_exported_definition(lease, vm).await?;
+        // No other known program passes ReferencePointSettings, and the documentation does not say that they may be empty.
+        let call = Call::service(&doing, SERVICE, "ConvertToReferencePoint")
+            .reference("AffectedSnapshot", &checkpoint.path);
+        let change = match self.provider.change(lease, call).await {
+            Ok(change) => change,
+            // A point that appeared is not known to come from this checkpoint.
+            Err(e) if e.retry() == RetryHint::Inspect => return Err(e),
+            Err(e)
+                if self.recovery_checkpoints(vm).await?.iter().any(|c| c.id == checkpoint.id) =>
+            {
+                return Err(e);
             }
-            Err(e) if e.retry() == RetryHint::Inspect => Some(e),
-            Err(e) => {
-                let gone =
-                    !self.recovery_checkpoints(vm).await?.iter().any(|c| c.id == checkpoint.id);
-                return Err(if gone {
-                    HypervisorError::CheckpointGone { checkpoint: checkpoint.name.clone() }
-                } else {
-                    e
+            Err(_) => {
+                return Err(HypervisorError::CheckpointGone {
+                    checkpoint: checkpoint.name.clone(),
                 });
             }
         };
-        let mut new = self.list_reference_points(vm).await?;
-        new.retain(|p| before.iter().all(|b| b.id != p.id));
-        match (new.pop(), new.is_empty(), failure) {
-            (Some(point), true, None) => Ok(point),
-            // The outcome of the call is unknown. A point that appeared is not known to come from
-            // this checkpoint.
-            (_, _, Some(failure)) => Err(failure),
-            (found, _, None) => Err(HypervisorError::UnexpectedResponse {
-                doing,
-                detail: match found {
-                    None => "it reports success, but there is no new reference point".into(),
-                    Some(_) => {
-                        "several reference points appeared at once, and Outrider's own cannot be distinguished".into()
-                    }
-                },
-            }),
-        }
+        let is_new = |point: &ReferencePoint| before.iter().all(|old| old.id != point.id);
+        let named = change
+            .affected
+            .iter()
+            .filter(|o| o.class == REFERENCE_POINT)
+            .filter_map(reference_point)
+            .find(is_new);
+        let appeared = || async {
+            let mut new = self.list_reference_points(vm).await?;
+            new.retain(is_new);
+            Ok((!new.is_empty()).then_some(new))
+        };
+        let point = match named {
+            Some(point) => point,
+            None => {
+                let mut new = change.read_back("there is no new reference point", appeared).await?;
+                if let Some(path) = change.created(REFERENCE_POINT, "ResultingReferencePoint") {
+                    new.retain(|point| is_same_path(&point.path, path));
+                }
+                let several = || {
+                    unexpected(
+                        &doing,
+                        "several reference points appeared at once, and Outrider's own cannot be distinguished",
+                    )
+                };
+                new.pop().filter(|_| new.is_empty()).ok_or_else(several)?
+            }
+        };
+        self.provider.confirm_removed(&change, &checkpoint.path).await?;
+        Ok(point)
     }
 
     pub(crate) async fn remove_reference_point(
@@ -89,20 +96,20 @@ impl HyperV {
         vm: VmGuid,
         point: &ReferencePoint,
     ) -> Result<(), HypervisorError> {
-        let call = Call {
-            doing: format!("remove the reference point {} of VM {vm}", point.id),
-            service: "Msvm_VirtualSystemReferencePointService",
-            path: String::new(),
-            method: "DestroyReferencePoint",
-            args: vec![("AffectedReferencePoint", Value::Ref(point.path.clone()))],
-        };
-        let failure = match self.change(lease, &call).await {
-            Ok(_) => return Ok(()),
-            Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-            Err(failure) => failure,
-        };
-        let left = self.list_reference_points(vm).await?;
-        if left.iter().any(|p| p.id == point.id) { Err(failure) } else { Ok(()) }
+        let doing = format!("remove the reference point {} of VM {vm}", point.id);
+        let call = Call::service(
+            doing,
+            "Msvm_VirtualSystemReferencePointService",
+            "DestroyReferencePoint",
+        )
+        .reference("AffectedReferencePoint", &point.path);
+        match unless_lease_lost(self.provider.change(lease, call).await)? {
+            Ok(change) => self.provider.confirm_removed(&change, &point.path).await,
+            Err(e) if self.list_reference_points(vm).await?.iter().any(|p| p.id == point.id) => {
+                Err(e)
+            }
+            Err(_) => Ok(()),
+        }
     }
 }
 

@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use outrider_hypervisor::history::CheckpointHistory;
 use outrider_hypervisor::{Checkpoint, HypervisorError, UserCheckpoint, UserCheckpoints};
 use outrider_proto::ids::{CheckpointId, VmGuid};
-use outrider_proto::manifest::Security;
 use outrider_wmi::{Object, Value};
 
 use super::checkpoint::checkpoint;
@@ -31,7 +30,7 @@ impl HyperV {
             "SELECT * FROM {SETTINGS} WHERE VirtualSystemIdentifier={}",
             literal(&wql::guid(vm.0))
         );
-        let mut found = self.query("list the user checkpoints of a VM", &wql).await?;
+        let mut found = self.provider.query("list the user checkpoints of a VM", &wql).await?;
         found.retain(|o| o.str("VirtualSystemType").is_some_and(|t| t.contains(":Snapshot:")));
         Ok(tree(&found, at.id))
     }
@@ -52,22 +51,13 @@ impl HyperV {
         let branches =
             all.iter().map(|c| c.checkpoint.id).filter(|id| !ancestors.contains(id)).collect();
         let doing = "find the checkpoint that was applied last";
-        let applied =
-            self.associated(doing, &wql::vm_path(vm), "Msvm_LastAppliedSnapshot", SETTINGS).await?;
+        let applied = self
+            .provider
+            .associated(doing, &wql::vm_path(vm), "Msvm_LastAppliedSnapshot", SETTINGS)
+            .await?;
         let mut applied = applied.iter().filter_map(wql::settings_guid).map(CheckpointId);
         let applied = applied.find(|id| find(*id).is_some());
         Ok(CheckpointHistory { applied, branches, ..CheckpointHistory::default() })
-    }
-
-    pub(crate) async fn security_of(
-        &self,
-        checkpoint: &Checkpoint,
-    ) -> Result<Option<Security>, HypervisorError> {
-        let doing = "read what guards a checkpoint's secrets";
-        let parts = self
-            .associated(doing, &checkpoint.path, "Msvm_VirtualSystemSettingDataComponent", "")
-            .await?;
-        self.security_at(&parts).await
     }
 }
 

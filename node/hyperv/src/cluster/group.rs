@@ -4,50 +4,58 @@
 //! Only the resource of type "Virtual Machine" is taken offline. The group also has a configuration
 //! resource; taking that offline would unregister the VM from its host.
 
-use std::time::Duration;
-
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, RetryHint};
-use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
 use outrider_proto::manifest::ClusterGroup;
-use outrider_wmi::{NS_CLUSTER, Object, Value, WmiError};
-use tokio::time::Instant;
+use outrider_wmi::{NS_CLUSTER, Object, Value};
 
-use super::{VM_RESOURCE, owner_of};
-use crate::error::{Refusal, meaning};
-use crate::provider::provider;
-use crate::wql::literal;
-use crate::{HyperV, wql};
+use super::{Cluster, VM_RESOURCE, owner_of};
+use crate::error::{unexpected, unless_lease_lost, wmi_error};
+use crate::provider::{Call, Unconfirmed};
+use crate::wql::{self, literal};
 
 const GROUP: &str = "MSCluster_ResourceGroup";
 const CONFIGURATION_RESOURCE: &str = "Virtual Machine Configuration";
-/// ERROR_OBJECT_ALREADY_EXISTS, ERROR_GROUP_NOT_FOUND.
-const EXISTS: u32 = 5010;
+/// ERROR_GROUP_NOT_FOUND
 const NO_GROUP: u32 = 5013;
 /// No failback hour: failback at once.
 const NO_HOUR: u32 = u32::MAX;
-/// How long the cluster's own call may wait for a VM that stops or starts, in seconds. It is less
-/// than the timeout of the agent's calls, so that a VM with much memory does not look like a call
-/// without an answer. The outcome is then read from the VM's own state.
-pub(crate) const RESOURCE_TIMEOUT_SECS: u32 = 60;
-/// WAIT_TIMEOUT, ERROR_IO_PENDING, ERROR_TIMEOUT: the resource is still changing its state.
-const PENDING: [u32; 3] = [258, 997, 1460];
+/// How long the cluster's own call may wait for a VM that stops or starts. It is less than the timeout
+/// of the agent's calls, so that a VM with much memory does not look like a call without an answer.
+const RESOURCE_TIMEOUT_SECS: u32 = 60;
 
-impl HyperV {
-    /// The cluster resource of a VM; `None` when it is not clustered.
+impl Cluster {
+    /// The resource of the VM itself; `None` when it is not clustered.
+    pub(crate) async fn vm_resource(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
+        self.resource_of(vm, VM_RESOURCE).await
+    }
+
     async fn resource_of(&self, vm: VmGuid, kind: &str) -> Result<Option<Object>, HypervisorError> {
         let doing = "look for a VM in the cluster";
         let of_kind = format!("SELECT * FROM MSCluster_Resource WHERE Type={}", literal(kind));
         let by_vm = format!("{of_kind} AND PrivateProperties.VmID={}", literal(&vm.to_string()));
         let is_ours = |o: &Object| vm_in(o) == Some(vm);
-        if let Ok(found) = self.cluster_query(doing, &by_vm).await
+        if let Ok(found) = self.query(doing, &by_vm).await
             && let Some(resource) = found.into_iter().find(is_ours)
         {
             return Ok(Some(resource));
         }
         // Some providers compare GUIDs in another notation, so search all resources.
-        Ok(self.cluster_query(doing, &of_kind).await?.into_iter().find(is_ours))
+        Ok(self.query(doing, &of_kind).await?.into_iter().find(is_ours))
+    }
+
+    async fn group_object(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
+        let Some(resource) = self.vm_resource(vm).await? else { return Ok(None) };
+        let doing = "read a VM's cluster group";
+        let groups = self.provider.wmi.associators(
+            NS_CLUSTER,
+            &resource.path,
+            "MSCluster_ResourceGroupToResource",
+            GROUP,
+        );
+        let group = groups.await.map_err(wmi_error(doing))?.pop();
+        group.map(Some).ok_or_else(|| unexpected(doing, "its resource belongs to no group"))
     }
 
     /// The group of a VM, with the settings that an administrator made.
@@ -55,63 +63,43 @@ impl HyperV {
         &self,
         vm: VmGuid,
     ) -> Result<Option<(Object, ClusterGroup)>, HypervisorError> {
-        let doing = "read a VM's cluster group";
-        let Some(resource) = self.resource_of(vm, VM_RESOURCE).await? else { return Ok(None) };
-        let groups = self
-            .wmi
-            .associators(NS_CLUSTER, &resource.path, "MSCluster_ResourceGroupToResource", GROUP)
-            .await
-            .map_err(provider(doing))?;
-        let Some(group) = groups.into_iter().next() else { return Ok(None) };
-        let owners =
-            self.wmi.exec_method(NS_CLUSTER, &group.path, "GetPreferredOwners", vec![]).await;
-        let owners = match &owners {
-            Ok(out) => texts(out.array("NodeNames")),
-            Err(e) => {
-                tracing::warn!(error = %e, "cannot read the preferred owners of a group");
-                Vec::new()
-            }
-        };
-        let settings = settings_of(&group, owners);
+        let Some(group) = self.group_object(vm).await? else { return Ok(None) };
+        let call = Call::on(
+            "read the preferred owners of a VM",
+            NS_CLUSTER,
+            &group.path,
+            "GetPreferredOwners",
+        );
+        let settings =
+            settings_of(&group, texts(self.provider.read(call).await?.array("NodeNames")));
         Ok(Some((group, settings)))
     }
 
     /// The host that runs a VM, according to the cluster.
-    pub(crate) async fn cluster_owner(
-        &self,
-        vm: VmGuid,
-    ) -> Result<Option<String>, HypervisorError> {
-        let resource = self.resource_of(vm, VM_RESOURCE).await?;
-        Ok(resource.as_ref().and_then(owner_of).map(|(_, owner)| owner))
+    pub(crate) async fn owner_of(&self, vm: VmGuid) -> Result<Option<String>, HypervisorError> {
+        Ok(self.vm_resource(vm).await?.as_ref().and_then(owner_of).map(|(_, owner)| owner))
     }
 
-    /// Takes a clustered VM offline in its cluster. The resource's settings decide whether it is
-    /// saved or turned off. Does nothing for a VM that is not clustered.
-    pub(crate) async fn take_offline(
+    /// Starts the VM of a resource, or stops it as the resource's settings say. The caller reads the
+    /// VM's state back.
+    pub(crate) async fn set_online(
         &self,
         lease: &Lease,
-        vm: VmGuid,
-    ) -> Result<(), HypervisorError> {
-        let Some(resource) = self.resource_of(vm, VM_RESOURCE).await? else { return Ok(()) };
-        let doing = format!("take VM {vm} offline in its cluster");
-        let args = vec![("TimeOut".to_owned(), RESOURCE_TIMEOUT_SECS.into())];
-        self.cluster_change(lease, &doing, &resource.path, "TakeOffline", args).await
+        doing: &str,
+        resource: &Object,
+        online: bool,
+    ) -> Result<Unconfirmed, HypervisorError> {
+        let method = if online { "BringOnline" } else { "TakeOffline" };
+        self.provider
+            .change(
+                lease,
+                Call::on(doing, NS_CLUSTER, &resource.path, method)
+                    .arg("TimeOut", RESOURCE_TIMEOUT_SECS),
+            )
+            .await
     }
 
-    /// Starts a clustered VM through its cluster; returns whether it is clustered.
-    pub(crate) async fn bring_online(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-    ) -> Result<bool, HypervisorError> {
-        let Some(resource) = self.resource_of(vm, VM_RESOURCE).await? else { return Ok(false) };
-        let doing = format!("start VM {vm} in its cluster");
-        let args = vec![("TimeOut".to_owned(), RESOURCE_TIMEOUT_SECS.into())];
-        self.cluster_change(lease, &doing, &resource.path, "BringOnline", args).await?;
-        Ok(true)
-    }
-
-    /// Makes a VM highly available with these settings; returns the settings that could not be
+    /// Makes a VM highly available with these settings; returns a sentence for what could not be
     /// applied.
     pub(crate) async fn make_highly_available(
         &self,
@@ -119,72 +107,70 @@ impl HyperV {
         vm: VmGuid,
         settings: Option<&ClusterGroup>,
     ) -> Result<Vec<String>, HypervisorError> {
-        let doing = format!("make VM {vm} highly available");
-        let clusters = self.cluster_query(&doing, "SELECT * FROM MSCluster_Cluster").await?;
-        let cluster = clusters.first().ok_or_else(|| HypervisorError::UnexpectedResponse {
-            doing: doing.clone(),
-            detail: "this host is in no failover cluster".into(),
-        })?;
-        self.add_to_cluster(lease, &doing, &cluster.path, vm).await?;
+        if self.vm_resource(vm).await?.is_none() {
+            self.add(lease, vm).await?;
+        }
         let mut notes = Vec::new();
         if let Some(settings) = settings
-            && let Err(e) = self.set_group(lease, vm, settings).await
+            && let Err(e) = unless_lease_lost(self.set_group(lease, vm, settings).await)?
         {
-            if let HypervisorError::Lease(lost) = e {
-                return Err(lost.into());
-            }
             notes.push(format!(
                 "the settings of its cluster group could not be set again ({e}); they were: {}",
                 described(settings)
             ));
         }
         if let Some(resource) = self.resource_of(vm, CONFIGURATION_RESOURCE).await? {
-            let doing = format!("update the cluster's paths of VM {vm}");
-            let path = &resource.path;
-            if let Err(e) =
-                self.cluster_change(lease, &doing, path, "UpdateVirtualMachine", vec![]).await
-            {
-                if let HypervisorError::Lease(lost) = e {
-                    return Err(lost.into());
-                }
+            let call = Call::on(
+                format!("update the cluster's paths of VM {vm}"),
+                NS_CLUSTER,
+                &resource.path,
+                "UpdateVirtualMachine",
+            );
+            // This has no effect that could be read back: it only refreshes the cluster's cache.
+            if let Err(e) = unless_lease_lost(self.provider.change(lease, call).await)? {
                 notes.push(format!("{e}; run Update-ClusterVirtualMachineConfiguration"));
             }
         }
         Ok(notes)
     }
 
-    /// Adds a VM to the cluster. The documentation says "the virtual machine to add", but not
-    /// whether by GUID or by name. PowerShell accepts both, and one known program passes the name.
-    /// So this tries the GUID first, then the name if no other VM of this host has it.
-    async fn add_to_cluster(
-        &self,
-        lease: &Lease,
-        doing: &str,
-        cluster: &str,
-        vm: VmGuid,
-    ) -> Result<(), HypervisorError> {
-        let add = async |name: String| {
-            let args = vec![("VirtualMachine".to_owned(), name.into())];
-            match self.cluster_change(lease, doing, cluster, "AddVirtualMachine", args).await {
-                // The VM is already in the cluster.
-                Ok(()) | Err(HypervisorError::Refused { code: EXISTS, .. }) => Ok(()),
-                Err(e) => Err(e),
-            }
+    /// The documentation says "the virtual machine to add", but not whether by GUID or by name. So
+    /// this tries the GUID first, then the name if no other VM of this host has it.
+    async fn add(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        let doing = &format!("make VM {vm} highly available");
+        let cluster = self.query(doing, "SELECT * FROM MSCluster_Cluster").await?.pop();
+        let cluster =
+            &cluster.ok_or_else(|| unexpected(doing, "this host is in no failover cluster"))?;
+        let is_clustered = || async { Ok(self.vm_resource(vm).await?.is_some()) };
+        let add = |name: String| async move {
+            let call = Call::on(doing, NS_CLUSTER, &cluster.path, "AddVirtualMachine")
+                .arg("VirtualMachine", name);
+            self.provider
+                .change(lease, call)
+                .await?
+                .confirm("the cluster has no role for it", is_clustered)
+                .await
         };
-        let failure = match add(wql::guid(vm.0)).await {
-            Ok(()) => return Ok(()),
-            Err(e @ HypervisorError::Lease(_)) => return Err(e),
-            Err(e) => e,
+        let Err(failure) = unless_lease_lost(add(wql::guid(vm.0)).await)? else { return Ok(()) };
+        if is_clustered().await? {
+            return Ok(());
+        }
+        let systems = self.provider.query(doing, &format!("SELECT * FROM {}", wql::SYSTEM)).await?;
+        let own = systems
+            .iter()
+            .find(|o| wql::named_guid(o) == Some(vm))
+            .and_then(|o| o.str("ElementName"));
+        let is_unique = |own: &&str| {
+            systems
+                .iter()
+                .filter(|o| o.str("ElementName").is_some_and(|name| name.eq_ignore_ascii_case(own)))
+                .count()
+                == 1
         };
-        let systems = self.query(doing, &format!("SELECT * FROM {}", wql::SYSTEM)).await?;
-        let named = |system: &Object| system.str("ElementName").map(str::to_owned);
-        let own = systems.iter().find(|o| wql::named_guid(o) == Some(vm)).and_then(named);
-        let own = own
-            .filter(|own| systems.iter().filter(|o| named(o).as_ref() == Some(own)).count() == 1);
-        let Some(own) = own else { return Err(failure) };
+        let Some(own) = own.filter(is_unique) else { return Err(failure) };
         tracing::info!(%vm, error = %failure, "the cluster refuses the VM's GUID; trying its name");
         // The name was only a guess, so the error for the GUID is more useful.
-        add(own).await.map_err(|e| if let HypervisorError::Lease(_) = e { e } else { failure })
+        unless_lease_lost(add(own.to_owned()).await)?.map_err(|_| failure)
     }
 
     async fn set_group(
@@ -194,88 +180,62 @@ impl HyperV {
         settings: &ClusterGroup,
     ) -> Result<(), HypervisorError> {
         let doing = format!("set up the cluster group of VM {vm}");
-        let (group, _) =
-            self.group_of(vm).await?.ok_or_else(|| HypervisorError::UnexpectedResponse {
-                doing: doing.clone(),
-                detail: "the VM has no group although it was just made".into(),
-            })?;
+        let group = self
+            .group_object(vm)
+            .await?
+            .ok_or_else(|| unexpected(&doing, "the VM has no group"))?;
         let properties = properties_of(settings)
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
         lease.may_mutate()?;
-        self.wmi.put(NS_CLUSTER, &group.path, properties).await.map_err(provider(&doing))?;
-        if settings.preferred_owners.is_empty() {
-            return Ok(());
+        self.provider
+            .wmi
+            .put(NS_CLUSTER, &group.path, properties)
+            .await
+            .map_err(wmi_error(&doing))?;
+        let mut change = self.provider.unconfirmed(&doing, Object::default());
+        if !settings.preferred_owners.is_empty() {
+            let call = Call::on(&doing, NS_CLUSTER, &group.path, "SetPreferredOwners")
+                .arg("NodeNames", settings.preferred_owners.clone());
+            change = self.provider.change(lease, call).await?;
         }
-        let owners = Value::from(settings.preferred_owners.clone());
-        let args = vec![("NodeNames".to_owned(), owners)];
-        self.cluster_change(lease, &doing, &group.path, "SetPreferredOwners", args).await
+        let is_applied = || async {
+            Ok(self.group_of(vm).await?.is_some_and(|(_, now)| has_settings(&now, settings)))
+        };
+        change.confirm("the group has other settings", is_applied).await
     }
 
     /// Removes a VM's group from the cluster, before the VM itself is removed.
-    pub(crate) async fn remove_from_cluster(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-    ) -> Result<(), HypervisorError> {
-        let doing = format!("take VM {vm} out of the cluster");
-        let Some((group, _)) = self.group_of(vm).await? else { return Ok(()) };
-        let args = vec![("Options".to_owned(), 1_u32.into())];
-        match self.cluster_change(lease, &doing, &group.path, "DestroyGroup", args).await {
+    pub(crate) async fn remove(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        let Some(group) = self.group_object(vm).await? else { return Ok(()) };
+        let call = Call::on(
+            format!("take VM {vm} out of the cluster"),
+            NS_CLUSTER,
+            &group.path,
+            "DestroyGroup",
+        )
+        .arg("Options", 1_u32);
+        let is_removed = || async { Ok(self.vm_resource(vm).await?.is_none()) };
+        match self.provider.change(lease, call).await {
             Err(HypervisorError::Refused { code: NO_GROUP, .. }) => Ok(()),
-            done => done,
+            change => change?.confirm("the cluster still has its role", is_removed).await,
         }
     }
+}
 
-    /// Calls a method of the cluster that changes something. A busy cluster is retried with
-    /// increasing pauses. On a real cluster, these methods return no value: they either fail or
-    /// succeed. A return value is handled, too.
-    pub(crate) async fn cluster_change(
-        &self,
-        lease: &Lease,
-        doing: &str,
-        path: &str,
-        method: &str,
-        args: Vec<(String, Value)>,
-    ) -> Result<(), HypervisorError> {
-        let until = Instant::now() + self.times.busy_patience;
-        let mut backoff =
-            Backoff::new(self.times.busy_first, self.times.busy_ceiling, Backoff::any_seed());
-        loop {
-            lease.wait_to_mutate().await?;
-            let answer = self.wmi.exec_method(NS_CLUSTER, path, method, args.clone()).await;
-            let code = match &answer {
-                Ok(out) => out.u64("ReturnValue").and_then(|c| u32::try_from(c).ok()).unwrap_or(0),
-                Err(WmiError::Invalid { reason, .. }) => win32_in(reason).unwrap_or(0),
-                Err(_) => 0,
-            };
-            let failure = match (answer, code) {
-                (Ok(_), 0) => return Ok(()),
-                (_, code) if PENDING.contains(&code) => return Ok(()),
-                (Err(e), 0) => return Err(provider(doing)(e)),
-                (answer, code) => {
-                    let reported = answer.err().map(|e| e.to_string());
-                    let (meant, remedy) = meaning(code, reported.as_deref().unwrap_or_default());
-                    HypervisorError::from(Refusal {
-                        doing: doing.to_owned(),
-                        code,
-                        reason: reported.unwrap_or_else(|| meant.to_owned()),
-                        remedy,
-                    })
-                }
-            };
-            let pause: Duration = backoff.next_wait();
-            if failure.retry() != RetryHint::Later || Instant::now() + pause >= until {
-                return Err(failure);
-            }
-            tracing::info!(doing, error = %failure, ?pause, "the cluster is busy, asking again");
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                lost = lease.lost() => return Err(lost.into()),
-            }
-        }
-    }
+/// The cluster itself chooses the name, changes the persistent state with the VM's, and may list owners
+/// where none are preferred.
+fn has_settings(group: &ClusterGroup, wanted: &ClusterGroup) -> bool {
+    let owners = |group: &ClusterGroup| group.preferred_owners.join("\n").to_lowercase();
+    let comparable = |group: &ClusterGroup| ClusterGroup {
+        name: String::new(),
+        persistent: true,
+        preferred_owners: Vec::new(),
+        ..group.clone()
+    };
+    comparable(group) == comparable(wanted)
+        && (wanted.preferred_owners.is_empty() || owners(group) == owners(wanted))
 }
 
 /// The VM that a resource of any type belongs to.
@@ -330,12 +290,6 @@ fn described(settings: &ClusterGroup) -> String {
     )
 }
 
-/// The Win32 error code in a provider's message: `0x8007` and four digits.
-fn win32_in(text: &str) -> Option<u32> {
-    let at = text.to_ascii_lowercase().find("0x8007")?;
-    u32::from_str_radix(text.get(at + 6..at + 10)?, 16).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -360,24 +314,5 @@ mod tests {
                 o.with(name, value)
             });
         assert_eq!(settings_of(&group, settings.preferred_owners.clone()), settings);
-    }
-
-    #[test]
-    fn a_busy_cluster_is_distinguished_from_its_words() {
-        assert_eq!(win32_in("group is locked (0x80071748)"), Some(5960));
-        let refused = |code| {
-            HypervisorError::from(Refusal {
-                doing: String::new(),
-                code,
-                reason: String::new(),
-                remedy: "",
-            })
-        };
-        for busy in [5023, 5908, 5944, 5949, 5959, 5960, 5962] {
-            assert_eq!(refused(busy).retry(), RetryHint::Later, "{busy}");
-        }
-        assert_ne!(refused(EXISTS).retry(), RetryHint::Later);
-        assert_eq!(win32_in("no code"), None);
-        assert_eq!(win32_in("0x8007"), None);
     }
 }

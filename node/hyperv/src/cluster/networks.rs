@@ -6,16 +6,16 @@ use outrider_hypervisor::HypervisorError;
 use outrider_process::net::network::Subnet;
 use outrider_wmi::{Object, Value};
 
-use crate::HyperV;
+use super::Cluster;
 
 /// Role of a network: cluster only. 0 is none (storage, or a network for backups); 2 and 3 also
 /// permit clients.
 const CLUSTER_ONLY: u64 = 1;
 
-impl HyperV {
-    pub(crate) async fn networks_of_cluster(&self) -> Result<Vec<Subnet>, HypervisorError> {
+impl Cluster {
+    pub(crate) async fn reserved_networks(&self) -> Result<Vec<Subnet>, HypervisorError> {
         let doing = "look at the cluster's networks";
-        let networks = self.cluster_query(doing, "SELECT * FROM MSCluster_Network").await?;
+        let networks = self.query(doing, "SELECT * FROM MSCluster_Network").await?;
         Ok(networks
             .iter()
             .filter(|n| n.u64("Role") == Some(CLUSTER_ONLY))

@@ -8,7 +8,7 @@ use outrider_hypervisor::paths::is_within;
 use outrider_hypervisor::{HypervisorError, VmDisk};
 use parking_lot::Mutex;
 
-use crate::HyperV;
+use super::Cluster;
 
 /// How this host usually reaches each Cluster Shared Volume. Volumes on ReFS and Storage Spaces
 /// Direct are always redirected. A volume that was reached directly since the agent started is not
@@ -52,11 +52,11 @@ pub(crate) struct Csv {
     usual: VolumeAccess,
 }
 
-impl HyperV {
+impl Cluster {
     /// Lists the Cluster Shared Volumes, and records each in [`UsualAccess`].
     pub(crate) async fn csvs(&self) -> Result<Vec<Csv>, HypervisorError> {
         let doing = "look at the cluster's shared volumes";
-        let all = self.cluster_query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
+        let all = self.query(doing, "SELECT * FROM MSCluster_ClusterSharedVolume").await?;
         let csv = |o: &outrider_wmi::Object| {
             let folder = PathBuf::from(o.str("Name")?);
             let access = VolumeAccess::of(o.u64("FaultState"));

@@ -5,161 +5,191 @@ use std::time::Duration;
 use outrider_export::iscsi;
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
-use outrider_wmi::{NS_CIM, NS_STORAGE, Object, Value};
+use outrider_wmi::{NS_CIM, NS_STORAGE, Object};
 use tokio::time::Instant;
 
 use super::{address, export_error};
-use crate::HyperV;
-use crate::provider::{provider, return_value};
+use crate::error::unless_lease_lost;
+use crate::provider::{Call, Provider};
 use crate::wql::literal;
 
 const PORTAL: &str = "MSFT_iSCSITargetPortal";
 const TARGET: &str = "MSFT_iSCSITarget";
 /// How long Windows may take to start its initiator, and to show the disks.
-const PATIENCE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-impl HyperV {
+/// The initiator, as the job of one lease uses it.
+pub(super) struct Initiator<'a> {
+    pub(super) provider: &'a Provider,
+    pub(super) lease: &'a Lease,
+}
+
+impl Initiator<'_> {
     /// Logs in, unless that was done. Returns the object path of each disk's drive.
     pub(super) async fn connect(
         &self,
-        lease: &Lease,
         secret: &str,
         disks: usize,
     ) -> Result<Vec<String>, HypervisorError> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CONNECT_TIMEOUT.min(self.provider.times.busy_patience);
         loop {
-            let why = match self.try_to_connect(lease, secret, disks).await {
-                Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-                Err(error) => error,
+            match unless_lease_lost(self.try_to_connect(secret, disks).await)? {
+                Err(_) if Instant::now() < until => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(HypervisorError::Refused { doing, code, .. }) => {
+                    return Err(export_error(format!(
+                        "could not {doing} (code {code:#x}); check that the service MSiSCSI is not disabled"
+                    )));
+                }
                 drives => return drives,
-            };
-            if Instant::now() >= until {
-                return Err(why);
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn try_to_connect(
         &self,
-        lease: &Lease,
         secret: &str,
         disks: usize,
     ) -> Result<Vec<String>, HypervisorError> {
-        let service = self.initiator_service().await?;
-        if service.str("State") != Some("Running") {
-            self.invoke(lease, NS_CIM, &service.path, "StartService", Vec::new()).await?;
+        let (job, service) = (self.lease.job().0, self.service().await?);
+        if !is_running(&service) {
+            let call = Call::on("start the iSCSI initiator", NS_CIM, &service.path, "StartService");
+            self.change(call, "it is not running", || async {
+                Ok(is_running(&self.service().await?))
+            })
+            .await?;
         }
-        if self.portal(lease).await?.is_none() {
-            self.invoke(lease, NS_STORAGE, PORTAL, "New", portal_arguments(lease)).await?;
+        if self.portal().await?.is_none() {
+            let call = self.at_portal(Call::on("add an iSCSI portal", NS_STORAGE, PORTAL, "New"));
+            self.change(call, "it is not listed", || async { Ok(self.portal().await?.is_some()) })
+                .await?;
         }
-        if self.connected(lease).await?.is_none() {
-            let mut args = portal_arguments(lease);
-            args.extend([
-                ("NodeAddress", iscsi::name(lease.job().0).into()),
-                ("AuthenticationType", "ONEWAYCHAP".into()),
-                ("ChapUsername", iscsi::CHAP_USER.into()),
-                ("ChapSecret", secret.into()),
-                ("IsPersistent", false.into()),
-            ]);
-            self.invoke(lease, NS_STORAGE, TARGET, "Connect", args).await?;
+        if self.connected_target().await?.is_none() {
+            let call = self
+                .at_portal(Call::on("log in to the iSCSI target", NS_STORAGE, TARGET, "Connect"))
+                .arg("NodeAddress", iscsi::name(job))
+                .arg("AuthenticationType", "ONEWAYCHAP")
+                .arg("ChapUsername", iscsi::CHAP_USER)
+                .arg("ChapSecret", secret)
+                .arg("IsPersistent", false);
+            self.change(call, "it is not connected", || async {
+                Ok(self.connected_target().await?.is_some())
+            })
+            .await?;
         }
         let mut drives = Vec::new();
         for lun in 0..disks {
-            drives.push(self.drive(lease, &iscsi::serial(lease.job().0, lun)).await?);
+            drives.push(self.drive(&iscsi::serial(job, lun)).await?);
         }
         Ok(drives)
     }
 
-    /// Takes a disk offline, because Hyper-V passes only such disks through.
-    async fn drive(&self, lease: &Lease, serial: &str) -> Result<String, HypervisorError> {
+    /// Makes a disk writable and takes it offline, because Hyper-V passes only such disks through. The
+    /// default SAN policy of a server leaves a new iSCSI disk read-only.
+    async fn drive(&self, serial: &str) -> Result<String, HypervisorError> {
         let unseen = || {
             export_error(format!(
                 "Windows does not offer the iSCSI disk {serial} to Hyper-V; see Get-Disk"
             ))
         };
-        let disk = self.storage("MSFT_Disk", "SerialNumber", serial).await?.ok_or_else(unseen)?;
-        if disk.bool("IsOffline") != Some(true) {
-            self.invoke(lease, NS_STORAGE, &disk.path, "Offline", Vec::new()).await?;
+        let read =
+            || async { self.find("MSFT_Disk", "SerialNumber", serial).await?.ok_or_else(unseen) };
+        let disk = read().await?;
+        if disk.bool("IsReadOnly") == Some(true) {
+            let call =
+                Call::on("make an iSCSI disk writable", NS_STORAGE, &disk.path, "SetAttributes")
+                    .arg("IsReadOnly", false);
+            self.change(call, "it is read-only", || async {
+                Ok(read().await?.bool("IsReadOnly") == Some(false))
+            })
+            .await?;
         }
-        let number = disk.u64("Number").ok_or_else(unseen)?;
-        let wql = format!("SELECT * FROM Msvm_DiskDrive WHERE DriveNumber={number}");
-        let drive = self.query("look for a disk of the host", &wql).await?.into_iter().next();
+        if disk.bool("IsOffline") != Some(true) {
+            let call = Call::on("take an iSCSI disk offline", NS_STORAGE, &disk.path, "Offline");
+            self.change(call, "it is online", || async {
+                Ok(read().await?.bool("IsOffline") == Some(true))
+            })
+            .await?;
+        }
+        let wql = format!(
+            "SELECT * FROM Msvm_DiskDrive WHERE DriveNumber={}",
+            disk.u64("Number").ok_or_else(unseen)?
+        );
+        let drive = self.provider.query("look for a disk of the host", &wql).await?.pop();
         drive.map(|drive| drive.path).ok_or_else(unseen)
     }
 
     /// Logs out, and removes the portal.
-    pub(super) async fn disconnect(&self, lease: &Lease) -> Result<(), HypervisorError> {
+    pub(super) async fn disconnect(&self) -> Result<(), HypervisorError> {
         // A service that is stopped has no sessions, and answers no queries.
-        if self.initiator_service().await?.str("State") != Some("Running") {
+        if !is_running(&self.service().await?) {
             return Ok(());
         }
-        if let Some(target) = self.connected(lease).await? {
-            self.invoke(lease, NS_STORAGE, &target.path, "Disconnect", Vec::new()).await?;
+        if let Some(target) = self.connected_target().await? {
+            let call =
+                Call::on("log out of the iSCSI target", NS_STORAGE, &target.path, "Disconnect");
+            self.change(call, "it is still connected", || async {
+                Ok(self.connected_target().await?.is_none())
+            })
+            .await?;
         }
-        match self.portal(lease).await? {
-            Some(portal) => {
-                self.invoke(lease, NS_STORAGE, &portal.path, "Remove", portal_arguments(lease))
-                    .await
-            }
-            None => Ok(()),
-        }
+        let Some(portal) = self.portal().await? else { return Ok(()) };
+        let call =
+            self.at_portal(Call::on("remove an iSCSI portal", NS_STORAGE, &portal.path, "Remove"));
+        self.change(call, "it is still listed", || async { Ok(self.portal().await?.is_none()) })
+            .await
     }
 
-    async fn initiator_service(&self) -> Result<Object, HypervisorError> {
-        let found =
-            self.wmi.query(NS_CIM, "SELECT * FROM Win32_Service WHERE Name='MSiSCSI'").await;
-        let found = found.map_err(provider("look for the iSCSI initiator"))?.into_iter().next();
-        found.ok_or_else(|| export_error("this host has no iSCSI initiator (service MSiSCSI)"))
+    async fn change<Fut>(
+        &self,
+        call: Call,
+        otherwise: &str,
+        holds: impl Fn() -> Fut,
+    ) -> Result<(), HypervisorError>
+    where
+        Fut: Future<Output = Result<bool, HypervisorError>>,
+    {
+        self.provider.change_once(self.lease, &call).await?.confirm(otherwise, holds).await
     }
 
-    async fn portal(&self, lease: &Lease) -> Result<Option<Object>, HypervisorError> {
-        self.storage(PORTAL, "TargetPortalAddress", &address(lease.job()).ip().to_string()).await
+    fn at_portal(&self, call: Call) -> Call {
+        let address = address(self.lease.job());
+        call.arg("TargetPortalAddress", address.ip().to_string())
+            .arg("TargetPortalPortNumber", address.port())
     }
 
-    async fn connected(&self, lease: &Lease) -> Result<Option<Object>, HypervisorError> {
-        let target = self.storage(TARGET, "NodeAddress", &iscsi::name(lease.job().0)).await?;
+    async fn service(&self) -> Result<Object, HypervisorError> {
+        let found = self.provider.query_in(
+            NS_CIM,
+            "look for the iSCSI initiator",
+            "SELECT * FROM Win32_Service WHERE Name='MSiSCSI'",
+        );
+        found
+            .await?
+            .pop()
+            .ok_or_else(|| export_error("this host has no iSCSI initiator (service MSiSCSI)"))
+    }
+
+    async fn portal(&self) -> Result<Option<Object>, HypervisorError> {
+        self.find(PORTAL, "TargetPortalAddress", &address(self.lease.job()).ip().to_string()).await
+    }
+
+    async fn connected_target(&self) -> Result<Option<Object>, HypervisorError> {
+        let target = self.find(TARGET, "NodeAddress", &iscsi::name(self.lease.job().0)).await?;
         Ok(target.filter(|target| target.bool("IsConnected") == Some(true)))
     }
 
-    async fn storage(
+    async fn find(
         &self,
         class: &str,
         key: &str,
         value: &str,
     ) -> Result<Option<Object>, HypervisorError> {
         let wql = format!("SELECT * FROM {class} WHERE {key}={}", literal(value));
-        let found = self.wmi.query(NS_STORAGE, &wql).await;
-        Ok(found.map_err(provider("query the iSCSI initiator"))?.into_iter().next())
-    }
-
-    /// Calls a method that starts no job.
-    async fn invoke(
-        &self,
-        lease: &Lease,
-        namespace: &str,
-        path: &str,
-        method: &str,
-        args: Vec<(&str, Value)>,
-    ) -> Result<(), HypervisorError> {
-        lease.wait_to_mutate().await?;
-        let args = args.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        let doing = format!("call {method} of {path}");
-        let out = self.wmi.exec_method(namespace, path, method, args).await;
-        match return_value(&out.map_err(provider(&doing))?) {
-            None | Some(0) => Ok(()),
-            Some(code) => Err(export_error(format!(
-                "{method} of {path} returned {code:#x}; check that the service MSiSCSI is not disabled"
-            ))),
-        }
+        Ok(self.provider.query_in(NS_STORAGE, "query the iSCSI initiator", &wql).await?.pop())
     }
 }
 
-fn portal_arguments(lease: &Lease) -> Vec<(&'static str, Value)> {
-    let address = address(lease.job());
-    vec![
-        ("TargetPortalAddress", address.ip().to_string().into()),
-        ("TargetPortalPortNumber", address.port().into()),
-    ]
+fn is_running(service: &Object) -> bool {
+    service.str("State") == Some("Running")
 }

@@ -1,4 +1,4 @@
-//! Lists the leftovers of backups: checkpoints, reference points and child files, with one query
+//! Lists what backups leave on a host: checkpoints, reference points and child files, with one query
 //! per class.
 
 use std::collections::BTreeMap;
@@ -8,10 +8,9 @@ use outrider_hypervisor::orphans::{
 };
 use outrider_hypervisor::{HypervisorError, is_outrider_name};
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::{Object, Value, embedded};
+use outrider_wmi::{Object, Value};
 
 use crate::backup::checkpoint::is_virtual_disk;
-use crate::provider::Call;
 use crate::wql::{REALIZED, RECOVERY, REFERENCE_POINT, SETTINGS, STORAGE, SYSTEM};
 use crate::{HyperV, wql};
 
@@ -24,8 +23,10 @@ const MAX_CHAIN_LENGTH: usize = 64;
 
 impl HyperV {
     pub(crate) async fn list_artifacts(&self) -> Result<Vec<VmArtifacts>, HypervisorError> {
-        let systems =
-            self.query("list the VMs of this host", &format!("SELECT * FROM {SYSTEM}")).await?;
+        let systems = self
+            .provider
+            .query("list the VMs of this host", &format!("SELECT * FROM {SYSTEM}"))
+            .await?;
         let mut vms: BTreeMap<VmGuid, VmArtifacts> = BTreeMap::new();
         for system in &systems {
             let Some(vm) = wql::named_guid(system) else { continue };
@@ -35,8 +36,10 @@ impl HyperV {
             found.merging = status == Some(MERGING);
             vms.insert(vm, found);
         }
-        let settings =
-            self.query("list all checkpoints", &format!("SELECT * FROM {SETTINGS}")).await?;
+        let settings = self
+            .provider
+            .query("list all checkpoints", &format!("SELECT * FROM {SETTINGS}"))
+            .await?;
         // The active settings of a VM have the GUID of the VM itself.
         let mut active = Vec::new();
         for object in &settings {
@@ -48,14 +51,17 @@ impl HyperV {
             }
         }
         let doing = "list all reference points";
-        for object in self.query(doing, &format!("SELECT * FROM {REFERENCE_POINT}")).await? {
+        for object in
+            self.provider.query(doing, &format!("SELECT * FROM {REFERENCE_POINT}")).await?
+        {
             let found = owner(&object).and_then(|vm| vms.get_mut(&vm));
             if let (Some(found), Some(id)) = (found, object.str("InstanceID")) {
                 let point = TrackingArtifact { id: id.to_owned(), name: String::new(), ours: None };
                 found.points.push(point);
             }
         }
-        let disks = self.query("list all disks", &format!("SELECT * FROM {STORAGE}")).await?;
+        let disks =
+            self.provider.query("list all disks", &format!("SELECT * FROM {STORAGE}")).await?;
         for object in disks.iter().filter(|o| is_virtual_disk(o)) {
             let of = wql::settings_guid(object)
                 .and_then(|id| active.iter().find(|(settings, _)| *settings == id));
@@ -77,22 +83,11 @@ impl HyperV {
     async fn chain_of(&self, leaf: &str) -> (Vec<String>, Option<String>) {
         let mut files = vec![leaf.to_owned()];
         while let Some(file) = files.last() {
-            let call = Call {
-                doing: format!("look for the parent of {file}"),
-                service: "Msvm_ImageManagementService",
-                path: String::new(),
-                method: "GetVirtualHardDiskSettingData",
-                args: vec![("Path", file.as_str().into())],
-            };
-            let out = match self.ask(&call).await {
-                Ok(finished) => finished.out,
+            let settings = match self.disk_settings(file).await {
+                Ok(settings) => settings,
                 Err(e) => return (files, Some(e.to_string())),
             };
-            let facts = match out.get("SettingData") {
-                Value::Object(o) => Some((**o).clone()),
-                value => value.as_str().and_then(|text| embedded::from_text(text).ok()),
-            };
-            let parent = facts.as_ref().and_then(|f| f.str("ParentPath")).unwrap_or_default();
+            let parent = settings.str("ParentPath").unwrap_or_default();
             if parent.is_empty() {
                 return (files, None);
             }
@@ -131,7 +126,7 @@ fn checkpoint(settings: &Object) -> Option<CheckpointArtifact> {
         ours: kind == CheckpointKind::Recovery && is_outrider_name(&name),
         name,
         kind,
-        created_unix_ms: settings.str("CreationTime").and_then(wql::unix_ms),
+        created_unix_ms: settings.unix_ms("CreationTime"),
     })
 }
 

@@ -1,9 +1,11 @@
 //! Reads the disks in a VM's settings, and detects those that a checkpoint cannot contain.
 
+use crate::error::unexpected;
+use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::VmDisk;
 use outrider_hypervisor::facts::DiskFileFormat;
 use outrider_proto::ids::DiskId;
-use outrider_wmi::{Object, Value, embedded};
+use outrider_wmi::{Object, Value};
 use parking_lot::Mutex;
 
 use crate::backup::checkpoint::is_virtual_disk;
@@ -13,7 +15,7 @@ use crate::{HyperV, wql};
 pub(crate) const PASS_THROUGH: &str = "Microsoft:Hyper-V:Physical Disk Drive";
 pub(crate) const FIBRE_CHANNEL: &str = "Microsoft:Hyper-V:Synthetic FibreChannel Port";
 const PERSISTENT_MEMORY: &str = "Microsoft:Hyper-V:Persistent Memory Controller";
-const SCSI: &str = "Microsoft:Hyper-V:Synthetic SCSI Controller";
+pub(crate) const SCSI: &str = "Microsoft:Hyper-V:Synthetic SCSI Controller";
 
 /// Caches the id and size of each disk file, so that a full inventory does not query them again.
 /// Replacing or resizing a disk changes its VM, and the disks of a changed VM are queried again.
@@ -58,20 +60,23 @@ impl HyperV {
         disks
     }
 
+    /// What the image service reports of a disk file.
+    pub(crate) async fn disk_settings(&self, path: &str) -> Result<Object, HypervisorError> {
+        let doing = format!("read the settings of {path}");
+        let call =
+            Call::service(&doing, "Msvm_ImageManagementService", "GetVirtualHardDiskSettingData")
+                .arg("Path", path);
+        self.provider
+            .read(call)
+            .await?
+            .get("SettingData")
+            .to_instance()
+            .ok_or_else(|| unexpected(&doing, "the answer has no SettingData"))
+    }
+
     /// VirtualDiskId and size, if the image service reports them.
     async fn disk_facts(&self, path: &str) -> Option<(Option<DiskId>, u64)> {
-        let call = Call {
-            doing: format!("read the facts of {path}"),
-            service: "Msvm_ImageManagementService",
-            path: String::new(),
-            method: "GetVirtualHardDiskSettingData",
-            args: vec![("Path", path.into())],
-        };
-        let out = self.ask(&call).await.ok()?.out;
-        let facts = match out.get("SettingData") {
-            Value::Object(o) => (**o).clone(),
-            value => embedded::from_text(value.as_str()?).ok()?,
-        };
+        let facts = self.disk_settings(path).await.ok()?;
         let id = facts.str("VirtualDiskId").and_then(|t| t.trim_matches(['{', '}']).parse().ok());
         Some((id, facts.u64("MaxInternalSize").unwrap_or(0)))
     }

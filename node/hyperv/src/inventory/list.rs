@@ -31,18 +31,18 @@ impl HyperV {
     /// All VMs, including planned ones, and the cluster.
     pub(crate) async fn list_all(&self) -> Result<(Vec<VmSummary>, ClusterView), HypervisorError> {
         // This call also records the volumes, and how each is usually reached.
-        self.csvs().await?;
+        self.cluster.csvs().await?;
         let doing = "list the VMs of this host";
-        let systems = self.query(doing, &format!("SELECT * FROM {SYSTEM}")).await?;
-        let planned = self.query(doing, &format!("SELECT * FROM {PLANNED}")).await?;
+        let systems = self.provider.query(doing, &format!("SELECT * FROM {SYSTEM}")).await?;
+        let planned = self.provider.query(doing, &format!("SELECT * FROM {PLANNED}")).await?;
         let realized =
             format!("SELECT * FROM {SETTINGS} WHERE VirtualSystemType={}", literal(REALIZED));
-        let settings = by_settings(self.query("read VMs' settings", &realized).await?);
+        let settings = by_settings(self.provider.query("read VMs' settings", &realized).await?);
         let listing = "list the disks of VMs";
-        let mut parts = self.query(listing, &format!("SELECT * FROM {STORAGE}")).await?;
-        parts.extend(self.query(listing, &format!("SELECT * FROM {RESOURCE}")).await?);
+        let mut parts = self.provider.query(listing, &format!("SELECT * FROM {STORAGE}")).await?;
+        parts.extend(self.provider.query(listing, &format!("SELECT * FROM {RESOURCE}")).await?);
         let parts = by_settings(parts);
-        let view = self.cluster_view().await?;
+        let view = self.cluster.view().await?;
         let replications = self.replications(&systems).await?;
         let nothing = Vec::new();
         let mut vms = Vec::new();
@@ -56,7 +56,7 @@ impl HyperV {
                 configured(&mut seen, settings);
             }
             seen.disks = self.disks(parts.get(&vm.0).unwrap_or(&nothing), true).await;
-            seen.volumes = self.usual.volumes(&seen.disks);
+            seen.volumes = self.cluster.usual.volumes(&seen.disks);
             vms.push(seen);
         }
         for system in &planned {
@@ -81,14 +81,14 @@ impl HyperV {
             configured(&mut seen, &settings);
             let parts = self.components(&settings).await?;
             seen.disks = self.disks(&parts, false).await;
-            seen.volumes = self.usual.volumes(&seen.disks);
+            seen.volumes = self.cluster.usual.volumes(&seen.disks);
         }
         Ok(Some(seen))
     }
 
     pub(crate) async fn system(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
         let wql = format!("SELECT * FROM {SYSTEM} WHERE Name={}", literal(&wql::guid(vm.0)));
-        Ok(self.query("look at a VM", &wql).await?.into_iter().next())
+        Ok(self.provider.query("look at a VM", &wql).await?.into_iter().next())
     }
 
     /// Checks that a VM is still on this host. A moving VM takes its checkpoints and reference
@@ -111,7 +111,7 @@ impl HyperV {
             literal(&wql::guid(vm.0)),
             literal(REALIZED)
         );
-        Ok(self.query("read a VM's settings", &wql).await?.into_iter().next())
+        Ok(self.provider.query("read a VM's settings", &wql).await?.into_iter().next())
     }
 
     /// All components of a VM, of any class; empty when the VM left during the query.
@@ -119,8 +119,7 @@ impl HyperV {
         &self,
         settings: &Object,
     ) -> Result<Vec<Object>, HypervisorError> {
-        const ASSOCIATION: &str = "Msvm_VirtualSystemSettingDataComponent";
-        match self.associated("list the disks of a VM", &settings.path, ASSOCIATION, "").await {
+        match self.provider.components("list the disks of a VM", &settings.path).await {
             Err(e)
                 if matches!(
                     e.backend(),

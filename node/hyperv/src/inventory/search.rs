@@ -20,10 +20,10 @@ impl HyperV {
         let mut known = BTreeSet::new();
         // Checkpoints and reference points may exist for a while after their VM was removed.
         for class in [SYSTEM, PLANNED, SETTINGS, REFERENCE_POINT] {
-            let objects = self.query(doing, &format!("SELECT * FROM {class}")).await?;
+            let objects = self.provider.query(doing, &format!("SELECT * FROM {class}")).await?;
             known.extend(objects.iter().filter_map(vm_of));
         }
-        Ok(found(vms, &known, self.cluster_view().await?))
+        Ok(found(vms, &known, self.cluster.view().await?))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reads the facts about one VM that the consistency plan and
 //! the prechecks decide on.
 //!
-//! If a host lacks a class, a namespace or a property, the fact is "unknown". If the provider does
-//! not answer, that is an error.
+//! If a host lacks a class, a namespace or a property, the fact is "unknown". If the provider
+//! refuses or does not answer, that is an error.
 
 use std::collections::HashMap;
 
@@ -15,15 +15,13 @@ use outrider_hypervisor::facts::{
     VmFacts,
 };
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value, WmiError, embedded};
+use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION, Object, Value};
 
 use super::list::configured;
 use super::list::role;
 use super::list::seen;
 use crate::HyperV;
-use crate::cluster;
 use crate::provider::Call;
-use crate::provider::provider;
 use crate::wql;
 use crate::wql::literal;
 
@@ -75,7 +73,7 @@ pub(crate) type Replications = HashMap<VmGuid, Vec<ReplicationRelationship>>;
 impl HyperV {
     pub(crate) async fn vm_state(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
         let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
-        let view = self.cluster_view().await?;
+        let view = self.cluster.view().await?;
         let mut replications = self.replications(std::slice::from_ref(&system)).await?;
         let mut seen = seen(&system, vm, &view);
         seen.replica = role(&seen, &replications);
@@ -84,7 +82,7 @@ impl HyperV {
         };
         let mut facts = VmFacts {
             replication: replications.remove(&vm).unwrap_or_default(),
-            host: self.host_facts().await?,
+            host: self.host_state().await?,
             ..VmFacts::default()
         };
         if seen.clustered {
@@ -105,26 +103,8 @@ impl HyperV {
             facts.user_checkpoints = self.user_checkpoints(vm).await?;
             facts.checkpoints_beside_disks = beside(&settings, &seen.disks);
         }
-        let volumes = self.volumes_of(&seen.disks).await?;
+        let volumes = self.cluster.volumes_of(&seen.disks).await?;
         Ok(VmState { vm: seen, busy, operation, facts, volumes })
-    }
-
-    /// Queries a class that some hosts lack.
-    async fn optional(
-        &self,
-        namespace: &str,
-        doing: &str,
-        wql: &str,
-    ) -> Result<Vec<Object>, HypervisorError> {
-        match self.wmi.query(namespace, wql).await {
-            Err(
-                WmiError::NoNamespace { .. }
-                | WmiError::Invalid { .. }
-                | WmiError::NotFound { .. }
-                | WmiError::AccessDenied { .. },
-            ) => Ok(Vec::new()),
-            answer => answer.map_err(provider(doing)),
-        }
     }
 
     async fn guest(&self, vm: VmGuid, settings: &Object) -> Result<GuestFacts, HypervisorError> {
@@ -132,7 +112,7 @@ impl HyperV {
         let guid = literal(&wql::guid(vm.0));
         let component = async |class: &str| {
             let wql = format!("SELECT * FROM {class} WHERE SystemName={guid}");
-            let found = self.optional(NS_VIRTUALIZATION, doing, &wql).await?;
+            let found = self.provider.query_optional(NS_VIRTUALIZATION, doing, &wql).await?;
             Ok::<_, HypervisorError>(found.into_iter().next())
         };
         let backup = component("Msvm_VssComponent").await?;
@@ -150,7 +130,8 @@ impl HyperV {
                 _ => {}
             }
         }
-        if let Some(summary) = self.summary(settings).await {
+        // The summary only adds details, which stay unknown without it.
+        if let Some(summary) = self.summaries(Some(settings)).await.unwrap_or_default().pop() {
             if guest.os.is_empty() {
                 guest.os = summary.str("GuestOperatingSystem").unwrap_or_default().to_owned();
             }
@@ -161,23 +142,24 @@ impl HyperV {
         Ok(guest)
     }
 
-    /// GetSummaryInformation of one VM. All of it is optional, so a refusal is not an error.
-    async fn summary(&self, settings: &Object) -> Option<Object> {
-        let call = Call {
-            doing: "read the summary of a VM".into(),
-            service: "Msvm_VirtualSystemManagementService",
-            path: String::new(),
-            method: "GetSummaryInformation",
-            args: vec![
-                ("SettingData", Value::Array(vec![Value::Ref(settings.path.clone())])),
-                ("RequestedInformation", Value::Array(SUMMARY.map(Value::from).to_vec())),
-            ],
-        };
-        let out = self.ask(&call).await.ok()?.out;
-        match out.array("SummaryInformation").first()? {
-            Value::Object(summary) => Some((**summary).clone()),
-            value => embedded::from_text(value.as_str()?).ok(),
+    /// GetSummaryInformation of the VM with these settings, or of all VMs.
+    pub(crate) async fn summaries(
+        &self,
+        settings: Option<&Object>,
+    ) -> Result<Vec<Object>, HypervisorError> {
+        let mut call = Call::management("read the summary of a VM", "GetSummaryInformation")
+            .arg("RequestedInformation", SUMMARY.to_vec());
+        if let Some(settings) = settings {
+            call = call.arg("SettingData", vec![Value::Ref(settings.path.clone())]);
         }
+        Ok(self
+            .provider
+            .read(call)
+            .await?
+            .array("SummaryInformation")
+            .iter()
+            .filter_map(Value::to_instance)
+            .collect())
     }
 
     /// The replications of these VMs.
@@ -187,7 +169,8 @@ impl HyperV {
     ) -> Result<Replications, HypervisorError> {
         let doing = "look at VMs' replications";
         let all = self
-            .optional(NS_VIRTUALIZATION, doing, "SELECT * FROM Msvm_ReplicationRelationship")
+            .provider
+            .query_optional(NS_VIRTUALIZATION, doing, "SELECT * FROM Msvm_ReplicationRelationship")
             .await?;
         let of = |r: &Object| {
             let replication = ReplicationRelationship {
@@ -207,15 +190,9 @@ impl HyperV {
 
     /// Whether the VM has a virtual TPM, and whether it is shielded.
     async fn security(&self, settings: &Object) -> Result<(bool, bool), HypervisorError> {
-        let class = "Msvm_SecuritySettingData";
-        let found = match self.wmi.associators(NS_VIRTUALIZATION, &settings.path, "", class).await {
-            Ok(found) => found,
-            // Hosts before Server 2016 lack this class.
-            Err(WmiError::NotFound { .. } | WmiError::Invalid { .. }) => Vec::new(),
-            Err(e) => return Err(provider("read a VM's security settings")(e)),
-        };
-        let says = |name: &str| found.iter().any(|o| o.bool(name) == Some(true));
-        Ok((says("TpmEnabled"), says("ShieldingRequested")))
+        let found = self.security_settings(settings).await?;
+        let is_set = |name: &str| found.iter().any(|o| o.bool(name) == Some(true));
+        Ok((is_set("TpmEnabled"), is_set("ShieldingRequested")))
     }
 
     async fn user_checkpoints(&self, vm: VmGuid) -> Result<usize, HypervisorError> {
@@ -225,41 +202,38 @@ impl HyperV {
             literal(&wql::guid(vm.0)),
             literal("Microsoft:Hyper-V:Snapshot:Realized")
         );
-        Ok(self.query("count the checkpoints of a VM", &wql).await?.len())
+        Ok(self.provider.query("count the checkpoints of a VM", &wql).await?.len())
     }
 
     /// Start time of Windows.
     pub(crate) async fn started(&self) -> Result<Option<u64>, HypervisorError> {
         let wql = "SELECT LastBootUpTime FROM Win32_OperatingSystem";
-        let found = self.optional(NS_CIM, "ask when the host was started", wql).await?;
+        let found =
+            self.provider.query_optional(NS_CIM, "ask when the host was started", wql).await?;
         Ok(found.first().and_then(|system| system.unix_ms("LastBootUpTime")))
-    }
-
-    /// The name of this host in Windows and its cluster. Queried until the first answer, then
-    /// cached.
-    pub(crate) async fn this_host(&self) -> String {
-        let wql = "SELECT CSName FROM Win32_OperatingSystem";
-        let ask = async || {
-            let found = self.wmi.query(NS_CIM, wql).await.map_err(drop)?;
-            found.first().and_then(|o| o.str("CSName")).map(str::to_owned).ok_or(())
-        };
-        self.this.get_or_try_init(ask).await.cloned().unwrap_or_default()
     }
 
     /// Build of this host; `None` when it is unknown.
     pub(crate) async fn build(&self) -> Result<Option<u32>, HypervisorError> {
         let wql = "SELECT BuildNumber FROM Win32_OperatingSystem";
-        let found = self.optional(NS_CIM, "ask for the host's release", wql).await?;
+        let found = self.provider.query_optional(NS_CIM, "ask for the host's release", wql).await?;
         Ok(found.first().and_then(|system| system.u64("BuildNumber")).and_then(small))
     }
 
     /// The host's build, the functional level of its cluster, and the state of its node.
-    pub(crate) async fn host_facts(&self) -> Result<HostState, HypervisorError> {
+    ///
+    /// # Errors
+    /// When a provider does not answer.
+    pub async fn host_state(&self) -> Result<HostState, HypervisorError> {
         let build = self.build().await?;
-        let name = self.this_host().await;
+        let name = self.cluster.this_host().await?;
         let doing = "look at the cluster";
-        let cluster = self.optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Cluster").await?;
-        let nodes = self.optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Node").await?;
+        let cluster = self
+            .provider
+            .query_optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Cluster")
+            .await?;
+        let nodes =
+            self.provider.query_optional(NS_CLUSTER, doing, "SELECT * FROM MSCluster_Node").await?;
         let this = |n: &&Object| n.str("Name").is_some_and(|n| n.eq_ignore_ascii_case(&name));
         Ok(HostState {
             build,
@@ -273,19 +247,12 @@ impl HyperV {
 
     /// The state of the VM's group and resource in the cluster; `None` when it has none.
     async fn group_facts(&self, vm: VmGuid) -> Result<Option<ClusterGroupState>, HypervisorError> {
-        let Some(resource) = self.vm_resource(vm).await? else { return Ok(None) };
+        let Some(resource) = self.cluster.vm_resource(vm).await? else { return Ok(None) };
         let doing = "look at a VM's cluster group";
         let group = resource.str("OwnerGroup").unwrap_or_default();
         let wql = format!("SELECT * FROM MSCluster_ResourceGroup WHERE Name={}", literal(group));
-        let group = self.optional(NS_CLUSTER, doing, &wql).await?.into_iter().next();
+        let group = self.provider.query_optional(NS_CLUSTER, doing, &wql).await?.into_iter().next();
         Ok(Some(group_of(&resource, group.as_ref())))
-    }
-
-    /// The cluster resource of the VM itself (not of its configuration).
-    pub(crate) async fn vm_resource(&self, vm: VmGuid) -> Result<Option<Object>, HypervisorError> {
-        let wql = format!("SELECT * FROM MSCluster_Resource WHERE Type='{}'", cluster::VM_RESOURCE);
-        let all = self.cluster_query("look for a VM's cluster resource", &wql).await?;
-        Ok(all.into_iter().find(|r| cluster::owner_of(r).is_some_and(|(found, _)| found == vm)))
     }
 }
 
@@ -311,10 +278,7 @@ fn service(component: &Object) -> ServiceState {
 /// Keys and values that the guest reports by itself.
 fn exchanged(component: &Object) -> Vec<(String, String)> {
     let pair = |item: &Value| {
-        let item = match item {
-            Value::Object(o) => (**o).clone(),
-            value => embedded::from_text(value.as_str()?).ok()?,
-        };
+        let item = item.to_instance()?;
         Some((item.str("Name")?.to_owned(), item.str("Data").unwrap_or_default().to_owned()))
     };
     component.array("GuestIntrinsicExchangeItems").iter().filter_map(pair).collect()
@@ -364,6 +328,8 @@ fn beside(settings: &Object, disks: &[outrider_hypervisor::VmDisk]) -> Option<bo
 
 #[cfg(test)]
 mod tests {
+    use outrider_wmi::embedded;
+
     use super::*;
     use outrider_hypervisor::VmDisk;
 

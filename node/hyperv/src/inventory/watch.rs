@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use self::recheck::{DueReads, ReadSchedule};
 use self::reported::ReportedState;
-use crate::provider::provider;
+use crate::error::wmi_error;
 use crate::{HyperV, wql};
 
 /// Capacity of the queue of changes. While the reader is slower, events wait in their own queues,
@@ -41,10 +41,14 @@ pub(crate) async fn start(
     hyperv: HyperV,
 ) -> Result<mpsc::Receiver<InventoryEvent>, HypervisorError> {
     let doing = "subscribe to the hypervisor's events";
-    let systems =
-        hyperv.wmi.subscribe(NS_VIRTUALIZATION, SYSTEMS).await.map_err(provider(doing))?;
-    let resources = optional(hyperv.wmi.subscribe(NS_CLUSTER, RESOURCES).await, doing)?;
-    let nodes = optional(hyperv.wmi.subscribe(NS_CLUSTER, NODES).await, doing)?;
+    let systems = hyperv
+        .provider
+        .wmi
+        .subscribe(NS_VIRTUALIZATION, SYSTEMS)
+        .await
+        .map_err(wmi_error(doing))?;
+    let resources = optional(hyperv.provider.wmi.subscribe(NS_CLUSTER, RESOURCES).await, doing)?;
+    let nodes = optional(hyperv.provider.wmi.subscribe(NS_CLUSTER, NODES).await, doing)?;
     let events = Events { systems, resources, nodes };
     // Read this before the reader can take its own inventory: a change in between is then reported
     // twice. In the opposite order, a change that this read shows and the reader's inventory lacks
@@ -69,7 +73,7 @@ fn optional(
         Ok(stream) => Ok(Some(stream)),
         // A stand-alone host has no cluster provider.
         Err(WmiError::NoNamespace { .. }) => Ok(None),
-        Err(e) => Err(provider(doing)(e)),
+        Err(e) => Err(wmi_error(doing)(e)),
     }
 }
 
@@ -106,7 +110,7 @@ async fn forward(
     mut reported: ReportedState,
     sender: &mpsc::Sender<InventoryEvent>,
 ) -> Result<(), HypervisorError> {
-    let mut recheck = ReadSchedule::new(hyperv.times.inventory_interval);
+    let mut recheck = ReadSchedule::new(hyperv.provider.times.inventory_interval);
     recheck.all_read(Instant::now());
     loop {
         let (of_hypervisor, event) = tokio::select! {
@@ -130,7 +134,7 @@ async fn forward(
                     return Ok(());
                 }
             }
-            Some(Err(e)) => return Err(provider("listen to the hypervisor's events")(e)),
+            Some(Err(e)) => return Err(wmi_error("listen to the hypervisor's events")(e)),
             Some(Ok(event)) => note(&event, of_hypervisor, &mut recheck),
         }
     }
@@ -182,7 +186,7 @@ async fn read_due(
     // lost.
     let moves = |(vm, deleted): &(_, bool)| *deleted || !reported.has(*vm);
     if round.cluster || round.vms.iter().any(moves) {
-        changes = reported.cluster(hyperv.cluster_view().await?);
+        changes = reported.cluster(hyperv.cluster.view().await?);
         for vm in reported.expected() {
             recheck.expect(vm, Instant::now());
         }

@@ -3,23 +3,18 @@
 
 use std::path::Path;
 
-use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{HypervisorError, NetworkMapping, NewVm, RestoredCheckpoint};
-use outrider_proto::ids::VmGuid;
-use outrider_proto::manifest::Switch;
-use outrider_proto::shell::quote;
+use outrider_hypervisor::{HypervisorError, NewVm, RestoredCheckpoint};
 use outrider_wmi::{Object, Value};
 
-use super::import::unexpected;
-use super::slots;
+use super::planned::{PlannedVm, is_missing};
+use super::{adapters, slots};
 use crate::HyperV;
-use crate::backup::machine::{CONNECTION, DISABLED, PORT, asked_switch, is_image, switch_path};
+use crate::backup::machine::{DISABLED, is_image};
+use crate::error::unless_lease_lost;
 use crate::inventory::disks::FIBRE_CHANNEL;
-use crate::wql::{self, SETTINGS, literal};
+use crate::wql;
 
-const COMPONENT: &str = "Msvm_VirtualSystemSettingDataComponent";
-const MISSING: &str = "Microsoft:Hyper-V:Snapshot:Missing";
-/// Folders of a VM: the property, and its purpose.
+/// Folders of a VM: the property, and its purpose. Microsoft's samples set the first three.
 const ROOTS: [(&str, &str); 5] = [
     ("ConfigurationDataRoot", "configuration folder"),
     ("SnapshotDataRoot", "checkpoint folder"),
@@ -27,199 +22,251 @@ const ROOTS: [(&str, &str); 5] = [
     ("SuspendDataRoot", "saved state folder"),
     ("GuestStateDataRoot", "guest state folder"),
 ];
+const REQUIRED_ROOTS: usize = 3;
 
 impl HyperV {
     /// Adjusts a planned VM to this host; returns the changes.
-    pub(crate) async fn mend(
+    pub(super) async fn adjust(
         &self,
-        lease: &Lease,
-        planned: VmGuid,
+        planned: &PlannedVm<'_>,
         new: &NewVm,
     ) -> Result<Vec<String>, HypervisorError> {
-        let reading = "read the planned VM";
-        let path = self.planned_path(planned).await?;
-        let settings = self
-            .associated(reading, &path, "Msvm_SettingsDefineState", SETTINGS)
-            .await?
-            .into_iter()
-            .next()
-            .ok_or_else(|| unexpected(reading, "it has no settings"))?;
-        let parts = self.associated(reading, &settings.path, COMPONENT, "").await?;
-        let mut adjustments = Vec::new();
         let beside = self.is_beside_original(new).await?;
-
-        let disks = slots::assign(&parts, &new.disks, new.from_own_files)?;
-        self.modify(lease, "set the disks of the planned VM", &disks.set).await?;
-        self.take_out(lease, "take disks out of the planned VM", &disks.out).await?;
-        adjustments.extend(disks.out.iter().map(|disk| slots::describe(disk, "the VM")));
-        self.mend_checkpoints(lease, planned, new, beside, &mut adjustments).await?;
-        self.fit_devices(lease, &parts, new, beside, &mut adjustments).await?;
-        let roots: Vec<&str> = ROOTS.iter().filter_map(|(root, _)| settings.str(root)).collect();
-        let absent = absent(roots.into_iter()).await;
-        let settings = rooted(settings, new, &absent, &mut adjustments);
-        let args = vec![("SystemSettings", Value::Object(Box::new(settings)))];
-        self.manage(lease, "name the planned VM", "ModifySystemSettings", args).await?;
+        let settings = planned.settings().await?;
+        let parts = self.provider.components("read the planned VM", &settings.path).await?;
+        let mut adjustments =
+            set_disks(planned, &parts, &new.disks, new.from_own_files, "the VM").await?;
+        self.adjust_checkpoints(planned, new, beside, &mut adjustments).await?;
+        self.fit_devices(planned, &parts, new, beside, &mut adjustments).await?;
+        if !new.keep_guid {
+            adjustments.extend(release_addresses(planned, &parts, beside).await?);
+        }
+        set_folders(planned, new, &mut adjustments).await?;
         Ok(adjustments)
     }
 
-    /// Whether the new VM is a copy of one that exists. The name of a definition is the VM's GUID.
+    /// Whether the new VM is a copy of one that exists, or that ran where this host cannot look.
     async fn is_beside_original(&self, new: &NewVm) -> Result<bool, HypervisorError> {
-        let name = new.definition.file_stem().unwrap_or_default().to_string_lossy();
-        let Ok(original) = name.parse::<VmGuid>() else { return Ok(false) };
-        if new.keep_guid || new.replaces == Some(original) {
+        let Some(original) = new.original else { return Ok(false) };
+        if new.keep_guid || new.replaces == Some(original.guid) {
             return Ok(false);
         }
-        match self.is_here(original).await {
-            Ok(()) => Ok(true),
-            Err(HypervisorError::NoSuchVm { .. }) => {
-                Ok(self.cluster_owner(original).await?.is_some())
-            }
-            Err(e) => Err(e),
-        }
+        let cluster = self.cluster.view().await?;
+        let ran_in_cluster = new.machine.group.is_some()
+            && cluster.members.iter().any(|host| host.eq_ignore_ascii_case(&new.machine.host));
+        Ok(!(original.ran_here || ran_in_cluster)
+            || cluster.owners.contains_key(&original.guid)
+            || self.system(original.guid).await?.is_some())
     }
 
     /// Connects adapters to switches of this host, and ejects missing images. A copy `beside` its
     /// original gets nothing that the original uses.
     async fn fit_devices(
         &self,
-        lease: &Lease,
+        planned: &PlannedVm<'_>,
         parts: &[Object],
         new: &NewVm,
         beside: bool,
         adjustments: &mut Vec<String>,
     ) -> Result<(), HypervisorError> {
-        let is_shared =
-            |part: &&Object| beside && part.str("ResourceSubType") == Some(FIBRE_CHANNEL);
-        let shared: Vec<&Object> = parts.iter().filter(is_shared).collect();
+        let PlannedVm { provider, lease, .. } = *planned;
+        let shared: Vec<&Object> =
+            parts.iter().filter(|part| beside && is_fibre_channel(part)).collect();
         for adapter in &shared {
             adjustments.push(format!(
-                "the virtual Fibre Channel adapter {:?} reaches the disks of the original, which exists: it was taken out",
+                "the virtual Fibre Channel adapter {:?} reaches the disks of the original, which may be running: it was taken out",
                 adapter.str("ElementName").unwrap_or_default()
             ));
         }
-        self.take_out(lease, "take out adapters of the original", &shared).await?;
-        let connections = connections(parts, &self.switches().await?, new, beside, adjustments)?;
-        self.modify(lease, "connect the adapters of the planned VM", &connections).await?;
+        provider.remove_devices(lease, "take out adapters of the original", &shared).await?;
+        let connections =
+            adapters::connections(parts, &self.switches().await?, new, beside, adjustments)?;
+        let (off, on): (Vec<_>, Vec<_>) =
+            connections.into_iter().partition(|c| c.u64("EnabledState") == Some(DISABLED));
+        provider
+            .modify_devices(lease, "connect the adapters of the planned VM", &on, &["HostResource"])
+            .await?;
+        provider
+            .modify_devices(lease, "disconnect adapters of the planned VM", &off, &["EnabledState"])
+            .await?;
         let absent = absent(parts.iter().filter_map(image_of)).await;
-        let is_missing =
+        let is_absent =
             |o: &&Object| image_of(o).is_some_and(|file| absent.iter().any(|gone| gone == file));
-        let missing: Vec<&Object> = parts.iter().filter(is_missing).collect();
+        let missing: Vec<&Object> = parts.iter().filter(is_absent).collect();
         for image in &missing {
             adjustments.push(format!(
                 "the image {:?} is not there for this host: it was ejected",
                 image_of(image).unwrap_or_default()
             ));
         }
-        self.take_out(lease, "eject missing images", &missing).await
+        provider.remove_devices(lease, "eject missing images", &missing).await
     }
 
-    async fn modify(
+    /// Removes checkpoints that are not restored, because a missing one prevents the realization. The
+    /// others are adjusted like the VM: their settings take effect when they are applied.
+    async fn adjust_checkpoints(
         &self,
-        lease: &Lease,
-        doing: &str,
-        settings: &[Object],
-    ) -> Result<(), HypervisorError> {
-        if settings.is_empty() {
-            return Ok(());
-        }
-        let objects = settings.iter().map(|o| Value::Object(Box::new(o.clone()))).collect();
-        let args = vec![("ResourceSettings", Value::Array(objects))];
-        self.manage(lease, doing, "ModifyResourceSettings", args).await?;
-        Ok(())
-    }
-
-    async fn checkpoints_of_planned(
-        &self,
-        planned: VmGuid,
-    ) -> Result<Vec<Object>, HypervisorError> {
-        let wql = format!(
-            "SELECT * FROM {SETTINGS} WHERE VirtualSystemIdentifier={}",
-            literal(&wql::guid(planned.0))
-        );
-        let mut found = self.query("list the checkpoints of the planned VM", &wql).await?;
-        found.retain(|o| o.str("VirtualSystemType").is_some_and(|t| t.contains(":Snapshot:")));
-        Ok(found)
-    }
-
-    /// Removes checkpoints that are not restored: realizing the VM fails if one is missing.
-    async fn mend_checkpoints(
-        &self,
-        lease: &Lease,
-        planned: VmGuid,
+        planned: &PlannedVm<'_>,
         new: &NewVm,
         beside: bool,
         adjustments: &mut Vec<String>,
     ) -> Result<(), HypervisorError> {
-        let mut found = self.checkpoints_of_planned(planned).await?;
-        let is_missing = |o: &Object| o.str("VirtualSystemType") == Some(MISSING);
-        if let Some(folder) = &new.checkpoints
-            && found.iter().any(is_missing)
-        {
-            let args = vec![
-                ("PlannedSystem", Value::Ref(self.planned_path(planned).await?)),
-                ("SnapshotFolder", folder.display().to_string().into()),
-            ];
-            let doing = "import the checkpoints of the planned VM";
-            self.manage(lease, doing, "ImportSnapshotDefinitions", args).await?;
-            found = self.checkpoints_of_planned(planned).await?;
-        }
-        for settings in found {
+        for (settings, restored) in restored_checkpoints(planned, new).await? {
             let name = settings.str("ElementName").unwrap_or_default();
-            if !is_missing(&settings)
-                && let Some(restored) = restored_as(&settings, &new.restored_checkpoints)
-            {
-                self.fix_checkpoint(lease, &settings, restored, (new, beside), adjustments).await?;
+            let Some(restored) = restored else {
+                let doing = format!("take the checkpoint {name:?} out of the planned VM");
+                self.destroy_snapshot(planned.lease, &doing, &settings.path).await?;
+                adjustments.push(match new.checkpoints {
+                    None => format!("the checkpoint {name:?} was not restored: the VM has the state of the recovery point"),
+                    Some(_) => format!("the checkpoint {name:?} cannot be matched with one of the recovery point: it was removed"),
+                });
                 continue;
+            };
+            let parts = self
+                .provider
+                .components("read a checkpoint of the planned VM", &settings.path)
+                .await?;
+            let of = format!("the checkpoint {:?}", restored.name);
+            adjustments.extend(set_disks(planned, &parts, &restored.disks, false, &of).await?);
+            let mut notes = Vec::new();
+            // The VM itself is usable without this.
+            if let Err(e) =
+                unless_lease_lost(self.fit_devices(planned, &parts, new, beside, &mut notes).await)?
+            {
+                notes =
+                    vec![format!("its adapters and images could not be fitted to this host: {e}")];
             }
-            let doing = format!("take the checkpoint {name:?} out of the planned VM");
-            self.destroy_snapshot(lease, &doing, &settings.path).await?;
-            adjustments.push(match new.checkpoints {
-                None => format!(
-                    "the checkpoint {name:?} was not restored: the VM has the state of the recovery point"
-                ),
-                Some(_) => format!(
-                    "the checkpoint {name:?} cannot be matched with one of the recovery point: it was removed"
-                ),
-            });
+            adjustments.extend(notes.into_iter().map(|note| format!("in {of}: {note}")));
         }
         Ok(())
     }
+}
 
-    /// Adjusts a checkpoint's own settings like those of the VM, because they take effect when the
-    /// checkpoint is applied. Failures with adapters and images do not prevent the restore, so they
-    /// are only reported.
-    async fn fix_checkpoint(
-        &self,
-        lease: &Lease,
-        settings: &Object,
-        restored: &RestoredCheckpoint,
-        (new, beside): (&NewVm, bool),
-        adjustments: &mut Vec<String>,
-    ) -> Result<(), HypervisorError> {
-        let reading = "read a checkpoint of the planned VM";
-        let parts = self.associated(reading, &settings.path, COMPONENT, "").await?;
-        let disks = slots::assign(&parts, &restored.disks, false)?;
-        self.modify(lease, "set the disks of a checkpoint of the planned VM", &disks.set).await?;
-        let doing = "take disks out of a checkpoint of the planned VM";
-        self.take_out(lease, doing, &disks.out).await?;
-        let of = format!("the checkpoint {:?}", restored.name);
-        adjustments.extend(disks.out.iter().map(|disk| slots::describe(disk, &of)));
-        let mut of_it = Vec::new();
-        // The report on the VM itself already covers the adapters' addresses.
-        let as_asked = NewVm { keep_guid: true, ..new.clone() };
-        match self.fit_devices(lease, &parts, &as_asked, beside, &mut of_it).await {
-            Ok(()) => {}
-            Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-            Err(e) => {
-                let what = format!("its adapters and images could not be fitted to this host: {e}");
-                of_it = vec![what];
-            }
-        }
-        let name = &restored.name;
-        adjustments
-            .extend(of_it.into_iter().map(|what| format!("in the checkpoint {name:?}: {what}")));
-        Ok(())
+fn is_fibre_channel(part: &Object) -> bool {
+    part.class == "Msvm_SyntheticFcPortSettingData"
+        || part.str("ResourceSubType") == Some(FIBRE_CHANNEL)
+}
+
+/// The checkpoints of a planned VM, each with the restored one that it stands for.
+///
+/// # Errors
+/// Also if a restored checkpoint is not among them.
+pub(super) async fn restored_checkpoints<'n>(
+    planned: &PlannedVm<'_>,
+    new: &'n NewVm,
+) -> Result<Vec<(Object, Option<&'n RestoredCheckpoint>)>, HypervisorError> {
+    let read = || async {
+        let pair = |settings: Object| {
+            let restored = restored_as(&settings, &new.restored_checkpoints)
+                .filter(|_| !is_missing(&settings));
+            (settings, restored)
+        };
+        let pairs: Vec<_> = planned.checkpoints().await?.into_iter().map(pair).collect();
+        let is_found = |wanted: &RestoredCheckpoint| {
+            pairs.iter().any(|(_, found)| found.is_some_and(|found| found.id == wanted.id))
+        };
+        let lacking: Vec<&str> = new
+            .restored_checkpoints
+            .iter()
+            .filter(|c| !is_found(c))
+            .map(|c| c.name.as_str())
+            .collect();
+        Ok::<_, HypervisorError>((pairs, lacking))
+    };
+    let (mut pairs, mut lacking) = read().await?;
+    if let Some(folder) = new.checkpoints.as_ref().filter(|_| !lacking.is_empty()) {
+        drop(planned.import_checkpoints(folder).await?);
+        (pairs, lacking) = read().await?;
     }
+    if lacking.is_empty() {
+        return Ok(pairs);
+    }
+    Err(HypervisorError::Unsupported {
+        doing: format!(
+            "restore the checkpoints {lacking:?}: the imported VM lacks them, or they cannot be told apart"
+        ),
+        remedy: "restore without --with-checkpoints, and restore a checkpoint that you need as a VM of its own with --checkpoint",
+    })
+}
+
+/// Points the disks among `parts` to their restored files, and takes out the others.
+async fn set_disks(
+    planned: &PlannedVm<'_>,
+    parts: &[Object],
+    files: &[(String, std::path::PathBuf)],
+    others_stay: bool,
+    of: &str,
+) -> Result<Vec<String>, HypervisorError> {
+    let PlannedVm { provider, lease, .. } = *planned;
+    let disks = slots::assign(parts, files, others_stay)?;
+    provider
+        .modify_devices(lease, &format!("set the disks of {of}"), &disks.set, &["HostResource"])
+        .await?;
+    provider.remove_devices(lease, &format!("take disks out of {of}"), &disks.out).await?;
+    Ok(disks.out.iter().map(|disk| slots::describe(disk, of)).collect())
+}
+
+/// No source says whether a VM with a new GUID gets new dynamic addresses, so those of a copy are cleared.
+async fn release_addresses(
+    planned: &PlannedVm<'_>,
+    parts: &[Object],
+    beside: bool,
+) -> Result<Vec<String>, HypervisorError> {
+    let mut outcome = "it may get another one".to_owned();
+    if beside {
+        let cleared = adapters::without_dynamic_addresses(parts);
+        let change = planned.provider.modify_devices(
+            planned.lease,
+            "clear dynamic addresses",
+            &cleared,
+            &["Address"],
+        );
+        outcome = match unless_lease_lost(change.await)? {
+            Ok(()) => "it gets another one".into(),
+            Err(e) => format!(
+                "it may keep it, as the original does ({e}); compare them after the first start"
+            ),
+        };
+    }
+    let note = |port: &Object| {
+        let (name, mac) =
+            (port.str("ElementName").unwrap_or_default(), adapters::dynamic_address(port)?);
+        Some(format!("the adapter {name:?} had the dynamic address {mac}: {outcome}"))
+    };
+    Ok(parts.iter().filter_map(note).collect())
+}
+
+/// Sets the VM's name and folders. If the host refuses the folders that no sample sets, they stay.
+async fn set_folders(
+    planned: &PlannedVm<'_>,
+    new: &NewVm,
+    adjustments: &mut Vec<String>,
+) -> Result<(), HypervisorError> {
+    let settings = planned.settings().await?;
+    let absent = absent(ROOTS.iter().filter_map(|(root, _)| settings.str(root))).await;
+    let set = |roots: &'static [(&'static str, &'static str)]| {
+        let mut notes = Vec::new();
+        let wanted = rooted(settings.clone(), roots, new, &absent, &mut notes);
+        async move {
+            let changed: Vec<&str> =
+                roots.iter().map(|root| root.0).chain(["ElementName"]).collect();
+            planned
+                .provider
+                .modify_system(planned.lease, "name the planned VM", &wanted, &changed)
+                .await
+                .map(|()| notes)
+        }
+    };
+    match unless_lease_lost(set(&ROOTS).await)? {
+        Ok(notes) => adjustments.extend(notes),
+        Err(error) => {
+            adjustments.extend(set(&ROOTS[..REQUIRED_ROOTS]).await?);
+            adjustments.push(format!(
+                "its saved state and guest state folders may still be those of the original ({error}): do not remove them before you have moved the VM's storage (Move-VMStorage)"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Finds the restored checkpoint that the settings belong to: by GUID, otherwise by a unique name.
@@ -253,136 +300,19 @@ async fn absent<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<String> {
     tokio::task::spawn_blocking(look).await.unwrap_or_default()
 }
 
-/// In the operator's choice: every switch that is not named.
-const ANY: &str = "*";
-
-/// How an adapter is connected.
-#[derive(Debug, PartialEq, Eq)]
-enum Connection<'a> {
-    /// Unchanged: the switch exists.
-    Same,
-    /// To this switch.
-    To(&'a Switch),
-    /// Disconnected.
-    Off,
-}
-
-fn find<'a>(switches: &'a [Switch], wanted: &str) -> Option<&'a Switch> {
-    let by_id = switches.iter().find(|s| s.id.eq_ignore_ascii_case(wanted));
-    by_id.or_else(|| switches.iter().find(|s| s.name == wanted))
-}
-
-/// Uses the operator's choice, otherwise the switch with the same GUID, otherwise the one with the
-/// same name, otherwise none.
-fn way<'a>(
-    asked: &Switch,
-    switches: &'a [Switch],
-    networks: &NetworkMapping,
-) -> Result<Connection<'a>, HypervisorError> {
-    if networks.disconnect {
-        return Ok(Connection::Off);
-    }
-    let choices = || networks.choices.iter();
-    let chosen = choices()
-        .find(|(from, _)| from.eq_ignore_ascii_case(&asked.id) || *from == asked.name)
-        .or_else(|| choices().find(|(from, _)| from == ANY));
-    if let Some((from, to)) = chosen {
-        let found = find(switches, to).ok_or_else(|| {
-            unexpected(
-                "connect the adapters",
-                &format!("no switch {to:?} here to take {from:?}'s place"),
-            )
-        })?;
-        return Ok(Connection::To(found));
-    }
-    if switches.iter().any(|s| s.id.eq_ignore_ascii_case(&asked.id)) {
-        return Ok(Connection::Same);
-    }
-    let named = switches.iter().find(|s| !asked.name.is_empty() && s.name == asked.name);
-    Ok(named.map_or(Connection::Off, Connection::To))
-}
-
-/// The connections that have to be changed.
-fn connections(
-    parts: &[Object],
-    switches: &[Switch],
-    new: &NewVm,
-    beside: bool,
-    adjustments: &mut Vec<String>,
-) -> Result<Vec<Object>, HypervisorError> {
-    let mut out = Vec::new();
-    for port in parts.iter().filter(|o| o.str("ResourceSubType").is_some_and(is_adapter)) {
-        let name = port.str("ElementName").unwrap_or_default();
-        let mac = port.str("Address").unwrap_or_default();
-        if !new.keep_guid && port.bool("StaticMacAddress") == Some(false) && !mac.is_empty() {
-            adjustments.push(format!(
-                "the adapter {name:?} had the dynamic address {mac}: it gets another one"
-            ));
-        }
-        let has_address_of_original = beside && port.bool("StaticMacAddress") == Some(true);
-        let slot = port.str("InstanceID").and_then(wql::slot).unwrap_or_default();
-        let of_port = |o: &&Object| {
-            o.class == CONNECTION
-                && o.str("InstanceID").and_then(wql::slot).is_some_and(|s| s.starts_with(slot))
-        };
-        for connection in parts.iter().filter(of_port) {
-            let Some(asked) = asked_switch(connection, switches) else { continue };
-            let mut changed = connection.clone();
-            if has_address_of_original && !new.networks.disconnect {
-                adjustments.push(format!(
-                    "the adapter {name:?} has the static address {mac} of the original, which exists: it was left unconnected; give it \
-                     another address before you connect it"
-                ));
-                changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
-                out.push(changed);
-                continue;
-            }
-            match way(&asked, switches, &new.networks)? {
-                Connection::Same => continue,
-                Connection::To(switch) => {
-                    adjustments.push(format!(
-                        "the adapter {name:?} was connected to the switch {:?}: here it is connected to {:?}",
-                        asked.name, switch.name
-                    ));
-                    // A path given as text; the transport completes it.
-                    let path = Value::Ref(switch_path(&switch.id));
-                    changed.set("HostResource", Value::Array(vec![path]));
-                }
-                Connection::Off => {
-                    adjustments.push(if new.networks.disconnect {
-                        format!("the adapter {name:?} was left unconnected, as asked")
-                    } else {
-                        format!(
-                            "the adapter {name:?} was connected to the switch {:?}, which this host does not have: it was \
-                             left unconnected; connect it, or restore with --switch {}",
-                            asked.name, quote(format!("{}=NEW", asked.name))
-                        )
-                    });
-                    changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
-                }
-            }
-            out.push(changed);
-        }
-    }
-    Ok(out)
-}
-
-fn is_adapter(kind: &str) -> bool {
-    kind.ends_with("Ethernet Port") || kind == PORT
-}
-
 /// Sets the VM's name and folders; reports folders that do not exist here.
 fn rooted(
     mut settings: Object,
+    roots: &[(&str, &str)],
     new: &NewVm,
     absent: &[String],
     adjustments: &mut Vec<String>,
 ) -> Object {
     let folder = new.folder.display().to_string();
-    for (property, what) in ROOTS {
+    for (property, what) in roots {
         // Hosts before version 1709 (such as Server 2016) have no folder for guest state, and
         // reject settings that contain it.
-        if settings.iter().all(|(name, _)| !name.eq_ignore_ascii_case(property)) {
+        if !settings.has(property) {
             continue;
         }
         let before = settings.str(property).unwrap_or_default().to_owned();
@@ -402,67 +332,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_switch_is_chosen_else_found_by_id_else_by_name_else_left_off() {
-        let switch = |id: &str, name: &str| Switch { id: id.into(), name: name.into() };
-        let here = [switch("A1", "LAN"), switch("B2", "Storage")];
-        let none = NetworkMapping::default();
-        let chosen = |asked: &Switch, networks: &NetworkMapping| {
-            way(asked, &here, networks).map_err(|e| e.to_string())
-        };
-        assert_eq!(chosen(&switch("a1", "old"), &none), Ok(Connection::Same));
-        assert_eq!(chosen(&switch("X", "LAN"), &none), Ok(Connection::To(&here[0])));
-        assert_eq!(chosen(&switch("X", "DMZ"), &none), Ok(Connection::Off));
-        assert_eq!(chosen(&switch("X", ""), &none), Ok(Connection::Off), "no name is no name");
-        let choices = NetworkMapping {
-            choices: vec![("DMZ".into(), "b2".into()), ("A1".into(), "Nowhere".into())],
-            disconnect: false,
-        };
-        assert_eq!(chosen(&switch("X", "DMZ"), &choices), Ok(Connection::To(&here[1])));
-        chosen(&switch("A1", "LAN"), &choices).expect_err("no such switch here");
-        let rest = NetworkMapping {
-            choices: vec![("*".into(), "LAN".into()), ("DMZ".into(), "B2".into())],
-            disconnect: false,
-        };
-        assert_eq!(chosen(&switch("X", "Storage"), &rest), Ok(Connection::To(&here[0])));
-        assert_eq!(chosen(&switch("X", "DMZ"), &rest), Ok(Connection::To(&here[1])));
-        let off = NetworkMapping { disconnect: true, ..NetworkMapping::default() };
-        assert_eq!(chosen(&switch("A1", "LAN"), &off), Ok(Connection::Off));
-    }
-
-    #[test]
-    fn a_copy_beside_its_original_is_not_connected_with_the_address_of_the_original() {
-        let port = Object::new(PORT, "p")
-            .with("ResourceSubType", "Microsoft:Hyper-V:Synthetic Ethernet Port")
-            .with("InstanceID", r"Microsoft:VM\NIC")
-            .with("ElementName", "LAN")
-            .with("Address", "00155D000001")
-            .with("StaticMacAddress", true);
-        let switch = Switch { id: "A1".into(), name: "LAN".into() };
-        let connection = Object::new(CONNECTION, "c")
-            .with("InstanceID", r"Microsoft:VM\NIC\C")
-            .with("HostResource", vec![switch_path(&switch.id)]);
-        let parts = [port, connection];
-        let new = NewVm::default();
-        let changed = |beside| {
-            let mut adjustments = Vec::new();
-            let out =
-                connections(&parts, std::slice::from_ref(&switch), &new, beside, &mut adjustments);
-            (out.expect("connected").len(), adjustments.join(" "))
-        };
-        assert_eq!(changed(false), (0, String::new()), "the original is gone");
-        let (count, reported) = changed(true);
-        assert!(count == 1 && reported.contains("00155D000001 of the original"), "{reported}");
-    }
-
-    #[test]
     fn a_folder_that_does_not_exist_is_reset_and_reported_once() {
         let new = NewVm { folder: "/restored".into(), name: "web".into(), ..NewVm::default() };
-        let before = Object::new(SETTINGS, "s")
+        let before = Object::new(wql::SETTINGS, "s")
             .with("SnapshotDataRoot", "/nowhere/to/be/found")
             .with("SwapFileDataRoot", "/");
         let mut adjustments = Vec::new();
         let absent = ["/nowhere/to/be/found".to_owned()];
-        let after = rooted(before, &new, &absent, &mut adjustments);
+        let after = rooted(before, &ROOTS, &new, &absent, &mut adjustments);
         assert_eq!(after.str("SnapshotDataRoot"), Some("/restored"));
         assert_eq!(after.str("SwapFileDataRoot"), Some("/restored"));
         assert_eq!(after.get("GuestStateDataRoot"), &Value::Null, "this host has none");

@@ -1,41 +1,144 @@
-//! Defines VMs from restored files: imports a planned VM, adjusts, validates and realizes it,
-//! grants access rights, and makes it highly available.
+//! Defines VMs from restored files: imports a planned VM, adjusts, validates and realizes it, grants
+//! access rights, and makes it highly available.
 
 use std::path::Path;
 
 use outrider_hypervisor::lease::Lease;
-use outrider_hypervisor::{DefinedVm, HypervisorError, NewVm, PowerState, RetryHint, VmSummary};
+use outrider_hypervisor::{DefinedVm, HypervisorError, NewVm, PowerState, VmSummary};
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::{NS_VIRTUALIZATION, Object, Value};
+use outrider_wmi::Object;
 
-use crate::provider::{Call, provider};
-use crate::wql::{PLANNED, REALIZED, SETTINGS, SYSTEM, literal};
-use crate::{HyperV, wql};
-
-const SERVICE: &str = "Msvm_VirtualSystemManagementService";
-/// Values of RequestStateChange.
-pub(crate) const RUN: u32 = 2;
-pub(crate) const TURN_OFF: u32 = 3;
+use super::adjust::restored_checkpoints;
+use super::planned::{PlannedVm, import_call};
+use crate::HyperV;
+use crate::error::{unexpected, unless_lease_lost};
+use crate::provider::Call;
+use crate::wql::{self, REALIZED, SETTINGS, literal};
 
 impl HyperV {
-    pub(crate) async fn import_vm(
+    pub(super) async fn import_vm(
         &self,
         lease: &Lease,
         new: &NewVm,
     ) -> Result<DefinedVm, HypervisorError> {
-        let planned = self.import_definition(lease, new).await?;
-        let finished = self.realize(lease, planned, new).await;
-        let (vm, mut adjustments) = match finished {
-            Ok(finished) => finished,
+        let planned = self.import(lease, new, new.keep_guid).await?;
+        let vm = planned.guid;
+        let mut adjustments = match self.realize(&planned, new).await {
+            Ok(adjustments) => adjustments,
             Err(e) => {
-                if let Err(left) = self.give_up_planned(lease, planned).await {
-                    tracing::warn!(vm = %planned, error = %left, "a planned VM may stay behind");
+                if let Err(left) = planned.remove().await {
+                    tracing::warn!(%vm, error = %left, "a planned VM may stay behind");
                 }
                 return Err(e);
             }
         };
         adjustments.extend(self.finish(lease, vm, new).await?);
-        Ok(DefinedVm { vm, adjustments: adjustments })
+        Ok(DefinedVm { vm, adjustments })
+    }
+
+    /// Imports the definition under its own GUID, and removes the planned VM again. No source says
+    /// whether the definition of a checkpoint has the GUID of its VM.
+    pub(super) async fn check_guid(
+        &self,
+        lease: &Lease,
+        new: &NewVm,
+    ) -> Result<(), HypervisorError> {
+        let Some(original) = new.original.filter(|_| new.keep_guid) else { return Ok(()) };
+        let call = import_call(&new.definition, None, true);
+        let import = match self.system(original.guid).await? {
+            None => self.provider.change(lease, call).await?,
+            Some(_) => match self.provider.change_once(lease, &call).await {
+                // The GUID is taken, so it is the right one. The rehearsal finds any other objection.
+                Err(HypervisorError::Refused { .. }) => return Ok(()),
+                import => import?,
+            },
+        };
+        let planned = PlannedVm::of_import(&self.provider, lease, import, &new.folder).await?;
+        self.end_trial(&planned, new, has_wanted_guid(&planned, new)).await
+    }
+
+    /// Imports the definition with its checkpoints, and removes the planned VM again.
+    pub(super) async fn check_checkpoints(
+        &self,
+        lease: &Lease,
+        new: &NewVm,
+    ) -> Result<(), HypervisorError> {
+        if new.restored_checkpoints.is_empty() {
+            return Ok(());
+        }
+        let planned = self.import(lease, new, false).await?;
+        let checked = restored_checkpoints(&planned, new).await.map(drop);
+        self.end_trial(&planned, new, checked).await
+    }
+
+    /// Does everything except realizing the VM, under a separate GUID, and undoes it.
+    pub(super) async fn rehearse(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
+        let planned = self.import(lease, new, false).await?;
+        let checked = async {
+            self.adjust(&planned, new).await?;
+            planned.validate().await
+        };
+        let checked = checked.await;
+        self.end_trial(&planned, new, checked).await
+    }
+
+    /// Removes the planned VM of a trial. The real import still needs the definition.
+    async fn end_trial(
+        &self,
+        planned: &PlannedVm<'_>,
+        new: &NewVm,
+        result: Result<(), HypervisorError>,
+    ) -> Result<(), HypervisorError> {
+        let exists = || tokio::fs::try_exists(new.definition.clone());
+        let existed = matches!(exists().await, Ok(true));
+        result.and(planned.remove().await)?;
+        if existed && matches!(exists().await, Ok(false)) {
+            return Err(unexpected(
+                "try the definition",
+                "Hyper-V deleted it with the planned VM; restore under another name and GUID",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn import<'a>(
+        &'a self,
+        lease: &'a Lease,
+        new: &NewVm,
+        keep_guid: bool,
+    ) -> Result<PlannedVm<'a>, HypervisorError> {
+        let import = self
+            .provider
+            .change(lease, import_call(&new.definition, new.checkpoints.as_deref(), keep_guid))
+            .await?;
+        // `FOLDER/Virtual Machines/GUID.vmcx`, or the copy of a replaced VM's definition.
+        let folder = new.definition.parent().and_then(Path::parent).unwrap_or(&new.folder);
+        PlannedVm::of_import(&self.provider, lease, import, folder).await
+    }
+
+    async fn realize(
+        &self,
+        planned: &PlannedVm<'_>,
+        new: &NewVm,
+    ) -> Result<Vec<String>, HypervisorError> {
+        has_wanted_guid(planned, new)?;
+        let adjustments = self.adjust(planned, new).await?;
+        planned.validate().await?;
+        let exists = || async { Ok(self.system(planned.guid).await?.is_some()) };
+        if exists().await? {
+            return Err(unexpected(
+                "realize the planned VM",
+                format!("a VM with the GUID {} exists already", planned.guid),
+            ));
+        }
+        match unless_lease_lost(planned.realize().await)? {
+            Ok(change) => change.confirm("the VM does not exist", exists).await?,
+            Err(error) if matches!(exists().await, Ok(true)) => {
+                tracing::warn!(vm = %planned.guid, %error, "the VM exists although the hypervisor reported a failure");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(adjustments)
     }
 
     /// Grants rights, handles the saved state, and adds the VM to the cluster. The VM exists
@@ -67,38 +170,13 @@ impl HyperV {
             }
         }
         if new.clustered && !new.exported {
-            match self.make_highly_available(lease, vm, new.group.as_ref()).await {
+            match self.cluster.make_highly_available(lease, vm, new.group.as_ref()).await {
                 Ok(notes) => adjustments.extend(notes),
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(e) => adjustments.push(format!("the VM is not highly available: {e}")),
             }
         }
         Ok(adjustments)
-    }
-
-    async fn discard_saved_state(
-        &self,
-        lease: &Lease,
-        vm: VmGuid,
-    ) -> Result<Option<String>, HypervisorError> {
-        if self.vm_state(vm).await?.vm.power != PowerState::Saved {
-            return Ok(None);
-        }
-        self.request_state(lease, vm, TURN_OFF, "discard the saved state of").await?;
-        Ok(Some("its saved state was discarded: it starts as after a power cut".into()))
-    }
-
-    /// Does everything except realizing the VM, under a separate GUID, and undoes it.
-    pub(crate) async fn rehearse(&self, lease: &Lease, new: &NewVm) -> Result<(), HypervisorError> {
-        let new = NewVm { keep_guid: false, clustered: false, ..new.clone() };
-        let planned = self.import_definition(lease, &new).await?;
-        let checked = async {
-            self.mend(lease, planned, &new).await?;
-            self.validate(lease, planned).await
-        };
-        let checked = checked.await;
-        let given_up = self.give_up_planned(lease, planned).await;
-        checked.and(given_up)
     }
 
     /// Grants the VM's account access to its files, on another thread.
@@ -109,33 +187,8 @@ impl HyperV {
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))
     }
 
-    /// Removes planned VMs whose files are in this folder: an attempt that died left them.
-    pub(crate) async fn forget_planned_in(
-        &self,
-        lease: &Lease,
-        folder: &Path,
-    ) -> Result<(), HypervisorError> {
-        let doing = "look for VMs in the making";
-        for system in self.query(doing, &format!("SELECT * FROM {PLANNED}")).await? {
-            let Some(planned) = wql::named_guid(&system) else { continue };
-            let settings =
-                self.associated(doing, &system.path, "Msvm_SettingsDefineState", SETTINGS).await;
-            let settings = match settings {
-                Err(e) if e.retry() != RetryHint::Never => return Err(e),
-                // A VM that arrives in a migration has no settings here.
-                settings => settings.unwrap_or_default(),
-            };
-            let root = settings.first().and_then(|s| s.str("ConfigurationDataRoot"));
-            if root.is_some_and(|root| Path::new(root).starts_with(folder)) {
-                tracing::info!(vm = %planned, "removing a VM in the making that an earlier attempt left");
-                self.give_up_planned(lease, planned).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// The realized VM that has its definition or a disk in this folder.
-    pub(crate) async fn real_vm_in(
+    pub(crate) async fn realized_vm_in(
         &self,
         folder: &Path,
     ) -> Result<Option<VmGuid>, HypervisorError> {
@@ -144,7 +197,7 @@ impl HyperV {
         let is_in = |o: &&Object| {
             o.str("ConfigurationDataRoot").is_some_and(|root| Path::new(root).starts_with(folder))
         };
-        let defined = self.query("look for VMs in a folder", &real).await?;
+        let defined = self.provider.query("look for VMs in a folder", &real).await?;
         if let Some(vm) = defined.iter().find(is_in).and_then(wql::settings_guid) {
             return Ok(Some(VmGuid(vm)));
         }
@@ -154,171 +207,72 @@ impl HyperV {
         Ok(self.full_inventory().await?.vms.iter().find(has_disk).map(|vm| vm.guid))
     }
 
-    async fn import_definition(
-        &self,
-        lease: &Lease,
-        new: &NewVm,
-    ) -> Result<VmGuid, HypervisorError> {
-        let doing = format!("import the definition {}", new.definition.display());
-        let call = Call {
-            doing: doing.clone(),
-            service: SERVICE,
-            path: String::new(),
-            method: "ImportSystemDefinition",
-            args: vec![
-                ("SystemDefinitionFile", new.definition.display().to_string().into()),
-                ("GenerateNewSystemIdentifier", (!new.keep_guid).into()),
-            ]
-            .into_iter()
-            // Without checkpoints there is no such folder, and an empty text would be a path that
-            // does not exist.
-            .chain(
-                new.checkpoints.iter().map(|f| ("SnapshotFolder", f.display().to_string().into())),
-            )
-            .collect(),
-        };
-        let finished = self.change(lease, &call).await?;
-        let named = finished.affected(PLANNED).and_then(wql::named_guid);
-        let report = || {
-            let path = finished.out.str("ImportedSystem")?;
-            path.rsplit_once("Name=\"")?.1.trim_end_matches('"').parse().ok()
-        };
-        named.or_else(report).ok_or_else(|| HypervisorError::UnexpectedResponse {
-            doing,
-            detail: "it reports success and names no planned VM".into(),
-        })
-    }
-
-    async fn realize(
-        &self,
-        lease: &Lease,
-        planned: VmGuid,
-        new: &NewVm,
-    ) -> Result<(VmGuid, Vec<String>), HypervisorError> {
-        let adjustments = self.mend(lease, planned, new).await?;
-        self.validate(lease, planned).await?;
-        let args = vec![("PlannedSystem", Value::Ref(self.planned_path(planned).await?))];
-        let realized =
-            self.manage(lease, "realize the planned VM", "RealizePlannedSystem", args).await;
-        // A planned VM keeps its GUID when it is realized.
-        let vm = match realized {
-            Ok(finished) => finished.affected(SYSTEM).and_then(wql::named_guid).unwrap_or(planned),
-            Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
-            // The VM may have been realized nevertheless.
-            Err(e) => match self.is_here(planned).await {
-                Ok(()) => {
-                    tracing::warn!(vm = %planned, error = %e, "the VM exists although the hypervisor reported a failure");
-                    planned
-                }
-                Err(_) => return Err(e),
-            },
-        };
-        Ok((vm, adjustments))
-    }
-
-    async fn validate(&self, lease: &Lease, planned: VmGuid) -> Result<(), HypervisorError> {
-        let args = vec![("PlannedSystem", Value::Ref(self.planned_path(planned).await?))];
-        self.manage(lease, "validate the planned VM", "ValidatePlannedSystem", args).await?;
-        Ok(())
-    }
-
-    /// Removes a planned VM that cannot be completed.
-    async fn give_up_planned(&self, lease: &Lease, planned: VmGuid) -> Result<(), HypervisorError> {
-        let args = vec![("AffectedSystem", Value::Ref(self.planned_path(planned).await?))];
-        let doing = format!("remove the planned VM {planned}");
-        self.manage(lease, &doing, "DestroySystem", args).await?;
-        Ok(())
-    }
-
-    /// The object path of a planned VM, as the provider writes it: no documentation states its
-    /// CreationClassName.
-    pub(super) async fn planned_path(&self, planned: VmGuid) -> Result<String, HypervisorError> {
-        let doing = "look for the planned VM";
-        let name = literal(&wql::guid(planned.0));
-        let found =
-            self.query(doing, &format!("SELECT * FROM {PLANNED} WHERE Name={name}")).await?;
-        found.into_iter().next().map(|o| o.path).ok_or(HypervisorError::NoSuchVm { vm: planned })
-    }
-
-    pub(crate) async fn manage(
-        &self,
-        lease: &Lease,
-        doing: &str,
-        method: &'static str,
-        args: Vec<(&str, Value)>,
-    ) -> Result<crate::provider::Finished, HypervisorError> {
-        let call =
-            Call { doing: doing.to_owned(), service: SERVICE, path: String::new(), method, args };
-        self.change(lease, &call).await
-    }
-
-    pub(crate) async fn take_out(
-        &self,
-        lease: &Lease,
-        doing: &str,
-        parts: &[&Object],
-    ) -> Result<(), HypervisorError> {
-        if parts.is_empty() {
-            return Ok(());
-        }
-        let paths: Vec<Value> = parts.iter().map(|o| Value::Ref(o.path.clone())).collect();
-        let args = vec![("ResourceSettings", Value::Array(paths))];
-        self.manage(lease, doing, "RemoveResourceSettings", args).await?;
-        Ok(())
-    }
-
-    pub(crate) async fn request_state(
+    async fn discard_saved_state(
         &self,
         lease: &Lease,
         vm: VmGuid,
-        wanted: u32,
-        verb: &str,
-    ) -> Result<(), HypervisorError> {
-        let call = Call {
-            doing: format!("{verb} VM {vm}"),
-            service: SYSTEM,
-            path: wql::vm_path(vm),
-            method: "RequestStateChange",
-            args: vec![("RequestedState", wanted.into())],
-        };
-        self.change(lease, &call).await?;
-        Ok(())
+    ) -> Result<Option<String>, HypervisorError> {
+        if self.power(vm).await? != PowerState::Saved {
+            return Ok(None);
+        }
+        self.turn_off(lease, vm).await?;
+        Ok(Some("its saved state was discarded: it starts as after a power cut".into()))
     }
 
-    pub(crate) async fn destroy_system(
+    /// Removes planned VMs whose files are in this folder: an attempt that died left them.
+    pub(crate) async fn remove_planned_in(
         &self,
         lease: &Lease,
-        vm: VmGuid,
+        folder: &Path,
     ) -> Result<(), HypervisorError> {
-        let group = self.group_of(vm).await?.map(|(_, group)| group);
-        self.remove_from_cluster(lease, vm).await?;
-        let path = wql::vm_path(vm);
-        if let Err(outrider_wmi::WmiError::NotFound { .. }) =
-            self.wmi.get(NS_VIRTUALIZATION, &path).await
-        {
-            return Ok(());
-        }
-        let doing = format!("remove the definition of VM {vm}");
-        let args = vec![("AffectedSystem", Value::Ref(path))];
-        if let Err(e) = self.manage(lease, &doing, "DestroySystem", args).await {
-            if let Some(group) = &group
-                && !matches!(e, HypervisorError::Lease(_))
-            {
-                // The VM is kept, so make it highly available again.
-                let again = self.make_highly_available(lease, vm, Some(group)).await;
-                tracing::warn!(%vm, ?again, "the VM could not be removed and was clustered again");
+        for planned in PlannedVm::all(&self.provider, lease).await? {
+            if planned.is_in(folder).await? {
+                tracing::info!(vm = %planned.guid, "removing a planned VM that an earlier attempt left");
+                planned.remove().await?;
             }
-            return Err(e);
         }
-        // The VM is gone once it can no longer be read.
-        match self.wmi.get(NS_VIRTUALIZATION, &wql::vm_path(vm)).await {
-            Err(outrider_wmi::WmiError::NotFound { .. }) => Ok(()),
-            Ok(_) => Err(unexpected(&doing, "it reports success, but the VM is still there")),
-            Err(e) => Err(provider(&doing)(e)),
+        Ok(())
+    }
+
+    pub(super) async fn destroy_system(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+    ) -> Result<(), HypervisorError> {
+        let group = self.cluster.group_of(vm).await?.map(|(_, group)| group);
+        self.cluster.remove(lease, vm).await?;
+        let (doing, path) = (format!("remove the definition of VM {vm}"), wql::vm_path(vm));
+        if self.provider.get(&doing, &path).await?.is_none() {
+            return Ok(());
         }
+        let call = Call::management(&doing, "DestroySystem").reference("AffectedSystem", &path);
+        let removed = async {
+            self.provider.confirm_removed(&self.provider.change(lease, call).await?, &path).await
+        };
+        let removed = unless_lease_lost(removed.await)?;
+        if let (Err(_), Some(group)) = (&removed, &group) {
+            let again = self.cluster.make_highly_available(lease, vm, Some(group)).await;
+            tracing::warn!(%vm, ?again, "the VM could not be removed and was clustered again");
+        }
+        removed
     }
 }
 
-pub(super) fn unexpected(doing: &str, detail: &str) -> HypervisorError {
-    HypervisorError::UnexpectedResponse { doing: doing.to_owned(), detail: detail.to_owned() }
+fn has_wanted_guid(planned: &PlannedVm<'_>, new: &NewVm) -> Result<(), HypervisorError> {
+    match new.original {
+        Some(original) if new.keep_guid && planned.guid != original.guid => {
+            Err(HypervisorError::Unsupported {
+                doing: format!(
+                    "restore the VM with its GUID {}: the definition in this recovery point gives it {}",
+                    original.guid, planned.guid
+                ),
+                remedy: "restore without --keep-guid; for later backups, see `export_definition` in docs/hyperv.md",
+            })
+        }
+        Some(original) if !new.keep_guid && planned.guid == original.guid => Err(unexpected(
+            "import the definition under a new GUID",
+            "the planned VM has the GUID of the original",
+        )),
+        _ => Ok(()),
+    }
 }

@@ -13,7 +13,6 @@ use outrider_proto::ids::VmGuid;
 use outrider_wmi::Object;
 use tokio::time::Instant;
 
-use super::import::TURN_OFF;
 use crate::backup::checkpoint::files_of;
 use crate::backup::user_checkpoints::USER_CHECKPOINT;
 use crate::wql::{SETTINGS, literal};
@@ -30,7 +29,7 @@ impl HyperV {
         lost: &mut Vec<String>,
     ) -> Result<VmToReplace, HypervisorError> {
         let mut aside = VmToReplace {
-            group: self.group_of(vm).await?.map(|(_, group)| group),
+            group: self.cluster.group_of(vm).await?.map(|(_, group)| group),
             ..VmToReplace::default()
         };
         let power = self.vm_state(vm).await?.vm.power;
@@ -42,7 +41,7 @@ impl HyperV {
         let state = self.vm_state(vm).await?;
         aside.name.clone_from(&state.vm.name);
         if state.vm.power != PowerState::Off {
-            self.impatient().request_state(lease, vm, TURN_OFF, "turn off").await?;
+            self.with_short_timeout().turn_off(lease, vm).await?;
             if power == PowerState::Saved {
                 lost.push("the saved state of the VM that was replaced is gone".into());
             }
@@ -63,9 +62,9 @@ impl HyperV {
     }
 
     /// Gives up soon when the VM is busy. For calls during which the VM is down.
-    fn impatient(&self) -> Self {
+    fn with_short_timeout(&self) -> Self {
         let mut brief = self.clone();
-        brief.times.busy_patience = brief.times.busy_patience.min(MAX_DOWNTIME);
+        brief.provider.times.busy_patience = brief.provider.times.busy_patience.min(MAX_DOWNTIME);
         brief
     }
 
@@ -81,14 +80,14 @@ impl HyperV {
             return Ok(files);
         }
         Err(HypervisorError::UnexpectedResponse {
-            doing: format!("where the definition of VM {vm} is"),
+            doing: format!("find the definition of VM {vm}"),
             detail: "the file that it names (.vmcx) is not there, so the VM could not be brought back if it were replaced; \
                      restore under another name"
                 .into(),
         })
     }
 
-    async fn settings_by_type(
+    pub(crate) async fn settings_by_type(
         &self,
         vm: VmGuid,
         kind: &str,
@@ -98,7 +97,7 @@ impl HyperV {
             literal(&wql::guid(vm.0)),
             literal(kind)
         );
-        self.query("read the settings of a VM", &wql).await
+        self.provider.query("read the settings of a VM", &wql).await
     }
 
     /// Removes all checkpoints, newest first. Adds a sentence to `lost` for each one that an
@@ -124,10 +123,17 @@ impl HyperV {
         Ok(())
     }
 
-    async fn until_merged(&self, lease: &Lease, vm: VmGuid) -> Result<VmState, HypervisorError> {
-        let until = Instant::now() + self.times.merge_wait;
-        let mut backoff =
-            Backoff::new(self.times.busy_first, self.times.busy_ceiling, Backoff::any_seed());
+    pub(crate) async fn until_merged(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+    ) -> Result<VmState, HypervisorError> {
+        let until = Instant::now() + self.provider.times.merge_wait;
+        let mut backoff = Backoff::new(
+            self.provider.times.busy_first,
+            self.provider.times.busy_ceiling,
+            Backoff::any_seed(),
+        );
         loop {
             lease.may_mutate()?;
             let state = self.vm_state(vm).await?;
@@ -138,7 +144,7 @@ impl HyperV {
             if Instant::now() + pause >= until {
                 return Err(HypervisorError::Timeout {
                     doing: format!("merge the checkpoints of VM {:?}", state.vm.name),
-                    waited: self.times.merge_wait,
+                    waited: self.provider.times.merge_wait,
                 });
             }
             tokio::select! {

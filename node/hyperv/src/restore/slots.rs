@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use outrider_hypervisor::HypervisorError;
 use outrider_wmi::{Object, Value};
 
-use super::import::unexpected;
 use crate::backup::checkpoint::is_virtual_disk;
+use crate::error::unexpected;
 use crate::inventory::disks::{PASS_THROUGH, described};
 use crate::wql;
 

@@ -1,5 +1,6 @@
 //! Exchanges the disks of a VM that is off. Each step looks at the VM first, so it can be repeated.
 
+use crate::provider::is_same_path;
 use std::path::{Path, PathBuf};
 
 use outrider_hypervisor::HypervisorError;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::HyperV;
 use crate::instant_recovery::export_error;
 use crate::inventory::disks::PASS_THROUGH;
-use crate::wql::{self, RESOURCE, SETTINGS, STORAGE, literal};
+use crate::wql::{self, RESOURCE, SETTINGS, STORAGE};
 
 const START_ACTION: &str = "AutomaticStartupAction";
 const DRIVE: &str = "Microsoft:Hyper-V:Synthetic Disk Drive";
@@ -21,8 +22,8 @@ const DISK: &str = "Microsoft:Hyper-V:Virtual Hard Disk";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DriveLocation {
     /// InstanceID of the controller.
-    controller: String,
-    location: String,
+    pub(crate) controller: String,
+    pub(crate) location: String,
 }
 
 /// What a place holds.
@@ -34,7 +35,7 @@ pub(crate) enum DriveMedium<'a> {
 }
 
 /// The settings and the devices of a VM.
-struct Parts {
+struct VmDevices {
     settings: Object,
     all: Vec<Object>,
 }
@@ -52,10 +53,10 @@ fn resource_of(part: &Object) -> &str {
 }
 
 fn holds(disk: &Object, file: &Path) -> bool {
-    outrider_hypervisor::paths::is_same(Path::new(resource_of(disk)), file)
+    is_same_path(resource_of(disk), &file.to_string_lossy())
 }
 
-impl Parts {
+impl VmDevices {
     fn with_id(&self, id: &str) -> Option<&Object> {
         self.all
             .iter()
@@ -80,16 +81,14 @@ impl Parts {
 }
 
 impl HyperV {
-    async fn parts_of(&self, vm: VmGuid) -> Result<Parts, HypervisorError> {
+    async fn parts_of(&self, vm: VmGuid) -> Result<VmDevices, HypervisorError> {
         let doing = "read the disks of the VM";
         self.is_here(vm).await?;
         let path = wql::vm_path(vm);
-        let found = self.associated(doing, &path, "Msvm_SettingsDefineState", SETTINGS);
+        let found = self.provider.associated(doing, &path, "Msvm_SettingsDefineState", SETTINGS);
         let settings = found.await?.pop().ok_or(HypervisorError::NoSuchVm { vm })?;
-        let all =
-            self.associated(doing, &settings.path, "Msvm_VirtualSystemSettingDataComponent", "");
-        let all = all.await?;
-        Ok(Parts { settings, all })
+        let all = self.provider.components(doing, &settings.path).await?;
+        Ok(VmDevices { settings, all })
     }
 
     /// What the VM does when its host starts.
@@ -104,10 +103,9 @@ impl HyperV {
         action: u16,
     ) -> Result<(), HypervisorError> {
         let settings = self.parts_of(vm).await?.settings.with(START_ACTION, action);
-        let args = vec![("SystemSettings", Value::Object(Box::new(settings)))];
-        self.manage(lease, "set the start action of the VM", "ModifySystemSettings", args)
+        self.provider
+            .modify_system(lease, "set the start action of the VM", &settings, &[START_ACTION])
             .await
-            .map(drop)
     }
 
     /// Where the VM has each image.
@@ -137,10 +135,8 @@ impl HyperV {
         let parts = self.parts_of(vm).await?;
         if let Some(drive) = parts.drive_at(place) {
             let disk = parts.all.iter().find(|o| is_child(o, drive.str("InstanceID")));
-            // The paths of one drive may differ in the server and the namespace before its keys.
-            let keys = |path: &str| path.rsplit("Msvm_DiskDrive.").next().map(str::to_lowercase);
             let is_there = match medium {
-                Some(DriveMedium::Drive(path)) => keys(resource_of(drive)) == keys(path),
+                Some(DriveMedium::Drive(path)) => is_same_path(resource_of(drive), path),
                 Some(DriveMedium::File(image)) => disk.is_some_and(|disk| holds(disk, image)),
                 None => false,
             };
@@ -148,45 +144,34 @@ impl HyperV {
                 return Ok(());
             }
             for part in disk.into_iter().chain([drive]) {
-                self.take_out(lease, "take a disk out of the VM", &[part]).await?;
+                self.provider.remove_devices(lease, "take a disk out of the VM", &[part]).await?;
             }
         }
         let Some(medium) = medium else { return Ok(()) };
         let gone = || export_error(format!("VM {vm} lacks the controller {}", place.controller));
         let controller = parts.with_id(&place.controller).ok_or_else(gone)?;
-        let kind = if matches!(medium, DriveMedium::Drive(_)) { PASS_THROUGH } else { DRIVE };
-        let drive = (self.template(RESOURCE, kind).await?)
-            .with("Parent", controller.path.as_str())
-            .with("AddressOnParent", place.location.as_str());
-        let image = match medium {
-            DriveMedium::Drive(path) => {
-                return self.add(lease, &parts, drive.with("HostResource", vec![path])).await;
-            }
-            DriveMedium::File(image) => image,
-        };
-        self.add(lease, &parts, drive).await?;
-        let parts = self.parts_of(vm).await?;
-        let disk = (self.template(STORAGE, DISK).await?)
-            .with("Parent", parts.drive_at(place).ok_or_else(gone)?.path.as_str())
-            .with("HostResource", vec![image.display().to_string()]);
-        self.add(lease, &parts, disk).await
-    }
-
-    /// The default settings of a kind of device.
-    async fn template(&self, class: &str, kind: &str) -> Result<Object, HypervisorError> {
-        let wql = format!("SELECT * FROM {class} WHERE ResourceSubType={}", literal(kind));
-        let all = self.query("read the default settings of a disk", &wql).await?;
-        let is_default =
-            |o: &Object| o.str("InstanceID").is_some_and(|id| id.ends_with("\\Default"));
-        let lacks = || export_error(format!("Hyper-V has no default settings for a {kind}"));
-        all.into_iter().find(is_default).ok_or_else(lacks)
-    }
-
-    async fn add(&self, lease: &Lease, to: &Parts, part: Object) -> Result<(), HypervisorError> {
-        let args = vec![
-            ("AffectedConfiguration", Value::Ref(to.settings.path.clone())),
-            ("ResourceSettings", Value::Array(vec![Value::Object(Box::new(part))])),
+        let settings = &parts.settings.path;
+        let mut drive = vec![
+            ("Parent", Value::Ref(controller.path.clone())),
+            ("AddressOnParent", place.location.as_str().into()),
         ];
-        self.manage(lease, "add a disk to the VM", "AddResourceSettings", args).await.map(drop)
+        match medium {
+            DriveMedium::Drive(path) => {
+                drive.push(("HostResource", vec![Value::Ref(path.to_owned())].into()));
+                self.provider
+                    .add_device(lease, settings, (RESOURCE, PASS_THROUGH), &drive)
+                    .await
+                    .map(drop)
+            }
+            DriveMedium::File(image) => {
+                let drive =
+                    self.provider.add_device(lease, settings, (RESOURCE, DRIVE), &drive).await?;
+                let disk = [
+                    ("Parent", Value::Ref(drive.path)),
+                    ("HostResource", vec![image.display().to_string()].into()),
+                ];
+                self.provider.add_device(lease, settings, (STORAGE, DISK), &disk).await.map(drop)
+            }
+        }
     }
 }

@@ -1,11 +1,12 @@
 //! Copies files into running guests through the Guest Service Interface, as `Copy-VMFile` does.
 
+use outrider_wmi::NS_VIRTUALIZATION;
 use std::path::Path;
 
 use outrider_hypervisor::HypervisorError;
 use outrider_hypervisor::lease::Lease;
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::{Object, Value};
+use outrider_wmi::Object;
 
 use super::heartbeat::is_unreachable;
 use crate::provider::Call;
@@ -23,11 +24,11 @@ impl HyperV {
         let refused = |why| HypervisorError::GuestCopy { vm, why };
         let wanted =
             format!("SELECT * FROM Msvm_GuestServiceInterfaceComponent WHERE SystemName={guid}");
-        let component = self.query(doing, &wanted).await?.pop().ok_or(refused(MOVED))?;
+        let component = self.provider.query(doing, &wanted).await?.pop().ok_or(refused(MOVED))?;
         if is_unreachable(&component) {
             return Err(refused(UNREACHABLE));
         }
-        let services = self.associated(
+        let services = self.provider.associated(
             doing,
             &component.path,
             "Msvm_RegisteredGuestService",
@@ -50,17 +51,15 @@ impl HyperV {
             .with("DestinationPath", destination)
             .with("CreateFullPath", true)
             .with("OverwriteExisting", true);
-        let call = Call {
-            doing: format!("copy {name:?} into VM {vm}"),
-            service: "",
-            path: self.file_service(vm).await?,
-            method: "CopyFilesToGuest",
-            args: vec![(
-                "CopyFileToGuestSettings",
-                Value::Array(vec![Value::Object(Box::new(settings))]),
-            )],
-        };
-        self.change(lease, &call).await.map(drop)
+        let call = Call::on(
+            format!("copy {name:?} into VM {vm}"),
+            NS_VIRTUALIZATION,
+            &self.file_service(vm).await?,
+            "CopyFilesToGuest",
+        )
+        .arg("CopyFileToGuestSettings", vec![settings]);
+        // The host cannot read a guest's files back.
+        self.provider.change(lease, call).await.map(drop)
     }
 }
 

@@ -48,7 +48,7 @@ impl HyperV {
         let wanted = format!("SELECT * FROM Msvm_HeartbeatComponent WHERE SystemName={guid}");
         loop {
             lease.check()?;
-            let found = self.query(doing, &wanted).await?.into_iter().next();
+            let found = self.provider.query(doing, &wanted).await?.into_iter().next();
             let watched = began.elapsed();
             if found.as_ref().is_some_and(is_in_contact) {
                 return Ok(BootReport {

@@ -1,98 +1,116 @@
-//! Saves a VM for a short time. A clustered VM is saved only through its cluster
-//! resource: the cluster treats a VM that stops by itself as failed, and starts it again. Other VMs
-//! are saved directly.
-
-use std::time::Duration;
+//! Starts, saves and turns off VMs. A clustered VM goes through its cluster resource: the cluster treats
+//! a VM that stops by itself as failed, and starts it again.
 
 use outrider_hypervisor::lease::Lease;
 use outrider_hypervisor::{HypervisorError, PowerState};
-use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::Object;
-use tokio::time::Instant;
+use outrider_wmi::NS_VIRTUALIZATION;
 
-use crate::cluster::group::RESOURCE_TIMEOUT_SECS;
-use crate::error::Refusal;
-use crate::restore::import::RUN;
+use crate::error::{Refusal, unexpected};
+use crate::provider::{Call, Unconfirmed, poll};
 use crate::{HyperV, wql};
 
-/// RequestedState: save.
-const SAVE: u32 = 6;
-const FIRST_LOOK: Duration = Duration::from_millis(20);
-const LONGEST_LOOK: Duration = Duration::from_secs(2);
+/// Values of RequestedState.
+const RUN: u16 = 2;
+const TURN_OFF: u16 = 3;
+const SAVE: u16 = 6;
+/// A value of OfflineAction.
+const OFFLINE_SAVES: u64 = 1;
 
 impl HyperV {
-    pub(crate) async fn save(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        let Some(resource) = self.vm_resource(vm).await? else {
-            self.request_state(lease, vm, SAVE, "save").await?;
-            return self.until(vm, PowerState::Saved, "save").await;
-        };
-        let action = resource.object("PrivateProperties").and_then(|p| p.u64("OfflineAction"));
-        if action != Some(1) {
-            return Err(HypervisorError::from(Refusal {
-                doing: format!("save VM {vm} through its cluster resource"),
-                code: 5955,
-                reason: format!(
-                    "taking it offline would not save the VM (OfflineAction {})",
-                    action.map_or("none".to_owned(), |a| a.to_string())
-                ),
-                remedy: "set the resource's cluster-controlled offline action to Save",
-            }));
-        }
-        self.cluster_call(lease, vm, &resource, "TakeOffline", "save").await?;
-        self.until(vm, PowerState::Saved, "save").await
-    }
-
-    pub(crate) async fn resume(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
-        if self.power_of(vm).await? == PowerState::Running {
+    /// Starts or resumes a VM, unless it runs: Hyper-V refuses the state that a VM has.
+    pub(crate) async fn start(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.power(vm).await? == PowerState::Running {
             return Ok(());
         }
-        match self.vm_resource(vm).await? {
-            None => self.request_state(lease, vm, RUN, "resume").await?,
+        let doing = format!("start VM {vm}");
+        let change = match self.cluster.vm_resource(vm).await? {
             Some(resource) => {
-                self.cluster_call(lease, vm, &resource, "BringOnline", "resume").await?;
+                self.cluster
+                    .set_online(lease, &format!("{doing} in its cluster"), &resource, true)
+                    .await?
             }
-        }
-        self.until(vm, PowerState::Running, "resume").await
+            None => self.request_state(lease, &doing, vm, RUN).await?,
+        };
+        self.confirm_power(change, &doing, vm, &[PowerState::Running]).await
     }
 
-    async fn cluster_call(
+    pub(crate) async fn save(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        let doing = format!("save VM {vm}");
+        let change = match self.cluster.vm_resource(vm).await? {
+            None => self.request_state(lease, &doing, vm, SAVE).await?,
+            Some(resource) => {
+                let doing = format!("{doing} through its cluster resource");
+                let action =
+                    resource.object("PrivateProperties").and_then(|p| p.u64("OfflineAction"));
+                if action != Some(OFFLINE_SAVES) {
+                    let action = action.map_or("none".to_owned(), |a| a.to_string());
+                    let reason =
+                        format!("taking it offline would not save the VM (OfflineAction {action})");
+                    let remedy = "set the resource's cluster-controlled offline action to Save";
+                    return Err(Refusal { doing, code: 5955, reason, remedy }.into());
+                }
+                self.cluster.set_online(lease, &doing, &resource, false).await?
+            }
+        };
+        self.confirm_power(change, &doing, vm, &[PowerState::Saved]).await
+    }
+
+    /// Takes a clustered VM offline, which saves or stops it. Does nothing for other VMs.
+    pub(crate) async fn take_offline(
         &self,
         lease: &Lease,
         vm: VmGuid,
-        resource: &Object,
-        method: &str,
-        verb: &str,
     ) -> Result<(), HypervisorError> {
-        let doing = format!("{verb} VM {vm} through its cluster resource");
-        let args = vec![("TimeOut".to_owned(), RESOURCE_TIMEOUT_SECS.into())];
-        self.cluster_change(lease, &doing, &resource.path, method, args).await
+        let Some(resource) = self.cluster.vm_resource(vm).await? else { return Ok(()) };
+        let doing = format!("take VM {vm} offline in its cluster");
+        let change = self.cluster.set_online(lease, &doing, &resource, false).await?;
+        self.confirm_power(change, &doing, vm, &[PowerState::Off, PowerState::Saved]).await
     }
 
-    async fn power_of(&self, vm: VmGuid) -> Result<PowerState, HypervisorError> {
-        let system = self.system(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
-        let view = crate::cluster::ClusterView::default();
-        Ok(crate::inventory::list::seen(&system, vm, &view).power)
-    }
-
-    async fn until(
-        &self,
-        vm: VmGuid,
-        wanted: PowerState,
-        verb: &str,
-    ) -> Result<(), HypervisorError> {
-        let end = Instant::now() + self.times.hypervisor_job;
-        let mut backoff = Backoff::new(FIRST_LOOK, LONGEST_LOOK, Backoff::any_seed());
-        while self.power_of(vm).await? != wanted {
-            let pause = backoff.next_wait();
-            if Instant::now() + pause >= end {
-                return Err(HypervisorError::Timeout {
-                    doing: format!("{verb} VM {}", wql::guid(vm.0)),
-                    waited: self.times.hypervisor_job,
-                });
-            }
-            tokio::time::sleep(pause).await;
+    /// Turns a VM off at once, or discards its saved state.
+    pub(crate) async fn turn_off(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        if self.power(vm).await? == PowerState::Off {
+            return Ok(());
         }
-        Ok(())
+        let doing = format!("turn off VM {vm}");
+        let change = self.request_state(lease, &doing, vm, TURN_OFF).await?;
+        self.confirm_power(change, &doing, vm, &[PowerState::Off]).await
+    }
+
+    async fn request_state(
+        &self,
+        lease: &Lease,
+        doing: &str,
+        vm: VmGuid,
+        state: u16,
+    ) -> Result<Unconfirmed, HypervisorError> {
+        let call = Call::on(doing, NS_VIRTUALIZATION, &wql::vm_path(vm), "RequestStateChange")
+            .arg("RequestedState", state);
+        self.provider.change(lease, call).await
+    }
+
+    /// A VM between two states gets as much time as a job.
+    async fn confirm_power(
+        &self,
+        change: Unconfirmed,
+        doing: &str,
+        vm: VmGuid,
+        wanted: &[PowerState],
+    ) -> Result<(), HypervisorError> {
+        let has_begun = || async {
+            self.power(vm).await.map(|now| now == PowerState::Other || wanted.contains(&now))
+        };
+        change.confirm("the VM's state is unchanged", has_begun).await?;
+        let waited = self.provider.times.hypervisor_job;
+        let settled =
+            || async { self.power(vm).await.map(|now| (now != PowerState::Other).then_some(now)) };
+        match poll(waited, settled).await? {
+            Some(now) if wanted.contains(&now) => Ok(()),
+            Some(now) => {
+                Err(unexpected(doing, format!("it reports success, but the VM's state is {now:?}")))
+            }
+            None => Err(HypervisorError::Timeout { doing: doing.to_owned(), waited }),
+        }
     }
 }

@@ -2,7 +2,6 @@
 
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::ids::VmGuid;
-use outrider_wmi::Value;
 
 use crate::HyperV;
 use crate::provider::Call;
@@ -18,22 +17,16 @@ impl HyperV {
     /// The screen of a running VM, as a BMP file.
     pub(crate) async fn screen(&self, vm: VmGuid) -> Result<Vec<u8>, HypervisorError> {
         let settings = self.active_settings(vm).await?.ok_or(HypervisorError::NoSuchVm { vm })?;
-        let call = Call {
-            doing: format!("take a picture of the screen of VM {vm}"),
-            service: "Msvm_VirtualSystemManagementService",
-            path: String::new(),
-            method: "GetVirtualSystemThumbnailImage",
-            args: vec![
-                ("TargetSystem", Value::Ref(settings.path)),
-                ("WidthPixels", WIDTH.into()),
-                ("HeightPixels", HEIGHT.into()),
-            ],
-        };
-        let out = self.ask(&call).await?.out;
+        let doing = format!("take a picture of the screen of VM {vm}");
+        let call = Call::management(&doing, "GetVirtualSystemThumbnailImage")
+            .reference("TargetSystem", &settings.path)
+            .arg("WidthPixels", WIDTH)
+            .arg("HeightPixels", HEIGHT);
+        let out = self.provider.read(call).await?;
         let bytes = out.array("ImageData").iter().filter_map(|n| u8::try_from(n.as_u64()?).ok());
         let pixels: Vec<u8> = bytes.collect();
         pixels.get(..PIXELS).map(bitmap).ok_or_else(|| HypervisorError::UnexpectedResponse {
-            doing: call.doing,
+            doing,
             detail: format!("the picture has {} bytes instead of {PIXELS}", pixels.len()),
         })
     }

@@ -1,0 +1,103 @@
+//! Has Hyper-V export the definition of a checkpoint under the VM's GUID (`[hyperv] export_definition`).
+//!
+//! An export without disks pauses the VM's merges until they are resumed. Its folder is made first and
+//! removed last, so whoever removes the checkpoint knows that they may be paused.
+
+use std::path::{Path, PathBuf};
+
+use outrider_hypervisor::lease::Lease;
+use outrider_hypervisor::{Checkpoint, HypervisorError};
+use outrider_proto::ids::VmGuid;
+use outrider_wmi::{Object, Value};
+
+use crate::error::{unexpected, unless_lease_lost};
+use crate::provider::Call;
+use crate::{HyperV, wql};
+
+/// CopySnapshotConfiguration: one checkpoint, for a backup.
+const FOR_BACKUP: u16 = 3;
+
+/// The folder of a VM's exports, from its settings or those of a checkpoint.
+fn exports_of(settings: &Object) -> PathBuf {
+    let text = |name| settings.str(name).unwrap_or_default();
+    Path::new(text("ConfigurationDataRoot"))
+        .join(format!("Outrider export {}", text("VirtualSystemIdentifier")))
+}
+
+/// Settings that name the files of a checkpoint's complete export.
+pub(super) fn exported_settings(settings: &Object, checkpoint: &Checkpoint) -> Object {
+    let definition = format!(
+        "Virtual Machines/{}.vmcx",
+        settings.str("VirtualSystemIdentifier").unwrap_or_default()
+    );
+    let root = exports_of(settings).join(checkpoint.id.to_string());
+    Object::default()
+        .with("ConfigurationDataRoot", root.display().to_string())
+        .with("ConfigurationFile", definition)
+}
+
+impl HyperV {
+    pub(crate) async fn export_definition(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), HypervisorError> {
+        let doing = format!("export the definition of VM {vm}");
+        // First, so that a host that cannot resume merges never pauses them.
+        self.resume_merges(lease, vm).await?;
+        let exports = exports_of(&self.settings_of(checkpoint).await?);
+        let (partial, complete) = (
+            exports.join(format!("{}.partial", checkpoint.id)),
+            exports.join(checkpoint.id.to_string()),
+        );
+        let failed =
+            |error: std::io::Error| unexpected(&doing, format!("{}: {error}", partial.display()));
+        tokio::fs::create_dir_all(&partial).await.map_err(failed)?;
+        let settings = Object::new("Msvm_VirtualSystemExportSettingData", "")
+            .with("CopySnapshotConfiguration", FOR_BACKUP)
+            .with("SnapshotVirtualSystem", Value::Ref(checkpoint.path.clone()))
+            .with("CopyVmStorage", false)
+            .with("CopyVmRuntimeInformation", true)
+            .with("CreateVmExportSubdirectory", false);
+        let call = Call::management(&doing, "ExportSystemDefinition")
+            .reference("ComputerSystem", &wql::vm_path(vm))
+            .arg("ExportDirectory", partial.display().to_string())
+            .arg("ExportSettingData", settings);
+        // Its files are read back when the backup stores them.
+        let exported = self.provider.change(lease, call).await.map(drop);
+        exported.and(self.resume_merges(lease, vm).await)?;
+        tokio::fs::rename(&partial, complete).await.map_err(failed)
+    }
+
+    /// Undoes what an export left, before the checkpoint is removed or converted.
+    pub(super) async fn remove_exported_definition(
+        &self,
+        lease: &Lease,
+        vm: VmGuid,
+    ) -> Result<(), HypervisorError> {
+        let Some(exports) = self.active_settings(vm).await?.as_ref().map(exports_of) else {
+            return Ok(());
+        };
+        if !matches!(tokio::fs::try_exists(&exports).await, Ok(true)) {
+            return Ok(());
+        }
+        if let Err(error) = unless_lease_lost(self.resume_merges(lease, vm).await)? {
+            tracing::warn!(%vm, %error, "the VM's merges may be paused until it is restarted");
+        } else if let Err(error) = tokio::fs::remove_dir_all(&exports).await {
+            tracing::warn!(folder = %exports.display(), %error, "an exported definition stays behind");
+        }
+        Ok(())
+    }
+
+    /// No class shows whether merges are paused; a backup waits for the merge itself.
+    async fn resume_merges(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
+        let settings = Object::new("Msvm_DiskMergeSettingData", "")
+            .with("InstanceID", format!("Microsoft:{}", wql::guid(vm.0)))
+            .with("EnabledState", 1_u32);
+        let call =
+            Call::management(format!("resume the merges of VM {vm}"), "ModifyDiskMergeSettings")
+                .arg("SettingData", settings);
+        self.provider.change(lease, call).await.map(drop)
+    }
+}

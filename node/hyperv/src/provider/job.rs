@@ -1,0 +1,107 @@
+//! Waits for the jobs that methods start.
+
+use std::time::Duration;
+
+use outrider_hypervisor::HypervisorError;
+use outrider_hypervisor::lease::Lease;
+use outrider_process::runtime::backoff::Backoff;
+use outrider_wmi::{NS_VIRTUALIZATION, Object, Value, WmiError};
+use tokio::time::Instant;
+
+use super::Provider;
+use crate::error::{Refusal, meaning, wmi_error};
+
+/// Job states.
+const COMPLETED: u64 = 7;
+const COMPLETED_WITH_WARNINGS: u64 = 32768;
+const FAILED: [u64; 3] = [8, 9, 10];
+
+/// Pauses between two reads of a state: WMI has no event that is guaranteed to arrive.
+pub(super) fn poll_intervals() -> Backoff {
+    Backoff::new(Duration::from_millis(10), Duration::from_secs(2), Backoff::any_seed())
+}
+
+impl Provider {
+    /// Polls a job until it has ended. If the job disappears, its outcome is unknown: it may have
+    /// finished and been deleted, or may never have been visible.
+    pub(super) async fn wait_for_job(
+        &self,
+        doing: &str,
+        job: &str,
+        lease: Option<&Lease>,
+    ) -> Result<(), HypervisorError> {
+        let until = Instant::now() + self.times.hypervisor_job;
+        let mut backoff = poll_intervals();
+        loop {
+            let object = match self.wmi.get(NS_VIRTUALIZATION, job).await {
+                Ok(object) => object,
+                Err(WmiError::NotFound { .. }) => {
+                    return Err(HypervisorError::OutcomeUnknown { doing: doing.to_owned() });
+                }
+                Err(e) => return Err(wmi_error(doing)(e)),
+            };
+            let state = object.u64("JobState").unwrap_or(0);
+            let code = object.u64("ErrorCode").and_then(|c| u32::try_from(c).ok()).unwrap_or(0);
+            if matches!(state, COMPLETED | COMPLETED_WITH_WARNINGS) && code == 0 {
+                if state == COMPLETED_WITH_WARNINGS {
+                    tracing::warn!(doing, "the hypervisor's job completed with warnings");
+                }
+                return Ok(());
+            }
+            if FAILED.contains(&state) || matches!(state, COMPLETED | COMPLETED_WITH_WARNINGS) {
+                let reported = reason_of(&object);
+                let (meant, remedy) = meaning(code, &reported);
+                let errors = self.job_errors(job).await;
+                return Err(HypervisorError::from(Refusal {
+                    doing: doing.to_owned(),
+                    code,
+                    reason: match errors.is_empty() {
+                        false => errors.join("; "),
+                        true if reported.is_empty() => meant.to_owned(),
+                        true => reported,
+                    },
+                    remedy,
+                }));
+            }
+            if Instant::now() >= until {
+                return Err(HypervisorError::Timeout {
+                    doing: doing.to_owned(),
+                    waited: self.times.hypervisor_job,
+                });
+            }
+            let pause = tokio::time::sleep(backoff.next_wait());
+            match lease {
+                // The job continues without this agent; the next lease holder finds its results.
+                Some(lease) if !lease.has_pending_call() => tokio::select! {
+                    () = pause => {}
+                    lost = lease.lost() => return Err(lost.into()),
+                },
+                _ => pause.await,
+            }
+        }
+    }
+
+    /// The errors of a job in the hypervisor's own text, each with its device; empty if it reports
+    /// none.
+    async fn job_errors(&self, job: &str) -> Vec<String> {
+        let answer = self.wmi.exec_method(NS_VIRTUALIZATION, job, "GetErrorEx", vec![]).await;
+        let Ok(out) = answer else { return Vec::new() };
+        let message = |value: &Value| {
+            let error = value.to_instance()?;
+            error.str("Message").map(str::trim).filter(|m| !m.is_empty()).map(str::to_owned)
+        };
+        let mut messages: Vec<String> = Vec::new();
+        for message in out.array("Errors").iter().filter_map(message) {
+            if !messages.contains(&message) {
+                messages.push(message);
+            }
+        }
+        messages
+    }
+}
+
+/// The error text of a failed job, or its summary if there is no description.
+fn reason_of(job: &Object) -> String {
+    let of = |name| job.str(name).map(str::trim).filter(|t| !t.is_empty());
+    of("ErrorDescription").or_else(|| of("ErrorSummaryDescription")).unwrap_or_default().to_owned()
+}

@@ -1,0 +1,198 @@
+//! Decides how the network adapters of a restored VM are connected. Pure.
+
+use outrider_hypervisor::{HypervisorError, NetworkMapping, NewVm};
+use outrider_proto::manifest::Switch;
+use outrider_proto::shell::quote;
+use outrider_wmi::{Object, Value};
+
+use crate::backup::machine::{CONNECTION, DISABLED, PORT, asked_switch, switch_path};
+use crate::error::unexpected;
+use crate::wql;
+
+/// The address of a dynamic adapter before its first start.
+const UNASSIGNED: &str = "000000000000";
+/// In the operator's choice: every switch that is not named.
+const ANY: &str = "*";
+
+/// How an adapter is connected.
+#[derive(Debug, PartialEq, Eq)]
+enum Connection<'a> {
+    /// Unchanged: the switch exists.
+    Same,
+    /// To this switch.
+    To(&'a Switch),
+    /// Disconnected.
+    Off,
+}
+
+fn find<'a>(switches: &'a [Switch], wanted: &str) -> Option<&'a Switch> {
+    let by_id = switches.iter().find(|s| s.id.eq_ignore_ascii_case(wanted));
+    by_id.or_else(|| switches.iter().find(|s| s.name == wanted))
+}
+
+/// Uses the operator's choice, otherwise the switch with the same GUID, otherwise the one with the
+/// same name, otherwise none.
+fn connection_for<'a>(
+    asked: &Switch,
+    switches: &'a [Switch],
+    networks: &NetworkMapping,
+) -> Result<Connection<'a>, HypervisorError> {
+    if networks.disconnect {
+        return Ok(Connection::Off);
+    }
+    let choices = || networks.choices.iter();
+    let chosen = choices()
+        .find(|(from, _)| from.eq_ignore_ascii_case(&asked.id) || *from == asked.name)
+        .or_else(|| choices().find(|(from, _)| from == ANY));
+    if let Some((from, to)) = chosen {
+        let found = find(switches, to).ok_or_else(|| {
+            unexpected(
+                "connect the adapters",
+                &format!("no switch {to:?} here to take {from:?}'s place"),
+            )
+        })?;
+        return Ok(Connection::To(found));
+    }
+    if switches.iter().any(|s| s.id.eq_ignore_ascii_case(&asked.id)) {
+        return Ok(Connection::Same);
+    }
+    let named = switches.iter().find(|s| !asked.name.is_empty() && s.name == asked.name);
+    Ok(named.map_or(Connection::Off, Connection::To))
+}
+
+/// The connections that have to be changed.
+pub(super) fn connections(
+    parts: &[Object],
+    switches: &[Switch],
+    new: &NewVm,
+    beside: bool,
+    adjustments: &mut Vec<String>,
+) -> Result<Vec<Object>, HypervisorError> {
+    let mut out = Vec::new();
+    for port in parts.iter().filter(|o| o.str("ResourceSubType").is_some_and(is_adapter)) {
+        let name = port.str("ElementName").unwrap_or_default();
+        let mac = port.str("Address").unwrap_or_default();
+        let has_address_of_original = beside && port.bool("StaticMacAddress") == Some(true);
+        let slot = port.str("InstanceID").and_then(wql::slot).unwrap_or_default();
+        let of_port = |o: &&Object| {
+            o.class == CONNECTION
+                && o.str("InstanceID").and_then(wql::slot).is_some_and(|s| s.starts_with(slot))
+        };
+        for connection in parts.iter().filter(of_port) {
+            let Some(asked) = asked_switch(connection, switches) else { continue };
+            let mut changed = connection.clone();
+            if has_address_of_original && !new.networks.disconnect {
+                adjustments.push(format!(
+                    "the adapter {name:?} has the static address {mac} of the original, which may be running: it was left unconnected; give it \
+                     another address before you connect it"
+                ));
+                changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
+                out.push(changed);
+                continue;
+            }
+            match connection_for(&asked, switches, &new.networks)? {
+                Connection::Same => continue,
+                Connection::To(switch) => {
+                    adjustments.push(format!(
+                        "the adapter {name:?} was connected to the switch {:?}: here it is connected to {:?}",
+                        asked.name, switch.name
+                    ));
+
+                    let path = Value::Ref(switch_path(&switch.id));
+                    changed.set("HostResource", Value::Array(vec![path]));
+                }
+                Connection::Off => {
+                    adjustments.push(if new.networks.disconnect {
+                        format!("the adapter {name:?} was left unconnected, as asked")
+                    } else {
+                        format!(
+                            "the adapter {name:?} was connected to the switch {:?}, which this host does not have: it was \
+                             left unconnected; connect it, or restore with --switch {}",
+                            asked.name, quote(format!("{}=NEW", asked.name))
+                        )
+                    });
+                    changed.set("EnabledState", u32::try_from(DISABLED).unwrap_or(3));
+                }
+            }
+            out.push(changed);
+        }
+    }
+    Ok(out)
+}
+
+fn is_adapter(kind: &str) -> bool {
+    kind.ends_with("Ethernet Port") || kind == PORT
+}
+
+/// The adapters that still have the original's dynamic address, with that address cleared.
+pub(super) fn without_dynamic_addresses(parts: &[Object]) -> Vec<Object> {
+    parts
+        .iter()
+        .filter(|port| dynamic_address(port).is_some())
+        .map(|port| port.clone().with("Address", UNASSIGNED))
+        .collect()
+}
+
+pub(super) fn dynamic_address(port: &Object) -> Option<&str> {
+    port.str("Address").filter(|mac| {
+        port.bool("StaticMacAddress") == Some(false) && !mac.is_empty() && *mac != UNASSIGNED
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_switch_is_chosen_else_found_by_id_else_by_name_else_left_off() {
+        let switch = |id: &str, name: &str| Switch { id: id.into(), name: name.into() };
+        let here = [switch("A1", "LAN"), switch("B2", "Storage")];
+        let none = NetworkMapping::default();
+        let chosen = |asked: &Switch, networks: &NetworkMapping| {
+            connection_for(asked, &here, networks).map_err(|e| e.to_string())
+        };
+        assert_eq!(chosen(&switch("a1", "old"), &none), Ok(Connection::Same));
+        assert_eq!(chosen(&switch("X", "LAN"), &none), Ok(Connection::To(&here[0])));
+        assert_eq!(chosen(&switch("X", "DMZ"), &none), Ok(Connection::Off));
+        assert_eq!(chosen(&switch("X", ""), &none), Ok(Connection::Off), "no name is no name");
+        let choices = NetworkMapping {
+            choices: vec![("DMZ".into(), "b2".into()), ("A1".into(), "Nowhere".into())],
+            disconnect: false,
+        };
+        assert_eq!(chosen(&switch("X", "DMZ"), &choices), Ok(Connection::To(&here[1])));
+        chosen(&switch("A1", "LAN"), &choices).expect_err("no such switch here");
+        let rest = NetworkMapping {
+            choices: vec![("*".into(), "LAN".into()), ("DMZ".into(), "B2".into())],
+            disconnect: false,
+        };
+        assert_eq!(chosen(&switch("X", "Storage"), &rest), Ok(Connection::To(&here[0])));
+        assert_eq!(chosen(&switch("X", "DMZ"), &rest), Ok(Connection::To(&here[1])));
+        let off = NetworkMapping { disconnect: true, ..NetworkMapping::default() };
+        assert_eq!(chosen(&switch("A1", "LAN"), &off), Ok(Connection::Off));
+    }
+
+    #[test]
+    fn a_copy_beside_its_original_is_not_connected_with_the_address_of_the_original() {
+        let port = Object::new(PORT, "p")
+            .with("ResourceSubType", "Microsoft:Hyper-V:Synthetic Ethernet Port")
+            .with("InstanceID", r"Microsoft:VM\NIC")
+            .with("ElementName", "LAN")
+            .with("Address", "00155D000001")
+            .with("StaticMacAddress", true);
+        let switch = Switch { id: "A1".into(), name: "LAN".into() };
+        let connection = Object::new(CONNECTION, "c")
+            .with("InstanceID", r"Microsoft:VM\NIC\C")
+            .with("HostResource", vec![switch_path(&switch.id)]);
+        let parts = [port, connection];
+        let new = NewVm::default();
+        let changed = |beside| {
+            let mut adjustments = Vec::new();
+            let out =
+                connections(&parts, std::slice::from_ref(&switch), &new, beside, &mut adjustments);
+            (out.expect("connected").len(), adjustments.join(" "))
+        };
+        assert_eq!(changed(false), (0, String::new()), "the original is gone");
+        let (count, reported) = changed(true);
+        assert!(count == 1 && reported.contains("00155D000001 of the original"), "{reported}");
+    }
+}
