@@ -12,18 +12,19 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
 use serde::Deserialize;
 
-use crate::alarms::notify::Pace;
+use crate::config::pace::Pace;
 use crate::outgoing::Proxy;
 
 mod alerts;
 mod console;
-mod proxy;
+pub(crate) mod pace;
 
 pub use alerts::{AlertsConfig, Encryption, Form, MailConfig, OAuthConfig, WebhookConfig};
 pub use console::{ConsoleConfig, OpenIdConfig, PORT as CONSOLE_PORT};
 pub use outrider_control::settings::{LeaseConfig, RetentionConfig, StorageConfig};
 pub use outrider_raft::space::SpaceConfig;
-pub use proxy::ProxyConfig;
+
+pub use crate::outgoing::ProxyConfig;
 
 /// The contents of `coordinator.toml`.
 #[derive(Debug, Clone, Deserialize)]

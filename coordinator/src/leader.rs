@@ -34,8 +34,8 @@ pub use self::queries::Outlook;
 pub(crate) use self::runner::Runner;
 pub(crate) use self::term::Downlink;
 use self::term::Term;
-use crate::acting::{describe, out_of_scope, with_audit_entry};
-use crate::keys::KeyRing;
+use crate::access::actor::{describe, out_of_scope, with_audit_entry};
+use crate::identity::keys::KeyRing;
 use crate::metrics::Metrics;
 
 /// Events of agents that wait for a decision. When the queue is full, the agents' streams are not read.

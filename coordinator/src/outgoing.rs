@@ -10,16 +10,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, Response, StatusCode, header};
+pub use error::OutgoingError;
 use outrider_process::net::http::{self, HttpError};
+pub use proxy::Proxy;
 use rustls::RootCertStore;
+pub use stream::Stream;
 use tokio::net::TcpStream;
+pub use trust::Trust;
 use url::Url;
 
-use crate::config::ProxyConfig;
-pub use error::OutgoingError;
-pub use proxy::Proxy;
-pub use stream::Stream;
-pub use trust::Trust;
+pub use self::proxy::ProxyConfig;
 
 /// Longest response, bytes.
 const MAX_RESPONSE: usize = 1 << 20;

@@ -4,10 +4,11 @@
 mod bare;
 pub(crate) mod points;
 mod rebuild;
-mod returning;
 mod search;
+mod unlisted_points;
 
-pub use crate::keys::open_keys;
 pub use rebuild::{Forced, RebuildError, Rebuilt, check, force_new, rebuild};
-pub(crate) use returning::Returning;
 pub use search::{Found, RecoveryError, Search};
+pub(crate) use unlisted_points::Returning;
+
+pub use crate::identity::keys::open_keys;

@@ -41,7 +41,7 @@ pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> Done 
     };
     let findings = match role {
         ProcessRole::Coordinator => {
-            outrider_coordinator::doctor::examine(&load_as_service(role, &file)?).await
+            outrider_coordinator::process::doctor::examine(&load_as_service(role, &file)?).await
         }
         ProcessRole::Storage => {
             outrider_storage::doctor::examine(&load_as_service(role, &file)?).await

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::rpc::{agent_down, storage_down};
+use outrider_state::Change;
 
 use crate::events::Event;
 use crate::ids::SessionId;
-use outrider_state::Change;
 
 /// One effect of a decision.
 ///

@@ -5,11 +5,12 @@
 //! session gets no layout, no ticket key and no order to remove anything. So such a leader cannot harm
 //! what the node holds.
 
+use outrider_state::State;
+
 use crate::alarm::{Alarm, Code};
 use crate::context::Context;
 use crate::sessions::SessionController;
 use crate::state_backups::Objection;
-use outrider_state::State;
 
 /// Whether the state has had a layout.
 pub fn has_begun(state: &State) -> bool {

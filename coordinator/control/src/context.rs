@@ -4,12 +4,12 @@ use outrider_proto::ids::DomainId;
 use outrider_proto::removal::Removal;
 use outrider_proto::rpc;
 use outrider_proto::ticket::Ticket;
+use outrider_state::State;
 
 use crate::ids::IdSource;
 use crate::settings::Settings;
 use crate::state_backups::StateBackupController;
 use crate::time::Now;
-use outrider_state::State;
 
 /// The inputs of a decision, apart from the controllers' own memory.
 #[derive(Clone, Copy)]

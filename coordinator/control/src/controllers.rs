@@ -8,6 +8,9 @@ mod tests;
 
 use std::time::Duration;
 
+pub use feedback::{Feedback, ScanResult, scan};
+use outrider_state::levels;
+
 use crate::action::Action;
 use crate::clocks::ClockController;
 use crate::context::Context;
@@ -26,9 +29,6 @@ use crate::test_restores::TestRestoreController;
 use crate::time::Now;
 use crate::verification::{self, VerificationController};
 use crate::{admission, pruning};
-use outrider_state::levels;
-
-pub use feedback::{Feedback, ScanResult, scan};
 
 /// What a member knows only while it leads. None of it is replicated: agents and storage nodes attach
 /// to the next leader, and report everything again.

@@ -9,18 +9,19 @@ mod absence;
 mod clones;
 pub(crate) mod controller;
 pub(crate) mod messages;
+mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::events::{Event, Instance, Searched};
-use absence::Absence;
-use absence::MOST_SOUGHT;
+use absence::{Absence, MOST_SOUGHT};
 use clones::Clones;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_state::inventory::images::Images;
-use outrider_state::inventory::vms::{Sighting, Traits, Vm, is_placed, is_primary};
+use outrider_state::inventory::vms::{Sighting, Traits, Vm};
 use outrider_state::{Change, State, levels};
+
+use crate::events::{Event, Instance, Searched};
 
 /// What agents reported to this leader.
 #[derive(Debug, Default)]
@@ -432,124 +433,6 @@ impl Follow {
             self.decide(&key, state, changes);
         }
     }
-
-    /// VMs outside of clusters that run on several hosts, with these hosts.
-    pub fn twice(&self) -> Vec<(VmKey, Vec<String>)> {
-        // Nearly all VMs run once, and the leader asks at each of its steps.
-        let all = self.vms.iter().filter(|(key, reports)| reports.by.len() > 1 && is_placed(key));
-        let twice = all.filter_map(|(key, _)| {
-            let claims =
-                self.claims(key).filter(|(_, report)| !report.clustered && !report.stopped);
-            let mut heard = claims.map(|(host, _)| host).filter(|host| self.heard.contains(*host));
-            let (first, second) = (heard.next()?, heard.next()?);
-            let hosts = [first, second].into_iter().chain(heard).map(str::to_owned);
-            Some((key.clone(), hosts.collect()))
-        });
-        twice.collect()
-    }
-
-    fn claims(&self, key: &VmKey) -> impl Iterator<Item = (&str, &Report)> {
-        self.vms
-            .get(key)
-            .into_iter()
-            .flat_map(|reports| reports.by.iter().filter(|(_, report)| !reports.gives_way(report)))
-            .filter(|(host, report)| report.claims(host))
-            .map(|(host, report)| (host.as_str(), report))
-    }
-
-    fn renew_claim(&mut self, key: &VmKey, host: &str) {
-        self.clock += 1;
-        let clock = self.clock;
-        if let Some(report) = self.vms.get_mut(key).and_then(|r| r.by.get_mut(host)) {
-            if report.claims(host) {
-                report.since.get_or_insert(clock);
-            } else {
-                report.since = None;
-            }
-        }
-    }
-
-    fn decide(&self, key: &VmKey, state: &State, changes: &mut Vec<Change>) {
-        self.decide_without(key, None, state, changes);
-    }
-
-    /// Decides as if `dead` were marked down already: the change that does so is proposed together
-    /// with this decision.
-    fn decide_without(
-        &self,
-        key: &VmKey,
-        dead: Option<&str>,
-        state: &State,
-        changes: &mut Vec<Change>,
-    ) {
-        if !is_placed(key) {
-            return;
-        }
-        let known = state.vms.get(key);
-        let claims = self.claims(key).filter(|(host, _)| !is_copy(known, host));
-        let Some((newest, report)) = claims.max_by_key(|(host, report)| (report.since, *host))
-        else {
-            return;
-        };
-        if is_primary(key)
-            && known.is_none_or(|vm| vm.host.is_none())
-            && let Some(original) = original_elsewhere(key, dead, state)
-        {
-            if !known.is_some_and(|vm| vm.duplicate) {
-                tracing::info!(vm = %key, of = %original, "a duplicate is shown, not followed");
-                changes.push(Change::VmDuplicate { vm: key.clone(), duplicate: true });
-            }
-            return;
-        }
-        let place = |host: &str| Change::VmPlaced { vm: key.clone(), host: host.to_owned() };
-        let Some(current) = known.and_then(|vm| vm.host.as_deref()) else {
-            changes.push(place(newest));
-            return;
-        };
-        let holds = self.claims(key).any(|(host, _)| host == current);
-        let current_is_silent =
-            self.silent.contains(current) && !self.clusters.contains(&key.realm);
-        if newest == current || !report.clustered && holds && !current_is_silent {
-            if known.is_some_and(|vm| vm.gone_since_ms.is_some()) {
-                changes.push(place(current));
-            }
-            return;
-        }
-        let current_is_down =
-            dead == Some(current) || state.hosts.get(current).is_some_and(|h| !h.up);
-        let current_said_gone = known.is_some_and(|vm| vm.gone_since_ms.is_some())
-            || self.heard.contains(current) && !self.instance_at(key, current);
-        // In a cluster the database has agreed already. Elsewhere the old host must have released
-        // the VM.
-        if report.clustered || current_is_down || current_said_gone {
-            changes.push(place(newest));
-        } else if current_is_silent {
-            // It is unknown whether the host crashed, so its last change tracking data must be
-            // verified before use.
-            changes.push(Change::TrackingUnproven { vm: key.clone() });
-            changes.push(place(newest));
-        }
-    }
-
-    fn instance_at(&self, key: &VmKey, host: &str) -> bool {
-        self.vms.get(key).is_some_and(|r| {
-            r.by.get(host).is_some_and(|report| report.realized && !r.gives_way(report))
-        })
-    }
-
-    /// The original VM is gone, so a duplicate in another realm takes its place.
-    fn release_duplicates(&self, gone: &VmKey, state: &State, changes: &mut Vec<Change>) {
-        // Replicas have no duplicates.
-        if !is_primary(gone) {
-            return;
-        }
-        for (key, _) in state.elsewhere(gone).filter(|(_, vm)| vm.duplicate) {
-            if let Some((host, _)) = self.claims(&key).max_by_key(|(host, r)| (r.since, *host)) {
-                changes.push(Change::VmPlaced { vm: key.clone(), host: host.to_owned() });
-                return;
-            }
-        }
-    }
 }
 
 /// Whether a host that otherwise lists only running VMs has this one defined, and it is off.
@@ -575,17 +458,6 @@ fn copy_ended(vm: &VmKey, host: &str) -> Change {
 fn roles(key: &VmKey) -> impl Iterator<Item = VmKey> + '_ {
     let all = [VmRole::Primary, VmRole::Replica, VmRole::TestReplica];
     all.into_iter().map(|role| VmKey { role, ..key.clone() })
-}
-
-/// A VM in another realm with this GUID that is placed on a live host.
-fn original_elsewhere(key: &VmKey, dead: Option<&str>, state: &State) -> Option<VmKey> {
-    let alive =
-        |host: &String| dead != Some(host.as_str()) && state.hosts.get(host).is_none_or(|h| h.up);
-    let mut others = state.elsewhere(key);
-    let original = others.find(|(_, vm)| {
-        !vm.duplicate && vm.gone_since_ms.is_none() && vm.host.as_ref().is_some_and(alive)
-    });
-    original.map(|(other, _)| other)
 }
 
 #[cfg(test)]

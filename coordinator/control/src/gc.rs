@@ -26,7 +26,13 @@ use std::time::Duration;
 
 use outrider_proto::ids::{GroupId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::root::Root;
-use outrider_proto::rpc::{self, CollectionStep, storage_down::What};
+use outrider_proto::rpc::storage_down::What;
+use outrider_proto::rpc::{self, CollectionStep};
+use outrider_state::jobs::{Job, Work};
+use outrider_state::points::imports::ImportChange;
+use outrider_state::{Change, State, levels};
+pub use stages::interval;
+pub use status::{group_space, point_counts};
 
 use self::payload::GcPayload;
 use self::stages::{GcStage, Transition};
@@ -35,13 +41,6 @@ use crate::admission;
 use crate::context::Context;
 use crate::progress::ProgressTracker;
 use crate::sessions::{PerSession, SessionController, StorageSession};
-use outrider_state::jobs::{Job, Work};
-use outrider_state::levels;
-use outrider_state::points::imports::ImportChange;
-use outrider_state::{Change, State};
-
-pub use stages::interval;
-pub use status::{group_space, point_counts};
 
 /// Lowest protocol version of storage nodes that collect garbage safely.
 const MIN_VERSION: u32 = 1;

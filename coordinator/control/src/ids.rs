@@ -1,7 +1,6 @@
 //! Identifiers of sessions, and the source of new identifiers.
 
 use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
-
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{NewJob, Work};
 

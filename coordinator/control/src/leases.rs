@@ -10,16 +10,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
-use outrider_proto::rpc::{self, agent_down::What};
+use outrider_proto::rpc::agent_down::What;
+use outrider_proto::rpc::{self};
 use outrider_proto::ticket::is_due;
+use outrider_state::jobs::Job;
+use outrider_state::{Change, Outcome, State};
 
 use self::deadlines::{LeaseDeadlines, LeaseId};
 use crate::action::{Action, Counter, FollowUp};
 use crate::context::Context;
 use crate::ids::SessionId;
 use crate::sessions::{AgentSession, PerSession, SessionController};
-use outrider_state::jobs::Job;
-use outrider_state::{Change, Outcome, State};
 
 #[derive(Debug)]
 pub(crate) struct LeaseController {

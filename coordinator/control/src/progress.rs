@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
+use outrider_state::State;
+use outrider_state::facts::Stats;
 
 use crate::action::Action;
 use crate::context::Context;
-use outrider_state::State;
-use outrider_state::facts::Stats;
 
 /// Progress of a running job.
 #[derive(Debug, Clone, Default)]

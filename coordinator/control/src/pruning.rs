@@ -1,9 +1,10 @@
 //! Removes ended jobs and other outdated entries from the state, in small batches.
 
-use crate::action::{Action, FollowUp, Scan};
-use crate::context::Context;
 use outrider_state::Change;
 use outrider_state::pruning::Prune;
+
+use crate::action::{Action, FollowUp, Scan};
+use crate::context::Context;
 
 /// Searches for the next batch, unless jobs are kept forever.
 pub(crate) fn search(cx: &Context<'_>) -> Vec<Action> {

@@ -13,7 +13,10 @@ use std::time::Duration;
 
 use outrider_proto::ids::PointId;
 use outrider_proto::removal::Removal;
-use outrider_proto::rpc::{self, storage_down::What};
+use outrider_proto::rpc::storage_down::What;
+use outrider_proto::rpc::{self};
+use outrider_state::Change;
+use outrider_state::retention::{KeepingChange, Mode, RETENTION};
 
 use self::locks::LockController;
 use crate::action::{Action, FollowUp, Scan};
@@ -21,8 +24,6 @@ use crate::alarm::Alarm;
 use crate::context::Context;
 use crate::sessions::SessionController;
 use crate::time::{Now, millis};
-use outrider_state::Change;
-use outrider_state::retention::{KeepingChange, Mode, RETENTION};
 
 /// Maximum number of points in one command, and of removal records in one message.
 const MAX_BATCH: usize = 500;

@@ -15,7 +15,6 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::settings::Limits;
 use backup_window::{Closed, Gates};
 use futile::Futile;
 use load::Load;
@@ -26,6 +25,8 @@ use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, RestoreKind, Stage, Work};
 use queue::{Passed, Queue};
 use runs::Runs;
+
+use crate::settings::Limits;
 
 /// What only the leader knows.
 #[derive(Debug, Clone, Default)]

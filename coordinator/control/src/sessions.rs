@@ -11,21 +11,20 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use announcements::wire_layout;
+pub use certificates::expiry_alarm;
+pub use identity::Claimant;
 use outrider_process::identity::Validity;
 use outrider_proto::ids::NodeIncarnation;
 use outrider_proto::layout::StorageNode;
 use outrider_proto::rpc;
+pub(crate) use per_session::PerSession;
 
 use crate::action::Action;
 use crate::context::Context;
 use crate::events::Event;
 use crate::ids::SessionId;
 use crate::time::Now;
-
-pub use announcements::wire_layout;
-pub use certificates::expiry_alarm;
-pub use identity::Claimant;
-pub(crate) use per_session::PerSession;
 
 /// The attached agents and storage nodes.
 #[derive(Debug, Default)]

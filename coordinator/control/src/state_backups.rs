@@ -19,19 +19,17 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use objection::Objection;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::state_backup::StateBackupName;
+use outrider_state::access::keys::Keys;
+use outrider_state::coordinators::state_backups::Position;
+use outrider_state::coordinators::takeover::Missed;
+use outrider_state::{State, levels};
 
 use self::holdings::{Holdings, keys_digest};
 use crate::alarm::{Alarm, Code};
 use crate::time::Now;
-use outrider_state::State;
-use outrider_state::access::keys::Keys;
-use outrider_state::coordinators::state_backups::Position;
-use outrider_state::coordinators::takeover::Missed;
-use outrider_state::levels;
-
-pub use objection::Objection;
 
 /// Regular backups take at most one part in this many of the time.
 const TIME_SHARE: u32 = 20;

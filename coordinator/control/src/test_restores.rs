@@ -5,6 +5,9 @@ pub mod due;
 use std::time::Duration;
 
 use outrider_proto::ids::{ChunkId, GroupId, PointId, VmKey};
+use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use outrider_state::points::test_restores::{TestRestore, test_vm_name};
+use outrider_state::{Change, levels};
 
 use self::due::Due;
 use crate::action::Action;
@@ -12,10 +15,6 @@ use crate::context::Context;
 use crate::ids::IdSource;
 use crate::protection::Overview;
 use crate::schedule::Live;
-use outrider_state::Change;
-use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
-use outrider_state::levels;
-use outrider_state::points::test_restores::{TestRestore, test_vm_name};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a VM may take to boot. The result is not urgent, and the host may be busy.

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use outrider_proto::ids::{JobId, PointId};
-use outrider_proto::rpc::{self, storage_down::What};
+use outrider_proto::rpc::storage_down::What;
+use outrider_proto::rpc::{self};
+use outrider_state::{Change, State};
 
 use crate::action::{Action, Scan};
 use crate::context::Context;
 use crate::sessions::{PerSession, SessionController, StorageSession};
 use crate::time::Now;
-use outrider_state::{Change, State};
 
 /// A verification is dropped if no operator has asked for its result for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

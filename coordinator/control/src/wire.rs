@@ -9,8 +9,7 @@ use outrider_state::inventory::vms::{Sighting, Traits};
 use outrider_state::jobs::CommandRun;
 use outrider_state::jobs::cleanup::{Duty, DutyState};
 
-use crate::events::Hints;
-use crate::events::Instance;
+use crate::events::{Hints, Instance};
 
 /// Parses the job and the lease that nearly every call of an agent names.
 pub fn held(

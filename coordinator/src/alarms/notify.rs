@@ -7,7 +7,6 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `news` | determines which alarms a receiver has not been sent yet, and writes the text; pure |
-//! | `pace` | decides when: at once, together, after the quiet hours, or as a regular report; pure |
 //! | `receiver` | the receivers: each mail address and each webhook |
 //! | `restores` | reports restores that have ended |
 //! | `mail`, `webhook` | deliver the notifications |
@@ -16,7 +15,6 @@
 mod failures;
 mod mail;
 mod news;
-mod pace;
 mod receiver;
 mod restores;
 mod webhook;
@@ -27,16 +25,17 @@ use std::time::Duration;
 use news::{Coverage, Message, Standing};
 use outrider_control::alarm::{Alarm, Code};
 use outrider_process::runtime::backoff::Backoff;
-use outrider_state::Change;
+use outrider_proto::rpc;
 use outrider_state::coordinators::notifications::Sent;
-use outrider_state::jobs::Jobs;
-pub(crate) use pace::Pace;
+use outrider_state::jobs::{Job, Jobs};
+use outrider_state::{Change, State};
 pub use receiver::all as receivers;
 use receiver::{NotSent, Receiver};
 use tokio_util::sync::CancellationToken;
 
+use crate::config::pace::Pace;
 use crate::config::{AlertsConfig, ProxyConfig};
-use crate::leader::Leader;
+use crate::leader::{Leader, Outlook};
 
 /// Interval between two checks of the alarms.
 const LOOK: Duration = Duration::from_secs(2);
@@ -51,6 +50,8 @@ pub(crate) struct Alerts {
     pub(crate) leader: Arc<Leader>,
     pub(crate) config: AlertsConfig,
     pub(crate) proxy: ProxyConfig,
+    /// Describes a job as the API does.
+    pub(crate) describe_job: fn(&State, &Outlook, &Job) -> rpc::Job,
 }
 
 struct Line {

@@ -5,6 +5,8 @@ mod stream;
 use std::future::Future;
 use std::sync::Arc;
 
+use outrider_control::clocks::taken_ms;
+use outrider_control::verification::sample_point_of;
 use outrider_control::{schedule, wire};
 use outrider_process::identity::PeerName;
 use outrider_process::runtime::tasks::TaskSpawner;
@@ -26,10 +28,8 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
 use super::departures;
-use crate::commit;
 use crate::leader::Leader;
-use outrider_control::clocks::taken_ms;
-use outrider_control::verification::sample_point_of;
+use crate::points::commit;
 
 pub(crate) struct AgentService {
     leader: Arc<Leader>,

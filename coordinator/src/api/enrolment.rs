@@ -23,7 +23,7 @@ use rustls::pki_types::pem::PemObject;
 use tonic::{Request, Response, Status};
 
 use super::guard::Shown;
-use crate::enrolment::{Enroller, SignError};
+use crate::identity::enrolment::{Enroller, SignError};
 use crate::leader::Leader;
 
 /// Largest request of a joining machine, bytes.

@@ -38,7 +38,8 @@ use tonic::{Request, Response, Status};
 pub use view::job as job_view;
 
 use super::{departures, guard, members};
-use crate::acting::{noted, scope};
+use crate::access::actor::noted;
+use crate::access::actor::scope;
 use crate::leader::Leader;
 
 /// The group of this name or id.

@@ -9,7 +9,7 @@ use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
 
-use crate::keys::KeyRing;
+use crate::identity::keys::KeyRing;
 
 pub(crate) struct RandomIds;
 

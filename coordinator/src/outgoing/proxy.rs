@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, StatusCode, header};
@@ -12,10 +13,23 @@ use hyper_util::rt::TokioIo;
 use ipnet::IpNet;
 use outrider_process::net::http::HttpError;
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
 use url::{Position, Url};
 
 use super::{OutgoingError, Stream, Trust, connect, host_of, is_loopback, read_secret};
-use crate::config::ProxyConfig;
+
+/// `[proxy]`: the HTTP proxy for webhooks, token endpoints and the identity provider.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ProxyConfig {
+    /// `http://[USER[:PASSWORD]@]HOST:PORT` or `https://...`; empty: no proxy. Defaults to
+    /// `HTTPS_PROXY` or `HTTP_PROXY`, by the scheme of the call.
+    pub url: Option<String>,
+    /// File with the password of the user in the URL.
+    pub password_file: Option<PathBuf>,
+    /// Domains, addresses and subnets that are reached directly. Defaults to `NO_PROXY`.
+    pub no_proxy: Option<Vec<String>>,
+}
 
 /// A proxy with its credentials.
 pub struct Proxy {

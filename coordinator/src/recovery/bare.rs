@@ -4,12 +4,12 @@
 //! chunk.
 
 use outrider_control::settings::StorageConfig;
+use outrider_control::state_backups::holdings::Holdings;
 use outrider_proto::layout::StorageNode;
 use outrider_state::State;
 use outrider_state::storage::Slots;
 
 use crate::state_backups::nodes::Nodes;
-use outrider_control::state_backups::holdings::Holdings;
 
 /// A state with the keys and the nodes that answer, and a layout for reading. `None` if there is no
 /// key record.

@@ -17,8 +17,8 @@ use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
 use outrider_state::points::Point;
 use outrider_storage_client::{ClientError, JobStore};
 
-use crate::keys::{KeyRing, KeysError};
-use crate::replica_count::{CountError, count};
+use crate::identity::keys::{KeyRing, KeysError};
+use crate::points::replica_count::{CountError, count};
 
 /// Why a root record is not accepted as a recovery point.
 #[derive(Debug, thiserror::Error)]

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use outrider_control::state_backups::history::{Verdict, includes, judge, rank};
+use outrider_control::state_backups::holdings::Holdings;
 use outrider_process::causes::with_causes;
 use outrider_process::identity::Identity;
 use outrider_process::secret::kit::RecoveryKit;
@@ -25,16 +27,9 @@ use tokio::sync::watch;
 
 use super::bare;
 use super::points::{NotAPoint, RootKeys, from_root};
-use crate::keys::{KeyRing, KeysError};
-use crate::state_backups::nodes::Nodes;
-use crate::state_backups::nodes::Roots;
-use crate::state_backups::nodes::nameless;
+use crate::identity::keys::{KeyRing, KeysError};
+use crate::state_backups::nodes::{Nodes, Roots, nameless};
 use crate::state_backups::seal::CopySealer;
-use outrider_control::state_backups::history::Verdict;
-use outrider_control::state_backups::history::includes;
-use outrider_control::state_backups::history::judge;
-use outrider_control::state_backups::history::rank;
-use outrider_control::state_backups::holdings::Holdings;
 
 /// How long connections may take to close.
 const GRACE: std::time::Duration = std::time::Duration::from_secs(2);

@@ -200,7 +200,7 @@ mod tests {
     use outrider_process::secret::{Secret, SecretBytes};
 
     use super::*;
-    use crate::keys;
+    use crate::identity::keys;
 
     #[test]
     fn golden_heads_of_state_backups_keep_every_field() {

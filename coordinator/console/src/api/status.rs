@@ -7,7 +7,7 @@ use outrider_api::status::{
 };
 use outrider_control::alarm::Code;
 use outrider_control::protection::{Condition, Summary};
-use outrider_coordinator::acting::scope;
+use outrider_coordinator::access::actor::scope;
 use outrider_coordinator::alarms::notify;
 use outrider_coordinator::api::operator::VisibleState;
 use outrider_proto::ids::VmKey;

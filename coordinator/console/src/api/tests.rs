@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use axum::http::Method;
-use outrider_coordinator::scope::Scope;
+use outrider_coordinator::access::scope::Scope;
 use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;
 

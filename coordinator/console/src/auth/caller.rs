@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::{HeaderMap, header};
-use outrider_coordinator::scope::Scope;
+use outrider_coordinator::access::scope::Scope;
 use outrider_process::secret::Secret;
 use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;

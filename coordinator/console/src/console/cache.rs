@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use axum::body::{Bytes, to_bytes};
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use outrider_coordinator::scope::Scope;
+use outrider_coordinator::access::scope::Scope;
 use outrider_proto::error_code::INTERNAL;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;

@@ -8,7 +8,7 @@ use axum::extract::{FromRequestParts, RawPathParams, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
-use outrider_coordinator::acting::{Actor, acting};
+use outrider_coordinator::access::actor::{Actor, acting};
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
 
 use super::call::Call;

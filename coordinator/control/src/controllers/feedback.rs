@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use outrider_proto::ids::{LayoutEpoch, PointId};
 use outrider_proto::rpc;
+use outrider_state::pruning::{Prune, outdated};
+use outrider_state::retention::locks::Lock;
+use outrider_state::{Outcome, State};
 
 use super::{Controllers, only_if};
 use crate::action::{Action, Counter, FollowUp, Scan};
@@ -15,9 +18,6 @@ use crate::gc::payload::{GcPayload, payload};
 use crate::layout::controller::was_applied;
 use crate::protection::Overview;
 use crate::{alarm_rules, leases, pruning, retention, test_restores, verification};
-use outrider_state::pruning::{Prune, outdated};
-use outrider_state::retention::locks::Lock;
-use outrider_state::{Outcome, State};
 
 /// The result of an action.
 #[derive(Debug)]

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_proto::ids::{VmGuid, VmKey};
-use outrider_proto::rpc::{self, agent_down::What};
+use outrider_proto::rpc::agent_down::What;
+use outrider_proto::rpc::{self};
+use outrider_state::{Change, State, levels};
 
 use super::{Follow, MOST_SOUGHT};
 use crate::action::{Action, FollowUp};
@@ -13,8 +15,6 @@ use crate::context::Context;
 use crate::events::Event;
 use crate::sessions::SessionController;
 use crate::time::Now;
-use outrider_state::levels;
-use outrider_state::{Change, State};
 
 /// A migration may show a VM on both hosts for this long.
 const MAX_MIGRATION_OVERLAP: Duration = Duration::from_secs(60);
@@ -156,8 +156,9 @@ fn clones_without_original(state: &State) -> impl Iterator<Item = Alarm> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use outrider_state::testing::World;
+
+    use super::*;
 
     #[test]
     fn a_clone_is_recorded_once_and_is_an_alarm_while_its_original_is_off() {

@@ -3,10 +3,10 @@
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::{self, FieldError, required};
 use outrider_proto::rpc::{self, vm_change};
+use outrider_state::points::test_restores::is_test_vm;
 
 use crate::events::{Event, Instance};
 use crate::wire;
-use outrider_state::points::test_restores::is_test_vm;
 
 /// The agent that sent a message. It may report only on its own realm.
 #[derive(Debug, Clone, Copy)]

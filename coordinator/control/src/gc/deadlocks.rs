@@ -9,11 +9,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_state::Change;
+
 use super::{GcController, GcNode, GcStage};
 use crate::action::Action;
 use crate::context::Context;
 use crate::progress::ProgressTracker;
-use outrider_state::Change;
 
 /// How long a failing collection may hold up removals.
 const MAX_FAILING_TIME: Duration = Duration::from_secs(30);

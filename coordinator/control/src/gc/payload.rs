@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::capacity::Groups;
 use outrider_proto::ids::{GroupId, LayoutEpoch};
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, Claim, CollectionStep};
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::imports::job_of;
+
+use crate::capacity::Groups;
 
 /// Maximum number of damaged points in an order, which has to fit into one message. Storage nodes
 /// that know neither this entry nor the root record of a damaged point remove nothing.

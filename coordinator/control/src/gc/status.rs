@@ -6,6 +6,7 @@ use std::time::Duration;
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::GroupId;
 use outrider_proto::rpc;
+use outrider_state::State;
 
 use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
 use crate::alarm::{Alarm, Code};
@@ -14,7 +15,6 @@ use crate::context::Context;
 use crate::layout::repair;
 use crate::sessions::SessionController;
 use crate::time::{Now, millis};
-use outrider_state::State;
 
 /// A problem that lasts longer than this raises an alarm.
 const ALARM_DELAY: Duration = Duration::from_secs(3600);

@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
+use outrider_state::coordinators::takeover::{Missed, Takeover};
+use outrider_state::storage::desired_layout::LayoutChange;
+use outrider_state::{Change, Outcome, levels};
 
 use super::steps::{Report, Reports, next};
 use crate::action::{Action, FollowUp};
 use crate::admission;
 use crate::context::Context;
 use crate::sessions::{SessionController, StorageSession};
-use outrider_state::coordinators::takeover::{Missed, Takeover};
-use outrider_state::levels;
-use outrider_state::storage::desired_layout::LayoutChange;
-use outrider_state::{Change, Outcome};
 
 /// How long PGs that are ready wait for others. Each layout step makes running jobs repeat their
 /// latest requests, so several PGs share one step.

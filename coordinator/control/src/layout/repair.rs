@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::layout::steps::blocked;
 use outrider_proto::ids::PointId;
 use outrider_proto::shell::quote;
 use outrider_state::State;
@@ -16,6 +15,7 @@ use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, Code};
 use crate::context::Context;
+use crate::layout::steps::blocked;
 use crate::sessions::SessionController;
 use crate::time::millis;
 

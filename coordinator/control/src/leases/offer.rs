@@ -2,13 +2,13 @@
 
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
+use outrider_state::groups::Policy;
+use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
 
 use crate::context::Context;
 use crate::schedule::backup_window::Gates;
 use crate::schedule::churn;
 use crate::wire;
-use outrider_state::groups::Policy;
-use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
 
 /// Reads of this size reach a disk's full speed.
 const READ_BYTES: u32 = 4 << 20;

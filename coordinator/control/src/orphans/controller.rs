@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::{self, agent_down::What};
+use outrider_proto::rpc::agent_down::What;
+use outrider_proto::rpc::{self};
+use outrider_state::Change;
 
 use super::{VmLeftovers, Watch, from_message};
 use crate::action::Action;
@@ -13,7 +15,6 @@ use crate::events::{Event, Searched};
 use crate::ids::SessionId;
 use crate::sessions::{AgentSession, PerSession, SessionController};
 use crate::time::Now;
-use outrider_state::Change;
 
 /// Time limit for an answer. A host may have hundreds of VMs and a hypervisor under load.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);

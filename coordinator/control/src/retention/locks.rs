@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_proto::ids::PointId;
-use outrider_proto::rpc::{self, storage_down::What};
+use outrider_proto::rpc::storage_down::What;
+use outrider_proto::rpc::{self};
+use outrider_state::retention::KeepingChange;
+use outrider_state::retention::locks::Lock;
+use outrider_state::{State, levels};
 
 use super::ledger::LockLedger;
 use super::{MAX_BATCH, keep, next_scan};
@@ -18,10 +22,6 @@ use crate::context::Context;
 use crate::ids::SessionId;
 use crate::sessions::{PerSession, SessionController, StorageSession};
 use crate::time::Now;
-use outrider_state::State;
-use outrider_state::levels;
-use outrider_state::retention::KeepingChange;
-use outrider_state::retention::locks::Lock;
 
 /// How long a new leader waits for all storage nodes to list their locks before it judges points.
 pub const LOCK_READ_BACK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -123,11 +123,8 @@ mod tests {
     use outrider_state::{Change, Outcome};
 
     use super::*;
-    use crate::schedule::Decision;
-    use crate::schedule::Live;
-    use crate::schedule::Waits;
     use crate::schedule::tests::decide;
-    use crate::schedule::waits;
+    use crate::schedule::{Decision, Live, Waits, waits};
     use crate::settings::Limits;
     use crate::testing::backup;
 

@@ -4,15 +4,14 @@
 use std::collections::VecDeque;
 
 use outrider_proto::ids::{JobId, VmKey};
+use outrider_state::facts::BackupKind;
+use outrider_state::groups::calendar::Schedule;
+use outrider_state::jobs::{NewJob, Work};
+use outrider_state::{Change, Outcome, levels};
 
 use super::{Decision, Live, Planner, crash_check};
 use crate::action::{Action, Counter, FollowUp};
 use crate::context::Context;
-use outrider_state::facts::BackupKind;
-use outrider_state::groups::calendar::Schedule;
-use outrider_state::jobs::{NewJob, Work};
-use outrider_state::levels;
-use outrider_state::{Change, Outcome};
 
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleController {

@@ -7,8 +7,7 @@ use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
 
-use super::Live;
-use super::Waits;
+use super::{Live, Waits};
 use crate::settings::Limits;
 
 /// A volume and the cluster or host that it belongs to. Hosts may use the same name for different

@@ -3,12 +3,12 @@
 
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc::{self, agent_down, storage_down};
+use outrider_state::State;
 
 use super::SessionController;
 use crate::action::Action;
 use crate::context::Context;
 use crate::time::millis;
-use outrider_state::State;
 
 impl SessionController {
     /// Welcomes new agents, and sends the others a changed layout.

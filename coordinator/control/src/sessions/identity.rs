@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use outrider_proto::layout::StorageNode;
+use outrider_state::State;
 
 use super::SessionController;
 use crate::alarm::{Alarm, Code};
 use crate::context::Context;
 use crate::time::Now;
-use outrider_state::State;
 
 /// After a change of leader, processes that the state does not list wait this long, so that listed
 /// ones attach first.

@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::news::{Message, NAMED};
 use super::{Alerts, Line, until};
-use crate::api::operator::job_view;
 
 /// The code by which a receiver's `only` selects these messages.
 const CODE: &str = "restore-ended";
@@ -29,7 +28,7 @@ impl Alerts {
             job.work.kind().is_recovery()
                 && matches!(job.stage, Stage::Ended { at_ms, .. } if at_ms > since)
         });
-        let ended: Vec<_> = ended.map(|job| job_view(&state, &outlook, job)).collect();
+        let ended: Vec<_> = ended.map(|job| (self.describe_job)(&state, &outlook, job)).collect();
         if let Some(last) = ended.iter().map(|job| job.ended_unix_ms).max() {
             let message = message(&ended, &self.leader.settings().fabric.to_string());
             if !self.deliver(line, &message, until(record, last)).await {

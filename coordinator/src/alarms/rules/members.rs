@@ -1,10 +1,9 @@
 //! Alarms about the other coordinators, from this member's view of them. Pure.
 
 use outrider_control::alarm::{Alarm, Code};
+use outrider_control::clocks::ClockOffset;
 use outrider_process::config::ByteSize;
 use outrider_raft::peers::PeerView;
-
-use outrider_control::clocks::ClockOffset;
 
 /// Number of log entries that a member may lag behind. More than there are between two snapshots of
 /// a small state.

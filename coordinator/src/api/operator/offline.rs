@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::refusals::named;
 use super::{list_points, names, view};
-use crate::keys::wrapped;
+use crate::identity::keys::wrapped;
 use crate::leader::operator_ticket;
 use crate::recovery::Found;
 use outrider_control::sessions::wire_layout;

@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
-use crate::acting::scope;
+use crate::access::actor::scope;
 
 /// What one caller may see.
 pub struct VisibleState {

@@ -8,10 +8,10 @@ use outrider_api::access::{
     UserAnswer,
 };
 use outrider_api::general::Empty;
-use outrider_coordinator::acting::{Actor, acting};
+use outrider_coordinator::access::actor::{Actor, acting};
+use outrider_coordinator::access::passwords;
+use outrider_coordinator::access::scope::Scope;
 use outrider_coordinator::api::operator::access::users;
-use outrider_coordinator::passwords;
-use outrider_coordinator::scope::Scope;
 use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, LOGIN_RATE_LIMITED, NOT_LOGGED_IN};
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole::Viewer;

@@ -5,11 +5,8 @@ use std::time::Duration;
 
 use outrider_control::alarm::Alarm;
 use outrider_control::alarm_rules;
-use outrider_control::orphans::Chain;
-use outrider_control::orphans::Checkpoint;
-use outrider_control::orphans::Kind;
-use outrider_control::orphans::VmLeftovers;
-use outrider_control::orphans::Watch;
+use outrider_control::clocks::ClockOffset;
+use outrider_control::orphans::{Chain, Checkpoint, Kind, VmLeftovers, Watch};
 use outrider_control::protection::{Condition, Overview, flaws};
 use outrider_control::schedule::Live;
 use outrider_control::settings::Bounds;
@@ -25,10 +22,10 @@ use outrider_state::testing::{World, attempt, backed_up, test_restore};
 use outrider_state::{Change, Outcome};
 
 use crate::alarms;
+use crate::alarms::notify::LOOK;
 use crate::alarms::notify::news::Standing;
-use crate::alarms::notify::{LOOK, Pace};
 use crate::config::AlertsConfig;
-use outrider_control::clocks::ClockOffset;
+use crate::config::pace::Pace;
 
 pub(super) const HOUR: u64 = 3_600_000;
 pub(super) const DAY: u64 = 24 * HOUR;

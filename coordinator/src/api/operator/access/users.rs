@@ -14,10 +14,10 @@ use outrider_state::access::users::{PeopleChange, User};
 use outrider_state::{Change, Outcome, State};
 use tonic::{Request, Response, Status};
 
+use crate::access::passwords;
 use crate::api::guard;
 use crate::api::operator::group_named;
 use crate::leader::Leader;
-use crate::passwords;
 
 pub(crate) struct PeopleService {
     leader: Arc<Leader>,

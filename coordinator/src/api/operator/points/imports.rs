@@ -20,8 +20,12 @@ use tonic::{Request, Response, Status};
 
 use crate::api::operator::{OperatorService, no_keys, view};
 use crate::api::{MAX_MESSAGE, refused};
-use crate::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::leader::Leader;
+use crate::points::commit::claims;
+use crate::points::commit::committed;
+use crate::points::commit::judge;
+use crate::points::commit::receipts_lacking;
+use crate::points::commit::superseded;
 use crate::recovery::points::{RootKeys, from_records};
 use outrider_control::sessions::wire_layout;
 

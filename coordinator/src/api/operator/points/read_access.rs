@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names, no_keys, view};
 use crate::api::{proposal, refused};
-use crate::keys::wrapped;
+use crate::identity::keys::wrapped;
 use crate::leader::operator_ticket;
 use outrider_control::sessions::wire_layout;
 

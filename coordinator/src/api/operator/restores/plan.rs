@@ -136,7 +136,8 @@ fn obstacles(
             obstacles.push(format!(
                 "a VM named {name:?} is on host {host} already: choose another name, or restore in its place"
             ));
-        } else if !crate::acting::scope().shows(state.group_of(key).map(|(group, _)| group)) {
+        } else if !crate::access::actor::scope().shows(state.group_of(key).map(|(group, _)| group))
+        {
             obstacles.push(format!(
                 "VM {name:?} on host {host} is in none of your groups: choose another name or host"
             ));

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 use crate::leader::Leader;
-use crate::replica_count;
+use crate::points::replica_count;
 
 /// How long an answer waits for the new plan, which the leader makes right after the request.
 const PLANNED: Duration = Duration::from_secs(5);

@@ -31,13 +31,13 @@ impl Pace {
     }
 
     /// Whether news has to wait. `since_last`: time since the last message to the receiver.
-    pub(super) fn waits(&self, urgent: bool, now_ms: u64, since_last: Option<Duration>) -> bool {
+    pub(crate) fn waits(&self, urgent: bool, now_ms: u64, since_last: Option<Duration>) -> bool {
         let quiet = || self.quiet.as_ref().is_some_and(|hours| hours.is_open(now_ms));
         !urgent && (quiet() || since_last.is_some_and(|passed| passed < self.digest))
     }
 
     /// Whether a report is due after the last one.
-    pub(super) fn reports(&self, last_ms: u64, now_ms: u64) -> bool {
+    pub(crate) fn reports(&self, last_ms: u64, now_ms: u64) -> bool {
         let next = self.report.as_ref().and_then(|calendar| calendar.next(last_ms));
         next.is_some_and(|run| run.at_ms <= now_ms)
     }

@@ -13,8 +13,8 @@ use outrider_process::secret::kek::{KeyEncryptionKey, load_kek};
 use outrider_proto::role::Role;
 
 use crate::config::{CONSOLE_PORT, Config};
-use crate::folder::{self, Owner};
-use crate::run::RENEWED;
+use crate::process::data_folder::Owner;
+use crate::process::{RENEWED, data_folder};
 
 /// A sync that takes longer than this is reported as slow, because every change waits for a sync on
 /// more than half of the coordinators (docs/operations/sizing.md).
@@ -86,7 +86,7 @@ fn enrolment(config: &Config, kek: &KeyEncryptionKey) -> Finding {
 
 fn data_folder(config: &Config, owner: &Owner) -> Finding {
     let dir = &config.data_dir;
-    match folder::owner(dir, owner) {
+    match data_folder::owner(dir, owner) {
         Ok(_) => doctor::folder("data_dir", dir, config.space.reserve.as_u64()),
         Err(error) => {
             let what = format!("data_dir {}", dir.display());

@@ -23,7 +23,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
-use crate::scope::Scope;
+use crate::access::scope::Scope;
 
 tokio::task_local! {
     static ACTOR: Actor;

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::points::{RootKeys, from_root};
-use crate::keys::KeyRing;
+use crate::identity::keys::KeyRing;
 use crate::leader::Leader;
 use crate::state_backups::nodes::{Nodes, Roots};
 

@@ -1,145 +1,57 @@
 //! Runs a coordinator process from startup to shutdown.
 
-use std::path::{Path, PathBuf};
+pub(crate) mod data_folder;
+pub mod doctor;
+mod error;
+mod first_keys;
+mod listeners;
+mod server;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::settings::Limits;
-use outrider_process::config::ByteSize;
-use outrider_process::identity::enrolment::{EnrolmentError, SealedEnrolment};
+use outrider_control::settings::{Limits, Settings};
+use outrider_process::identity::Identity;
+use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::identity::renewal::keep_fresh_by;
-use outrider_process::identity::{Identity, IdentityError};
-use outrider_process::io::fs::{self, DirLock, FsError};
+use outrider_process::io::fs::{self, DirLock};
 use outrider_process::net::ports::{self, BindError, Ready};
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_process::runtime::tasks::{TaskGroup, TaskSpawner};
-use outrider_process::secret::kek::{KekError, KeyEncryptionKey, load_kek};
+use outrider_process::secret::kek::load_kek;
 use outrider_process::telemetry::metrics::Metrics as ProcessMetrics;
 use outrider_process::telemetry::observability::{self, Readiness};
-use outrider_raft::space::{Space, SpaceError};
-use outrider_raft::{
-    Member, RaftService, RaftStoreError, RaftTimes, Setup, StartError, Store, settle,
-};
-use outrider_state::Change;
+use outrider_raft::space::Space;
+use outrider_raft::{Member, RaftTimes, Setup, StartError, Store, settle};
 use outrider_state::access::enrolment::Authority;
 use outrider_storage_client::quic::QuicTransport;
-use outrider_storage_client::{ClientRole, Limits as ClientLimits, TransportError};
+use outrider_storage_client::{ClientRole, Limits as ClientLimits};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
-use tonic::transport::Server;
 
-use crate::acting::ByCertificate;
+use self::data_folder::Owner;
+pub use self::error::CoordinatorError;
+use self::error::cannot_write;
+use self::first_keys::hold_keys;
+use self::server::serve;
 use crate::alarms::monitor;
 use crate::alarms::notify::Alerts;
-use crate::api::agent::AgentService;
-use crate::api::enrolment::{CertificatesService, EnrolmentService};
-use crate::api::guard::guard;
-use crate::api::operator::OperatorService;
-use crate::api::operator::access::users::PeopleService;
-use crate::api::storage::StorageService;
-use crate::config::{Config, ConfigConflict};
-use crate::enrolment::Enroller;
-use crate::folder::{self, FolderError, Owner};
-use crate::frontend::{Frontend, FrontendContext, FrontendError, RunningFrontend};
-use crate::keys::{self, KeyRing, KeysError};
+use crate::config::Config;
+use crate::frontend::{Frontend, FrontendContext, RunningFrontend};
+use crate::identity::enrolment::Enroller;
+use crate::identity::keys::KeyRing;
 use crate::leader::Leader;
-use crate::listeners;
 use crate::metrics::Metrics;
 use crate::recovery::Returning;
 use crate::state_backups::seal::CopySealer;
 use crate::state_backups::writer::StateBackupWriter;
-use outrider_control::settings::Settings;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.
 pub(crate) const RENEWED: &str = "certificate";
 /// How long tasks may take to shut down.
 const GRACE: Duration = Duration::from_secs(5);
-/// Interval between checks whether storage nodes already know this fabric.
-const LOOK: Duration = Duration::from_millis(100);
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Interval of HTTP/2 pings. They detect an agent that hangs although its connection does not fail.
-const PING: Duration = Duration::from_secs(5);
-/// The connection is closed when a ping stays unanswered for this long.
-const PONG: Duration = Duration::from_secs(10);
-/// When a write fails with less free space than this, the error blames a full file system.
-const FULL: ByteSize = ByteSize::mib(4);
-
-/// Why a coordinator could not start, or had to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum CoordinatorError {
-    /// The settings contradict each other.
-    #[error("the configuration contradicts itself")]
-    Config(#[from] ConfigConflict),
-    /// The certificate or the keys cannot be used.
-    #[error("this coordinator has no usable identity")]
-    Identity(#[from] IdentityError),
-    /// The certificate was issued for another member.
-    #[error(
-        "the certificate in {dir} is for {found}, the configuration for {expected}; issue one for this coordinator, or correct `name` and `fabric`"
-    )]
-    OtherIdentity {
-        /// Identity directory.
-        dir: PathBuf,
-        /// Fabric, role and name in the certificate.
-        found: String,
-        /// Fabric, role and name in the configuration.
-        expected: String,
-    },
-    /// The key-encryption key cannot be loaded.
-    #[error("the key-encryption key cannot be loaded")]
-    Kek(#[from] KekError),
-    /// The key-encryption key does not open the fabric's keys.
-    #[error("this coordinator must not serve")]
-    Keys(#[from] KeysError),
-    /// The enrolment authority cannot be used.
-    #[error("the enrolment authority beside this coordinator's certificate cannot be used")]
-    Enrolment(#[from] EnrolmentError),
-    /// The data directory cannot be used.
-    #[error("the data directory cannot be used")]
-    Fs(#[from] FsError),
-    /// The data directory has too little free space.
-    #[error("there is too little space in the data directory")]
-    Space(#[from] SpaceError),
-    /// The data directory belongs to another member.
-    #[error("this coordinator must not use its data directory")]
-    Folder(#[from] FolderError),
-    /// The database cannot be opened or written.
-    #[error("the database cannot be used")]
-    Store(#[from] RaftStoreError),
-    /// Raft could not be started.
-    #[error("Raft did not start")]
-    Raft(#[from] StartError),
-    /// Raft stopped while it ran: a write failed, or it panicked.
-    #[error(
-        "this coordinator ends because it cannot go on writing to {dir}, where {free} are free: {}, and start it again",
-        remedy(*.free)
-    )]
-    CannotWrite {
-        /// Data directory.
-        dir: PathBuf,
-        /// Free space on its file system.
-        free: ByteSize,
-        /// The error that Raft reported.
-        source: Box<openraft::error::Fatal<u64>>,
-    },
-    /// The sockets for connections to storage nodes cannot be opened.
-    #[error("this coordinator cannot open connections to storage nodes")]
-    Transport(#[from] TransportError),
-    /// The console's port or certificate cannot be used.
-    #[error("the console cannot be served")]
-    Console(#[from] FrontendError),
-    /// A port cannot be used.
-    #[error("a port cannot be used")]
-    Bind(#[from] BindError),
-    /// TLS or the gRPC server failed.
-    #[error("the gRPC server failed")]
-    Server(#[source] tonic::transport::Error),
-    /// A task panicked.
-    #[error("a part of this coordinator stopped by itself; see the log above and report it")]
-    Stopped,
-}
 
 /// Runs a coordinator until the token is cancelled. Sends the bound addresses (`api`, `metrics`)
 /// through `ready` as soon as it serves. Without a `frontend` it serves gRPC only.
@@ -186,7 +98,7 @@ async fn run_once(
     let space = Space::keep(&config.data_dir, &config.space)?;
     let owner =
         Owner { fabric: config.fabric.to_string(), id: config.id, name: config.name.clone() };
-    folder::claim(&config.data_dir, &owner)?;
+    data_folder::claim(&config.data_dir, &owner)?;
     let store = Store::open(&config.data_dir, config.members.len())?;
     let opened = store.replica.read(|state| {
         state.keys.as_ref().map(|keys| KeyRing::open(keys, config.fabric, &kek)).transpose()
@@ -288,6 +200,7 @@ async fn run_once(
         let alerts = Alerts {
             leader: Arc::clone(&leader),
             config: config.alerts.clone(),
+            describe_job: crate::api::operator::job_view,
             proxy: config.proxy.clone(),
         };
         group.spawn_critical("alerts", alerts.run(group.token()));
@@ -345,21 +258,6 @@ async fn run_once(
     result
 }
 
-/// Releases the disk reserve, so that the last writes find space.
-fn cannot_write(space: &Space, dir: &Path, fatal: openraft::error::Fatal<u64>) -> CoordinatorError {
-    let free = ByteSize(fs::free_space(dir).unwrap_or_default());
-    space.give_up();
-    CoordinatorError::CannotWrite { dir: dir.to_owned(), free, source: Box::new(fatal) }
-}
-
-fn remedy(free: ByteSize) -> &'static str {
-    if free < FULL {
-        "its file system is full; free some space"
-    } else {
-        "see the cause below, check the disk and limits of file sizes"
-    }
-}
-
 async fn stop(group: TaskGroup, member: &Member) {
     // Stop Raft first, so that another member takes over while the streams close.
     member.shutdown().await;
@@ -411,113 +309,6 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
         ca_pem: String::from_utf8_lossy(identity.ca_pem()).into_owned(),
         enrolment: enrolment.map(|e| Authority { cert_pem: e.cert_pem, key: e.key }),
     }
-}
-
-type Served = oneshot::Receiver<Result<(), tonic::transport::Error>>;
-
-fn serve(
-    leader: &Arc<Leader>,
-    (enroller, sealer): (&Arc<Enroller>, &CopySealer),
-    identity: &Identity,
-    frontend: Routes,
-    listener: tokio::net::TcpListener,
-    group: &TaskGroup,
-    failed: CancellationToken,
-) -> Result<Served, CoordinatorError> {
-    let tasks = group.spawner();
-    let (listeners, passing) = listeners::open(listener, identity, tasks.clone())?;
-    let server = || {
-        Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(PONG))
-    };
-    let joining = server()
-        .concurrency_limit_per_connection(1)
-        .add_service(EnrolmentService::server(Arc::clone(leader), Arc::clone(enroller)));
-    let router = server()
-        .layer(guard(leader.member().replica().clone()))
-        .add_routes(frontend)
-        .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)))
-        .add_service(RaftService::server(leader.member().clone()))
-        .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
-        .add_service(StorageService::server(Arc::clone(leader), sealer.clone(), tasks.clone()))
-        .add_service(ByCertificate(PeopleService::server(Arc::clone(leader))))
-        .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
-        .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
-        .add_service(ByCertificate(OperatorService::restores(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::imports(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::verifications(
-            Arc::clone(leader),
-            tasks.clone(),
-        )))
-        .add_service(ByCertificate(OperatorService::retention(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::layout(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::revocations(Arc::clone(leader), tasks.clone())))
-        .add_service(ByCertificate(OperatorService::server(Arc::clone(leader), tasks)));
-    let (done, served) = oneshot::channel();
-    let stop = group.token();
-    group.spawn_critical("gRPC", async move {
-        // Streams live as long as their sessions, and the server does not wait for clients that
-        // keep connections open. Dropping the server asks clients to disconnect. Another server may
-        // start in this process, and members must not keep talking to the old one.
-        let connections_end = std::future::pending::<()>;
-        let result = tokio::select! {
-            result = router.serve_with_incoming_shutdown(listeners.members, connections_end()) => {
-                failed.cancel();
-                result
-            }
-            result = joining.serve_with_incoming_shutdown(listeners.joining, connections_end()) => {
-                failed.cancel();
-                result
-            }
-            () = passing => Ok(()),
-            () = stop.cancelled() => Ok(()),
-        };
-        let _ = done.send(result);
-    });
-    Ok(served)
-}
-
-/// Creates the fabric's keys if this member is the first leader, then opens the keys that the
-/// fabric agreed on. A member that cannot open them must not lead.
-async fn hold_keys(
-    leader: &Leader,
-    fabric: outrider_proto::ids::FabricId,
-    kek: &KeyEncryptionKey,
-    look: Duration,
-) -> Result<(), KeysError> {
-    let replica = leader.member().replica();
-    let mut applied = replica.changes();
-    let mut raft = leader.member().raft().metrics();
-    while leader.keys().is_none() {
-        applied.mark_unchanged();
-        raft.mark_unchanged();
-        if let Some(keys) = replica.read(|state| state.keys.clone()) {
-            match KeyRing::open(&keys, fabric, kek) {
-                Ok(ring) => leader.set_keys(ring),
-                Err(error) => {
-                    leader.member().stand_back();
-                    return Err(error);
-                }
-            }
-            break;
-        }
-        if leader.ask(|c, cx| c.may_create_keys(look, cx)) && leader.member().prove().await.is_ok()
-        {
-            let keys = keys::create(fabric, kek)?;
-            if let Err(error) = leader.propose(Change::CreateKeys(Box::new(keys))).await {
-                tracing::debug!(%error, "another leader makes the keys");
-            }
-            continue;
-        }
-        tokio::select! {
-            _ = applied.changed() => {}
-            // Storage nodes attach without changing the state, so this loop also polls.
-            () = tokio::time::sleep(LOOK) => {}
-            // Raft has stopped for good, and the process is ending.
-            changed = raft.changed() => if changed.is_err() { break },
-        }
-    }
-    // The task is critical only until the keys are open.
-    Ok(())
 }
 
 /// Watches whether this member can serve.

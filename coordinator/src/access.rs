@@ -1,0 +1,5 @@
+//! Who makes a call, and what they may see and change.
+
+pub mod actor;
+pub mod passwords;
+pub mod scope;

@@ -1,0 +1,4 @@
+//! Establishes that recovery points are durable: by receipts at their commit, and by asking later.
+
+pub(crate) mod commit;
+pub(crate) mod replica_count;

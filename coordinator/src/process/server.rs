@@ -1,0 +1,93 @@
+//! Serves all gRPC services on one port.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use outrider_process::identity::Identity;
+use outrider_process::runtime::tasks::TaskGroup;
+use outrider_raft::RaftService;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tonic::transport::Server;
+
+use super::CoordinatorError;
+use crate::access::actor::ByCertificate;
+use crate::api::agent::AgentService;
+use crate::api::enrolment::{CertificatesService, EnrolmentService};
+use crate::api::guard::guard;
+use crate::api::operator::OperatorService;
+use crate::api::operator::access::users::PeopleService;
+use crate::api::storage::StorageService;
+use crate::identity::enrolment::Enroller;
+use crate::leader::Leader;
+use crate::process::listeners;
+use crate::state_backups::seal::CopySealer;
+
+/// Interval of HTTP/2 pings. They detect an agent that hangs although its connection does not fail.
+const PING: Duration = Duration::from_secs(5);
+/// The connection is closed when a ping stays unanswered for this long.
+const PONG: Duration = Duration::from_secs(10);
+
+type Served = oneshot::Receiver<Result<(), tonic::transport::Error>>;
+
+pub(super) fn serve(
+    leader: &Arc<Leader>,
+    (enroller, sealer): (&Arc<Enroller>, &CopySealer),
+    identity: &Identity,
+    frontend: Routes,
+    listener: tokio::net::TcpListener,
+    group: &TaskGroup,
+    failed: CancellationToken,
+) -> Result<Served, CoordinatorError> {
+    let tasks = group.spawner();
+    let (listeners, passing) = listeners::open(listener, identity, tasks.clone())?;
+    let server = || {
+        Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(PONG))
+    };
+    let joining = server()
+        .concurrency_limit_per_connection(1)
+        .add_service(EnrolmentService::server(Arc::clone(leader), Arc::clone(enroller)));
+    let router = server()
+        .layer(guard(leader.member().replica().clone()))
+        .add_routes(frontend)
+        .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)))
+        .add_service(RaftService::server(leader.member().clone()))
+        .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
+        .add_service(StorageService::server(Arc::clone(leader), sealer.clone(), tasks.clone()))
+        .add_service(ByCertificate(PeopleService::server(Arc::clone(leader))))
+        .add_service(ByCertificate(OperatorService::groups(Arc::clone(leader), tasks.clone())))
+        .add_service(OperatorService::plans(Arc::clone(leader), tasks.clone()))
+        .add_service(ByCertificate(OperatorService::restores(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::imports(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::verifications(
+            Arc::clone(leader),
+            tasks.clone(),
+        )))
+        .add_service(ByCertificate(OperatorService::retention(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::layout(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::revocations(Arc::clone(leader), tasks.clone())))
+        .add_service(ByCertificate(OperatorService::server(Arc::clone(leader), tasks)));
+    let (done, served) = oneshot::channel();
+    let stop = group.token();
+    group.spawn_critical("gRPC", async move {
+        // Streams live as long as their sessions, and the server does not wait for clients that
+        // keep connections open. Dropping the server asks clients to disconnect. Another server may
+        // start in this process, and members must not keep talking to the old one.
+        let connections_end = std::future::pending::<()>;
+        let result = tokio::select! {
+            result = router.serve_with_incoming_shutdown(listeners.members, connections_end()) => {
+                failed.cancel();
+                result
+            }
+            result = joining.serve_with_incoming_shutdown(listeners.joining, connections_end()) => {
+                failed.cancel();
+                result
+            }
+            () = passing => Ok(()),
+            () = stop.cancelled() => Ok(()),
+        };
+        let _ = done.send(result);
+    });
+    Ok(served)
+}
