@@ -71,7 +71,7 @@ pub struct Config {
     /// Detection of what backups left on hosts. `[traces]` is the older name of this section.
     #[serde(default, alias = "traces")]
     pub leftovers: LeftoversConfig,
-    /// Copies of the replicated state on the storage nodes.
+    /// State backups on the storage nodes.
     #[serde(default)]
     pub copies: CopiesConfig,
     /// Deletion of recovery points and collection of their space.
@@ -178,13 +178,13 @@ impl Default for EnrolmentConfig {
     }
 }
 
-/// `[copies]`: copies of the replicated state on the storage nodes, in case all coordinators are
+/// `[copies]`: state backups on the storage nodes, in case all coordinators are
 /// lost.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CopiesConfig {
-    /// Interval between two copies. Changes of keys and layout are copied at once. Zero disables
-    /// the copies; a fabric that then loses its coordinators loses every backup.
+    /// Interval between two state backups. Changes of keys and layout are backed up at once. Zero disables
+    /// them; a fabric that then loses its coordinators loses every backup.
     #[serde(with = "time")]
     pub every: Duration,
     /// How long a coordinator without a state looks for storage nodes that know its fabric before
@@ -282,7 +282,7 @@ pub enum ConfigConflict {
     /// The Raft times are in the wrong order.
     #[error("[raft] needs heartbeat < election_min < election_max")]
     RaftOrder,
-    /// The numbers of copies, durable copies and nodes do not fit together.
+    /// The numbers of replicas, durable replicas and nodes do not fit together.
     #[error("[storage] needs 1 <= min_durable <= replicas <= nodes and at least one PG")]
     Copies,
     /// Only one of certificate and key is set.

@@ -11,29 +11,29 @@ use prometheus_client::registry::Registry;
 
 /// Label with the outcome of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct Word {
+pub(crate) struct OutcomeLabel {
     pub(crate) outcome: &'static str,
 }
 
 /// Label with the code of an alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct AlarmCode {
+pub(crate) struct AlarmLabel {
     pub(crate) code: &'static str,
 }
 
 /// Label with a condition of VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct InCondition {
+pub(crate) struct ConditionLabel {
     pub(crate) condition: &'static str,
 }
 
 /// Label with the name of a protection group.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct InGroup {
+pub(crate) struct GroupLabel {
     pub(crate) group: String,
 }
 
-impl EncodeLabelSet for InGroup {
+impl EncodeLabelSet for GroupLabel {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
         [("group", label_value(&self.group))].encode(encoder)
     }
@@ -47,7 +47,7 @@ pub(crate) struct Metrics {
     pub(crate) term: Gauge<u64, AtomicU64>,
     pub(crate) applied: Gauge<u64, AtomicU64>,
     pub(crate) reigns: Counter,
-    pub(crate) commits: Family<Word, Counter>,
+    pub(crate) commits: Family<OutcomeLabel, Counter>,
     pub(crate) leases: Counter,
     pub(crate) leases_lost: Counter,
     pub(crate) renewals: Counter,
@@ -63,10 +63,10 @@ pub(crate) struct Metrics {
     pub(crate) resting_duties: Gauge,
     /// Number of conditions on hosts that last too long.
     pub(crate) trace_alarms: Gauge,
-    pub(crate) alarms: Family<AlarmCode, Gauge>,
-    pub(crate) protection: Family<InCondition, Gauge>,
-    pub(crate) point_age: Family<InGroup, Gauge>,
-    pub(crate) proof_age: Family<InGroup, Gauge>,
+    pub(crate) alarms: Family<AlarmLabel, Gauge>,
+    pub(crate) protection: Family<ConditionLabel, Gauge>,
+    pub(crate) point_age: Family<GroupLabel, Gauge>,
+    pub(crate) proof_age: Family<GroupLabel, Gauge>,
 }
 
 impl Metrics {
@@ -75,7 +75,7 @@ impl Metrics {
         let m = Self::default();
         // `increase` misses the first event of a series that did not exist before it.
         for outcome in ["committed", "superseded", "receipts lacking"] {
-            m.commits.get_or_create(&Word { outcome }).inc_by(0);
+            m.commits.get_or_create(&OutcomeLabel { outcome }).inc_by(0);
         }
         registry.register("leader", "1 while this member leads", m.leader.clone());
         registry.register("raft_term", "Current Raft term", m.term.clone());
@@ -85,7 +85,7 @@ impl Metrics {
         registry.register("leases", "Leases given", m.leases.clone());
         registry.register(
             "leases_lost",
-            "Leases ended because the holder was silent",
+            "Leases ended because the holder timed out",
             m.leases_lost.clone(),
         );
         registry.register("renewals", "Lease renewals sent", m.renewals.clone());

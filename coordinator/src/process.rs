@@ -43,14 +43,14 @@ use crate::identity::keys::KeyRing;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
 use crate::recovery::Returning;
-use crate::state_backups::seal::CopySealer;
+use crate::state_backups::seal::StateBackupSealer;
 use crate::state_backups::writer::StateBackupWriter;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.
-pub(crate) const RENEWED: &str = "certificate";
+pub(crate) const RENEWED_CERTIFICATE_DIR: &str = "certificate";
 /// How long tasks may take to shut down.
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Runs a coordinator until the token is cancelled. Sends the bound addresses (`api`, `metrics`)
@@ -118,7 +118,7 @@ async fn run_once(
 
     let limits = ClientLimits::default();
     let transport = QuicTransport::new(&identity, config.fabric, ClientRole::Coordinator, &limits)?;
-    let sealer = CopySealer::new(config.fabric, &kek, &config.name);
+    let sealer = StateBackupSealer::new(config.fabric, &kek, &config.name);
 
     let group = TaskGroup::new(format!("coordinator {}", config.name));
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
@@ -261,14 +261,14 @@ async fn run_once(
 async fn stop(group: TaskGroup, member: &Member) {
     // Stop Raft first, so that another member takes over while the streams close.
     member.shutdown().await;
-    let report = group.shutdown(GRACE).await;
+    let report = group.shutdown(SHUTDOWN_TIMEOUT).await;
     if !report.is_clean() {
         tracing::warn!(%report, "the coordinator stopped late");
     }
 }
 
 fn identity(config: &Config, enroller: &Enroller) -> Result<Identity, CoordinatorError> {
-    let identity = enroller.identity(&config.data_dir.join(RENEWED))?;
+    let identity = enroller.identity(&config.data_dir.join(RENEWED_CERTIFICATE_DIR))?;
     let peer = identity.peer();
     if config.is_of(peer) {
         return Ok(identity);

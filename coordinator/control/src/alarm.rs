@@ -23,7 +23,7 @@ macro_rules! codes {
 }
 
 codes! {
-    /// No majority of the coordinators answers.
+    /// No quorum of the coordinators answers.
     NoMajority = "no-majority",
     /// The configuration lists a coordinator that does not belong to the fabric.
     MemberUnknown = "member-unknown",
@@ -43,7 +43,7 @@ codes! {
     ClockOff = "clock-off",
     /// Two processes use one identity.
     IdentityShared = "identity-shared",
-    /// The storage nodes have no recent copy of the state.
+    /// The storage nodes have no recent state backup.
     StateCopyOld = "state-copy-old",
     /// Storage nodes hold a fabric that this coordinator does not know.
     FabricLost = "fabric-lost",

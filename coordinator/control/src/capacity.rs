@@ -9,7 +9,7 @@ use outrider_state::jobs::{Stage, Work};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days to judge by.
-const DAYS: usize = 7;
+const SAMPLE_DAYS: usize = 7;
 
 /// The groups of many VMs. VMs without a group belong to `None`.
 pub struct Groups<'s> {
@@ -37,7 +37,7 @@ impl<'s> Groups<'s> {
 /// week, so that the first backup of many VMs on one day does not count.
 pub fn added_per_day(state: &State, now_ms: u64) -> BTreeMap<Option<GroupId>, u64> {
     let mut groups = Groups::of(state);
-    let mut days: BTreeMap<Option<GroupId>, [u64; DAYS]> = BTreeMap::new();
+    let mut days: BTreeMap<Option<GroupId>, [u64; SAMPLE_DAYS]> = BTreeMap::new();
     let mut first: BTreeMap<Option<GroupId>, usize> = BTreeMap::new();
     for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
         let Stage::Ended { at_ms, .. } = job.stage else { continue };
@@ -49,9 +49,9 @@ pub fn added_per_day(state: &State, now_ms: u64) -> BTreeMap<Option<GroupId>, u6
             *day += job.stats.sent_bytes;
         }
     }
-    let usual = |(group, mut days): (Option<GroupId>, [u64; DAYS])| {
+    let usual = |(group, mut days): (Option<GroupId>, [u64; SAMPLE_DAYS])| {
         // Days before the group's first backup do not count.
-        let count = first.get(&group).map_or(DAYS, |oldest| (oldest + 1).min(DAYS));
+        let count = first.get(&group).map_or(SAMPLE_DAYS, |oldest| (oldest + 1).min(SAMPLE_DAYS));
         let days = &mut days[..count];
         days.sort_unstable();
         (group, days[(count - 1) / 2].midpoint(days[count / 2]))

@@ -36,7 +36,7 @@ pub enum Event {
     Owner { vm: VmKey, owner: String },
     /// The cluster database reports a host as up or down.
     Host { realm: String, host: String, up: bool },
-    /// This leader has not heard the host's agent for longer than any lease lives, or hears it
+    /// This leader has had no message from the host's agent for longer than any lease lives, or has one
     /// again.
     Silent { host: String, silent: bool },
     /// The host was removed from the fabric.

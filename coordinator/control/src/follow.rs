@@ -14,7 +14,7 @@ mod placement;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use absence::{Absence, MOST_SOUGHT};
+use absence::{Absence, MAX_SOUGHT_VMS};
 use clones::Clones;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_state::inventory::images::Images;
@@ -29,7 +29,7 @@ pub struct Follow {
     vms: BTreeMap<VmKey, Reports>,
     /// Hosts whose full inventory this leader has. Only for them does a missing VM mean anything.
     heard: BTreeSet<String>,
-    /// Hosts that are silent for so long that none of them holds a lease.
+    /// Hosts that are unreachable for so long that none of them holds a lease.
     silent: BTreeSet<String>,
     /// Realms with a cluster database, which reports dead hosts.
     clusters: BTreeSet<String>,
@@ -445,7 +445,7 @@ fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {
     vm.gone_since_ms.is_none() && vm.host.as_deref().is_some_and(|holder| holder != host)
 }
 
-/// Whether the host runs a copy of the VM, which does not take its place.
+/// Whether the host runs a clone of the VM, which does not take its place.
 fn is_copy(known: Option<&Vm>, host: &str) -> bool {
     known.is_some_and(|vm| vm.copies.contains(host))
 }

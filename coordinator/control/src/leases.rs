@@ -174,7 +174,7 @@ impl LeaseController {
         self.deadlines.sync(open, cx.now.monotonic);
         let expired = self.deadlines.expired(cx.now.monotonic).into_iter();
         let end = |(job, epoch)| {
-            let why = "its host was not heard from in time".to_owned();
+            let why = "its host timed out".to_owned();
             let lost = Change::LeaseLost { job, epoch, why, not_before_ms: 0 };
             [
                 Action::propose_then(lost, FollowUp::LeaseExpired(job, epoch)),

@@ -16,7 +16,7 @@ pub use watch::Watch;
 
 /// What a host reports about one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VmLeftovers {
+pub struct VmSurvey {
     pub vm: VmKey,
     pub name: String,
     pub checkpoints: Vec<Checkpoint>,
@@ -121,7 +121,7 @@ impl Known {
     }
 }
 
-/// The likely owner of a leftover.
+/// The likely owner of an orphan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
     Ours,
@@ -143,7 +143,7 @@ impl Owner {
     }
 }
 
-/// The kind of a leftover.
+/// The kind of an orphan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
     Checkpoint,
@@ -161,7 +161,7 @@ impl What {
     }
 }
 
-/// A leftover that nothing in the state explains.
+/// A checkpoint, reference point or chain that nothing in the state explains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Orphan {
     pub what: What,
@@ -174,9 +174,9 @@ pub struct Orphan {
     pub next: &'static str,
 }
 
-/// The unexplained leftovers of a VM, and the number of checkpoints and reference points that are
+/// The orphans of a VM, and the number of checkpoints and reference points that are
 /// explained.
-pub fn orphans(found: &VmLeftovers, known: &Known) -> (Vec<Orphan>, u32) {
+pub fn orphans(found: &VmSurvey, known: &Known) -> (Vec<Orphan>, u32) {
     let mut orphans = Vec::new();
     let mut explained = 0;
     let files = |chains: &[Chain]| -> Vec<String> {
@@ -276,7 +276,7 @@ pub fn orphans(found: &VmLeftovers, known: &Known) -> (Vec<Orphan>, u32) {
 }
 
 /// Each checkpoint has one child file per disk. Only a running merge explains additional files.
-fn unexplained_chain(found: &VmLeftovers, chain: &Chain) -> Option<Orphan> {
+fn unexplained_chain(found: &VmSurvey, chain: &Chain) -> Option<Orphan> {
     let checkpoints = found.checkpoints.len();
     let children = chain.children();
     let broken = !chain.broken.is_empty();

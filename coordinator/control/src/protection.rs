@@ -1,4 +1,4 @@
-//! Determines whether each VM is protected: whether it can be restored, whole, to a recent enough
+//! Determines whether each VM is protected: whether it can be restored completely to a recent enough
 //! state.
 //!
 //! A pure function of the state, the time and the storage nodes that are offline. The command line,
@@ -24,8 +24,8 @@ use crate::alarm::Code;
 
 /// Shortest and longest time that a run may take before its VM is late. Within these limits, it is
 /// half of the time to the next run.
-const SHORTEST_GRACE_MS: u64 = 60_000;
-const LONGEST_GRACE_MS: u64 = 6 * 60 * 60 * 1000;
+const MIN_GRACE_MS: u64 = 60_000;
+const MAX_GRACE_MS: u64 = 6 * 60 * 60 * 1000;
 
 /// The protection of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,5 +169,5 @@ impl Overview {
 
 /// How long a run may take before its VM is late, from the time to the next run.
 pub fn grace_ms(gap_ms: u64) -> u64 {
-    (gap_ms / 2).clamp(SHORTEST_GRACE_MS, LONGEST_GRACE_MS)
+    (gap_ms / 2).clamp(MIN_GRACE_MS, MAX_GRACE_MS)
 }

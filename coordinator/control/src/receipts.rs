@@ -4,7 +4,7 @@
 //! A receipt counts if a node signed it that keeps the PG in the current layout, for this fabric
 //! and job, in the node's current incarnation, and under a layout epoch in which the PG had its
 //! present replicas. The puts of a window need receipts from `min_durable` distinct nodes that hold
-//! all of them. Ids that storage already had need one node, which attests `min_durable` copies.
+//! all of them. Ids that storage already had need one node, which attests `min_durable` replicas.
 //!
 //! While a job runs, [`fold`] summarizes its windows: for each PG it records which nodes the
 //! windows depend on. The commit checks the summary against the layout at that time, with the same
@@ -298,7 +298,7 @@ fn verify_root(
         let Ok(receipt) = NamedReceipt::verify(bytes, |name| key_of(layout, name)) else {
             continue;
         };
-        // A node that is about to leave the layout may take its copy with it.
+        // A node that is about to leave the layout may take its replica with it.
         let current = layout.place(&receipt.node).is_some_and(|place| {
             layout.nodes[usize::from(place)].incarnation == receipt.incarnation
                 && layout.stays(place)

@@ -33,7 +33,7 @@ use crate::settings::Limits;
 pub struct Live {
     /// Attached agents with the id of their process start.
     pub attached: BTreeMap<String, u64>,
-    /// VMs on hosts that are being drained with Outrider leftovers that no recorded duty explains,
+    /// VMs on hosts that are being drained with Outrider orphans that no recorded duty explains,
     /// and when they were seen.
     pub litter: BTreeMap<VmKey, u64>,
     /// Number of storage nodes of the layout that are connected.
@@ -63,7 +63,7 @@ pub enum Decision {
     Release { vm: VmKey },
     /// The job waits for a host that is being drained.
     Drop { job: JobId, host: String },
-    /// The job waits in vain: its VM is off or gone, or its group is paused or deleted.
+    /// The job cannot start: its VM is off or gone, or its group is paused or deleted.
     Skip { job: JobId, why: String, code: Option<&'static str> },
     /// The host of a restore is down, and this one continues it.
     TakeOver { job: JobId, host: String },
@@ -85,7 +85,7 @@ pub enum Waits {
     )]
     VmOff,
     #[error(
-        "the agent on {0} has not been heard from: start it, and check the network between it and the coordinators"
+        "the agent on {0} is not connected: start it, and check the network between it and the coordinators"
     )]
     HostSilent(String),
     #[error("the cluster calls host {0} down")]
@@ -119,10 +119,10 @@ pub enum Waits {
 /// A retry time that is farther ahead than any back-off was set by a leader whose clock was wrong.
 const HOUR_MS: u64 = 3_600_000;
 /// A VM that disappeared from all hosts more recently than this may be moving to another host.
-pub const TRAVELS_MS: u64 = 30_000;
+pub const MAX_MIGRATION_GAP_MS: u64 = 30_000;
 
 /// Number of jobs that one tick creates, number that it tries to start, and number that it checks.
-const PER_TICK: usize = 4096;
+const MAX_JOBS_PER_TICK: usize = 4096;
 
 /// Decides in ticks of bounded cost. If more jobs wait than a tick looks at, the next one continues
 /// behind them.
@@ -164,7 +164,7 @@ impl Planner {
         let skip = |job: &Job| {
             futile.why(job).map(|(why, code)| Decision::Skip { job: job.id, why, code })
         };
-        let skips = jobs.by_ref().take(PER_TICK).filter_map(skip).collect();
+        let skips = jobs.by_ref().take(MAX_JOBS_PER_TICK).filter_map(skip).collect();
         self.unchecked = jobs.next().map(|job| job.id);
         skips
     }
@@ -191,7 +191,7 @@ impl Planner {
                 decisions.push(Decision::Lease { job: job.id, host, boot_id, placement });
             }
             tried += usize::from(job.attempts.is_empty());
-            if tried == PER_TICK {
+            if tried == MAX_JOBS_PER_TICK {
                 self.passed = queue.passed;
                 break;
             }
@@ -217,7 +217,7 @@ fn departures(state: &State) -> Vec<Decision> {
     decisions
 }
 
-/// Cleanups for open duties and for leftovers on hosts that are being drained. Both are retried
+/// Cleanups for open duties and for orphans on hosts that are being drained. Both are retried
 /// after a back-off.
 fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
     let owed = state.duties.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);

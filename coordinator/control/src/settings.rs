@@ -109,11 +109,11 @@ pub struct StorageConfig {
     pub nodes: u16,
     /// Number of placement groups.
     pub pg_count: u16,
-    /// Number of copies of each chunk.
+    /// Number of replicas of each chunk.
     pub replicas: u8,
-    /// Number of copies that make a chunk durable.
+    /// Number of replicas that make a chunk durable.
     pub min_durable: u8,
-    /// When a storage node is silent for longer than this, its copies are recreated on other nodes.
+    /// When a storage node is unreachable for longer than this, its replicas are recreated on other nodes.
     #[serde(with = "time")]
     pub repair_delay: Duration,
 }
@@ -132,19 +132,19 @@ pub struct RetentionConfig {
     /// How long a deleted recovery point can be undeleted.
     #[serde(with = "time")]
     pub delete_delay: Duration,
-    /// Shortest time between two space collections.
+    /// Shortest time between two garbage collections.
     #[serde(with = "time")]
     pub collect_every: Duration,
     /// How long an operator's machine may read a recovery point that it opened, even if the point
     /// is deleted meanwhile.
     #[serde(with = "time")]
     pub read_time: Duration,
-    /// A space collection needs an operator's confirmation if it would remove more than this
+    /// A garbage collection needs an operator's confirmation if it would remove more than this
     /// percentage of a placement group and more than `confirm_bytes`.
     pub confirm_percent: u8,
     /// Amount of removed space above which `confirm_percent` applies.
     pub confirm_bytes: ByteSize,
-    /// Whether a second operator has to agree before recovery points are deleted or a keep rule
+    /// Whether a second operator has to agree before recovery points are deleted or a retention policy
     /// keeps less.
     pub second_approver: bool,
 }

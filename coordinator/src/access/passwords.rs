@@ -9,22 +9,22 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 /// Shortest password, in characters.
-const SHORTEST: usize = 10;
+const MIN_CHARACTERS: usize = 10;
 /// Longest password, in bytes.
-const LONGEST: usize = 1_000;
+const MAX_BYTES: usize = 1_000;
 /// Maximum number of concurrent hashes. Each takes 19 MiB and a whole core.
-static ROOM: Semaphore = Semaphore::const_new(2);
+static HASH_PERMITS: Semaphore = Semaphore::const_new(2);
 /// How long a login waits for its turn.
-const PATIENCE: Duration = Duration::from_secs(10);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Hashes a new password.
 ///
 /// # Errors
 /// A sentence for the user who chose the password.
 pub async fn hash(password: String) -> Result<String, Status> {
-    if password.chars().count() < SHORTEST || password.len() > LONGEST {
+    if password.chars().count() < MIN_CHARACTERS || password.len() > MAX_BYTES {
         return Err(Status::invalid_argument(format!(
-            "a password has at least {SHORTEST} characters and at most {LONGEST} bytes; choose another one"
+            "a password has at least {MIN_CHARACTERS} characters and at most {MAX_BYTES} bytes; choose another one"
         )));
     }
     let hashed = work(move || {
@@ -60,8 +60,9 @@ fn argon2id() -> Argon2<'static> {
 }
 
 async fn work<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    let busy = |_| Status::unavailable("too many people log in right now; try again in a moment");
-    let _permit = tokio::time::timeout(PATIENCE, ROOM.acquire()).await.map_err(busy)?;
+    let busy = |_| Status::unavailable("too many users log in right now; try again in a moment");
+    let _permit =
+        tokio::time::timeout(QUEUE_TIMEOUT, HASH_PERMITS.acquire()).await.map_err(busy)?;
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| Status::internal(format!("a password was not looked at: {error}")))
 }

@@ -1,4 +1,4 @@
-//! Confines people to the VMs of some protection groups. They see and change only what belongs to
+//! Limits users to the VMs of some protection groups. They see and change only what belongs to
 //! these VMs.
 
 use std::collections::BTreeSet;

@@ -9,7 +9,7 @@ use outrider_control::test_restores::due;
 
 use super::rules::own::no_quorum;
 use crate::leader::Leader;
-use crate::metrics::{AlarmCode, InCondition, InGroup, Metrics, gauge};
+use crate::metrics::{AlarmLabel, ConditionLabel, GroupLabel, Metrics, gauge};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(leader: &Leader) {
         let active = super::active(leader);
         for code in Code::ALL {
             let count = active.iter().filter(|alarm| alarm.code == *code).count();
-            let label = AlarmCode { code: code.as_str() };
+            let label = AlarmLabel { code: code.as_str() };
             leader.metrics.alarms.get_or_create(&label).set(gauge(count));
         }
         update_protection_gauges(leader);
@@ -54,7 +54,9 @@ fn update_protection_gauges(leader: &Leader) {
     let counts = overview.counts();
     for condition in Condition::ALL {
         let count = counts.get(&condition).copied().unwrap_or_default();
-        protection.get_or_create(&InCondition { condition: condition.as_str() }).set(gauge(count));
+        protection
+            .get_or_create(&ConditionLabel { condition: condition.as_str() })
+            .set(gauge(count));
     }
     let now_ms = leader.now().unix_ms;
     leader.member().replica().read(|state| {
@@ -67,7 +69,7 @@ fn update_protection_gauges(leader: &Leader) {
             for (group, at_ms) in oldest {
                 if let Some(group) = state.groups.get(&group) {
                     let age = now_ms.saturating_sub(at_ms) / 1000;
-                    let label = InGroup { group: group.name.clone() };
+                    let label = GroupLabel { group: group.name.clone() };
                     ages.get_or_create(&label).set(i64::try_from(age).unwrap_or(i64::MAX));
                 }
             }

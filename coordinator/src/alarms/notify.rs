@@ -9,12 +9,14 @@
 //! | `news` | determines which alarms a receiver has not been sent yet, and writes the text; pure |
 //! | `receiver` | the receivers: each mail address and each webhook |
 //! | `restores` | reports restores that have ended |
+//! | `payload` | the JSON that webhooks receive |
 //! | `mail`, `webhook` | deliver the notifications |
 
 #[cfg(test)]
 mod failures;
 mod mail;
 mod news;
+mod payload;
 mod receiver;
 mod restores;
 mod webhook;
@@ -38,12 +40,12 @@ use crate::config::{AlertsConfig, ProxyConfig};
 use crate::leader::{Leader, Outlook};
 
 /// Interval between two checks of the alarms.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// First and longest pause after a notification that could not be sent.
-const FIRST: Duration = Duration::from_secs(10);
-const LONGEST: Duration = Duration::from_secs(600);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Time limit for a test message. A member that forwards the console's call waits a little longer.
-const TEST: Duration = Duration::from_secs(15);
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends notifications while this member leads.
 pub(crate) struct Alerts {
@@ -72,7 +74,7 @@ impl Alerts {
             .into_iter()
             .map(|receiver| Line {
                 receiver,
-                backoff: Backoff::new(FIRST, LONGEST, Backoff::any_seed()),
+                backoff: Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed()),
                 not_before: Duration::ZERO,
                 sent: None,
                 failure: None,
@@ -89,7 +91,7 @@ impl Alerts {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             if self.leader.member().leads().is_none() {
                 standing = Standing::new(self.config.after);
@@ -149,11 +151,11 @@ impl Alerts {
             self.failed(line, &failure);
             return false;
         }
-        line.backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
+        line.backoff = Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed());
         line.failure = None;
         if let Err(error) = self.leader.propose(Change::AlertSent(Box::new(sent))).await {
             tracing::warn!(%error, receiver = line.receiver.name(), "a message may be sent again");
-            line.not_before = self.leader.member().clock().monotonic() + FIRST;
+            line.not_before = self.leader.member().clock().monotonic() + MIN_RETRY_INTERVAL;
         }
         true
     }
@@ -219,9 +221,10 @@ pub async fn test(
 ) -> Vec<(String, Result<(), String>)> {
     let message = &Message::test(fabric);
     let results = receivers(config).into_iter().map(|receiver| async move {
-        let sent = tokio::time::timeout(TEST, receiver.send(message, proxy)).await;
+        let sent = tokio::time::timeout(TEST_TIMEOUT, receiver.send(message, proxy)).await;
         let sent = sent.map(|sent| sent.map_err(|failure| failure.to_string()));
-        let sent = sent.unwrap_or_else(|_| Err(format!("no answer within {} s", TEST.as_secs())));
+        let sent =
+            sent.unwrap_or_else(|_| Err(format!("no answer within {} s", TEST_TIMEOUT.as_secs())));
         (receiver.name().to_owned(), sent)
     });
     futures::future::join_all(results).await

@@ -328,8 +328,8 @@ impl Agent for AgentService {
             self.lease_holder(&peer, job, epoch.0)?;
             let now = self.leader.member().clock().unix_millis();
             if r.error_code == error_code::BACKUP_WINDOW_CLOSED.code {
-                // The job continues in the next hours. It has not failed.
-                let why = "its hours ended".to_owned();
+                // The job continues in the next backup window. It has not failed.
+                let why = "its backup window closed".to_owned();
                 let not_before_ms = now.saturating_add(self.leader.settings().limits.back_off_ms);
                 self.propose(Change::LeaseLost { job, epoch, why, not_before_ms }).await?;
                 return Ok(rpc::FinishReply {});

@@ -25,7 +25,7 @@ pub(super) async fn forget(
     }
 }
 
-/// Finds Outrider's leftovers on a host that no recorded duty accounts for, and describes them to
+/// Finds Outrider's orphans on a host that no recorded duty accounts for, and describes them to
 /// the operator. This changes nothing: the leader acts on what was seen (`schedule`).
 pub(super) async fn litter(leader: &Leader, host: &str) -> Vec<String> {
     let found = match leader.survey(host).await {

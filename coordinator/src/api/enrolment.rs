@@ -182,11 +182,11 @@ fn not_signed(error: &SignError) -> Status {
         }
         SignError::Renewal(inner) => status(
             &error_code::INTERNAL,
-            format!("the renewal authority did not sign: {}", with_causes(inner)),
+            format!("the renewal CA did not sign: {}", with_causes(inner)),
         ),
         SignError::Enrolment(inner) => status(
             &error_code::INTERNAL,
-            format!("the enrolment authority did not sign: {}", with_causes(inner)),
+            format!("the enrolment CA did not sign: {}", with_causes(inner)),
         ),
     }
 }

@@ -21,18 +21,18 @@ use super::{attach, proposal, refused};
 use crate::leader::Leader;
 use crate::state_backups::admission::admit;
 use crate::state_backups::object;
-use crate::state_backups::seal::CopySealer;
+use crate::state_backups::seal::StateBackupSealer;
 
 pub(crate) struct StorageService {
     leader: Arc<Leader>,
-    sealer: CopySealer,
+    sealer: StateBackupSealer,
     tasks: TaskSpawner,
 }
 
 impl StorageService {
     pub(crate) fn server(
         leader: Arc<Leader>,
-        sealer: CopySealer,
+        sealer: StateBackupSealer,
         tasks: TaskSpawner,
     ) -> StorageRegistryServer<Self> {
         StorageRegistryServer::new(Self { leader, sealer, tasks })

@@ -19,7 +19,7 @@ pub struct AlertsConfig {
     pub digest: Duration,
     /// Hours in which only urgent alarms are sent, such as `22:00-06:00`.
     pub quiet: Vec<String>,
-    /// When to report that all is well, or which alarms stand, such as `daily at 08:00`.
+    /// When to report that all is well, or which alarms are active, such as `daily at 08:00`.
     pub report: Option<String>,
     /// Time zone of `quiet` and `report`.
     pub zone: String,

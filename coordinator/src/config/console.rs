@@ -23,7 +23,7 @@ pub struct ConsoleConfig {
     pub certificate: Option<PathBuf>,
     /// Private key of `certificate`, PEM.
     pub key: Option<PathBuf>,
-    /// An identity provider by which people log in, too.
+    /// An identity provider by which users log in, too.
     pub openid: Option<OpenIdConfig>,
 }
 

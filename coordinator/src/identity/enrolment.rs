@@ -1,7 +1,7 @@
 //! Signs the certificates of machines that join and of members that renew.
 //!
-//! The enrolment authority in the replicated state signs hosts and storage nodes. The renewal
-//! authority in this coordinator's identity folder renews coordinators and operators, and can sign
+//! The enrolment CA in the replicated state signs hosts and storage nodes. The renewal
+//! CA in this coordinator's identity folder renews coordinators and operators, and can sign
 //! nothing else.
 
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub(crate) struct Enroller {
     fabric: String,
     kek: KeyEncryptionKey,
     validity: Duration,
-    /// Folder of this coordinator's identity, which contains the renewal authority.
+    /// Folder of this coordinator's identity, which contains the renewal CA.
     dir: PathBuf,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Enroller {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignError {
     #[error(
-        "the coordinators of this fabric have no enrolment authority: put enrol.pem and enrol.key, which `outrider fabric \
+        "the coordinators of this fabric have no enrolment CA: put enrol.pem and enrol.key, which `outrider fabric \
          init` made, into a coordinator's identity folder and start it again, or issue the identity by hand with `outrider \
          fabric issue`"
     )]
@@ -54,7 +54,7 @@ impl Enroller {
     }
 
     /// Signs a member's key and returns the certificate chain as PEM. `shown` is the validity of
-    /// the member's present certificate, if it has one. The authority's key is open only during
+    /// the member's present certificate, if it has one. The CA's key is open only during
     /// this call.
     pub(crate) fn sign(
         &self,
@@ -74,7 +74,7 @@ impl Enroller {
         let authority = state.enrolment.authority.as_ref().ok_or(SignError::NoAuthority)?;
         let agreed =
             SealedEnrolment { cert_pem: authority.cert_pem.clone(), key: authority.key.clone() };
-        // The state keeps the first authority forever. An operator may have created one that
+        // The state keeps the first CA forever. An operator may have created one that
         // expires later.
         let own = SealedEnrolment::load(&self.dir).ok().flatten();
         let end = |sealed: &SealedEnrolment| sealed.validity().map(Validity::end);
@@ -83,7 +83,7 @@ impl Enroller {
         Ok(ca.sign(request, role, name, now, self.validity)?)
     }
 
-    /// Read each time, because an operator may add the authority while the process runs.
+    /// Read each time, because an operator may add the CA while the process runs.
     fn renewal(&self) -> Result<EnrolmentCa, RenewalError> {
         let sealed = SealedEnrolment::load_renewal(&self.dir)?.ok_or(RenewalError::NoAuthority)?;
         Ok(sealed.open(&self.fabric, &self.kek)?)

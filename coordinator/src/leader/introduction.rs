@@ -1,5 +1,5 @@
 //! Records what a leader brings to the fabric: the [level](levels) of its release, its address, and its
-//! enrolment authority.
+//! enrolment CA.
 
 use outrider_raft::ProposeError;
 use outrider_state::{Change, levels};

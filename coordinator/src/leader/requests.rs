@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_control::orphans::VmLeftovers;
+use outrider_control::orphans::VmSurvey;
 use outrider_control::orphans::controller::{SURVEY_TIMEOUT, parse_survey};
 use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_up};
@@ -76,7 +76,7 @@ impl Leader {
     ///
     /// # Errors
     /// [`SurveyError`].
-    pub(crate) async fn survey(&self, host: &str) -> Result<Vec<VmLeftovers>, SurveyError> {
+    pub(crate) async fn survey(&self, host: &str) -> Result<Vec<VmSurvey>, SurveyError> {
         self.request_survey(host, None).await.map(parse_survey)
     }
 

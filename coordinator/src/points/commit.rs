@@ -18,11 +18,11 @@ use outrider_state::{Change, Outcome, Refusal, State, levels};
 use tokio::sync::Semaphore;
 
 use crate::leader::Leader;
-use crate::metrics::Word;
+use crate::metrics::OutcomeLabel;
 
 /// Maximum number of requests whose signatures are checked at the same time. A check takes about 50
 /// microseconds, and a request of an agent that does not fold may have 300,000.
-static JUDGES: Semaphore = Semaphore::const_new(4);
+static VERIFY_PERMITS: Semaphore = Semaphore::const_new(4);
 
 /// Why a commit was not processed.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub(crate) async fn commit(
         rpc::CommitOutcome::ReceiptsLacking => "receipts lacking",
         rpc::CommitOutcome::Unspecified => "unspecified",
     };
-    leader.metrics.commits.get_or_create(&Word { outcome }).inc();
+    leader.metrics.commits.get_or_create(&OutcomeLabel { outcome }).inc();
     tracing::info!(job_id = %job, lease_epoch = epoch.0, outcome, reason = reply.reason, "commit");
     Ok(reply)
 }
@@ -143,7 +143,7 @@ pub(crate) async fn fold(
 
 /// Checks signatures outside of the runtime's threads.
 pub(crate) async fn judge<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let _turn = JUDGES.acquire().await.expect("this semaphore is never closed");
+    let _turn = VERIFY_PERMITS.acquire().await.expect("this semaphore is never closed");
     match tokio::task::spawn_blocking(work).await {
         Ok(judged) => judged,
         Err(error) => match error.try_into_panic() {

@@ -1,4 +1,4 @@
-//! Counts the copies of a recovery point by asking the storage nodes for each record of its tree.
+//! Counts the replicas of a recovery point by asking the storage nodes for each record of its tree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use tonic::Status;
 use crate::leader::Leader;
 
 /// Maximum number of ids in one request.
-const IDS: usize = 8192;
+const MAX_IDS: usize = 8192;
 /// Number of pages that are read at a time.
-const PAGES: usize = 64;
+const MAX_PAGES: usize = 64;
 /// How long an operator waits for a node, and for the count. Ids are spread evenly over the nodes, so
 /// a part of a large point is a fair sample.
-const INTERACTIVE: Duration = Duration::from_secs(2);
+const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long connections may take to close.
-const GRACE: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a tree could not be walked.
 #[derive(Debug, thiserror::Error)]
@@ -35,10 +35,10 @@ pub(crate) enum CountError {
     Page(#[from] PageError),
 }
 
-/// The copies of a recovery point.
+/// The replicas of a recovery point.
 #[derive(Debug, Default)]
 pub(crate) struct Count {
-    /// The number of copies of the record that has the fewest.
+    /// The number of replicas of the record that has the fewest.
     fewest: Option<u8>,
     /// A record that no reachable node has. The walk ends there.
     pub(crate) missing: Option<ChunkId>,
@@ -48,7 +48,7 @@ pub(crate) struct Count {
     unreachable: BTreeSet<String>,
 }
 
-/// Counts the copies of a point for an operator who waits for the answer.
+/// Counts the replicas of a point for an operator who waits for the answer.
 pub(crate) async fn now(
     leader: &Leader,
     manifest: ChunkId,
@@ -62,9 +62,9 @@ pub(crate) async fn now(
         ticket: JobTicket::default(),
         lease_epoch: LeaseEpoch(0),
     });
-    let counted = count(&store, manifest, Some(INTERACTIVE)).await;
+    let counted = count(&store, manifest, Some(INTERACTIVE_TIMEOUT)).await;
     drop(store);
-    client.shutdown(GRACE).await;
+    client.shutdown(CLOSE_TIMEOUT).await;
     let count =
         counted.map_err(|error| status(&error_code::STORAGE_UNREACHABLE, with_causes(&error)))?;
     Ok(rpc::CountCopiesReply {
@@ -87,7 +87,7 @@ pub(crate) async fn count(
     let (mut count, mut walk) = (Count::default(), TreeWalk::new([manifest]));
     let mut deadline = None;
     while count.missing.is_none()
-        && let Some(ids) = walk.next_pages(PAGES)
+        && let Some(ids) = walk.next_pages(MAX_PAGES)
     {
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             count.sampled = true;
@@ -110,7 +110,7 @@ pub(crate) async fn count(
         for record in records {
             chunks.extend(walk.visit(&record)?);
         }
-        for part in chunks.chunks(IDS) {
+        for part in chunks.chunks(MAX_IDS) {
             count.add(store, part, timeout).await?;
         }
     }

@@ -8,7 +8,7 @@ use outrider_process::io::fs::{self, FsError};
 use serde::{Deserialize, Serialize};
 
 /// Name of the file in the data folder that records the member.
-const FILE: &str = "member.json";
+const OWNER_FILE: &str = "member.json";
 
 /// The member that a data folder belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ pub(crate) fn claim(dir: &Path, owner: &Owner) -> Result<(), FolderError> {
         return Ok(());
     }
     let text = serde_json::to_vec(owner).expect("texts and numbers always encode");
-    Ok(fs::write_atomic(&dir.join(FILE), &text)?)
+    Ok(fs::write_atomic(&dir.join(OWNER_FILE), &text)?)
 }
 
 /// Whether the folder already belongs to this member; `false` if it has no owner. Changes nothing.
@@ -76,7 +76,7 @@ pub(crate) fn claim(dir: &Path, owner: &Owner) -> Result<(), FolderError> {
 /// # Errors
 /// [`FolderError`], for example if the folder belongs to another member.
 pub(crate) fn owner(dir: &Path, owner: &Owner) -> Result<bool, FolderError> {
-    let path = dir.join(FILE);
+    let path = dir.join(OWNER_FILE);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
@@ -120,7 +120,7 @@ mod tests {
                 "{error}"
             );
         }
-        std::fs::write(dir.path().join(FILE), "{").expect("written");
+        std::fs::write(dir.path().join(OWNER_FILE), "{").expect("written");
         let error = claim(dir.path(), &owner(1, "c1")).expect_err("damaged").to_string();
         assert!(error.contains("member.json"), "{error}");
     }

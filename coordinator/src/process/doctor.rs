@@ -14,11 +14,11 @@ use outrider_proto::role::Role;
 
 use crate::config::{CONSOLE_PORT, Config};
 use crate::process::data_folder::Owner;
-use crate::process::{RENEWED, data_folder};
+use crate::process::{RENEWED_CERTIFICATE_DIR, data_folder};
 
 /// A sync that takes longer than this is reported as slow, because every change waits for a sync on
 /// more than half of the coordinators (docs/operations/sizing.md).
-const SLOW: Duration = Duration::from_millis(10);
+const MAX_SYNC_TIME: Duration = Duration::from_millis(10);
 
 /// Runs all checks.
 pub async fn examine(config: &Config) -> Vec<Finding> {
@@ -29,12 +29,12 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     keys(config, &mut out);
     let (name, fabric) = (config.name.clone(), config.fabric.to_string());
     let wanted = PeerName { fabric: fabric.clone(), role: Role::Coordinator, name: name.clone() };
-    let spare = config.data_dir.join(RENEWED);
+    let spare = config.data_dir.join(RENEWED_CERTIFICATE_DIR);
     let (found, identity) = doctor::identity(&config.identity_dir, Some(&spare), &wanted, true);
     out.push(found);
     out.push(data_folder(config, &Owner { fabric, id: config.id, name }));
     out.extend(doctor::owners(&config.identity_dir, &config.data_dir));
-    out.extend(doctor::disk(&config.data_dir, SLOW));
+    out.extend(doctor::disk(&config.data_dir, MAX_SYNC_TIME));
     let running = DirLock::holder(&config.data_dir);
     ports(config, running.as_deref(), &mut out);
     let Some(identity) = identity else { return out };
@@ -46,7 +46,7 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     out
 }
 
-/// Whether the fabric still has a majority while `silent` members do not answer.
+/// Whether the fabric still has a quorum while `silent` members do not answer.
 fn majority(members: usize, silent: usize) -> Option<Finding> {
     let (up, needed) = (members.saturating_sub(silent), members / 2 + 1);
     let verdict = if up < needed { Verdict::Stops } else { Verdict::Good };
@@ -67,7 +67,7 @@ fn keys(config: &Config, out: &mut Vec<Finding>) {
     out.push(enrolment(config, &kek));
 }
 
-/// Checks the enrolment authority. Without it, everything works except joining with a token.
+/// Checks the enrolment CA. Without it, everything works except joining with a token.
 fn enrolment(config: &Config, kek: &KeyEncryptionKey) -> Finding {
     let found = |verdict, detail: String| Finding::new("keys", "enrolment", verdict, detail);
     match SealedEnrolment::load(&config.identity_dir) {

@@ -18,7 +18,7 @@ use crate::identity::keys::KeysError;
 use crate::process::data_folder::FolderError;
 
 /// When a write fails with less free space than this, the error blames a full file system.
-const FULL: ByteSize = ByteSize::mib(4);
+const MIN_FREE_SPACE: ByteSize = ByteSize::mib(4);
 
 /// Why a coordinator could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -47,8 +47,8 @@ pub enum CoordinatorError {
     /// The key-encryption key does not open the fabric's keys.
     #[error("this coordinator must not serve")]
     Keys(#[from] KeysError),
-    /// The enrolment authority cannot be used.
-    #[error("the enrolment authority beside this coordinator's certificate cannot be used")]
+    /// The enrolment CA cannot be used.
+    #[error("the enrolment CA beside this coordinator's certificate cannot be used")]
     Enrolment(#[from] EnrolmentError),
     /// The data directory cannot be used.
     #[error("the data directory cannot be used")]
@@ -67,7 +67,7 @@ pub enum CoordinatorError {
     Raft(#[from] StartError),
     /// Raft stopped while it ran: a write failed, or it panicked.
     #[error(
-        "this coordinator ends because it cannot go on writing to {dir}, where {free} are free: {}, and start it again",
+        "this coordinator stops because it cannot go on writing to {dir}, where {free} are free: {}, and start it again",
         remedy(*.free)
     )]
     CannotWrite {
@@ -107,7 +107,7 @@ pub(super) fn cannot_write(
 }
 
 fn remedy(free: ByteSize) -> &'static str {
-    if free < FULL {
+    if free < MIN_FREE_SPACE {
         "its file system is full; free some space"
     } else {
         "see the cause below, check the disk and limits of file sizes"

@@ -10,7 +10,7 @@ use crate::identity::keys::{KeyRing, KeysError};
 use crate::leader::Leader;
 
 /// Interval between checks whether storage nodes already know this fabric.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the fabric's keys if this member is the first leader, then opens the keys that the
 /// fabric agreed on. A member that cannot open them must not lead.
@@ -47,7 +47,7 @@ pub(super) async fn hold_keys(
         tokio::select! {
             _ = applied.changed() => {}
             // Storage nodes attach without changing the state, so this loop also polls.
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             // Raft has stopped for good, and the process is ending.
             changed = raft.changed() => if changed.is_err() { break },
         }

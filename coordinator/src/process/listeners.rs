@@ -16,13 +16,13 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Time limit for a handshake, so that a silent client does not hold it open.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+/// Time limit for a handshake, so that an idle client does not hold it open.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent handshakes. More connections wait in the listener's backlog. After
 /// a leader ends, all members connect at once.
-const HANDSHAKES: usize = 128;
+const MAX_HANDSHAKES: usize = 128;
 /// Number of accepted connections that wait for their server.
-const WAITING: usize = 16;
+const MAX_BACKLOG: usize = 16;
 
 /// Connections with a completed handshake.
 pub(crate) type Incoming = ReceiverStream<std::io::Result<TlsStream<TcpStream>>>;
@@ -44,8 +44,8 @@ pub(crate) fn open(
     identity: &Identity,
     tasks: TaskSpawner,
 ) -> Result<(Listeners, impl Future<Output = ()> + use<>), IdentityError> {
-    let (members, member_queue) = mpsc::channel(WAITING);
-    let (joining, joining_queue) = mpsc::channel(WAITING);
+    let (members, member_queue) = mpsc::channel(MAX_BACKLOG);
+    let (joining, joining_queue) = mpsc::channel(MAX_BACKLOG);
     let member_listener = Listener { config: identity.rustls_server(&[b"h2"])?, queue: members };
     let joining_listener = Listener { config: identity.joining_server(&[b"h2"])?, queue: joining };
     let listeners = Listeners {
@@ -53,7 +53,7 @@ pub(crate) fn open(
         joining: ReceiverStream::new(joining_queue),
     };
     let serve = async move {
-        let room = Arc::new(Semaphore::new(HANDSHAKES));
+        let room = Arc::new(Semaphore::new(MAX_HANDSHAKES));
         loop {
             let Ok(permit) = room.clone().acquire_owned().await else { return };
             let stream = match listener.accept().await {
@@ -70,7 +70,8 @@ pub(crate) fn open(
             let stop = tasks.token();
             tasks.spawn("handshake", async move {
                 let _permit = permit;
-                let passing = tokio::time::timeout(HANDSHAKE, pass(stream, member, joining));
+                let passing =
+                    tokio::time::timeout(HANDSHAKE_TIMEOUT, pass(stream, member, joining));
                 let passed = tokio::select! {
                     passed = passing => passed,
                     () = stop.cancelled() => return,

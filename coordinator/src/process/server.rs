@@ -22,18 +22,18 @@ use crate::api::storage::StorageService;
 use crate::identity::enrolment::Enroller;
 use crate::leader::Leader;
 use crate::process::listeners;
-use crate::state_backups::seal::CopySealer;
+use crate::state_backups::seal::StateBackupSealer;
 
 /// Interval of HTTP/2 pings. They detect an agent that hangs although its connection does not fail.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The connection is closed when a ping stays unanswered for this long.
-const PONG: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Served = oneshot::Receiver<Result<(), tonic::transport::Error>>;
 
 pub(super) fn serve(
     leader: &Arc<Leader>,
-    (enroller, sealer): (&Arc<Enroller>, &CopySealer),
+    (enroller, sealer): (&Arc<Enroller>, &StateBackupSealer),
     identity: &Identity,
     frontend: Routes,
     listener: tokio::net::TcpListener,
@@ -43,7 +43,9 @@ pub(super) fn serve(
     let tasks = group.spawner();
     let (listeners, passing) = listeners::open(listener, identity, tasks.clone())?;
     let server = || {
-        Server::builder().http2_keepalive_interval(Some(PING)).http2_keepalive_timeout(Some(PONG))
+        Server::builder()
+            .http2_keepalive_interval(Some(PING_INTERVAL))
+            .http2_keepalive_timeout(Some(PING_TIMEOUT))
     };
     let joining = server()
         .concurrency_limit_per_connection(1)

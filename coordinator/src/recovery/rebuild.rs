@@ -21,9 +21,9 @@ use super::search::Found;
 use crate::config::{Config, ConfigConflict};
 
 /// Validity of an identity that is issued here. The same as for `outrider fabric issue`.
-const VALID: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How long a coordinator may be silent before it counts as gone.
-const SILENCE: Duration = Duration::from_secs(3);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long a coordinator may be unreachable before it counts as gone.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a coordinator was not rebuilt. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum RebuildError {
     },
     /// The data folder contains data that could be lost.
     #[error(
-        "{path} is not empty: if this coordinator's data is whole, start it; if not, move the folder away and try again"
+        "{path} is not empty: if this coordinator's data is intact, start it; if not, move the folder away and try again"
     )]
     NotEmpty {
         /// The data folder.
@@ -187,7 +187,7 @@ pub fn rebuild(
         made.kek = Some(config.kek_file.clone());
     }
     if !holds_identity(&config.identity_dir) {
-        let mut identity = kit.ca.issue(Role::Coordinator, &config.name, VALID)?;
+        let mut identity = kit.ca.issue(Role::Coordinator, &config.name, CERTIFICATE_VALIDITY)?;
         if !found.ca_pem.is_empty() {
             // Hosts compare the certificate itself when they renew their own.
             identity.ca_pem.clone_from(&found.ca_pem);
@@ -211,7 +211,7 @@ pub fn rebuild(
     Ok(made)
 }
 
-/// Continues from this member's folder alone, after the majority was lost for good.
+/// Continues from this member's folder alone, after the quorum was lost for good.
 ///
 /// # Errors
 /// [`RebuildError`].
@@ -233,7 +233,7 @@ pub async fn force_new(config: &Config) -> Result<Forced, RebuildError> {
     if !others.is_empty() && alive.len() * 2 >= others.len() {
         return Err(RebuildError::Alive {
             addresses: alive.join(", "),
-            remedy: "together with this one they are a majority; start this coordinator, and they elect a leader",
+            remedy: "together with this one they are a quorum; start this coordinator, and they elect a leader",
         });
     }
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -282,7 +282,7 @@ async fn alive(members: &BTreeMap<u64, String>, identity: &Identity) -> Vec<Stri
         let endpoint = Endpoint::from_shared(format!("https://{address}")).ok()?;
         let endpoint = endpoint.tls_config(identity.tonic_client_tls(Role::Coordinator)).ok()?;
         // Only a coordinator of this fabric completes this handshake.
-        let connected = tokio::time::timeout(SILENCE, endpoint.connect()).await;
+        let connected = tokio::time::timeout(PROBE_TIMEOUT, endpoint.connect()).await;
         matches!(connected, Ok(Ok(_))).then(|| address.clone())
     });
     futures::future::join_all(asked).await.into_iter().flatten().collect()

@@ -29,10 +29,10 @@ use super::bare;
 use super::points::{NotAPoint, RootKeys, from_root};
 use crate::identity::keys::{KeyRing, KeysError};
 use crate::state_backups::nodes::{Nodes, Roots, nameless};
-use crate::state_backups::seal::CopySealer;
+use crate::state_backups::seal::StateBackupSealer;
 
 /// How long connections may take to close.
-const GRACE: std::time::Duration = std::time::Duration::from_secs(2);
+const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Why a fabric cannot be found on its storage nodes. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -59,19 +59,19 @@ pub enum RecoveryError {
         #[source]
         last: Option<TransportError>,
     },
-    /// The storage nodes that answered hold no usable copy.
+    /// The storage nodes that answered hold no usable state backup.
     #[error(
-        "no usable copy of the coordinators' state is on the storage nodes {nodes}{}: start the other storage nodes, or name them with --storage, and try again",
+        "no usable state backup is on the storage nodes {nodes}{}: start the other storage nodes, or name them with --storage, and try again",
         .tried.iter().map(|why| format!("; {why}")).collect::<String>()
     )]
     NoCopy {
         /// Names of the nodes that answered.
         nodes: String,
-        /// What is wrong with each copy that was found.
+        /// What is wrong with each state backup that was found.
         tried: Vec<String>,
     },
-    /// The keys in the copy cannot be used.
-    #[error("the keys in the copy of the coordinators' state cannot be used")]
+    /// The keys in the state backup cannot be used.
+    #[error("the keys in the state backup cannot be used")]
     Keys(#[from] KeysError),
 }
 
@@ -94,23 +94,23 @@ pub struct Found {
     access: Access,
     /// The same for the points of other histories, which lie under other layouts.
     others: Vec<(BTreeSet<PointId>, Access)>,
-    /// The authority's certificate, in the exact form that members know, PEM.
+    /// The CA's certificate, in the exact form that members know, PEM.
     pub(super) ca_pem: String,
-    /// Log index of the copy.
+    /// Log index of the state backup.
     pub(super) copy_index: u64,
     /// Whether every storage node that was asked has answered.
     pub(super) all_answered: bool,
     /// Whether a state backup could be read. If not, there are only keys and recovery points.
     pub has_backup: bool,
-    /// When the copy was made, Unix milliseconds; 0 without one.
+    /// When the state backup was made, Unix milliseconds; 0 without one.
     pub copy_ms: u64,
     /// Names of the nodes that answered.
     pub nodes: Vec<String>,
     /// Total number of recovery points.
     pub points: usize,
-    /// Points that are newer than the copy: VM, and time in Unix milliseconds.
+    /// Points that are newer than the state backup: VM, and time in Unix milliseconds.
     pub newer: Vec<(String, u64)>,
-    /// Problems to report to the operator: damaged copies, incomplete points, silent nodes.
+    /// Problems to report to the operator: damaged state backups, incomplete points, unreachable nodes.
     pub remarks: Vec<String>,
 }
 
@@ -152,7 +152,7 @@ impl Search<'_> {
             QuicTransport::new(self.identity, fabric, ClientRole::Coordinator, &Limits::default())
                 .map_err(RecoveryError::Transport)?,
         );
-        let sealer = CopySealer::new(fabric, &self.kit.kek, name);
+        let sealer = StateBackupSealer::new(fabric, &self.kit.kek, name);
         let named: Vec<StorageNode> = addresses.iter().map(|address| nameless(address)).collect();
         let mut nodes = Nodes::connect(&*transport, &named).await;
         if nodes.sessions().is_empty() {
@@ -230,8 +230,9 @@ impl Search<'_> {
                 roots = unknown;
             }
             Err(error) => {
-                remarks
-                    .push(format!("points newer than the copy could not be looked for: {error}"));
+                remarks.push(format!(
+                    "cannot search for points that are newer than the state backup: {error}"
+                ));
             }
         }
         let writer = WriterId::of(fabric, &self.identity.peer().name);
@@ -299,11 +300,14 @@ impl Found {
 async fn histories(
     nodes: &Nodes,
     holdings: &Holdings,
-    sealer: &CopySealer,
+    sealer: &StateBackupSealer,
     remarks: &mut Vec<String>,
 ) -> Vec<History> {
     for (name, node, why) in &holdings.unreadable {
-        remarks.push(format!("the copy of {} on {node} cannot be opened: {why}", moment(name)));
+        remarks.push(format!(
+            "the state backup of {} on {node} cannot be opened: {why}",
+            moment(name)
+        ));
     }
     let mut found: Vec<History> = Vec::new();
     let mut placed = BTreeSet::new();
@@ -316,7 +320,7 @@ async fn histories(
                 Err(why) => {
                     let (when, why) = (moment(name), with_causes(&why));
                     remarks.push(format!(
-                        "the copy of {when} is damaged, an older one is taken: {why}"
+                        "the state backup of {when} is damaged, an older one is taken: {why}"
                     ));
                     continue;
                 }
@@ -383,7 +387,7 @@ async fn read_roots(
         read.push((*id, Box::pin(from_root(&store, &keys, record)).await));
     }
     drop(store);
-    client.shutdown(GRACE).await;
+    client.shutdown(CLOSE_TIMEOUT).await;
     read
 }
 

@@ -30,13 +30,13 @@ use crate::leader::Leader;
 use crate::state_backups::nodes::{Nodes, Roots};
 
 /// Interval between two comparisons under one leader.
-const EVERY: Duration = Duration::from_secs(3600);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Pause after a comparison that could not be completed.
-const AGAIN: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The name under which this task reports alarms.
-const ALARMS: &str = "root records";
-const GRACE: Duration = Duration::from_secs(2);
+const ALARM_SOURCE: &str = "root records";
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that compares the catalogue while this member leads.
 pub(crate) struct Returning {
@@ -59,7 +59,7 @@ impl Returning {
                     due = now;
                 }
                 if leads.is_none() {
-                    self.leader.board.set(ALARMS, Vec::new());
+                    self.leader.board.set(ALARM_SOURCE, Vec::new());
                 }
                 // Each of these may make further root records or their data readable.
                 let view = leads.map(|term| {
@@ -70,16 +70,16 @@ impl Returning {
                 });
                 if view.is_some() && (view != compared || now >= due) && self.is_ready() {
                     let pause = match self.compare(&mut rejected).await {
-                        Ok(true) => EVERY,
-                        Ok(false) => AGAIN,
+                        Ok(true) => COMPARE_INTERVAL,
+                        Ok(false) => RETRY_INTERVAL,
                         Err(error) => {
                             tracing::debug!(%error, "points from root records were not recorded");
-                            AGAIN
+                            RETRY_INTERVAL
                         }
                     };
                     (compared, due) = (view, member.clock().monotonic() + pause);
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -139,7 +139,7 @@ impl Returning {
             roots.into_iter().partition(|(_, record)| decrypts(&keys, stored.as_ref(), record));
         // A node that does not answer may be the one that holds such records.
         if whole || !keyless.is_empty() {
-            self.leader.board.set(ALARMS, keys_missing(&keyless).into_iter().collect());
+            self.leader.board.set(ALARM_SOURCE, keys_missing(&keyless).into_iter().collect());
         }
         if roots.is_empty() {
             return Ok(whole);
@@ -183,7 +183,7 @@ impl Returning {
             }
         }
         drop(store);
-        client.shutdown(GRACE).await;
+        client.shutdown(CLOSE_TIMEOUT).await;
         outcome.map(|()| whole)
     }
 }

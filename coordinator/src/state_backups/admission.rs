@@ -6,7 +6,7 @@ use outrider_process::causes::with_causes;
 use outrider_proto::layout::StorageNode;
 
 use super::nodes::Nodes;
-use super::seal::CopySealer;
+use super::seal::StateBackupSealer;
 use super::{object, unknown_backups};
 use crate::leader::Leader;
 
@@ -16,7 +16,7 @@ use crate::leader::Leader;
 /// Why it gets none.
 pub(crate) async fn admit(
     leader: &Leader,
-    sealer: &CopySealer,
+    sealer: &StateBackupSealer,
     node: &StorageNode,
     holds_data: bool,
 ) -> Result<(), Objection> {
@@ -34,7 +34,11 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-async fn inspect(leader: &Leader, sealer: &CopySealer, node: &StorageNode) -> Option<Objection> {
+async fn inspect(
+    leader: &Leader,
+    sealer: &StateBackupSealer,
+    node: &StorageNode,
+) -> Option<Objection> {
     let mut nodes = Nodes::connect(&*leader.transport, std::slice::from_ref(node)).await;
     let holdings = nodes.holdings(sealer).await;
     nodes.close();

@@ -17,7 +17,7 @@ use outrider_state::State;
 use outrider_storage_client::TransportError;
 use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRequest};
 
-use super::seal::CopySealer;
+use super::seal::StateBackupSealer;
 
 /// Open sessions with storage nodes.
 pub(crate) struct Nodes {
@@ -155,9 +155,9 @@ impl Nodes {
         &self.sessions
     }
 
-    /// Lists the state backups and key records. A node that fails counts as silent from then on, so
+    /// Lists the state backups and key records. A node that fails counts as unreachable from then on, so
     /// nothing is written to a node that has not been read.
-    pub(crate) async fn holdings(&mut self, sealer: &CopySealer) -> Holdings {
+    pub(crate) async fn holdings(&mut self, sealer: &StateBackupSealer) -> Holdings {
         let lists = self.sessions.iter().map(|session| {
             let list = |prefix: &[u8]| session.list_named(Space::State, prefix.to_vec());
             try_join(list(HEAD_PREFIX), list(KEY_RECORDS))
@@ -208,7 +208,7 @@ impl Nodes {
     /// Reads a state backup. Each part may come from any node with an intact one.
     pub(crate) async fn read(
         &self,
-        sealer: &CopySealer,
+        sealer: &StateBackupSealer,
         name: &StateBackupName,
         head: &Head,
     ) -> Result<State, ReadError> {
@@ -238,7 +238,7 @@ impl Nodes {
 
     /// Root records of points that `known` does not contain, and known points that were removed,
     /// from all nodes. Compares names first, so that only missing records are transferred. A node
-    /// that fails counts as silent from then on.
+    /// that fails counts as unreachable from then on.
     pub(crate) async fn unknown_roots(
         &mut self,
         known: impl Fn(&PointId) -> bool,

@@ -12,7 +12,7 @@ use outrider_state::coordinators::takeover::Takeover;
 use outrider_state::{Change, Outcome, State};
 
 use super::nodes::{Nodes, ReadError};
-use super::seal::CopySealer;
+use super::seal::StateBackupSealer;
 use super::writer::BackupError;
 use super::{object, position, unknown_backups};
 use crate::leader::Leader;
@@ -21,7 +21,7 @@ use crate::leader::Leader;
 /// others hold, which is returned.
 pub(super) async fn reconcile(
     leader: &Leader,
-    sealer: &CopySealer,
+    sealer: &StateBackupSealer,
     nodes: &mut Nodes,
 ) -> Result<Holdings, BackupError> {
     let mut holdings = nodes.holdings(sealer).await;

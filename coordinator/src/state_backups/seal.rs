@@ -1,4 +1,4 @@
-//! Converts copies of the state to records: the text is cut into parts, and each is sealed with
+//! Converts state backups to records: the text is cut into parts, and each is sealed with
 //! keys derived from the key-encryption key.
 
 use std::collections::BTreeMap;
@@ -16,18 +16,18 @@ use outrider_state::access::keys::{Domain, Keys};
 
 /// Plain bytes of a part: small compared to the largest record, large compared to the cost of an
 /// fsync.
-const PART: usize = 2 << 20;
+const PART_BYTES: usize = 2 << 20;
 /// Version of the head's format. New fields need defaults.
-const FORMAT: u32 = 1;
+const HEAD_FORMAT: u32 = 1;
 
-/// Why a record of a copy cannot be opened.
+/// Why a record of a state backup cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[error("its seal does not open")]
     Seal(#[from] SealError),
     #[error("it was written under another name")]
     Name,
-    #[error("it is not a copy of the state")]
+    #[error("it is not a state backup")]
     Content(#[source] serde_json::Error),
     #[error("it is of fabric {0}")]
     Fabric(FabricId),
@@ -35,14 +35,14 @@ pub(crate) enum OpenError {
     Newer(u32),
 }
 
-/// Seals and opens the copies of one fabric.
+/// Seals and opens the state backups of one fabric.
 #[derive(Debug, Clone)]
-pub(crate) struct CopySealer {
+pub(crate) struct StateBackupSealer {
     fabric: FabricId,
     sealer: Sealer,
 }
 
-impl CopySealer {
+impl StateBackupSealer {
     pub(crate) fn new(fabric: FabricId, kek: &KeyEncryptionKey, writer: &str) -> Self {
         let key = |purpose: &str| Key32(*kek.derive(purpose).expose());
         let epoch = KeyEpoch(1);
@@ -67,7 +67,7 @@ impl CopySealer {
         Ok(self.sealer.open(record)?)
     }
 
-    /// Opens the head of a copy.
+    /// Opens the head of a state backup.
     pub(crate) fn open_head(
         &self,
         name: &StateBackupName,
@@ -78,7 +78,7 @@ impl CopySealer {
         if head.fabric != self.fabric {
             return Err(OpenError::Fabric(head.fabric));
         }
-        if head.format > FORMAT {
+        if head.format > HEAD_FORMAT {
             return Err(OpenError::Newer(head.format));
         }
         Ok(head)
@@ -129,12 +129,17 @@ impl CopySealer {
         ca_pem: &str,
         take: impl FnMut(Vec<u8>, Record) -> bool,
     ) -> io::Result<()> {
-        let mut cutter =
-            Cutter { sealer: self, name, buffer: Vec::with_capacity(PART), parts: vec![], take };
+        let mut cutter = Cutter {
+            sealer: self,
+            name,
+            buffer: Vec::with_capacity(PART_BYTES),
+            parts: vec![],
+            take,
+        };
         serde_json::to_writer(&mut cutter, state)?;
         cutter.close()?;
         let head = Head {
-            format: FORMAT,
+            format: HEAD_FORMAT,
             fabric: self.fabric,
             generation: name.generation,
             term: name.term,
@@ -155,7 +160,7 @@ impl CopySealer {
 
 /// Seals the text of the state while it is written.
 struct Cutter<'a, F> {
-    sealer: &'a CopySealer,
+    sealer: &'a StateBackupSealer,
     name: &'a StateBackupName,
     buffer: Vec<u8>,
     parts: Vec<ChunkId>,
@@ -178,9 +183,9 @@ impl<F: FnMut(Vec<u8>, Record) -> bool> Cutter<'_, F> {
 
 impl<F: FnMut(Vec<u8>, Record) -> bool> io::Write for Cutter<'_, F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(PART - self.buffer.len());
+        let taken = bytes.len().min(PART_BYTES - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..taken]);
-        if self.buffer.len() == PART {
+        if self.buffer.len() == PART_BYTES {
             self.close()?;
         }
         Ok(taken)
@@ -192,7 +197,7 @@ impl<F: FnMut(Vec<u8>, Record) -> bool> io::Write for Cutter<'_, F> {
 }
 
 fn given_up() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "no storage node takes the copy any more")
+    io::Error::new(io::ErrorKind::BrokenPipe, "no storage node takes the state backup any more")
 }
 
 #[cfg(test)]
@@ -210,7 +215,7 @@ mod tests {
     #[test]
     fn a_state_of_several_parts_comes_back_and_opens_with_its_own_key_only() {
         let (fabric, kek) = (FabricId::random(), KeyEncryptionKey::generate());
-        let sealer = CopySealer::new(fabric, &kek, "c1");
+        let sealer = StateBackupSealer::new(fabric, &kek, "c1");
         let mut state =
             State { keys: Some(keys::create(fabric, &kek).expect("made")), ..State::default() };
         for member in 0..40_000 {
@@ -235,7 +240,7 @@ mod tests {
 
         // A part in the place of another one must not open, nor must one with another key.
         sealer.open_part(&name, &head, 1, &records[0].1).expect_err("another part");
-        let other = CopySealer::new(fabric, &KeyEncryptionKey::generate(), "c1");
+        let other = StateBackupSealer::new(fabric, &KeyEncryptionKey::generate(), "c1");
         other.open_part(&name, &head, 0, &records[0].1).expect_err("another key");
     }
 
@@ -245,7 +250,7 @@ mod tests {
         let bytes = hex::decode(golden.trim()).expect("hexadecimal");
         let kek = KeyEncryptionKey::new(golden_kek());
         let fabric = FabricId::from_bytes([7; 16]);
-        let sealer = CopySealer::new(fabric, &kek, "c1");
+        let sealer = StateBackupSealer::new(fabric, &kek, "c1");
         let record = Record::decode(bytes.into()).expect("a record");
         let name = record.clear().to_vec();
         let opened = sealer.open_key_record(&name, &record).expect("opens");
@@ -253,7 +258,7 @@ mod tests {
         let again = sealer.key_records(&opened).expect("sealed");
         assert_eq!(again[&name].id(), record.id());
 
-        let other = CopySealer::new(fabric, &KeyEncryptionKey::generate(), "c1");
+        let other = StateBackupSealer::new(fabric, &KeyEncryptionKey::generate(), "c1");
         other.open_key_record(&name, &record).expect_err("another key");
     }
 

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use super::nodes::{Nodes, ReadError};
 use super::position;
 use super::reconcile::reconcile;
-use super::seal::CopySealer;
+use super::seal::StateBackupSealer;
 use crate::leader::Leader;
 
 /// The first protocol version whose nodes prune old backups.
@@ -62,7 +62,7 @@ pub(super) enum BackupError {
 
 pub(crate) struct StateBackupWriter {
     pub(crate) leader: Arc<Leader>,
-    pub(crate) sealer: CopySealer,
+    pub(crate) sealer: StateBackupSealer,
 }
 
 impl StateBackupWriter {

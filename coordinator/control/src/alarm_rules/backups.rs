@@ -10,9 +10,9 @@ use crate::alarm::{Alarm, Code};
 use crate::protection::{Condition, Overview};
 
 /// If more VMs than this have an alarm of one code, there is one alarm per group instead.
-const APART: usize = 50;
+const MAX_SEPARATE_ALARMS: usize = 50;
 /// Number of VMs that such an alarm names.
-const NAMED: usize = 5;
+const MAX_NAMED: usize = 5;
 
 pub fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
     let mut counts: BTreeMap<Code, usize> = BTreeMap::new();
@@ -26,7 +26,7 @@ pub fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
             let name = state.vms.get(key).map_or("", |vm| vm.name.as_str());
             // A pause has one cause and one remedy for all members.
             let is_pause = code == Code::BackupStopped && vm.condition == Condition::Paused;
-            if is_pause || counts[&code] > APART {
+            if is_pause || counts[&code] > MAX_SEPARATE_ALARMS {
                 groups.entry((code, vm.group)).or_default().push(name);
             } else {
                 alarms.push(Alarm::new(
@@ -45,8 +45,9 @@ pub fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
 fn of_group(state: &State, code: Code, id: Option<GroupId>, names: &[&str]) -> Alarm {
     let group = id.and_then(|id| state.groups.get(&id));
     let name = group.map_or("", |group| group.name.as_str());
-    let first: Vec<_> = names.iter().take(NAMED).map(|name| format!("{name:?}")).collect();
-    let listed = format!("{}{}", first.join(", "), if names.len() > NAMED { ", ..." } else { "" });
+    let first: Vec<_> = names.iter().take(MAX_NAMED).map(|name| format!("{name:?}")).collect();
+    let listed =
+        format!("{}{}", first.join(", "), if names.len() > MAX_NAMED { ", ..." } else { "" });
     let object = format!("group/{name}");
     let paused = group.and_then(|group| group.paused.as_ref());
     if let Some(paused) = paused.filter(|_| code == Code::BackupStopped) {

@@ -5,14 +5,14 @@ use outrider_state::State;
 use crate::alarm::{Alarm, Code};
 
 /// If more VMs than this are affected, there is a single alarm.
-const APART: usize = 50;
+const MAX_SEPARATE_ALARMS: usize = 50;
 
 pub fn seen(state: &State) -> Vec<Alarm> {
     let damaged = state.damaged_vms();
-    if damaged.len() > APART {
+    if damaged.len() > MAX_SEPARATE_ALARMS {
         let points: usize = damaged.values().sum();
         let what = format!(
-            "{points} recovery points of {} VMs cannot be restored whole: a part of their data is lost on all storage nodes",
+            "{points} recovery points of {} VMs cannot be restored completely: a part of their data is lost on all storage nodes",
             damaged.len()
         );
         let next = "back the VMs up: their next backups store again what is lost and still on their disks; `outrider point list` shows \
@@ -23,7 +23,7 @@ pub fn seen(state: &State) -> Vec<Alarm> {
         let all: Vec<_> = state.points.of(vm).collect();
         let name = all.first().map_or("", |point| point.vm_name.as_str());
         let what = format!(
-            "{points} of {} recovery points of VM {name:?} cannot be restored whole: a part of their data is lost on all storage nodes",
+            "{points} of {} recovery points of VM {name:?} cannot be restored completely: a part of their data is lost on all storage nodes",
             all.len()
         );
         Alarm::new(Code::PointDamaged, format!("vm/{vm}"), what, state.remedy(vm, None))

@@ -12,7 +12,7 @@ use crate::protection::flaws::storage_outage;
 use crate::schedule::Live;
 
 /// A storage node that will be full within this many days is an alarm.
-const SOON: u32 = 7;
+const MIN_DAYS_UNTIL_FULL: u32 = 7;
 
 /// `storage` contains the attached storage nodes with their last status. A new leader (`settled` is
 /// false) does not report missing members yet, because they are still attaching.
@@ -86,7 +86,7 @@ pub fn seen(
             alarms.push(Alarm::new(
                 Code::HostSilent,
                 format!("host/{name}"),
-                format!("the agent on host {name} is silent"),
+                format!("the agent on host {name} is not connected"),
                 "start it, and check its network",
             ));
         }
@@ -114,7 +114,7 @@ fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) 
         Alarm::new(
             Code::StorageUnreadable,
             "fabric",
-            "no VM can be restored or backed up now, because all copies of some data are on storage nodes that are not connected",
+            "no VM can be restored or backed up now, because all replicas of some data are on storage nodes that are not connected",
             format!("start {}, and check the network", nodes.join(", ")),
         )
     })
@@ -122,7 +122,7 @@ fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) 
 
 fn fills(name: &str, status: Option<&StorageStatus>) -> Option<Alarm> {
     let status = status?;
-    let days = status.full_in_days.filter(|days| *days <= SOON)?;
+    let days = status.full_in_days.filter(|days| *days <= MIN_DAYS_UNTIL_FULL)?;
     let growth = ByteSize(u64::try_from(status.growth_bytes_per_day()).unwrap_or_default());
     let free = ByteSize(status.free_bytes);
     Some(Alarm::new(

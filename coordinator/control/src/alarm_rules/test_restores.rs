@@ -14,13 +14,13 @@ use crate::test_restores::due;
 use crate::test_restores::due::Wanted;
 
 /// If more VMs than this are affected, there is one alarm per group.
-const APART: usize = 50;
+const MAX_SEPARATE_ALARMS: usize = 50;
 
 pub fn seen(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm> {
     let alarms: Vec<(GroupId, Alarm)> = due::wanted(state, overview)
         .filter_map(|wanted| Some((wanted.group, alarm(&wanted, now_ms)?)))
         .collect();
-    if alarms.len() <= APART {
+    if alarms.len() <= MAX_SEPARATE_ALARMS {
         return alarms.into_iter().map(|(_, alarm)| alarm).collect();
     }
     let mut groups: BTreeMap<(Code, GroupId), usize> = BTreeMap::new();

@@ -15,7 +15,7 @@ use outrider_state::State;
 use crate::events::Searched;
 
 /// Maximum number of VMs in one search.
-pub(super) const MOST_SOUGHT: usize = 64;
+pub(super) const MAX_SOUGHT_VMS: usize = 64;
 
 /// The answers that this leader received.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::{Change, State, levels};
 
-use super::{Follow, MOST_SOUGHT};
+use super::{Follow, MAX_SOUGHT_VMS};
 use crate::action::{Action, FollowUp};
 use crate::alarm::{Alarm, Code};
 use crate::context::Context;
@@ -85,7 +85,7 @@ impl FollowController {
     /// VMs of the host's realm that no host reports, and that a survey should search for.
     pub(crate) fn missing_vms(&self, host: &str, state: &State) -> Vec<VmGuid> {
         let realm = state.hosts.get(host).map(|host| host.realm.as_str()).unwrap_or_default();
-        self.placements.sought(realm, state).iter().map(|vm| vm.guid).take(MOST_SOUGHT).collect()
+        self.placements.sought(realm, state).iter().map(|vm| vm.guid).take(MAX_SOUGHT_VMS).collect()
     }
 
     pub(crate) fn alarms(&self, cx: &Context<'_>) -> Vec<Alarm> {

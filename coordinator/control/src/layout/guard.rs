@@ -1,6 +1,6 @@
-//! Decides whether an operator's layout command may give up copies. Pure.
+//! Decides whether an operator's layout command may give up replicas. Pure.
 //!
-//! The layout says where copies should be. Only the audits of the storage nodes say where they are.
+//! The layout says where replicas should be. Only the audits of the storage nodes say where they are.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,7 @@ pub fn approval(storage: &Storage, change: &LayoutChange) -> Option<String> {
     }
 }
 
-/// Refuses a change that takes copies of `locked` points away from nodes that are `alive`.
+/// Refuses a change that takes replicas of `locked` points away from nodes that are `alive`.
 pub fn check_locks(
     storage: &Storage,
     statuses: &Statuses,

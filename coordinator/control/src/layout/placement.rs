@@ -1,8 +1,8 @@
 //! Decides which storage nodes should keep which PG. A pure function of the nodes and the current
-//! copies.
+//! replicas.
 //!
-//! Each node gets exactly its share of copies by capacity. No zone gets two copies of a PG while
-//! there are enough zones. No more copies move than the shares require: surplus copies move to
+//! Each node gets exactly its share of replicas by capacity. No zone gets two replicas of a PG while
+//! there are enough zones. No more replicas move than the shares require: surplus replicas move to
 //! nodes that lack some, if necessary by way of a third node.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,7 +23,7 @@ pub(super) fn place(sites: &[Site], today: &[Vec<usize>], copies: usize) -> Vec<
         return vec![Vec::new(); today.len()];
     }
     let mut table = Table::new(sites, today, copies);
-    // Each round fills a missing copy. The limit covers rounds that only move surplus copies.
+    // Each round fills a missing replica. The limit covers rounds that only move surplus replicas.
     for _ in 0..=4 * today.len() * copies {
         let Some(steps) = table.way() else { break };
         if !table.go(&steps) {
@@ -34,7 +34,7 @@ pub(super) fn place(sites: &[Site], today: &[Vec<usize>], copies: usize) -> Vec<
     table.finish(today)
 }
 
-/// Moves a copy of a PG between two nodes. `None` stands for copies that no node has yet.
+/// Moves a replica of a PG between two nodes. `None` stands for replicas that no node has yet.
 struct Step {
     pg: usize,
     from: Option<usize>,
@@ -45,7 +45,7 @@ struct Table<'a> {
     sites: &'a [Site],
     /// The zone of each site.
     zones: Vec<usize>,
-    /// Maximum number of copies of a PG in one zone.
+    /// Maximum number of replicas of a PG in one zone.
     per_zone: usize,
     shares: Vec<usize>,
     counts: Vec<usize>,
@@ -80,7 +80,7 @@ impl<'a> Table<'a> {
         table
     }
 
-    /// Removes surplus copies of a PG, in a zone or in total. Starts with the nodes that have the
+    /// Removes surplus replicas of a PG, in a zone or in total. Starts with the nodes that have the
     /// largest surplus.
     fn thin(&mut self, row: &mut Vec<usize>, copies: usize) {
         loop {
@@ -107,7 +107,7 @@ impl<'a> Table<'a> {
             && others.filter(|site| self.zones[**site] == zone).count() < self.per_zone
     }
 
-    /// The PG whose copy moves from one node to the other. The choice among the possible PGs is
+    /// The PG whose replica moves from one node to the other. The choice among the possible PGs is
     /// deterministic and depends on the target. So nodes share PGs with many others, and a node
     /// that returns gets its former PGs.
     fn between(&self, from: Option<usize>, to: usize) -> Option<usize> {
@@ -115,7 +115,7 @@ impl<'a> Table<'a> {
         fitting.max_by_key(|&pg| draw(pg, &self.sites[to].name))
     }
 
-    /// The shortest path from a surplus to a missing copy.
+    /// The shortest path from a surplus to a missing replica.
     fn way(&self) -> Option<Vec<Step>> {
         let missing = |site: usize| self.counts[site] < self.shares[site];
         let homeless = self.rows.iter().any(|row| row.contains(&None));
@@ -124,7 +124,7 @@ impl<'a> Table<'a> {
         let mut came: Vec<Option<(Option<usize>, usize)>> = vec![None; self.sites.len()];
         let mut queue: VecDeque<Option<usize>> = starts.iter().copied().collect();
         while let Some(from) = queue.pop_front() {
-            // Nodes that lack the most copies come first.
+            // Nodes that lack the most replicas come first.
             let mut next: Vec<usize> = (0..self.sites.len())
                 .filter(|&to| came[to].is_none() && Some(to) != from && !starts.contains(&Some(to)))
                 .collect();
@@ -148,7 +148,7 @@ impl<'a> Table<'a> {
         None
     }
 
-    /// Moves the copies, starting with the last step. Returns whether any moved.
+    /// Moves the replicas, starting with the last step. Returns whether any moved.
     fn go(&mut self, steps: &[Step]) -> bool {
         let mut moved = false;
         for step in steps {
@@ -166,8 +166,8 @@ impl<'a> Table<'a> {
         moved
     }
 
-    /// Undoes unnecessary moves. While nodes can pass copies around a cycle so that more copies
-    /// stay where they were, they do. The number of copies per node does not change.
+    /// Undoes unnecessary moves. While nodes can pass replicas around a cycle so that more replicas
+    /// stay where they were, they do. The number of replicas per node does not change.
     fn spare(&mut self, today: &[Vec<usize>]) {
         while let Some(circle) = self.circle(today) {
             for step in &circle {
@@ -252,7 +252,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Number of copies that each node should have.
+/// Number of replicas that each node should have.
 fn shares(
     sites: &[Site],
     zones: &[usize],
@@ -351,7 +351,7 @@ mod tests {
         Site { name: format!("s{n}"), zone: format!("z{}", n % zones), capacity }
     }
 
-    /// Number of copies in the second layout that are not in the first.
+    /// Number of replicas in the second layout that are not in the first.
     fn moved(before: &[Vec<usize>], after: &[Vec<usize>]) -> usize {
         let new = |(b, a): (&Vec<usize>, &Vec<usize>)| a.iter().filter(|s| !b.contains(s)).count();
         before.iter().zip(after).map(new).sum()

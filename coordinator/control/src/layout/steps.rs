@@ -7,7 +7,7 @@
 //!
 //! In both phases, a commit needs receipts from the replicas in `pgs`. What was committed before
 //! the switch is on old replicas, which keep it until the last comparison has found it on the new
-//! ones. What is committed later is on new replicas. So a commit never depends on copies that are
+//! ones. What is committed later is on new replicas. So a commit never depends on replicas that are
 //! about to be removed, and a new leader can continue from the state.
 
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub fn next(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
     advance(storage, reports, due).or_else(|| let_go(storage, reports))
 }
 
-/// Starts the moves that the wishes require.
+/// Starts the moves that the desired layout requires.
 pub fn plan(storage: &Storage) -> Slots {
     let mut next = storage.layout.clone();
     next.since.resize(next.pgs.len(), next.epoch);
@@ -61,7 +61,7 @@ pub fn plan(storage: &Storage) -> Slots {
     }
     let (copies, durable) = storage.copies();
     next.replicas = copies;
-    // A lower number applies at once. A higher one applies only when enough copies exist.
+    // A lower number applies at once. A higher one applies only when enough replicas exist.
     if durable < next.min_durable {
         next.min_durable = durable;
         for m in next.moves.iter_mut().filter(|m| !m.switched) {
@@ -168,7 +168,7 @@ fn advance(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
     Some(next)
 }
 
-/// Raises the number of copies that make a chunk durable. Chunks that were committed with fewer are
+/// Raises the number of replicas that make a chunk durable. Chunks that were committed with fewer are
 /// copied before any replica may be removed.
 fn raise(next: &mut Slots, durable: u8) {
     let before = next.min_durable;

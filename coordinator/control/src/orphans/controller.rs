@@ -8,7 +8,7 @@ use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::Change;
 
-use super::{VmLeftovers, Watch, from_message};
+use super::{VmSurvey, Watch, from_message};
 use crate::action::Action;
 use crate::context::Context;
 use crate::events::{Event, Searched};
@@ -128,7 +128,7 @@ impl LastRequest {
 }
 
 /// The VMs of a survey, without those that cannot be read.
-pub fn parse_survey(survey: rpc::Survey) -> Vec<VmLeftovers> {
+pub fn parse_survey(survey: rpc::Survey) -> Vec<VmSurvey> {
     let parse = |vm| {
         let parsed = from_message(vm);
         parsed

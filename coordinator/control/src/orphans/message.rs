@@ -3,13 +3,13 @@
 use outrider_proto::model::{FieldError, vm_key};
 use outrider_proto::rpc;
 
-use super::{Chain, Checkpoint, Kind, ReferencePoint, VmLeftovers};
+use super::{Chain, Checkpoint, Kind, ReferencePoint, VmSurvey};
 
 /// Parses one VM of a survey.
 ///
 /// # Errors
 /// [`FieldError`]: the VM's key is missing or invalid.
-pub fn from_message(m: rpc::VmTraces) -> Result<VmLeftovers, FieldError> {
+pub fn from_message(m: rpc::VmTraces) -> Result<VmSurvey, FieldError> {
     let vm = vm_key("VmTraces", m.vm.as_ref())?;
     let checkpoint = |c: rpc::FoundCheckpoint| {
         let kind = match c.kind() {
@@ -24,7 +24,7 @@ pub fn from_message(m: rpc::VmTraces) -> Result<VmLeftovers, FieldError> {
     let point =
         |p: rpc::FoundReferencePoint| ReferencePoint { id: p.id, name: p.name, ours: p.ours };
     let chain = |c: rpc::FoundChain| Chain { slot: c.slot, files: c.files, broken: c.broken };
-    Ok(VmLeftovers {
+    Ok(VmSurvey {
         vm,
         name: m.vm_name,
         checkpoints: m.checkpoints.into_iter().map(checkpoint).collect(),

@@ -4,13 +4,13 @@
 
 use outrider_state::inventory::stuck::Lasting;
 
-use super::{Chain, Kind, VmLeftovers, unexplained_chain};
+use super::{Chain, Kind, VmSurvey, unexplained_chain};
 
 /// Maximum number of checkpoints without a creation time that are recorded per VM.
-const MOST_UNDATED: usize = 16;
+const MAX_UNDATED: usize = 16;
 
 /// Number of child files in the longest chain.
-pub(super) fn children(vm: &VmLeftovers) -> u32 {
+pub(super) fn children(vm: &VmSurvey) -> u32 {
     let longest = vm.chains.iter().map(Chain::children).max().unwrap_or(0);
     u32::try_from(longest).unwrap_or(u32::MAX)
 }
@@ -19,7 +19,7 @@ pub(super) fn children(vm: &VmLeftovers) -> u32 {
 /// if there are none.
 pub(super) fn looked_at(
     host: &str,
-    vm: &VmLeftovers,
+    vm: &VmSurvey,
     before: Option<&Lasting>,
     now_ms: u64,
 ) -> Option<Lasting> {
@@ -40,7 +40,7 @@ pub(super) fn looked_at(
         },
         undated_ms: undated
             .map(|c| (c.id.clone(), before.undated_ms.get(&c.id).copied().unwrap_or(now_ms)))
-            .take(MOST_UNDATED)
+            .take(MAX_UNDATED)
             .collect(),
     };
     let lasts = lasting.merging_ms.is_some()

@@ -2,9 +2,9 @@ use outrider_proto::ids::VmRole;
 
 use super::*;
 
-/// A VM without leftovers.
-pub(super) fn found() -> VmLeftovers {
-    VmLeftovers {
+/// A VM without orphans.
+pub(super) fn found() -> VmSurvey {
+    VmSurvey {
         vm: VmKey {
             realm: "c".into(),
             guid: "00000000-0000-0000-0000-000000000001".parse().expect("a GUID"),
@@ -47,9 +47,9 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
     let unnamed = KnownDuty { unnamed: true, ..KnownDuty::default() };
     let converting = KnownDuty { converting: true, ..KnownDuty::default() };
     let bound = Some("RP1".to_owned());
-    type Case = (&'static str, VmLeftovers, Known, Vec<(What, &'static str, Owner)>, u32);
-    let checkpoints = |list: Vec<Checkpoint>| VmLeftovers { checkpoints: list, ..found() };
-    let points = |list: Vec<ReferencePoint>| VmLeftovers { points: list, ..found() };
+    type Case = (&'static str, VmSurvey, Known, Vec<(What, &'static str, Owner)>, u32);
+    let checkpoints = |list: Vec<Checkpoint>| VmSurvey { checkpoints: list, ..found() };
+    let points = |list: Vec<ReferencePoint>| VmSurvey { points: list, ..found() };
     let duties = |list: Vec<KnownDuty>| Known { duties: list, bound: None };
     let table: Vec<Case> = vec![
         ("nothing", found(), Known::default(), vec![], 0),
@@ -125,7 +125,7 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
         ),
         (
             "a chain as long as its checkpoints make it",
-            VmLeftovers {
+            VmSurvey {
                 checkpoints: vec![checkpoint("cd", User, false)],
                 chains: vec![chain(&["a.avhdx", "a.vhdx"])],
                 ..found()
@@ -136,14 +136,14 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
         ),
         (
             "a chain without a checkpoint",
-            VmLeftovers { chains: vec![chain(&["a.avhdx", "a.vhdx"])], ..found() },
+            VmSurvey { chains: vec![chain(&["a.avhdx", "a.vhdx"])], ..found() },
             Known::default(),
             vec![(What::Chain, "0", Owner::Unknown)],
             0,
         ),
         (
             "the same while it is merged",
-            VmLeftovers { chains: vec![chain(&["a.avhdx", "a.vhdx"])], merging: true, ..found() },
+            VmSurvey { chains: vec![chain(&["a.avhdx", "a.vhdx"])], merging: true, ..found() },
             Known::default(),
             vec![],
             0,
@@ -164,7 +164,7 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
 fn a_chain_whose_parent_is_missing_is_reported_whatever_checkpoints_there_are() {
     let broken = Chain { broken: "no such file".into(), ..chain(&["a.avhdx"]) };
     let checkpoints = vec![checkpoint("cd", Kind::User, false)];
-    let found = VmLeftovers { chains: vec![broken], checkpoints, ..found() };
+    let found = VmSurvey { chains: vec![broken], checkpoints, ..found() };
     let (orphans, _) = orphans(&found, &Known::default());
     let chain = orphans.iter().find(|o| o.what == What::Chain).expect("an answer");
     assert!(chain.why.contains("no such file"), "{chain:?}");

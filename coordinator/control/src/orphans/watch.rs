@@ -9,7 +9,7 @@ use outrider_state::State;
 use outrider_state::inventory::stuck::Lasting;
 
 use super::since::{children, looked_at};
-use super::{Kind, Known, Owner, VmLeftovers, orphans};
+use super::{Kind, Known, Owner, VmSurvey, orphans};
 use crate::alarm::{Alarm, Code};
 use crate::settings::Bounds;
 
@@ -18,7 +18,7 @@ use crate::settings::Bounds;
 struct Seen {
     host: String,
     at_ms: u64,
-    found: VmLeftovers,
+    found: VmSurvey,
 }
 
 /// The last reports of all hosts.
@@ -33,7 +33,7 @@ impl Watch {
     pub fn surveyed(
         &mut self,
         host: &str,
-        found: Vec<VmLeftovers>,
+        found: Vec<VmSurvey>,
         state: &State,
         now_ms: u64,
     ) -> Option<Vec<(VmKey, Lasting)>> {
@@ -60,7 +60,7 @@ impl Watch {
         self.vms.retain(|_, seen| seen.host != host);
     }
 
-    /// VMs on draining hosts with Outrider leftovers that no duty and no base explains, and when
+    /// VMs on draining hosts with Outrider orphans that no duty and no base explains, and when
     /// they were seen.
     pub fn litter(&self, state: &State) -> BTreeMap<VmKey, u64> {
         let leaving = self.vms.iter().filter(|(_, seen)| state.is_leaving(&seen.host));
@@ -135,7 +135,7 @@ impl Watch {
     }
 }
 
-fn longest(found: &VmLeftovers) -> String {
+fn longest(found: &VmSurvey) -> String {
     match found.chains.iter().max_by_key(|c| c.files.len()) {
         Some(chain) => format!(" (chain: {})", chain.files.join(" <- ")),
         None => String::new(),
@@ -159,9 +159,9 @@ mod tests {
     const HOUR: u64 = 3_600_000;
     const BOUNDS: Bounds = Bounds { checkpoint_ms: 24 * HOUR, merge_ms: 4 * HOUR };
 
-    fn vm(children: usize, checkpoints: &[(&str, u64)], merging: bool) -> VmLeftovers {
+    fn vm(children: usize, checkpoints: &[(&str, u64)], merging: bool) -> VmSurvey {
         let files = (0..=children).rev().map(|n| format!("d{n}.avhdx")).collect();
-        VmLeftovers {
+        VmSurvey {
             checkpoints: checkpoints
                 .iter()
                 .map(|(id, made)| Checkpoint {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     impl Led {
-        fn surveyed(&mut self, host: &str, found: Vec<VmLeftovers>, hour: u64) {
+        fn surveyed(&mut self, host: &str, found: Vec<VmSurvey>, hour: u64) {
             let at_ms = hour * HOUR;
             if let Some(vms) = self.watch.surveyed(host, found, &self.state, at_ms) {
                 let change = Change::Lasting { host: host.into(), vms };
@@ -205,7 +205,7 @@ mod tests {
 
     /// Applies surveys of one VM, each at a given hour, and returns the alarms one hour after the
     /// last one. With `elections`, each survey goes to a new leader.
-    fn after(surveys: &[(u64, VmLeftovers)], elections: bool) -> Vec<String> {
+    fn after(surveys: &[(u64, VmSurvey)], elections: bool) -> Vec<String> {
         let mut led = Led::default();
         let mut last = 0;
         for (hour, found) in surveys {
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn what_lasts_too_long_is_an_alarm_with_its_chain() {
         let none: &[&str] = &[];
-        type Case<'a> = (&'a str, Vec<(u64, VmLeftovers)>, &'a [&'a str]);
+        type Case<'a> = (&'a str, Vec<(u64, VmSurvey)>, &'a [&'a str]);
         let table: Vec<Case<'_>> = vec![
             ("a checkpoint at work", vec![(0, vm(1, &[("a", 0)], false))], none),
             (
@@ -251,7 +251,7 @@ mod tests {
                 none,
             ),
             (
-                "child files of nobody",
+                "orphaned differencing disks",
                 vec![(0, vm(2, &[], false)), (9, vm(2, &[], false))],
                 &["no checkpoint explains"],
             ),

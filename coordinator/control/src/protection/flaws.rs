@@ -65,7 +65,7 @@ fn missing_disks(point: &Point) -> Vec<OmittedDisk> {
 }
 
 pub(super) fn unavailable(outage: &[String]) -> Option<Finding> {
-    // `alarms::state` raises one alarm for the whole fabric.
+    // `alarm_rules::fabric` raises one alarm for the whole fabric.
     (!outage.is_empty()).then(|| {
         Finding::new(
             Condition::Unavailable,

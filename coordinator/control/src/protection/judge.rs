@@ -13,14 +13,14 @@ use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{End, Job, Stage, Work};
 use outrider_state::points::{Point, order};
 
-use super::{Condition, Finding, LONGEST_GRACE_MS, Protection, flaws, grace_ms};
+use super::{Condition, Finding, MAX_GRACE_MS, Protection, flaws, grace_ms};
 use crate::alarm::Code;
 use crate::schedule::backup_window::Gates;
 use crate::schedule::timing::{self, span};
 
 /// A recovery point that is farther in the future than this was taken by a wrong clock, so its age
 /// is unknown.
-const AHEAD_MS: u64 = 2_000;
+const MAX_CLOCK_SKEW_MS: u64 = 2_000;
 /// A VM that is paused, off or gone is an alarm when it has missed this many runs, or when the first
 /// run that it missed is this long ago.
 const MAX_SKIPPED_RUNS: u64 = 3;
@@ -125,7 +125,7 @@ impl<'s> Judge<'s> {
                 subject.damaged_ms = subject.damaged_ms.or(Some(taken));
             } else if let Some(incident) = self.state.incident_of(point) {
                 subject.distrusted = Some(incident.host.as_str());
-            } else if taken > self.now_ms + AHEAD_MS {
+            } else if taken > self.now_ms + MAX_CLOCK_SKEW_MS {
                 subject.undated = true;
             } else {
                 (subject.newest, subject.undated) = (Some((point, taken)), false);
@@ -290,7 +290,7 @@ impl<'s> Judge<'s> {
                 "has a damaged recovery point, taken {}: a part of it is lost on all storage nodes; {}",
                 self.ago(taken),
                 match newest_ms {
-                    Some(taken) => format!("the newest whole one was taken {}", self.ago(taken)),
+                    Some(taken) => format!("the newest intact one was taken {}", self.ago(taken)),
                     None => self.newest(subject),
                 }
             );
@@ -333,11 +333,11 @@ impl<'s> Judge<'s> {
     fn never(&self, subject: &Subject<'_>, group: &Group, missed: Option<u64>) -> Finding {
         let active = self.state.jobs.active(subject.key);
         let active = active.filter(|job| matches!(job.work, Work::Backup { .. }));
-        // A backup that was stopped with its hours has had its chance.
+        // A backup that was stopped when its backup window closed has had its chance.
         let new = active.filter(|job| job.attempts.iter().all(|a| a.end.is_empty()));
         if let Some(closed) = new.and_then(|job| self.gates.holds(job, self.now_ms)) {
             let begins = self.ahead(closed.opens_ms);
-            let why = format!("was never backed up; its hours for that begin {begins}");
+            let why = format!("was never backed up; its backup window for that opens {begins}");
             return Finding::new(
                 Condition::Never,
                 why,
@@ -345,8 +345,8 @@ impl<'s> Judge<'s> {
             );
         }
         if let Some(due) = missed {
-            // The hours that it waited for began recently.
-            let earlier_ms = self.now_ms.saturating_sub(LONGEST_GRACE_MS);
+            // The backup window that it waited for began recently.
+            let earlier_ms = self.now_ms.saturating_sub(MAX_GRACE_MS);
             let waited = new.is_some_and(|job| self.gates.outside(job, earlier_ms).is_some());
             let why = format!("was never backed up, though a run was due {}", self.ago(due));
             return Finding::new(Condition::Never, why, self.look_at(subject))
@@ -446,7 +446,7 @@ impl<'s> Judge<'s> {
         match subject.newest_ms() {
             Some(taken) => format!("its newest recovery point was taken {}", self.ago(taken)),
             None if subject.damaged_ms.is_some() => {
-                "none of its recovery points is whole".to_owned()
+                "none of its recovery points is intact".to_owned()
             }
             None if subject.distrusted.is_some() => {
                 "all its recovery points are suspect".to_owned()

@@ -1,8 +1,8 @@
-//! Holds scheduled backups back outside the hours of their group, and limits how long they run.
+//! Holds scheduled backups back outside the backup window of their group, and limits how long they run.
 //!
-//! First full backups may have hours of their own. A group may also want that its backups stop at
-//! the end of their hours: the job then waits for the next ones, and storage keeps what it sent.
-//! Backups that an operator asked for have no hours.
+//! First full backups may have a window of their own. A group may also want that its backups stop at
+//! the end of their backup window: the job then waits for the next one, and storage keeps what it sent.
+//! Backups that an operator asked for have no backup window.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use outrider_state::groups::calendar::{Calendar, Schedule};
 use outrider_state::jobs::Job;
 use outrider_state::retention::moment;
 
-/// The hours of all groups, parsed when they are first needed.
+/// The backup windows of all groups, parsed when they are first needed.
 pub struct Gates<'s> {
     state: &'s State,
     calendars: RefCell<BTreeMap<GroupId, Option<Calendar>>>,
@@ -25,10 +25,10 @@ pub struct Gates<'s> {
 /// A group, a time, and whether first full backups are meant.
 type Question = (GroupId, u64, bool);
 
-/// Hours that have not begun.
+/// A backup window that has not opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Closed {
-    /// Whether these are the hours for first full backups.
+    /// Whether this is the window for first full backups.
     pub first: bool,
     /// When they begin, Unix milliseconds.
     pub opens_ms: u64,
@@ -36,8 +36,9 @@ pub struct Closed {
 
 impl fmt::Display for Closed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hours = if self.first { "the hours for first full backups" } else { "the hours" };
-        write!(f, "{hours} of its group, which begin at {}", moment(self.opens_ms))
+        let window =
+            if self.first { "the window for first full backups" } else { "the backup window" };
+        write!(f, "{window} of its group, which opens at {}", moment(self.opens_ms))
     }
 }
 
@@ -46,18 +47,18 @@ impl<'s> Gates<'s> {
         Self { state, calendars: RefCell::default(), openings: RefCell::default() }
     }
 
-    /// The hours that a job has to wait for.
+    /// The backup window that a job has to wait for.
     pub fn holds(&self, job: &Job, at_ms: u64) -> Option<Closed> {
         let schedule = self.schedule(job)?;
         let goes_on = match schedule.stops {
-            // An attempt outside the hours only removes what an earlier one left on the host.
+            // An attempt outside the backup window only removes what an earlier one left on the host.
             true => self.state.open_duties(&job.vm).next().is_some(),
             false => !job.attempts.is_empty(),
         };
         if goes_on { None } else { self.outside(job, at_ms) }
     }
 
-    /// The next hours of a job, if the time is outside of them.
+    /// The next backup window of a job, if the time is outside of it.
     pub fn outside(&self, job: &Job, at_ms: u64) -> Option<Closed> {
         let schedule = self.schedule(job)?;
         let first = self.is_first(schedule, &job.vm);
@@ -222,7 +223,7 @@ mod tests {
         let left = Gates::new(&w.state).time_left(found, w.now);
         assert_eq!(left, Some(morning - w.now));
         w.now = morning;
-        let why = "its hours ended".to_owned();
+        let why = "its backup window closed".to_owned();
         w.apply(Change::LeaseLost { job, epoch, why, not_before_ms: 0 });
         let found = w.state.jobs.get(job).expect("there");
         assert!(matches!(found.stage, Stage::Pending { .. }) && found.failures == 0);

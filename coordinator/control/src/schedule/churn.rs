@@ -7,24 +7,24 @@ use outrider_state::facts::BackupKind;
 use outrider_state::points::Point;
 
 /// Number of latest recovery points that count.
-const LATEST: usize = 10;
+const MAX_SAMPLE_POINTS: usize = 10;
 /// Shortest time for which a checkpoint is expected to be open, milliseconds.
-const WINDOW_MS: u64 = 3_600_000;
+const MIN_CHECKPOINT_MS: u64 = 3_600_000;
 /// Points that were taken closer together than this say nothing about the rate, milliseconds. Nor do
 /// those that a clock which was set back dated in the wrong order. An estimate that is far too high
 /// would refuse all later backups, and so stay.
-const APART_MS: u64 = 60_000;
+const MIN_POINT_DISTANCE_MS: u64 = 60_000;
 
 /// Bytes that a checkpoint of the VM may need: the highest rate of change between its latest points,
 /// for twice as long as its slowest backup took. 0 if nothing was measured yet.
 pub fn expected(state: &State, vm: &VmKey) -> u64 {
     let history = state.history(vm);
-    let latest = &history[history.len().saturating_sub(LATEST)..];
+    let latest = &history[history.len().saturating_sub(MAX_SAMPLE_POINTS)..];
     let window = latest.iter().map(|point| point.stats.duration_ms.saturating_mul(2)).max();
-    let window = window.unwrap_or(0).max(WINDOW_MS);
+    let window = window.unwrap_or(0).max(MIN_CHECKPOINT_MS);
     let changed = |pair: &[&Point]| {
         let apart = pair[1].taken_ms.checked_sub(pair[0].taken_ms);
-        let apart = apart.filter(|apart| *apart >= APART_MS)?;
+        let apart = apart.filter(|apart| *apart >= MIN_POINT_DISTANCE_MS)?;
         let bytes = u128::from(pair[1].stats.changed_bytes) * u128::from(window);
         Some(u64::try_from(bytes / u128::from(apart)).unwrap_or(u64::MAX))
     };

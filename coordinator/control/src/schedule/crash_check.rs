@@ -14,12 +14,12 @@ use outrider_state::groups::Policy;
 use outrider_state::points::bindings::Base;
 
 /// Why such a run reads everything.
-const WHY: &str =
+const CHECK_REASON: &str =
     "the VM's host crashed or was restarted, and change tracking was not proven since";
 
 /// Why the VM's next run reads everything, if [`is_due`] returns true.
 pub fn why(state: &State, vm: &VmKey) -> &'static str {
-    if state.must_check(vm) { recovery::UNBASED } else { WHY }
+    if state.must_check(vm) { recovery::UNBASED } else { CHECK_REASON }
 }
 
 /// Whether the VM's next run must read everything.

@@ -8,7 +8,7 @@ use outrider_state::State;
 use outrider_state::groups::roster::Roster;
 use outrider_state::jobs::{Job, Work};
 
-use super::TRAVELS_MS;
+use super::MAX_MIGRATION_GAP_MS;
 use super::backup_window::Gates;
 
 pub(super) struct Futile<'s> {
@@ -37,12 +37,12 @@ impl<'s> Futile<'s> {
         let vm = self.state.vms.get(&job.vm)?;
         let passed = self.now_ms.saturating_sub(vm.gone_since_ms?);
         let what = if self.state.is_off(vm) { "is off" } else { "is on no host" };
-        (passed >= TRAVELS_MS)
+        (passed >= MAX_MIGRATION_GAP_MS)
             .then(|| format!("the fabric: VM {:?} {what}; start it and back it up then", vm.name))
     }
 
     /// A scheduled backup that waits, and whose group was paused or deleted or has lost the VM.
-    /// Without its group, a job would have no hours and start at once.
+    /// Without its group, a job would have no backup window and start at once.
     fn unwanted(&self, job: &Job) -> Option<&'static str> {
         if !job.scheduled || job.lease().is_some() || job.committed.is_some() {
             return None;

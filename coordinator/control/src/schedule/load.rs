@@ -103,7 +103,7 @@ impl<'s> Load<'s> {
         if let Some(most) = limits.per_storage_node
             && uses_storage(job)
         {
-            // Each job counts on as many storage nodes as there are copies of its data.
+            // Each job counts on as many storage nodes as there are replicas of its data.
             let copies = usize::from(self.state.storage.layout.replicas).max(1);
             let room = most.saturating_mul(live.storage_nodes) / copies;
             if self.storage >= room.max(1) {

@@ -14,10 +14,10 @@ use outrider_state::jobs::{Stage, Work};
 
 use super::backup_window::Gates;
 use super::timing::{self, Due};
-use super::{Decision, PER_TICK, crash_check};
+use super::{Decision, MAX_JOBS_PER_TICK, crash_check};
 
 /// Finding the group of a VM costs this many times less than starting its job.
-const CHEAPER: usize = 4;
+const JOB_COST_FACTOR: usize = 4;
 
 /// The groups that were due when the pass began, and have not started yet.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl Runs {
 
     /// The runs that start now.
     pub(super) fn tick(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
-        self.tick_within(state, now_ms, PER_TICK)
+        self.tick_within(state, now_ms, MAX_JOBS_PER_TICK)
     }
 
     fn tick_within(&mut self, state: &State, now_ms: u64, room: usize) -> Vec<Decision> {
@@ -54,7 +54,7 @@ impl Runs {
         let roster = Roster::of(state);
         if let Some(from) = self.next.take() {
             let mut vms = state.vms.range((from, Bound::Unbounded));
-            for (key, vm) in vms.by_ref().take(room * CHEAPER) {
+            for (key, vm) in vms.by_ref().take(room * JOB_COST_FACTOR) {
                 let group = roster.group_of(key, vm);
                 if let Some(members) = group.and_then(|(id, _)| self.members.get_mut(&id)) {
                     members.push(key.clone());
@@ -85,7 +85,7 @@ impl Runs {
             let vm = state.vms.get(key).filter(|vm| vm.is_workable() && stays(vm))?;
             roster.group_of(key, vm).map(|(group, _)| group)
         };
-        // A job that waits for its hours would keep a cleanup from its VM.
+        // A job that waits for its backup window would keep a cleanup from its VM.
         let open = state.duties.values().filter(|duty| duty.is_open());
         let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
         let waits = |vm: &VmKey| {

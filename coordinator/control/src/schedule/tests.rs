@@ -159,7 +159,7 @@ fn a_backup_that_has_not_begun_ends_when_its_vm_is_off_or_gone_and_others_go_on_
         skipped.collect::<Vec<_>>()
     };
     assert!(skipped(w.now).is_empty(), "it may be on its way to another host");
-    let skipped = skipped(w.now + TRAVELS_MS);
+    let skipped = skipped(w.now + MAX_MIGRATION_GAP_MS);
     assert!(
         matches!(&skipped[..], [(id, why)] if *id == job && why.contains("no host")),
         "{skipped:?}"
@@ -301,7 +301,7 @@ fn failed_attempts_are_tried_again_so_often_and_no_oftener() {
     let job = w.backup(&vm).expect("created");
     let job = w.state.jobs.get(job).expect("there");
     let retried = retry_at(&w.state, job, false, &limits, 0);
-    assert_eq!(retried, None, "the agent knows that it is in vain");
+    assert_eq!(retried, None, "the agent knows that it cannot succeed");
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn a_calendar_runs_at_its_times_within_its_hours_and_not_while_the_group_is_paus
     let incremental = BackupKind::Incremental;
     assert_eq!(run(&w, MONDAY + 22 * HOUR - 1), None);
     assert_eq!(run(&w, MONDAY + 22 * HOUR), Some((incremental, MONDAY + DAY + 22 * HOUR)));
-    // The group missed its runs for two days, and noon is outside its hours.
+    // The group missed its runs for two days, and noon is outside its backup window.
     assert_eq!(run(&w, MONDAY + 2 * DAY + 12 * HOUR), None);
     assert_eq!(
         run(&w, MONDAY + 2 * DAY + 20 * HOUR),
@@ -451,7 +451,7 @@ fn backups_of_one_volume_and_of_few_storage_nodes_are_limited() {
 fn crowd(w: &mut World, group: GroupId) {
     let first = w.vm(1, "hv1");
     let like = w.state.vms[&first].clone();
-    let jobs = (0..PER_TICK + 10).map(|_| {
+    let jobs = (0..MAX_JOBS_PER_TICK + 10).map(|_| {
         let vm = VmKey { guid: outrider_proto::ids::VmGuid::random(), ..first.clone() };
         w.state.vms.insert(vm.clone(), like.clone());
         let mut job = crate::testing::backup(vm, Some(group), BackupKind::Full, "");
@@ -487,5 +487,5 @@ fn thousands_of_backups_of_a_deleted_group_are_all_cancelled_and_none_starts_mea
         Decision::Skip { job, .. } => job,
         other => panic!("{other:?}"),
     });
-    assert_eq!(skipped.collect::<BTreeSet<_>>().len(), PER_TICK + 10);
+    assert_eq!(skipped.collect::<BTreeSet<_>>().len(), MAX_JOBS_PER_TICK + 10);
 }

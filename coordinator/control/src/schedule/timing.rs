@@ -8,8 +8,8 @@ use outrider_state::groups::calendar::{Calendar, Run, Schedule};
 use outrider_state::groups::{Group, NO_MORE_RUNS};
 
 const MINUTE_MS: u64 = 60_000;
-/// Longest time that a run may have waited for its hours, minutes.
-const LONGEST_WAIT_MIN: u64 = 60 * 24 * 60;
+/// Longest time that a run may have waited for its backup window, minutes.
+const MAX_WAIT_MINUTES: u64 = 60 * 24 * 60;
 
 /// A run that starts now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,9 +48,9 @@ pub fn due(group: &Group, now_ms: u64) -> Option<Due> {
     })
 }
 
-/// When the period without permitted hours before the run at `at_ms` began.
+/// When the period without a backup window before the run at `at_ms` began.
 fn waited_since(calendar: &Calendar, at_ms: u64) -> u64 {
-    let before = (1..LONGEST_WAIT_MIN).map(|minutes| at_ms.saturating_sub(minutes * MINUTE_MS));
+    let before = (1..MAX_WAIT_MINUTES).map(|minutes| at_ms.saturating_sub(minutes * MINUTE_MS));
     let closed = before.take_while(|at| *at > 0 && !calendar.is_open(*at));
     closed.last().unwrap_or(at_ms)
 }

@@ -78,7 +78,7 @@ impl Head {
     }
 }
 
-/// Identifies a set of keys. A copy with another digest cannot open what is written today.
+/// Identifies a set of keys. A state backup with another digest cannot open what is written today.
 pub fn keys_digest(keys: &Keys) -> String {
     let text = serde_json::to_vec(keys).expect("keys have text keys only and serialise always");
     hex::encode(ring::digest::digest(&ring::digest::SHA256, &text))

@@ -1,4 +1,4 @@
-//! Decides which VMs get a test restore, and how old the proof of each VM is. Pure.
+//! Decides which VMs get a test restore, and how old the last successful one of each VM is. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,9 @@ use crate::schedule::Live;
 
 /// Number of test restores that run at a time, on different hosts. They read from storage and write
 /// to hosts that also have backups to make.
-const AT_ONCE: usize = 2;
+const MAX_CONCURRENT: usize = 2;
 /// Time after which a test restore that did not succeed is repeated. Most causes need a person.
-const REPEAT_MS: u64 = 24 * HOUR_MS;
+const RETRY_INTERVAL_MS: u64 = 24 * HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 
 /// A test restore that starts now.
@@ -42,7 +42,7 @@ pub struct Wanted<'s> {
 }
 
 impl Wanted<'_> {
-    /// When the VM was last proven restorable. Before the first proof, the time since which one is
+    /// When the VM was last proven restorable. Before the first test restore, the time since which one is
     /// wanted.
     pub fn proven_ms(&self) -> u64 {
         let proven = self.last.and_then(|last| last.proven_ms);
@@ -53,14 +53,16 @@ impl Wanted<'_> {
         let Some(last) = self.last else { return true };
         let pause = match last.result {
             ProofResult::Proven => self.rule.every_ms,
-            ProofResult::Failed(_) | ProofResult::Cancelled(_) => self.rule.every_ms.min(REPEAT_MS),
+            ProofResult::Failed(_) | ProofResult::Cancelled(_) => {
+                self.rule.every_ms.min(RETRY_INTERVAL_MS)
+            }
         };
         let by_wrong_clock = last.ended_ms > now_ms.saturating_add(HOUR_MS);
         by_wrong_clock || last.ended_ms.saturating_add(pause) <= now_ms
     }
 }
 
-/// All VMs with recovery points whose groups want proofs. Paused groups want none.
+/// All VMs with recovery points whose groups want test restores. Paused groups want none.
 pub fn wanted<'s>(state: &'s State, overview: &'s Overview) -> impl Iterator<Item = Wanted<'s>> {
     let rules: BTreeMap<GroupId, &ProofRule> = state
         .groups
@@ -78,7 +80,7 @@ pub fn wanted<'s>(state: &'s State, overview: &'s Overview) -> impl Iterator<Ite
     })
 }
 
-/// The test restores that start now. The VM whose proof is oldest comes first.
+/// The test restores that start now. The VM whose last test restore is oldest comes first.
 pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<Due> {
     let running: Vec<&Job> =
         state.jobs.restores().filter(|job| job.test_restore().is_some()).collect();
@@ -86,7 +88,7 @@ pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<
     let mut busy: BTreeSet<&str> =
         running.iter().filter_map(|job| Some(job.test_restore()?.host.as_str())).collect();
     let checking = |job: &&&Job| job.test_restore().is_some_and(|restore| !restore.only_discards());
-    let room = AT_ONCE.saturating_sub(running.iter().filter(checking).count());
+    let room = MAX_CONCURRENT.saturating_sub(running.iter().filter(checking).count());
     if room == 0 {
         return Vec::new();
     }
@@ -146,7 +148,7 @@ fn is_read_in_full(state: &State, vm: &VmKey) -> bool {
     })
 }
 
-/// For each group that wants proofs, when its VM with the oldest proof was proven restorable, Unix
+/// For each group that wants test restores, when its VM with the oldest test restore was proven restorable, Unix
 /// milliseconds.
 pub fn oldest_by_group(state: &State, overview: &Overview) -> BTreeMap<GroupId, u64> {
     let mut oldest: BTreeMap<GroupId, u64> = BTreeMap::new();
@@ -259,7 +261,7 @@ mod tests {
         let (vm, _) = backed_up(&mut w, 1, "hv1");
         let id = group(&mut w, rule(""));
         let without_one = live(&["hv1", "hv2", "spare"]);
-        assert_eq!(starts(&w, &without_one, DAY), [], "hv3 is silent");
+        assert_eq!(starts(&w, &without_one, DAY), [], "hv3 is unreachable");
         let policy = Policy { proof: Some(rule("spare")), ..Policy::default() };
         w.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
         assert_eq!(starts(&w, &without_one, DAY), [(vm.clone(), "spare".to_owned())]);

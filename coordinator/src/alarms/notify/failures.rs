@@ -125,7 +125,7 @@ const OF_THE_FABRIC: &[(&str, Code, Harm)] = &[
     ("the chain of a disk grows", ChainGrows, |s| { s.survey(1, None, false); s.survey(3, None, false); }),
     ("child files stay without a checkpoint", ChainGrows, |s| { s.survey(2, None, false); s.w.now += 5 * HOUR; }),
     ("a host is down", HostDown, |s| { s.w.apply(Change::HostDown { host: "hv2".into() }); }),
-    ("an agent is silent", HostSilent, |s| { s.live.attached.remove("hv1"); }),
+    ("an agent is unreachable", HostSilent, |s| { s.live.attached.remove("hv1"); }),
     ("a host's clock is ahead", ClockOff, |s| s.host_clock_ms = 9_000),
     ("there is no layout", NoLayout, |s| s.w.state.storage.layout.pgs.clear()),
     ("a storage node is offline", StorageOffline, |s| { s.storage.remove("s1"); }),

@@ -8,10 +8,11 @@ use outrider_control::alarm::Alarm;
 use outrider_control::protection::{Condition, Overview, Summary};
 use outrider_state::State;
 use outrider_state::coordinators::notifications::Known;
-use serde_json::{Value, json};
+
+use super::payload::{EndedAlarm, Notification, RegularReport, UnprotectedVm};
 
 /// Maximum number of alarms that a notification names.
-pub(super) const NAMED: usize = 50;
+pub(super) const MAX_NAMED: usize = 50;
 
 /// Key of an alarm in [`Known`].
 pub(super) fn key(alarm: &Alarm) -> String {
@@ -89,26 +90,31 @@ impl Standing {
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
     summary: Summary,
-    /// The worst VMs that are not protected: name, condition and cause.
-    unprotected: Vec<(String, Condition, String)>,
+    /// The worst VMs that are not protected.
+    unprotected: Vec<UnprotectedVm>,
 }
 
 impl Coverage {
     pub(super) fn of(state: &State, overview: &Overview) -> Self {
-        let worst = overview.worst(Condition::is_at_risk).take(NAMED).filter_map(|key| {
+        let worst = overview.worst(Condition::is_at_risk).take(MAX_NAMED).filter_map(|key| {
             let found = overview.vms.get(key)?;
-            Some((state.vms.get(key)?.name.clone(), found.condition, found.why.clone()))
+            let name = state.vms.get(key)?.name.clone();
+            Some(UnprotectedVm {
+                name,
+                condition: found.condition.as_str(),
+                why: found.why.clone(),
+            })
         });
         Self { summary: Summary::of(overview.vms.values()), unprotected: worst.collect() }
     }
 }
 
 /// A notification, as text and as JSON.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub(super) struct Message {
     pub(super) subject: String,
     pub(super) text: String,
-    pub(super) json: Value,
+    pub(super) json: Notification,
 }
 
 fn count(number: usize, what: &str) -> String {
@@ -124,27 +130,24 @@ impl Message {
             _ => format!("Outrider: {}", count(began, "new alarm")),
         };
         let mut text = String::new();
-        for alarm in news.began.iter().take(NAMED) {
+        for alarm in news.began.iter().take(MAX_NAMED) {
             let _ = writeln!(text, "{}\n  What to do: {}\n", alarm.what, alarm.next);
         }
-        if began > NAMED {
-            let _ = writeln!(text, "and {} more: run `outrider status`\n", began - NAMED);
+        if began > MAX_NAMED {
+            let _ = writeln!(text, "and {} more: run `outrider status`\n", began - MAX_NAMED);
         }
         if ended > 0 {
             let _ = writeln!(text, "Ended:");
-            for what in news.ended.values().take(NAMED) {
+            for what in news.ended.values().take(MAX_NAMED) {
                 let _ = writeln!(text, "- {what}");
             }
         }
-        let all = news.began.iter().map(|alarm| {
-            json!({ "code": alarm.code.as_str(), "object": alarm.object, "what": alarm.what, "next": alarm.next })
-        });
-        let over = news.ended.iter().map(|(key, what)| {
+        let ended = news.ended.iter().map(|(key, what)| {
             let (code, object) = key.split_once(' ').unwrap_or((key, ""));
-            json!({ "code": code, "object": object, "what": what })
+            EndedAlarm { code: code.to_owned(), object: object.to_owned(), what: what.clone() }
         });
-        let (all, over): (Vec<Value>, Vec<Value>) = (all.collect(), over.collect());
-        Self::new(subject, text, fabric, &json!({ "began": all, "ended": over }))
+        let (began, ended) = (news.began.iter().map(Into::into).collect(), ended.collect());
+        Self::new(subject, text, fabric, Notification { began, ended, ..Notification::default() })
     }
 
     /// The regular report. All is well only if there is no alarm and every VM is protected.
@@ -160,7 +163,7 @@ impl Message {
             "{protected} of {} can be restored to a state as recent as their schedule asks for.\n\n",
             count(vms, "VM")
         );
-        for (name, _, why) in &coverage.unprotected {
+        for UnprotectedVm { name, why, .. } in &coverage.unprotected {
             let _ = writeln!(text, "- {name:?} {why}");
         }
         match (vms - protected).saturating_sub(coverage.unprotected.len()) {
@@ -170,40 +173,31 @@ impl Message {
                 let _ = writeln!(text, "and {more} more: run `outrider vm list`\n");
             }
         }
-        for alarm in alarms.iter().take(NAMED) {
+        for alarm in alarms.iter().take(MAX_NAMED) {
             let _ = writeln!(text, "{}\n  What to do: {}\n", alarm.what, alarm.next);
         }
-        if alarms.len() > NAMED {
-            let _ = writeln!(text, "and {} more: run `outrider status`\n", alarms.len() - NAMED);
+        if alarms.len() > MAX_NAMED {
+            let _ =
+                writeln!(text, "and {} more: run `outrider status`\n", alarms.len() - MAX_NAMED);
         }
-        let standing = alarms.iter().map(|alarm| {
-            json!({ "code": alarm.code.as_str(), "object": alarm.object, "what": alarm.what, "next": alarm.next })
-        });
-        let (standing, nothing): (Vec<Value>, [Value; 0]) = (standing.collect(), []);
-        let unprotected = coverage.unprotected.iter().map(|(name, condition, why)| {
-            json!({ "name": name, "condition": condition.as_str(), "why": why })
-        });
-        let unprotected: Vec<Value> = unprotected.collect();
-        let report = json!({ "alarms": standing, "protected": protected, "vms": vms, "unprotected": unprotected });
-        let lists = json!({ "began": nothing, "ended": nothing, "report": report });
-        Self::new(subject, text, fabric, &lists)
+        let (alarms, unprotected) =
+            (alarms.iter().map(Into::into).collect(), coverage.unprotected.clone());
+        let report = Some(RegularReport { alarms, protected, vms, unprotected });
+        Self::new(subject, text, fabric, Notification { report, ..Notification::default() })
     }
 
     pub(super) fn test(fabric: &str) -> Self {
         let text = "This is a test. Messages about alarms arrive here.\n".to_owned();
-        let nothing: [Value; 0] = [];
-        let lists = json!({ "began": nothing, "ended": nothing, "test": true });
-        Self::new("Outrider: test message".to_owned(), text, fabric, &lists)
+        let json = Notification { test: true, ..Notification::default() };
+        Self::new("Outrider: test message".to_owned(), text, fabric, json)
     }
 
-    pub(super) fn new(subject: String, text: String, fabric: &str, lists: &Value) -> Self {
+    pub(super) fn new(subject: String, text: String, fabric: &str, json: Notification) -> Self {
         // Names of VMs may contain line breaks, but a subject must be one line.
         let subject: String =
             subject.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect();
-        let mut json = lists.clone();
-        // Chat tools display the field "text".
-        json["text"] = format!("{subject}\n{text}").into();
-        json["fabric"] = fabric.into();
+        let json =
+            Notification { text: format!("{subject}\n{text}"), fabric: fabric.to_owned(), ..json };
         Self { subject, text: format!("{text}\nFabric {fabric}\n"), json }
     }
 }
@@ -271,7 +265,8 @@ mod tests {
         let not = Message::report(&[], &ungrouped, "f");
         assert_eq!(not.subject, "Outrider: 0 of 1 VM protected");
         assert!(not.text.contains("- \"vm1\" is in no protection group"), "{}", not.text);
-        assert_eq!(not.json["report"]["unprotected"][0]["condition"], "no-group");
+        let json = serde_json::to_value(not.json).expect("JSON");
+        assert_eq!(json["report"]["unprotected"][0]["condition"], "no-group");
     }
 
     #[test]
@@ -280,7 +275,7 @@ mod tests {
         let message = Message::about(&news, "f");
         assert_eq!(message.subject, "Outrider: a  Bcc: x is away");
         assert!(message.text.contains("What to do: start it"), "{}", message.text);
-        assert_eq!(message.json["began"][0]["code"], "storage-offline");
+        assert_eq!(message.json.began[0].code, "storage-offline");
         let many = News { began: (0..60).map(|n| alarm(&format!("s{n}"))).collect(), ..news };
         let message = Message::about(&many, "f");
         assert_eq!(message.subject, "Outrider: 60 new alarms");

@@ -14,7 +14,7 @@ use crate::config::{AlertsConfig, ProxyConfig, WebhookConfig};
 use crate::outgoing::{OutgoingError, retry_after};
 
 /// Time limit for sending a notification. It is retried later.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A receiver, with the name that the state and the alarms use.
 pub struct Receiver {
@@ -116,13 +116,15 @@ impl Receiver {
         let sent = match &self.way {
             Way::Mail { mailer, to } => {
                 let _turn = mailer.turn().await;
-                tokio::time::timeout(PATIENCE, Box::pin(mailer.send(to, message, proxy))).await
+                tokio::time::timeout(SEND_TIMEOUT, Box::pin(mailer.send(to, message, proxy))).await
             }
             Way::Webhook(config) => {
-                tokio::time::timeout(PATIENCE, Box::pin(webhook::send(config, message, proxy)))
+                tokio::time::timeout(SEND_TIMEOUT, Box::pin(webhook::send(config, message, proxy)))
                     .await
             }
         };
-        sent.unwrap_or_else(|_| Err(format!("no answer within {} s", PATIENCE.as_secs()).into()))
+        sent.unwrap_or_else(
+            |_| Err(format!("no answer within {} s", SEND_TIMEOUT.as_secs()).into()),
+        )
     }
 }

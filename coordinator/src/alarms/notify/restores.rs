@@ -4,9 +4,9 @@ use outrider_api::jobs::Job;
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::jobs::Stage;
-use serde_json::json;
 
-use super::news::{Message, NAMED};
+use super::news::{MAX_NAMED, Message};
+use super::payload::Notification;
 use super::{Alerts, Line, until};
 
 /// The code by which a receiver's `only` selects these messages.
@@ -44,7 +44,7 @@ fn message(jobs: &[rpc::Job], fabric: &str) -> Message {
         [job] => format!("Outrider: restore of {:?}: {}", job.vm_name, job.state),
         _ => format!("Outrider: {} restores have ended", jobs.len()),
     };
-    let lines = jobs.iter().take(NAMED).map(|job| {
+    let lines = jobs.iter().take(MAX_NAMED).map(|job| {
         let rpc::Job { vm_name, target_name, state, reason, job_id, .. } = job;
         format!("{vm_name:?} as {target_name:?}: {state}. {reason}\n  Details: `outrider job show {job_id}`\n")
     });
@@ -53,6 +53,6 @@ fn message(jobs: &[rpc::Job], fabric: &str) -> Message {
         subject,
         lines.collect(),
         fabric,
-        &json!({ "began": [], "ended": [], "restores": restores }),
+        Notification { restores, ..Notification::default() },
     )
 }

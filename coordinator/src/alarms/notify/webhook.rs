@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use axum::http::{Request, Uri, header};
 use ring::hmac;
-use serde_json::{Value, json};
 
 use super::news::Message;
+use super::payload::{DiscordMentions, Notification, TeamsMessage, WebhookBody};
 use super::receiver::NotSent;
 use crate::config::{Form, ProxyConfig, WebhookConfig};
 use crate::outgoing::{Trust, call, read_secret};
 
 /// Longest message that Discord takes, in UTF-16 units.
-const DISCORD: usize = 2_000;
+const MAX_DISCORD_LENGTH: usize = 2_000;
 /// Longest pause that is taken between two parts of a notification. After a longer one, all parts are
 /// sent again.
 const MAX_PAUSE_BETWEEN_PARTS: Duration = Duration::from_secs(10);
@@ -57,31 +57,24 @@ fn split(mut text: &str, limit: usize) -> Vec<&str> {
     parts
 }
 
-/// The JSON that the endpoint expects, one value for each call.
-fn content(form: Form, message: &Message) -> Vec<Value> {
-    let text = plain(message.json["text"].as_str().unwrap_or_default());
+/// One body for each call.
+fn bodies(form: Form, message: &Message) -> Vec<WebhookBody> {
+    let text = plain(&message.json.text);
     match form {
         Form::Full => {
-            let mut full = message.json.clone();
-            full["text"] = text.into();
-            vec![full]
+            vec![WebhookBody::Full(Box::new(Notification { text, ..message.json.clone() }))]
         }
-        Form::Text => vec![json!({ "text": text })],
+        Form::Text => vec![WebhookBody::Text { text }],
         Form::Discord => {
-            let part = |part| json!({ "content": part, "allowed_mentions": { "parse": [] } });
-            split(&text, DISCORD).into_iter().map(part).collect()
+            let part = |part: &str| WebhookBody::Discord {
+                content: part.to_owned(),
+                allowed_mentions: DiscordMentions::default(),
+            };
+            split(&text, MAX_DISCORD_LENGTH).into_iter().map(part).collect()
         }
         Form::Teams => {
-            let block = |text: &str, weight: &str| json!({ "type": "TextBlock", "text": plain(text), "weight": weight, "wrap": true });
             let lines = message.text.lines().filter(|line| !line.trim().is_empty());
-            let lines = lines.map(|line| block(line, "default"));
-            let body: Vec<Value> =
-                std::iter::once(block(&message.subject, "bolder")).chain(lines).collect();
-            let card = json!({ "type": "AdaptiveCard", "version": "1.4", "body": body });
-            let kind = "application/vnd.microsoft.card.adaptive";
-            vec![
-                json!({ "type": "message", "attachments": [{ "contentType": kind, "content": card }] }),
-            ]
+            vec![WebhookBody::Teams(TeamsMessage::new(plain(&message.subject), lines.map(plain)))]
         }
     }
 }
@@ -91,8 +84,9 @@ pub(super) async fn send(
     message: &Message,
     proxy: &ProxyConfig,
 ) -> Result<(), NotSent> {
-    for (number, part) in content(config.form, message).iter().enumerate() {
-        while let Err(failure) = post(config, part.to_string(), proxy).await {
+    for (number, part) in bodies(config.form, message).iter().enumerate() {
+        let body = serde_json::to_string(part).expect("the bodies have text keys only");
+        while let Err(failure) = post(config, body.clone(), proxy).await {
             // The parts of one notification can exceed the rate limit by themselves.
             match failure.retry_after {
                 Some(pause) if number > 0 && pause <= MAX_PAUSE_BETWEEN_PARTS => {
@@ -123,12 +117,19 @@ async fn post(config: &WebhookConfig, body: String, proxy: &ProxyConfig) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    fn content(form: Form, message: &Message) -> Vec<Value> {
+        let json = |body| serde_json::to_value(body).expect("JSON");
+        bodies(form, message).into_iter().map(json).collect()
+    }
 
     #[test]
     fn markup_in_a_name_is_neither_a_link_nor_a_mention() {
         let name = "<!channel> @all [here](https://example.com) web@replica";
-        let message = Message::new(name.into(), name.into(), "f", &json!({}));
+        let message = Message::new(name.into(), name.into(), "f", Notification::default());
         for form in [Form::Full, Form::Text, Form::Discord, Form::Teams] {
             let sent = content(form, &message)[0].to_string();
             assert!(["<!", "@all", "]("].iter().all(|markup| !sent.contains(markup)), "{sent}");
@@ -140,10 +141,11 @@ mod tests {
     fn a_long_message_reaches_discord_in_parts_that_end_between_alarms() {
         let alarm =
             |n| format!("VM \"büro 💾 {n}\" is late\n  What to do: {}\n\n", "x ".repeat(70));
-        let message = Message::new("s".into(), (0..48).map(alarm).collect(), "f", &json!({}));
+        let message =
+            Message::new("s".into(), (0..48).map(alarm).collect(), "f", Notification::default());
         let parts = content(Form::Discord, &message);
         let parts: Vec<&str> = parts.iter().filter_map(|part| part["content"].as_str()).collect();
-        assert!(parts.iter().all(|part| part.encode_utf16().count() <= DISCORD));
+        assert!(parts.iter().all(|part| part.encode_utf16().count() <= MAX_DISCORD_LENGTH));
         for whole in (0..48).map(alarm) {
             assert!(parts.iter().any(|part| part.contains(whole.trim_end())), "{whole}");
         }
@@ -154,10 +156,26 @@ mod tests {
     fn each_chat_tool_gets_the_form_that_it_shows() {
         let message = Message::test("f");
         let of = |form| content(form, &message).remove(0);
-        assert_eq!(of(Form::Full)["test"], true);
-        assert_eq!(of(Form::Text).as_object().map(serde_json::Map::len), Some(1));
-        assert!(of(Form::Discord)["content"].as_str().is_some_and(|text| text.contains("test")));
-        let card = &of(Form::Teams)["attachments"][0]["content"];
-        assert_eq!(card["body"][0]["text"], "Outrider: test message");
+        let line = "This is a test. Messages about alarms arrive here.";
+        let text = format!("Outrider: test message\n{line}\n");
+        assert_eq!(
+            of(Form::Full),
+            json!({ "text": text, "fabric": "f", "began": [], "ended": [], "test": true })
+        );
+        assert_eq!(of(Form::Text), json!({ "text": text }));
+        assert_eq!(
+            of(Form::Discord),
+            json!({ "content": text, "allowed_mentions": { "parse": [] } })
+        );
+        let block = |text, weight| json!({ "type": "TextBlock", "text": text, "weight": weight, "wrap": true });
+        let body = [
+            block("Outrider: test message", "bolder"),
+            block(line, "default"),
+            block("Fabric f", "default"),
+        ];
+        let card = json!({ "type": "AdaptiveCard", "version": "1.4", "body": body });
+        let card =
+            json!({ "contentType": "application/vnd.microsoft.card.adaptive", "content": card });
+        assert_eq!(of(Form::Teams), json!({ "type": "message", "attachments": [card] }));
     }
 }

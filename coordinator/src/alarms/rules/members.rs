@@ -7,7 +7,7 @@ use outrider_raft::peers::PeerView;
 
 /// Number of log entries that a member may lag behind. More than there are between two snapshots of
 /// a small state.
-const BEHIND: u64 = 5_000;
+const MAX_LAG: u64 = 5_000;
 
 /// The alarms that follow from `views`, which include this member. A new leader (`settled` is
 /// false) has not heard from all members yet. `own`: this member's id; it reports its certificate
@@ -84,10 +84,10 @@ pub(crate) fn seen(
                 ),
                 "it is filled by the others; all of them must run until it has caught up",
             );
-        } else if applied(view).unwrap_or_default().saturating_add(BEHIND) < newest {
+        } else if applied(view).unwrap_or_default().saturating_add(MAX_LAG) < newest {
             alarm(
                 Code::MemberBehind,
-                format!("coordinator {id} is behind by more than {BEHIND} log entries"),
+                format!("coordinator {id} is behind by more than {MAX_LAG} log entries"),
                 "look at its disk and at the network to it",
             );
         }
@@ -98,13 +98,13 @@ pub(crate) fn seen(
             alarm(
                 Code::DiskSpace,
                 format!("coordinator {id} has {} free for its data", ByteSize(free)),
-                "free some space there: a coordinator that cannot write ends",
+                "free some space there: a coordinator that cannot write stops",
             );
         }
         if facts.certificate_ends_soon {
             alarm(
                 Code::CertificateEnds,
-                format!("the certificate of coordinator {id} ends soon and was not renewed"),
+                format!("the certificate of coordinator {id} expires soon and was not renewed"),
                 "run `outrider fabric renew --dir DIR`: see docs/operations/certificates.md",
             );
         }

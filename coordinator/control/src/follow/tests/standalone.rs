@@ -98,7 +98,7 @@ fn f12_without_a_cluster_database_a_host_silent_beyond_any_lease_has_let_go_of_w
         }
         assert_eq!(l.at(&vm), Some(("hv2", 2)), "silent first: {silent_first}");
         assert!(l.w.state.bases[&vm].binding.tracking_unproven);
-        assert_eq!(l.at(&other), Some(("hv1", 1)), "nobody else claims it");
+        assert_eq!(l.at(&other), Some(("hv1", 1)), "no other host claims it");
         // The old host returns and its old instance claims the VM. The new host keeps it.
         l.inventory("hv1", vec![alone(&vm), alone(&other)]);
         assert_eq!(l.at(&vm), Some(("hv2", 2)));

@@ -155,7 +155,7 @@ impl World {
         true
     }
 
-    /// Removes old copies when nothing moves, as a space collection does.
+    /// Removes old replicas when nothing moves, as a garbage collection does.
     fn collect(&mut self) {
         if !self.slots().moves.is_empty() {
             return;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use outrider_control::alarm::Alarm;
 use outrider_control::alarm_rules;
 use outrider_control::clocks::ClockOffset;
-use outrider_control::orphans::{Chain, Checkpoint, Kind, VmLeftovers, Watch};
+use outrider_control::orphans::{Chain, Checkpoint, Kind, VmSurvey, Watch};
 use outrider_control::protection::{Condition, Overview, flaws};
 use outrider_control::schedule::Live;
 use outrider_control::settings::Bounds;
@@ -22,7 +22,7 @@ use outrider_state::testing::{World, attempt, backed_up, test_restore};
 use outrider_state::{Change, Outcome};
 
 use crate::alarms;
-use crate::alarms::notify::LOOK;
+use crate::alarms::notify::POLL_INTERVAL;
 use crate::alarms::notify::news::Standing;
 use crate::config::AlertsConfig;
 use crate::config::pace::Pace;
@@ -94,14 +94,14 @@ impl Scene {
         let config = AlertsConfig::default();
         let (mut standing, pace) =
             (Standing::new(config.after), Pace::new(&config).expect("valid"));
-        for passed in (0..).map(|n| LOOK * n).take_while(|passed| passed.as_secs() < 300) {
+        for passed in (0..).map(|n| POLL_INTERVAL * n).take_while(|passed| passed.as_secs() < 300) {
             standing.look(self.alarms(), passed);
             if let Some(news) = standing.news_for(&BTreeMap::new(), |_| true)
                 && !pace.waits(false, self.w.now, None)
             {
                 return news.began;
             }
-            self.w.now += LOOK.as_secs() * 1000;
+            self.w.now += POLL_INTERVAL.as_secs() * 1000;
         }
         Vec::new()
     }
@@ -161,7 +161,7 @@ impl Scene {
             ours: false,
         });
         let files = (0..=children).map(|n| format!("{n}.avhdx")).collect();
-        let found = VmLeftovers {
+        let found = VmSurvey {
             vm: self.vm.clone(),
             name: "vm1".into(),
             checkpoints: Vec::from_iter(checkpoint),

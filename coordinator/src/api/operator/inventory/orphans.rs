@@ -1,7 +1,7 @@
 //! Lists what backups left on hosts and nothing explains, for operators.
 
 use futures::future::join_all;
-use outrider_control::orphans::{Known, Orphan, Owner, VmLeftovers, orphans};
+use outrider_control::orphans::{Known, Orphan, Owner, VmSurvey, orphans};
 use outrider_proto::rpc;
 use outrider_state::inventory::absence::LeftBehind;
 
@@ -37,7 +37,7 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
     reply
 }
 
-fn message(host: &str, vm: &VmLeftovers, orphan: Orphan) -> rpc::Orphan {
+fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
     rpc::Orphan {
         host: host.to_owned(),
         vm: Some((&vm.vm).into()),

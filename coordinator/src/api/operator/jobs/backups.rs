@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use outrider_control::schedule::TRAVELS_MS;
+use outrider_control::schedule::MAX_MIGRATION_GAP_MS;
 use outrider_control::schedule::timing::span;
 use outrider_proto::ids::VmKey;
 use outrider_proto::status::status;
@@ -89,7 +89,7 @@ fn hindrance(state: &State, key: &VmKey, now_ms: u64) -> Option<Status> {
     }
     let vm = state.vms.get(key)?;
     let passed = now_ms.saturating_sub(vm.gone_since_ms?);
-    if passed < TRAVELS_MS && !state.is_off(vm) {
+    if passed < MAX_MIGRATION_GAP_MS && !state.is_off(vm) {
         return None;
     }
     let (name, passed) = (&vm.name, span(passed));
