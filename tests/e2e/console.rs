@@ -4,4 +4,6 @@
 pub(crate) mod browser;
 pub(crate) mod http;
 pub(crate) mod logins;
+#[cfg(unix)]
+mod powershell;
 pub(crate) mod scoped_users;

@@ -201,6 +201,14 @@ async fn the_msi_joins_a_host_silently_upgrades_it_and_removes_it() {
     assert_eq!(machine.node(&["status"]).code, Some(0), "the new program runs, and is connected");
     assert!(!machine.msiexec(&["/i", &older]), "a downgrade is refused");
     assert!(command_line.is_file());
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/powershell/Outrider");
+    for file in std::fs::read_dir(module).expect("the module") {
+        let name = file.expect("a file").file_name();
+        assert!(
+            machine.c("Program Files/WindowsPowerShell/Modules/Outrider").join(&name).is_file(),
+            "{name:?}"
+        );
+    }
 
     assert!(machine.msiexec(&["/x", &newer]));
     assert_eq!(machine.node(&["status"]).code, Some(3), "no service is left");

@@ -1,0 +1,123 @@
+# Recovery points and restores.
+
+function Get-OutriderPoint {
+    <#
+    .SYNOPSIS
+    Gets the recovery points of VMs, newest first. Without First, it warns if there are more than 1000.
+    .EXAMPLE
+    Get-OutriderVM sql* | Get-OutriderPoint -First 1
+    #>
+    [CmdletBinding()]
+    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $VM, [ValidateRange(1, 1000)] [int] $First = 1000)
+    process {
+        try { $page = Invoke-Api GET '/points' -Query @{ vm = Get-Key $VM vm; limit = $First } }
+        catch { return $PSCmdlet.WriteError($_) }
+        if ($page.total -gt $First -and -not $PSBoundParameters.ContainsKey('First')) {
+            Write-Warning "$(Get-Key $VM name) has $($page.total) recovery points; these are the newest $First."
+        }
+        $page.points | Add-OutriderType Point
+    }
+}
+
+function Lock-OutriderPoint {
+    <#
+    .SYNOPSIS
+    Makes recovery points immutable until a time. Nobody can shorten the lock.
+    #>
+    [CmdletBinding(SupportsShouldProcess, ConfirmImpact = 'High')]
+    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Point, [Parameter(Mandatory)] [datetime] $Until)
+    process {
+        Edit-Point $PSCmdlet $Point lock "Lock until $Until" @{ until_unix_ms = ([DateTimeOffset]$Until).ToUnixTimeMilliseconds() }
+    }
+}
+
+function Protect-OutriderPoint {
+    <#
+    .SYNOPSIS
+    Puts a hold on recovery points: the retention policy does not expire them until it is released.
+    #>
+    [CmdletBinding(SupportsShouldProcess)]
+    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Point, [Parameter(Mandatory)] [string] $Reason)
+    process { Edit-Point $PSCmdlet $Point hold 'Hold' @{ why = $Reason } }
+}
+
+function Unprotect-OutriderPoint {
+    <#
+    .SYNOPSIS
+    Releases the hold on recovery points.
+    #>
+    [CmdletBinding(SupportsShouldProcess)]
+    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Point)
+    process { Edit-Point $PSCmdlet $Point release 'Release the hold' @{} }
+}
+
+function Remove-OutriderPoint {
+    <#
+    .SYNOPSIS
+    Deletes recovery points. A held or locked one is refused, and so is a VM's last one without Last.
+    #>
+    [CmdletBinding(SupportsShouldProcess, ConfirmImpact = 'High')]
+    param([Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Point, [string] $Reason, [switch] $Last)
+    process { Edit-Point $PSCmdlet $Point delete 'Delete' @{ why = $Reason; last = $Last.IsPresent } }
+}
+
+function Restore-OutriderVM {
+    <#
+    .SYNOPSIS
+    Restores VMs from recovery points. With WhatIf, it returns the coordinators' plan.
+    .PARAMETER Source
+    A recovery point; or a VM or its name, for its newest recovery point.
+    .PARAMETER Overwrite
+    Replace the VM of that name. It asks first, unless -Confirm:$false is given.
+    .PARAMETER Setting
+    Any other fields of POST /restores.
+    .EXAMPLE
+    Get-OutriderPoint web -First 1 | Restore-OutriderVM -Name web-copy -Disconnect -Wait
+    #>
+    [CmdletBinding(SupportsShouldProcess)]
+    param(
+        [Parameter(Mandatory, Position = 0, ValueFromPipeline)] $Source,
+        [string] $Name,
+        [string] $HostName,
+        [string] $Folder,
+        [switch] $Overwrite,
+        [switch] $KeepGuid,
+        [switch] $HighlyAvailable,
+        [switch] $Disconnect,
+        [switch] $PowerOn,
+        [switch] $Instant,
+        [hashtable] $Setting = @{},
+        [switch] $Wait
+    )
+    begin {
+        $jobs = [Collections.Generic.List[object]]::new()
+        if ($Overwrite -and -not $PSBoundParameters.ContainsKey('Confirm') -and $ConfirmPreference -ne 'None') { $ConfirmPreference = 'Low' }
+    }
+    process {
+        $body = @{
+            name = $Name; to_host = $HostName; folder = $Folder
+            overwrite = $Overwrite.IsPresent; keep_guid = $KeepGuid.IsPresent; highly_available = $HighlyAvailable.IsPresent
+            disconnect = $Disconnect.IsPresent; power_on = $PowerOn.IsPresent; instant = $Instant.IsPresent
+        }
+        foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
+        if ($Source.PSObject.TypeNames -contains 'Outrider.Point') { $body.point_id, $label = $Source.point_id, (Format-Point $Source) }
+        else { $body.vm, $label = (Get-Key $Source vm), (Get-Key $Source name) }
+        $action = if ($Overwrite) { 'Restore, replacing the existing VM' } else { 'Restore' }
+        try {
+            if ($PSCmdlet.ShouldProcess($label, $action)) { $jobs.Add((Invoke-Api POST '/restores' -Body $body).job) }
+            elseif ($WhatIfPreference) { Invoke-Api POST '/restores/plan' -Body $body }
+        }
+        catch { $PSCmdlet.WriteError($_) }
+    }
+    end { if ($Wait) { $jobs | Wait-OutriderJob } else { $jobs | Add-OutriderType Job } }
+}
+
+function Edit-Point($Cmdlet, $Point, [string] $Call, [string] $Action, [hashtable] $Body) {
+    if (-not $Cmdlet.ShouldProcess((Format-Point $Point), $Action)) { return }
+    $Body.point_ids = @(Get-Key $Point point_id)
+    try { $null = Invoke-Api POST "/points/$Call" -Body $Body } catch { $Cmdlet.WriteError($_) }
+}
+
+function Format-Point($Point) {
+    if ($Point.PSObject.TypeNames -contains 'Outrider.Point') { "recovery point of $($Point.vm_name) from $($Point.taken)" } else { "$Point" }
+}

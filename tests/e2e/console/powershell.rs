@@ -1,0 +1,49 @@
+//! The PowerShell module, in PowerShell 7 against a real fabric.
+
+use std::path::Path;
+use std::process::Command;
+
+use outrider_proto::role::Role;
+use outrider_tests::fabric::MIB;
+use outrider_tests::{Fabric, Plan};
+
+use super::http::{console, user};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_administrator_protects_and_restores_vms_with_pipelines() {
+    let Some(pwsh) = outrider_prerequisites::cached("powershell/bin/pwsh") else { return };
+    let hosts = ["alpha", "beta", "gamma"].map(str::to_owned).to_vec();
+    let mut fabric = Fabric::start(Plan { hosts, ..Plan::default() }).await;
+    for name in ["web", "sql1", "sql2"] {
+        fabric.vm(name, "alpha", 4 * MIB).await;
+    }
+    fabric.agent("gamma").stop().await;
+    user(&fabric, "ann", "admin").await;
+    let [admin, viewer] = ["admin", "viewer"].map(|role| {
+        let made =
+            fabric.operator.cli(&["--json", "user", "token", "create", role, "--role", role]);
+        made.json()["token"].as_str().unwrap_or_else(|| panic!("{made:?}")).to_owned()
+    });
+    let other_ca = fabric.dir().join("other.pem");
+    let other = rcgen::generate_simple_self_signed(["other".to_owned()]).expect("a certificate");
+    std::fs::write(&other_ca, other.cert.pem()).expect("written");
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let output = Command::new(pwsh)
+        .args(["-NoProfile", "-NonInteractive", "-File"])
+        .arg(root.join("tests/e2e/console/powershell.ps1"))
+        .arg(root.join("packaging/powershell/Outrider"))
+        .arg(format!("https://{}", console(&mut fabric, 0).await))
+        .args([fabric.identity(Role::Node, "alpha").join("ca.pem"), other_ca])
+        .arg(viewer)
+        .envs([("POWERSHELL_TELEMETRY_OPTOUT", "1"), ("POWERSHELL_UPDATECHECK", "Off")])
+        .env("OUTRIDER_API_TOKEN", admin)
+        .env("HOME", fabric.dir())
+        .env("NO_PROXY", "127.0.0.1")
+        .output()
+        .expect("PowerShell runs");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let passed = concat!("passed with version ", env!("CARGO_PKG_VERSION"));
+    assert!(printed.contains(passed), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    fabric.seen("web-copy").await;
+}
