@@ -37,17 +37,11 @@ mod vm;
 mod which;
 mod without_coordinators;
 
-use std::process::ExitCode;
-
 use clap::{Parser, Subcommand};
-pub(crate) use outrider_terminal::duration;
 
 pub(crate) use self::storage::StorageCommand;
-use crate::report::Failure;
 use crate::roles::{CoordinatorArgs, NodeArgs, ServiceHandle, StorageArgs, up};
-
-/// The result of a command: its exit code, or the failure to report.
-pub(crate) type Done = Result<ExitCode, Failure>;
+use outrider_terminal::{CommandError, CommandResult};
 
 /// Protects virtual machines of Hyper-V failover clusters and follows them wherever they move.
 #[derive(Debug, Parser)]
@@ -151,7 +145,7 @@ impl Cli {
         self.json
     }
 
-    pub(crate) async fn run(self) -> Done {
+    pub(crate) async fn run(self) -> CommandResult {
         let json = self.json;
         match self.command {
             #[cfg(feature = "demo")]
@@ -185,23 +179,27 @@ impl Cli {
             Command::Coordinator(CoordinatorArgs { role: Some(role), .. }) => {
                 crate::roles::coordinator(role, ServiceHandle::default()).await
             }
-            Command::Coordinator(_) => Err(Failure::usage("neither a configuration nor a command")
-                .hint("outrider coordinator --config FILE, or outrider coordinator list")),
+            Command::Coordinator(_) => {
+                Err(CommandError::usage("neither a configuration nor a command")
+                    .hint("outrider coordinator --config FILE, or outrider coordinator list"))
+            }
             Command::Storage(StorageArgs { command: Some(command), .. }) => {
                 storage::run(command, json).await
             }
             Command::Storage(StorageArgs { role: Some(role), .. }) => {
                 crate::roles::storage(role, ServiceHandle::default()).await
             }
-            Command::Storage(_) => Err(Failure::usage("neither a configuration nor a command")
-                .hint("outrider storage --config FILE, or outrider storage inspect SEGMENT")),
+            Command::Storage(_) => {
+                Err(CommandError::usage("neither a configuration nor a command")
+                    .hint("outrider storage --config FILE, or outrider storage inspect SEGMENT"))
+            }
             Command::Node(NodeArgs { command: Some(command), .. }) => {
                 node::run(command, json).await
             }
             Command::Node(NodeArgs { role: Some(role), .. }) => {
                 crate::roles::node(role, ServiceHandle::default()).await
             }
-            Command::Node(_) => Err(Failure::usage("neither a configuration nor a command")
+            Command::Node(_) => Err(CommandError::usage("neither a configuration nor a command")
                 .hint("outrider node --config FILE, or outrider node install --join TOKEN")),
             #[cfg(feature = "demo")]
             Command::Lab(args) => crate::roles::lab(args).await,

@@ -16,8 +16,7 @@ mod roles;
 
 use std::process::ExitCode;
 
-use outrider_client as operator;
-use outrider_terminal::{CommandError, output};
+use outrider_terminal::CommandError;
 
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]

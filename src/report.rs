@@ -12,7 +12,7 @@ use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::rpc;
 use outrider_setup::SetupError;
 use outrider_setup::config::LoadError;
-pub(crate) use outrider_terminal::{CommandError as Failure, Exit, INTERRUPTED};
+use outrider_terminal::{CommandError, Exit};
 
 /// The last section of `outrider --help`.
 pub(crate) fn help() -> String {
@@ -22,12 +22,12 @@ pub(crate) fn help() -> String {
 }
 
 /// Adds the code, remedy and exit code of a library's error to its report.
-pub(crate) fn classify(report: Failure, error: &(dyn Error + 'static)) -> Failure {
+pub(crate) fn classify(report: CommandError, error: &(dyn Error + 'static)) -> CommandError {
     if let Some(code) = error.downcast_ref::<DiskError>().and_then(code_of_disk) {
         return report.with_code(code.code);
     }
     if let Some(hint) = error.downcast_ref::<FolderError>().and_then(FolderError::precondition) {
-        return Failure::refused(report.sentence()).hint(hint);
+        return CommandError::refused(report.sentence()).hint(hint);
     }
     if error.downcast_ref::<RestoreError>().is_some_and(RestoreError::lacks_data) {
         return report.with_bare_code(error_code::CHUNK_LOST.code);
@@ -47,23 +47,23 @@ pub(crate) fn classify(report: Failure, error: &(dyn Error + 'static)) -> Failur
     match error.downcast_ref::<ApiError>() {
         Some(ApiError::Transport(status)) => status.clone().into(),
         Some(ApiError::Refused { hint, code, .. }) => {
-            let report = hint.iter().fold(report, Failure::hint);
+            let report = hint.iter().fold(report, CommandError::hint);
             code.iter().fold(report, |report, code| report.with_code(code))
         }
         Some(ApiError::Malformed(_) | ApiError::Query(_)) | None => report,
     }
 }
 
-fn classify_setup(report: Failure, error: &SetupError) -> Failure {
+fn classify_setup(report: CommandError, error: &SetupError) -> CommandError {
     let exit = match error {
         error if error.is_refusal() => Exit::Refused,
         error if error.is_invalid_argument() => Exit::Usage,
         _ => Exit::Failed,
     };
-    error.hint().into_iter().fold(report.with_exit(exit), Failure::hint)
+    error.hint().into_iter().fold(report.with_exit(exit), CommandError::hint)
 }
 
-fn classify_join(report: Failure, error: &JoinError) -> Failure {
+fn classify_join(report: CommandError, error: &JoinError) -> CommandError {
     match error {
         JoinError::Refused { code: Some(code), .. } => report.with_code(code),
         error if outrider_setup::join::is_refusal(error) => report.with_exit(Exit::Refused),
@@ -71,7 +71,7 @@ fn classify_join(report: Failure, error: &JoinError) -> Failure {
     }
 }
 
-fn classify_install(report: Failure, error: &InstallError) -> Failure {
+fn classify_install(report: CommandError, error: &InstallError) -> CommandError {
     let exit = match error {
         InstallError::Setup(error) => return classify_setup(report, error),
         InstallError::Join(error) => return classify_join(report, error),
@@ -80,7 +80,7 @@ fn classify_install(report: Failure, error: &InstallError) -> Failure {
         error if error.is_refusal() => Exit::Refused,
         _ => Exit::Failed,
     };
-    error.hint().into_iter().fold(report.with_exit(exit), Failure::hint)
+    error.hint().into_iter().fold(report.with_exit(exit), CommandError::hint)
 }
 
 /// The code of a disk error; `None` if the message alone explains what to do.
@@ -134,7 +134,8 @@ pub(crate) fn using(point: &rpc::Point) -> String {
         "using recovery point {} of VM {:?} ({}), taken {}",
         point.point_id,
         point.vm_name,
-        vm.map(|vm| crate::output::plain(&vm.to_string()).into_owned()).unwrap_or_default(),
-        crate::output::time(point.taken_unix_ms)
+        vm.map(|vm| outrider_terminal::output::plain(&vm.to_string()).into_owned())
+            .unwrap_or_default(),
+        outrider_terminal::output::time(point.taken_unix_ms)
     )
 }

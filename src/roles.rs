@@ -18,13 +18,12 @@ use outrider_console::ConsoleFrontend;
 use outrider_process::net::ports::Ready;
 use outrider_process::runtime::signals;
 use outrider_process::telemetry::{self, LogConfig, TelemetryConfig, host_events};
+use outrider_setup::config::{ProcessRole, load};
+use outrider_terminal::{CommandError, CommandResult};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::Done;
 use crate::cli::files::console::ConsoleFiles;
-use crate::report::Failure;
-use outrider_setup::config::{ProcessRole, load};
 
 /// How a process of the fabric is started.
 #[derive(Debug, Clone, Args)]
@@ -90,7 +89,7 @@ pub(crate) struct ProcessInfo {
     pub(crate) log: LogConfig,
 }
 
-pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Done {
+pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> CommandResult {
     let config: outrider_coordinator::Config = load(ProcessRole::Coordinator, &args.config)?;
     let process = ProcessInfo {
         role: "coordinator",
@@ -103,7 +102,7 @@ pub(crate) async fn coordinator(args: RoleArgs, service: ServiceHandle) -> Done 
     Box::pin(serve(args, process, service, run, |_, ready: Ready| ready)).await
 }
 
-pub(crate) async fn storage(args: RoleArgs, service: ServiceHandle) -> Done {
+pub(crate) async fn storage(args: RoleArgs, service: ServiceHandle) -> CommandResult {
     let config: outrider_storage::Config = load(ProcessRole::Storage, &args.config)?;
     let process = ProcessInfo {
         role: "storage",
@@ -115,7 +114,7 @@ pub(crate) async fn storage(args: RoleArgs, service: ServiceHandle) -> Done {
     Box::pin(serve(args, process, service, run, |_, ready: Ready| ready)).await
 }
 
-pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> Done {
+pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> CommandResult {
     let config: outrider_node::Config = load(ProcessRole::Node, &args.config)?;
     let process = ProcessInfo {
         role: "node",
@@ -132,7 +131,7 @@ pub(crate) async fn node(args: RoleArgs, service: ServiceHandle) -> Done {
 }
 
 #[cfg(feature = "demo")]
-pub(crate) async fn lab(args: RoleArgs) -> Done {
+pub(crate) async fn lab(args: RoleArgs) -> CommandResult {
     let config: outrider_lab::LabConfig = outrider_process::config::load(&args.config)?;
     let process = ProcessInfo {
         role: "lab",
@@ -158,9 +157,9 @@ pub(crate) async fn serve<R, E, Fut>(
     service: ServiceHandle,
     run: impl FnOnce(oneshot::Sender<R>, CancellationToken) -> Fut,
     announce: impl FnOnce(Ready, R) -> Ready,
-) -> Done
+) -> CommandResult
 where
-    E: Into<Failure>,
+    E: Into<CommandError>,
     Fut: Future<Output = Result<(), E>>,
 {
     let mut log = process.log;

@@ -7,11 +7,10 @@ use clap::Args;
 use outrider_api::access::{AuditEntry, AuditLog, AuditQuery};
 use outrider_api::general::ListFormat;
 use outrider_api::reports::{ProtectionReport, ReportQuery, VmProtection};
+use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
-use crate::output;
 
 #[derive(Debug, Args)]
 pub(super) struct AuditArgs {
@@ -45,13 +44,17 @@ struct ReportOutput {
     report: ProtectionReport,
 }
 
-pub(super) async fn print_csv(connection: &Connection, path: &str, query: &impl Serialize) -> Done {
+pub(super) async fn print_csv(
+    connection: &Connection,
+    path: &str,
+    query: &impl Serialize,
+) -> CommandResult {
     let sheet = connection.open()?.get_bytes(path, query).await?;
     std::io::stdout().lock().write_all(&sheet)?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn audit(args: AuditArgs, json: bool) -> Done {
+pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
     let query =
         AuditQuery { before: args.before, limit: args.limit as usize, format: ListFormat::Json };
     if args.csv {
@@ -77,7 +80,7 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn report(args: ReportArgs, json: bool) -> Done {
+pub(super) async fn report(args: ReportArgs, json: bool) -> CommandResult {
     let query = ReportQuery { days: Some(args.days), format: ListFormat::Json };
     if args.csv {
         return print_csv(

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
-use super::{Done, job};
-use crate::output;
-use crate::report::Failure;
+use super::job;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -30,7 +29,7 @@ pub(super) struct Run {
     #[arg(long)]
     wait: bool,
     /// Wait no longer than this: the jobs go on, and the exit code is 4
-    #[arg(long, value_parser = super::duration, value_name = "TIME", requires = "wait")]
+    #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME", requires = "wait")]
     timeout: Option<Duration>,
     #[command(flatten)]
     connection: Connection,
@@ -71,10 +70,10 @@ impl From<Kind> for rpc::BackupKind {
     }
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     let Command::Run(Run { what, kind, failed, wait, timeout, connection }) = command;
     if kind == Kind::Differential {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "there are no differential backups, because each recovery point is complete",
         )
         .hint(

@@ -9,12 +9,9 @@ use outrider_process::identity::Identity;
 use outrider_process::io::text;
 use outrider_process::secret::kek::load_kek;
 use outrider_proto::role::Role as PeerRole;
-use serde::Serialize;
-
-use crate::cli::Done;
-use crate::output;
-use crate::report::Failure;
 use outrider_setup::config::{self, ConfigProblem, KeyDefault, ProcessRole, load, sections};
+use outrider_terminal::{CommandError, CommandResult, output};
+use serde::Serialize;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -69,7 +66,7 @@ struct CheckedFile<'a> {
     faults: Vec<ConfigProblem>,
 }
 
-pub(super) fn run(command: Command, json: bool) -> Done {
+pub(super) fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Example { role } => {
             let head = format!(
@@ -84,13 +81,14 @@ pub(super) fn run(command: Command, json: bool) -> Done {
     }
 }
 
-fn show(role: ProcessRole, file: Option<&Path>, json: bool) -> Done {
+fn show(role: ProcessRole, file: Option<&Path>, json: bool) -> CommandResult {
     let values = match file {
         None => toml::Table::new(),
         Some(path) => {
             let folder = folder_of(path);
-            let text = text::read(path)
-                .map_err(|e| Failure::from(e).during(format!("cannot read {}", path.display())))?;
+            let text = text::read(path).map_err(|e| {
+                CommandError::from(e).during(format!("cannot read {}", path.display()))
+            })?;
             toml::from_str(&substitute(path, &text, |name| variable(&folder, name))?)?
         }
     };
@@ -144,11 +142,11 @@ fn show(role: ProcessRole, file: Option<&Path>, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn check(files: &[PathBuf], role: Option<ProcessRole>, json: bool) -> Done {
+fn check(files: &[PathBuf], role: Option<ProcessRole>, json: bool) -> CommandResult {
     let mut checked = Vec::new();
     for path in files {
         let text = text::read(path)
-            .map_err(|e| Failure::from(e).during(format!("cannot read {}", path.display())))?;
+            .map_err(|e| CommandError::from(e).during(format!("cannot read {}", path.display())))?;
         let role = role.unwrap_or_else(|| ProcessRole::of_file(path, &text));
         let mut faults = match role {
             ProcessRole::Coordinator => {
@@ -180,7 +178,7 @@ fn check(files: &[PathBuf], role: Option<ProcessRole>, json: bool) -> Done {
 
 /// Problems that a process would otherwise find only at its start: contradictions, and files that do
 /// not fit.
-fn check_environment(role: ProcessRole, path: &Path) -> Result<Vec<ConfigProblem>, Failure> {
+fn check_environment(role: ProcessRole, path: &Path) -> Result<Vec<ConfigProblem>, CommandError> {
     let mut faults = Vec::new();
     let mut add = |message: String| faults.push(ConfigProblem { line: None, message });
     let (peer, name, fabric, identity_dir) = match role {

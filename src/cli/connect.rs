@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_client::Operator;
 use outrider_process::config;
 use outrider_process::identity::Identity;
+use outrider_terminal::CommandError;
 use serde::Deserialize;
-
-use crate::operator::Operator;
-use crate::report::Failure;
 
 /// Where the coordinators are and who we are.
 #[derive(Debug, Clone, Args)]
@@ -32,12 +31,12 @@ pub(crate) struct Connection {
     #[arg(long, env = "OUTRIDER_CONFIG", global = true, value_name = "FILE")]
     operator_config: Option<PathBuf>,
     /// How long to look for a coordinator that leads
-    #[arg(long, default_value = "15s", value_parser = super::duration, global = true, value_name = "TIME")]
+    #[arg(long, default_value = "15s", value_parser = outrider_terminal::duration, global = true, value_name = "TIME")]
     patience: Duration,
 }
 
 /// Reads the operator's file. Its relative paths begin in its folder, or where the command runs.
-fn read(path: &Path) -> Result<OperatorFile, Failure> {
+fn read(path: &Path) -> Result<OperatorFile, CommandError> {
     let mut file: OperatorFile = config::load(path)?;
     let beside = file.identity.as_ref().map(|identity| config::folder_of(path).join(identity));
     if beside.as_ref().is_some_and(|beside| beside.is_dir()) {
@@ -90,7 +89,7 @@ pub(crate) fn shared_last(arguments: impl IntoIterator<Item = OsString>) -> Vec<
 
 impl Connection {
     /// Loads the identity and creates the client. Nothing is sent yet.
-    pub(crate) fn open(&self) -> Result<Operator, Failure> {
+    pub(crate) fn open(&self) -> Result<Operator, CommandError> {
         let file = self.file()?;
         let members = if self.coordinators.is_empty() {
             file.coordinators
@@ -99,7 +98,7 @@ impl Connection {
         };
         let identity = self.identity.clone().or(file.identity);
         let (false, Some(identity)) = (members.is_empty(), identity) else {
-            return Err(Failure::usage("no fabric to talk to").hint(
+            return Err(CommandError::usage("no fabric to talk to").hint(
                 "Give --coordinators A,B,C and --identity DIR, set OUTRIDER_COORDINATORS and OUTRIDER_IDENTITY, or \
                  write both into ~/.config/outrider/operator.toml. `outrider demo --keep` makes a fabric to try.",
             ));
@@ -108,7 +107,7 @@ impl Connection {
         Ok(Operator::new(members, Arc::new(identity), self.patience))
     }
 
-    fn file(&self) -> Result<OperatorFile, Failure> {
+    fn file(&self) -> Result<OperatorFile, CommandError> {
         if let Some(path) = &self.operator_config {
             return read(path);
         }

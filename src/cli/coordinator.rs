@@ -7,14 +7,12 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use outrider_api::coordinators::{NewLeader, RaftMembership};
 use outrider_setup::config::ProcessRole;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
 use super::doctor::{self, Doctor};
 use super::recover::{self, ForceNew, Recover};
-use crate::output;
-use crate::report::Failure;
 
 /// Polling interval while a new coordinator catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,7 +51,7 @@ pub(crate) struct Add {
     /// host:port under which the other coordinators reach it
     address: String,
     /// How long to wait until it votes; afterwards it continues by itself and the command can be repeated
-    #[arg(long, default_value = "10m", value_parser = super::duration, value_name = "TIME")]
+    #[arg(long, default_value = "10m", value_parser = outrider_terminal::duration, value_name = "TIME")]
     wait: Duration,
     #[command(flatten)]
     connection: Connection,
@@ -97,7 +95,7 @@ struct AlertTestResult {
     error: Option<String>,
 }
 
-pub(super) async fn run(command: CoordinatorCommand, json: bool) -> Done {
+pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResult {
     match command {
         CoordinatorCommand::List(connection) => list(&connection, json).await,
         CoordinatorCommand::Add(args) => add(args, json).await,
@@ -133,7 +131,7 @@ fn describe(json: bool, text: &str, object: &impl Serialize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn list(connection: &Connection, json: bool) -> Done {
+async fn list(connection: &Connection, json: bool) -> CommandResult {
     let all = connection.open()?.coordinators().await?;
     if json {
         output::result(true, &RaftMembership { coordinators: outrider_api::list(&all) });
@@ -167,7 +165,7 @@ async fn list(connection: &Connection, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn add(args: Add, json: bool) -> Done {
+async fn add(args: Add, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let until = Instant::now() + args.wait;
     let mut shown = Vec::new();
@@ -182,9 +180,12 @@ async fn add(args: Add, json: bool) -> Done {
             return Ok(describe(json, &text, &AddedOutput { added: args.id }));
         }
         if Instant::now() >= until {
-            return Err(Failure::unfinished(format!("coordinator {} does not vote yet", args.id))
-                .because(waits.join("; "))
-                .hint("It continues by itself; repeat the command to let it vote."));
+            return Err(CommandError::unfinished(format!(
+                "coordinator {} does not vote yet",
+                args.id
+            ))
+            .because(waits.join("; "))
+            .hint("It continues by itself; repeat the command to let it vote."));
         }
         if waits != shown {
             for wait in &waits {
@@ -196,7 +197,7 @@ async fn add(args: Add, json: bool) -> Done {
     }
 }
 
-async fn test_alerts(args: &TestAlerts, json: bool) -> Done {
+async fn test_alerts(args: &TestAlerts, json: bool) -> CommandResult {
     let config: outrider_coordinator::Config = outrider_process::config::load(&args.config)?;
     let results = outrider_coordinator::alarms::notify::test(
         &config.alerts,
@@ -205,9 +206,10 @@ async fn test_alerts(args: &TestAlerts, json: bool) -> Done {
     )
     .await;
     if results.is_empty() {
-        return Err(Failure::refused(format!("{} has no receivers", args.config.display())).hint(
-            "Add `mail` or `webhooks` to [alerts]; docs/operations/alarms.md has examples.",
-        ));
+        return Err(CommandError::refused(format!("{} has no receivers", args.config.display()))
+            .hint(
+                "Add `mail` or `webhooks` to [alerts]; docs/operations/alarms.md has examples.",
+            ));
     }
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
     if json {

@@ -11,8 +11,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-
-use super::Done;
+use outrider_terminal::CommandResult;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -56,7 +55,7 @@ pub(crate) enum Command {
     },
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Info { file } => info::run(&file, json),
         Command::Map { file } => map::run(&file, json),

@@ -2,9 +2,9 @@
 //! commands, run `OUTRIDER_DOCS=write cargo test -p outrider`.
 
 use clap::{Args, CommandFactory};
+use outrider_terminal::Exit;
 
 use super::connect::Connection;
-use crate::report::Exit;
 
 fn page() -> String {
     let mut page = String::from(

@@ -6,12 +6,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use outrider_process::doctor::{Finding, Verdict};
-use serde::Serialize;
-
-use super::Done;
-use crate::output;
-use crate::report::Failure;
 use outrider_setup::config::{ProcessRole, load_as_service};
+use outrider_terminal::{CommandError, CommandResult, output};
+use serde::Serialize;
 
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
@@ -34,7 +31,7 @@ struct FindingOutput<'a> {
 }
 
 /// Checks everything that a process of this role needs, and prints the findings.
-pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> Done {
+pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> CommandResult {
     let file = match options.config {
         Some(file) => file,
         None => installed(role)?,
@@ -58,14 +55,14 @@ pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> Done 
 }
 
 /// The configuration file of the service that is installed on this machine.
-fn installed(role: ProcessRole) -> Result<PathBuf, Failure> {
+fn installed(role: ProcessRole) -> Result<PathBuf, CommandError> {
     let packaged = role.packaged();
     let mut places = vec![packaged.clone()];
     if role == ProcessRole::Node {
         places.push(outrider_install::config_path()?);
     }
     places.into_iter().find(|file| file.exists()).ok_or_else(|| {
-        Failure::usage(format!(
+        CommandError::usage(format!(
             "the {} service is not installed here: {} is missing",
             role.as_str(),
             packaged.display()

@@ -7,13 +7,12 @@ use std::process::ExitCode;
 
 use clap::{Args as ClapArgs, ValueEnum};
 use outrider_node::restore::ImageKind;
+use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
 use super::without_coordinators::Offline;
 use crate::cli::export::local::{ExportScope, export_disks, export_from};
-use crate::output;
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Args {
@@ -68,7 +67,7 @@ pub(super) struct ExportOutput {
     pub(super) files: Vec<PathBuf>,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let kind = args.format.map_or(ImageKind::Original, ImageKind::from);
     let what = match &args.checkpoint {
         Some(checkpoint) => ExportScope::Checkpoint(checkpoint, kind),

@@ -19,8 +19,9 @@ use serde::Serialize;
 
 pub(super) use self::kit::address;
 use super::connect::Connection;
-use super::{Done, duration};
-use crate::output;
+use outrider_terminal::CommandResult;
+use outrider_terminal::duration;
+use outrider_terminal::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -134,7 +135,7 @@ struct IdentityOutput<'a> {
     command: Option<String>,
 }
 
-pub(crate) async fn run(command: Command, json: bool) -> Done {
+pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Init(options) => init(options, json),
         Command::Issue(options) => {
@@ -156,7 +157,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
     }
 }
 
-fn init(options: InitArgs, json: bool) -> Done {
+fn init(options: InitArgs, json: bool) -> CommandResult {
     let InitArgs { dir, coordinators, storage, storage_addresses, nodes, realm, operators, valid } =
         options;
     let spec = FabricSpec {
@@ -224,7 +225,7 @@ struct ConfirmOutput {
     confirmed: bool,
 }
 
-async fn confirm_recovery(connection: &Connection, json: bool) -> Done {
+async fn confirm_recovery(connection: &Connection, json: bool) -> CommandResult {
     let confirmed = connection.open()?.confirm_recovery().await?;
     if json {
         output::result(true, &ConfirmOutput { confirmed });

@@ -11,8 +11,7 @@ pub(crate) mod shown;
 mod source;
 
 use clap::Subcommand;
-
-use super::Done;
+use outrider_terminal::CommandResult;
 pub(crate) use source::failure;
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +26,7 @@ pub(crate) enum Command {
     Restore(restore::Args),
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Ls(args) => Box::pin(list::run(args, json)).await,
         Command::Find(args) => Box::pin(search::run(args, json)).await,

@@ -12,9 +12,8 @@ use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_proto::shell::quote;
 use outrider_repository::OpenPoint;
+use outrider_terminal::{CommandError, output};
 
-use crate::output;
-use crate::report::Failure;
 use crate::report::announce;
 
 /// Name under which records would be written; nothing is.
@@ -28,7 +27,7 @@ pub(super) struct IndexedFolder {
 
 impl IndexedFolder {
     /// Opens a folder, and warns of each file in it that is not used.
-    pub(super) fn open(dir: &Path, mode: OpenMode) -> Result<Self, Failure> {
+    pub(super) fn open(dir: &Path, mode: OpenMode) -> Result<Self, CommandError> {
         let repository = FolderRepository::open(dir, mode, &mut |skipped| {
             eprintln!("warning: {}", output::plain(&skipped.to_string()));
         })?;
@@ -36,7 +35,7 @@ impl IndexedFolder {
     }
 
     /// A point by its id, or the latest one of a VM.
-    pub(super) fn find(&self, id: &str, vm: &str) -> Result<&rpc::Point, Failure> {
+    pub(super) fn find(&self, id: &str, vm: &str) -> Result<&rpc::Point, CommandError> {
         let dir = self.repository.dir().display();
         let why = match (self.index.find(id, vm), id) {
             (Ok(Some(point)), _) => return Ok(point),
@@ -45,7 +44,7 @@ impl IndexedFolder {
             (Err(ambiguous), _) => format!("in {dir}, {ambiguous}"),
         };
         let list = format!("outrider point list --offline --kit FILE --from {}", quote(dir));
-        Err(Failure::refused(why).hint(format!("`{list}` shows what it has.")))
+        Err(CommandError::refused(why).hint(format!("`{list}` shows what it has.")))
     }
 
     /// The keys that open a point.
@@ -53,13 +52,18 @@ impl IndexedFolder {
         &self,
         point: &rpc::Point,
         kit: &RecoveryKit,
-    ) -> Result<Arc<DomainKeys>, Failure> {
+    ) -> Result<Arc<DomainKeys>, CommandError> {
         let wrapped = self.repository.wrapped_keys(point.point_id.parse()?)?;
         Ok(open_keys(&wrapped, kit.fabric, &kit.kek)?)
     }
 
     /// Opens the point that [`Self::find`] selects.
-    pub(super) fn read(&self, id: &str, vm: &str, kit: &RecoveryKit) -> Result<OpenPoint, Failure> {
+    pub(super) fn read(
+        &self,
+        id: &str,
+        vm: &str,
+        kit: &RecoveryKit,
+    ) -> Result<OpenPoint, CommandError> {
         let point = self.find(id, vm)?;
         let sealer = Sealer::new(self.keys(point, kit)?, WriterId::of(kit.fabric, READER_NAME));
         announce(Some(point));

@@ -8,19 +8,17 @@ mod shown;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use options::GroupOptions;
 use outrider_api::groups::Group;
+use outrider_client::Operator;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
 use outrider_settings::group::policy_of_member;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
-use shown::changed;
 
-use super::Done;
 use super::connect::Connection;
-use crate::operator::Operator;
-use crate::output;
-use crate::report::Failure;
+use options::GroupOptions;
+use shown::changed;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -114,12 +112,14 @@ struct GroupListOutput {
     groups: Vec<Group>,
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create { name, mut options, connection } => {
             if !options.settings.selects_vms() {
-                return Err(Failure::usage(format!("the group {name:?} would protect nothing"))
-                    .hint("Name its VMs with --vm, or a pattern with --match '*'."));
+                return Err(CommandError::usage(format!(
+                    "the group {name:?} would protect nothing"
+                ))
+                .hint("Name its VMs with --vm, or a pattern with --match '*'."));
             }
             options.settings.name = Some(name);
             let changes = options.into_changes(None, None)?;
@@ -148,7 +148,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
                 });
             }
             if like_group.is_some() && !options.settings.policy.is_empty() {
-                return Err(Failure::usage("--like-group takes no options of the policy")
+                return Err(CommandError::usage("--like-group takes no options of the policy")
                     .hint("Change the policy of the group in a command of its own."));
             }
             (options.settings.name, options.settings.remove_vms) = (name, removed);
@@ -199,7 +199,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             };
             let points = operator.change_group(request(true)).await?.points;
             if points > 0 && !keep_points && !delete_points {
-                return Err(Failure::refused(format!(
+                return Err(CommandError::refused(format!(
                     "there are recovery points ({points}) of the VMs of protection group {group:?}"
                 ))
                 .hint("Say --keep-points to delete the group and keep them, or --delete-points to delete them, too."));
@@ -234,7 +234,7 @@ async fn pause(
     group: String,
     paused: bool,
     json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let changes = rpc::GroupChanges { paused: Some(paused), ..Default::default() };
     let request = rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
     let reply = connection.open()?.change_group(request).await?;
@@ -251,7 +251,7 @@ async fn pause(
 }
 
 /// Deletes all recovery points of a group's VMs, or none if one of them has to stay.
-async fn delete_points_of(operator: &Operator, group: rpc::Group) -> Result<(), Failure> {
+async fn delete_points_of(operator: &Operator, group: rpc::Group) -> Result<(), CommandError> {
     let points = operator.points("").await?.into_iter();
     let own = points.filter(|point| point.vm.as_ref().is_some_and(|vm| group.vms.contains(vm)));
     let request = rpc::PointsRequest {
@@ -266,10 +266,10 @@ async fn delete_points_of(operator: &Operator, group: rpc::Group) -> Result<(), 
     Ok(())
 }
 
-async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, Failure> {
+async fn known(operator: &Operator, group: &str) -> Result<rpc::Group, CommandError> {
     let found = operator.groups().await?;
     found.into_iter().find(|g| g.name == group || g.group_id == group).ok_or_else(|| {
-        Failure::refused(format!("no protection group {group:?} is known"))
+        CommandError::refused(format!("no protection group {group:?} is known"))
             .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
     })
 }

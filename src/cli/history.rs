@@ -7,11 +7,10 @@ use outrider_api::general::{Empty, ListFormat};
 use outrider_api::inventory::MigrationList;
 use outrider_api::jobs::JobQuery;
 use outrider_api::reports::{BackupTotals, StatisticsAnswer, StatisticsQuery};
+use outrider_terminal::{CommandResult, output};
 
-use super::Done;
 use super::audit::print_csv;
 use super::connect::Connection;
-use crate::output;
 
 #[derive(Debug, Args)]
 pub(super) struct StatisticsArgs {
@@ -55,7 +54,7 @@ struct ExportedJobs {
     jobs: Vec<serde_json::Value>,
 }
 
-pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> Done {
+pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResult {
     let query =
         StatisticsQuery { vm: args.vm.unwrap_or_default(), group: args.group.unwrap_or_default() };
     let answer: StatisticsAnswer = args.connection.open()?.get("/statistics", &query).await?;
@@ -76,7 +75,7 @@ pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> Done {
+pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> CommandResult {
     let JobsArgs { vm, state, host, group, days, connection } = args;
     let [vm, state, host, group] = [vm, state, host, group].map(Option::unwrap_or_default);
     let query = JobQuery {
@@ -96,7 +95,7 @@ pub(super) async fn export_jobs(args: JobsArgs, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn moves(connection: &Connection, json: bool) -> Done {
+pub(super) async fn moves(connection: &Connection, json: bool) -> CommandResult {
     let list: MigrationList = connection.open()?.get("/moves", &Empty {}).await?;
     if json {
         output::result(true, &list);

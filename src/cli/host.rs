@@ -6,12 +6,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use outrider_api::inventory::{ForgottenHost, HostList, HostRetirement, OrphanList};
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, duration, output};
 use tokio::time::Instant;
 
 use super::connect::Connection;
-use super::{Done, duration};
-use crate::output;
-use crate::report::Failure;
 
 /// Polling interval while a host is being cleaned.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +60,7 @@ pub(super) struct Forget {
     connection: Connection,
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List(connection) => list(&connection, json).await,
         Command::Orphans(args) => orphans(args, json).await,
@@ -71,7 +69,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
     }
 }
 
-async fn list(connection: &Connection, json: bool) -> Done {
+async fn list(connection: &Connection, json: bool) -> CommandResult {
     let hosts = connection.open()?.hosts().await?;
     if json {
         output::result(true, &HostList { hosts: outrider_api::list(&hosts) });
@@ -98,7 +96,7 @@ async fn list(connection: &Connection, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn orphans(args: Orphans, json: bool) -> Done {
+async fn orphans(args: Orphans, json: bool) -> CommandResult {
     let reply = args.connection.open()?.orphans(args.host.as_deref().unwrap_or_default()).await?;
     let blind = reply.looked.iter().filter(|l| !l.failure.is_empty()).count();
     if json {
@@ -146,7 +144,7 @@ fn show(reply: &rpc::ListOrphansReply) {
     }
 }
 
-async fn retire(args: Retire, json: bool) -> Done {
+async fn retire(args: Retire, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let mut reply = operator.retire_host(&args.host, args.cancel).await?;
     if args.cancel {
@@ -173,7 +171,7 @@ async fn retire(args: Retire, json: bool) -> Done {
     describe(&reply, json, "is clean; it gets no work any more")
 }
 
-fn describe(reply: &rpc::RetireHostReply, json: bool, what: &str) -> Done {
+fn describe(reply: &rpc::RetireHostReply, json: bool, what: &str) -> CommandResult {
     let host = reply.host.clone().unwrap_or_default();
     if json {
         output::result(true, &HostRetirement::from(reply));
@@ -183,13 +181,13 @@ fn describe(reply: &rpc::RetireHostReply, json: bool, what: &str) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn not_clean(host: &str, waits: &[String]) -> Failure {
-    Failure::new(format!("host {host} is not clean yet"))
+fn not_clean(host: &str, waits: &[String]) -> CommandError {
+    CommandError::new(format!("host {host} is not clean yet"))
         .because(waits.join("; "))
         .hint("It is still leaving; ask again, or keep it with `outrider host retire --cancel`.")
 }
 
-async fn forget(args: Forget, json: bool) -> Done {
+async fn forget(args: Forget, json: bool) -> CommandResult {
     let reply = args.connection.open()?.forget_host(&args.host, args.force).await?;
     if json {
         output::result(true, &ForgottenHost { host: args.host, left: reply.left });

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use outrider_api::jobs::JobList;
+use outrider_client::{Operator, has_ended};
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 
 use super::connect::Connection;
-use super::{Done, job, restore};
-use crate::operator::{Operator, has_ended};
-use crate::output::{self, bytes};
-use crate::report::Failure;
+use super::{job, restore};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -37,7 +37,7 @@ pub(super) enum Command {
         /// Names of VMs, or job ids
         vms: Vec<String>,
         /// Wait no longer than this: the copying continues, and the exit code is 4
-        #[arg(long, value_parser = super::duration, value_name = "TIME")]
+        #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME")]
         timeout: Option<Duration>,
         #[command(flatten)]
         connection: Connection,
@@ -51,7 +51,7 @@ pub(super) enum Command {
     },
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Start(args) => restore::start_at_once(*args, json).await,
         Command::List(connection) => {
@@ -106,7 +106,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
 }
 
 /// Jobs of VMs that run from their recovery point, or are about to.
-async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, Failure> {
+async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, CommandError> {
     let mut jobs = Vec::new();
     // Few jobs are open, whereas ended ones could fill any list.
     for state in ["pending", "running"] {
@@ -122,20 +122,20 @@ async fn running(operator: &Operator) -> Result<Vec<rpc::Job>, Failure> {
 }
 
 /// The job that an operator means: by the name of its VM, or by the first characters of its id.
-fn chosen(jobs: &[rpc::Job], wanted: &str) -> Result<String, Failure> {
+fn chosen(jobs: &[rpc::Job], wanted: &str) -> Result<String, CommandError> {
     let is_named = |job: &&rpc::Job| job.target_name == wanted;
-    let is_begun = |job: &&rpc::Job| crate::operator::begins(&job.job_id, wanted);
+    let is_begun = |job: &&rpc::Job| outrider_client::begins(&job.job_id, wanted);
     let mut found: Vec<&rpc::Job> = jobs.iter().filter(is_named).collect();
     if found.is_empty() {
         found = jobs.iter().filter(is_begun).collect();
     }
     match found.as_slice() {
         [job] => Ok(job.job_id.clone()),
-        [] => Err(Failure::refused(format!("{wanted:?} does not run from a recovery point"))
+        [] => Err(CommandError::refused(format!("{wanted:?} does not run from a recovery point"))
             .hint("`outrider instant list` shows the VMs that do.")),
         several => {
             let ids: Vec<_> = several.iter().map(|job| job.job_id.as_str()).collect();
-            Err(Failure::usage(format!("{wanted:?} means several jobs"))
+            Err(CommandError::usage(format!("{wanted:?} means several jobs"))
                 .hint(format!("Name one by its id: {}", ids.join(", "))))
         }
     }

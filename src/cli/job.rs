@@ -14,11 +14,11 @@ use outrider_proto::rpc;
 use serde::Serialize;
 pub(super) use wait::{Watched, follow, wait, watch};
 
-use super::Done;
 use super::connect::Connection;
-use crate::operator::has_ended;
-use crate::output::{self, bytes};
-use crate::report::Failure;
+use outrider_client::has_ended;
+use outrider_terminal::CommandError;
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::{self, bytes};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -43,7 +43,7 @@ pub(super) enum Command {
         /// Job ids
         jobs: Vec<String>,
         /// Follow them no longer than this: they go on, and the exit code is 4
-        #[arg(long, value_parser = super::duration, value_name = "TIME")]
+        #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME")]
         timeout: Option<Duration>,
         #[command(flatten)]
         connection: Connection,
@@ -78,7 +78,7 @@ fn is_state(text: &str) -> bool {
     STATES.contains(&text) || text == "completed, not booted"
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List { vm, state, limit, connection } => {
             let request = rpc::ListJobsRequest {
@@ -89,7 +89,7 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
             };
             let reply = connection.open()?.list_jobs(request).await?;
             if let Some(state) = state.filter(|state| reply.jobs.is_empty() && !is_state(state)) {
-                return Err(Failure::usage(format!("no job is in the state {state:?}")).hint(
+                return Err(CommandError::usage(format!("no job is in the state {state:?}")).hint(
                     format!(
                         "States are {}, and what `outrider job list` shows of running jobs.",
                         STATES.join(", ")
@@ -154,7 +154,7 @@ pub(super) struct Began {
 }
 
 /// Prints the created jobs.
-pub(super) fn started(began: &Began, json: bool) -> Done {
+pub(super) fn started(began: &Began, json: bool) -> CommandResult {
     if json {
         output::result(true, &JobList::with_skipped(&began.jobs, &began.skipped));
         return Ok(ExitCode::SUCCESS);

@@ -8,12 +8,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use outrider_install::{InstallOptions, ServiceStatus, UninstallOptions};
 use outrider_process::identity::Identity;
+use outrider_setup::config::ProcessRole;
+use outrider_terminal::{CommandResult, duration, output};
 use serde::Serialize;
 
 use super::doctor::{self, Doctor};
-use super::{Done, duration};
-use crate::output;
-use outrider_setup::config::ProcessRole;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -103,7 +102,7 @@ pub(crate) struct UninstallArgs {
     root: Option<PathBuf>,
 }
 
-pub(crate) async fn run(command: NodeCommand, json: bool) -> Done {
+pub(crate) async fn run(command: NodeCommand, json: bool) -> CommandResult {
     match command {
         NodeCommand::Install(args) => install(args, json).await,
         NodeCommand::Uninstall(args) => uninstall(args, json).await,
@@ -128,7 +127,7 @@ fn progress(quiet: bool) -> impl Fn(&str) + Copy {
     }
 }
 
-async fn install(args: InstallArgs, json: bool) -> Done {
+async fn install(args: InstallArgs, json: bool) -> CommandResult {
     let InstallArgs {
         join,
         name,
@@ -167,7 +166,7 @@ async fn install(args: InstallArgs, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn uninstall(args: UninstallArgs, json: bool) -> Done {
+async fn uninstall(args: UninstallArgs, json: bool) -> CommandResult {
     let UninstallArgs { keep_identity, clean, force, wait, quiet, root } = args;
     let options = UninstallOptions { keep_identity, clean, force, root, wait };
     let progress = progress(quiet);
@@ -222,7 +221,7 @@ struct AgentOutput<'a> {
 }
 
 /// Fails when the agent is not connected, so that scripts can wait for it.
-fn status(root: Option<PathBuf>, json: bool) -> Done {
+fn status(root: Option<PathBuf>, json: bool) -> CommandResult {
     let agent = outrider_install::inspect(root)?;
     let connected = agent.live_status().is_some_and(|status| status.connected);
     let exit = if connected { ExitCode::SUCCESS } else { ExitCode::FAILURE };

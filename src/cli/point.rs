@@ -13,16 +13,15 @@ use clap::Subcommand;
 use outrider_api::points::{RecoveryPoint, ReplicaCount};
 use outrider_api::retention::{RetainedPoints, RetentionEffect};
 use outrider_api::text;
+use outrider_client::begins;
 use outrider_proto::rpc;
 use outrider_settings::policy::consistency_name;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
 use super::without_coordinators::Offline;
-use crate::operator::begins;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -78,7 +77,7 @@ struct PointWithReplicas {
     copies: Option<ReplicaCount>,
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     let (vm, deleted, offline, connection) = match command {
         Command::List { vm, deleted, offline, connection } => (vm, deleted, offline, connection),
         Command::Show { point, connection } => return show(&point, connection, json).await,
@@ -186,12 +185,12 @@ fn proven(proof: &rpc::Proof) -> String {
     }
 }
 
-async fn show(id: &str, connection: Connection, json: bool) -> Done {
+async fn show(id: &str, connection: Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
     let points = operator.points("").await?;
     let mut found = points.iter().filter(|p| id.len() >= 8 && begins(&p.point_id, id));
     let (Some(p), None) = (found.next(), found.next()) else {
-        return Err(Failure::new(format!("not exactly one recovery point has the id {id:?}"))
+        return Err(CommandError::new(format!("not exactly one recovery point has the id {id:?}"))
             .hint(
                 "List them with `outrider point list`. The first 8 characters of an id suffice.",
             ));

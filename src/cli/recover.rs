@@ -12,12 +12,10 @@ use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::shell::quote;
 use outrider_setup::config::{self, load_as_service};
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::fabric::address;
-use crate::output;
-use crate::report::Failure;
 
 /// Validity of an identity that is issued for one recovery.
 const VALID: Duration = Duration::from_secs(24 * 3600);
@@ -49,7 +47,7 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    pub(super) fn new(kit: &RecoveryKit, role: Role, name: &str) -> Result<Self, Failure> {
+    pub(super) fn new(kit: &RecoveryKit, role: Role, name: &str) -> Result<Self, CommandError> {
         let dir = tempfile::Builder::new().prefix("outrider-").tempdir()?;
         kit.ca.issue(role, name, VALID)?.save(dir.path())?;
         Ok(Self { identity: Identity::load(dir.path())?, _dir: dir })
@@ -88,13 +86,13 @@ pub(super) async fn search(
     kit: &RecoveryKit,
     storage: &[String],
     identity: &Identity,
-) -> Result<Found, Failure> {
+) -> Result<Found, CommandError> {
     let at = if storage.is_empty() { &kit.storage } else { storage };
     eprintln!("reading the storage nodes at {}", at.join(", "));
     Ok(Search { kit, storage, identity }.run().await?)
 }
 
-pub(crate) async fn recover(args: Recover, json: bool) -> Done {
+pub(crate) async fn recover(args: Recover, json: bool) -> CommandResult {
     let kit = RecoveryKit::load(&args.kit)?;
     let config: Config = load_as_service(config::ProcessRole::Coordinator, &args.config)?;
     let guest = Guest::new(&kit, Role::Coordinator, &config.name)?;
@@ -145,7 +143,7 @@ pub(crate) async fn recover(args: Recover, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) async fn force_new(args: ForceNew, json: bool) -> Done {
+pub(crate) async fn force_new(args: ForceNew, json: bool) -> CommandResult {
     let config: Config = load_as_service(config::ProcessRole::Coordinator, &args.config)?;
     let forced = recovery::force_new(&config).await.map_err(refusal)?;
     if json {
@@ -210,11 +208,11 @@ fn next(config: &Path, members: usize) {
 
 /// A refusal: nothing was changed, and a retry fails too until something else changes. The exit
 /// code shows that.
-fn refusal(error: RebuildError) -> Failure {
+fn refusal(error: RebuildError) -> CommandError {
     if matches!(error, RebuildError::Fs(_) | RebuildError::Store(_)) {
         return error.into();
     }
-    let mut failure = Failure::refused(error.to_string());
+    let mut failure = CommandError::refused(error.to_string());
     let mut cause = std::error::Error::source(&error);
     while let Some(next) = cause {
         failure = failure.because(next.to_string());

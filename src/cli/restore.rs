@@ -12,17 +12,17 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use outrider_api::jobs::JobList;
 use outrider_api::restores::RestorePlanAnswer;
+use outrider_client::{Follow, Operator, has_ended, has_succeeded};
 use outrider_node::restore::ImageKind;
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::connect::Connection;
+use super::job;
 use super::which::Which;
 use super::without_coordinators::Offline;
-use super::{Done, job};
 use crate::cli::export::local::{ExportScope, export_from};
-use crate::operator::{Follow, Operator, has_ended, has_succeeded};
-use crate::output;
-use crate::report::{Failure, announce};
+use crate::report::announce;
 
 /// Restores VMs: their disks are rebuilt sparse, the VMs are defined and, if asked, started.
 #[derive(Debug, ClapArgs)]
@@ -84,7 +84,7 @@ pub(super) struct Args {
     power_on: bool,
     /// Start the VM and see whether it boots: within TIME its guest agent (Hyper-V: its heartbeat
     /// service) must answer, or a login prompt stand on its serial console
-    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "5m", value_parser = super::duration)]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "5m", value_parser = outrider_terminal::duration)]
     boot_check: Option<Duration>,
     /// With --boot-check: only this text on the serial console counts (QEMU)
     #[arg(long, value_name = "TEXT", requires = "boot_check")]
@@ -134,7 +134,7 @@ fn past(text: &str) -> Result<u64, String> {
         let time = time.to_zoned(TimeZone::system()).map_err(|e| e.to_string())?;
         return millis(time.timestamp().as_millisecond());
     }
-    let ago = super::duration(text).map_err(|_| {
+    let ago = outrider_terminal::duration(text).map_err(|_| {
         "write a time (2026-12-24T18:00), a date (2026-12-24), or how long ago it was (6h)"
             .to_owned()
     })?;
@@ -197,9 +197,9 @@ fn switch(text: &str) -> Result<rpc::SwitchChoice, String> {
 
 /// Writes the VM's disks to a folder on this machine. Without coordinators, no host can be asked to
 /// create a VM.
-async fn to_dir(args: Args, json: bool) -> Done {
+async fn to_dir(args: Args, json: bool) -> CommandResult {
     let Some(to) = &args.to_dir else {
-        return Err(Failure::usage("--offline needs --to-dir DIR")
+        return Err(CommandError::usage("--offline needs --to-dir DIR")
             .hint("Without coordinators no VM is made: its disks are written into a folder of this machine."));
     };
     let for_hosts = !args.to_host.is_empty()
@@ -210,7 +210,7 @@ async fn to_dir(args: Args, json: bool) -> Done {
         || args.power_on
         || args.boot_check.is_some();
     if for_hosts {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "--offline makes no VM, so options about hosts and VMs cannot be met",
         )
         .hint(
@@ -223,7 +223,7 @@ async fn to_dir(args: Args, json: bool) -> Done {
         None => ExportScope::Point(ImageKind::Original),
     };
     let Some(fabric) = args.offline.open().await? else {
-        return Err(Failure::usage("--offline needs --kit FILE"));
+        return Err(CommandError::usage("--offline needs --kit FILE"));
     };
     let (point, vm) = args.which.first();
     let reading = fabric.read(&point, &vm)?;
@@ -239,9 +239,9 @@ async fn to_dir(args: Args, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if args.keep_replaced && !args.overwrite && args.replace.is_none() {
-        return Err(Failure::usage("--keep-replaced needs --overwrite or --replace ID"));
+        return Err(CommandError::usage("--keep-replaced needs --overwrite or --replace ID"));
     }
     if args.is_for_many() {
         many::check(&args)?;
@@ -263,7 +263,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 }
 
 /// Starts VMs from their recovery points. For one VM, waits until it runs.
-pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
+pub(super) async fn start_at_once(args: Args, json: bool) -> CommandResult {
     let args = Args { instant: true, ..args };
     if args.plan || args.wait || args.is_for_many() {
         return Box::pin(run(args, json)).await;
@@ -276,7 +276,9 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
     let jobs =
         operator.watch(&ids, |job| if runs(job) { Follow::Stop } else { Follow::On }).await?;
     let Some(job) = jobs.first().filter(|job| !has_ended(job) || has_succeeded(job)) else {
-        return Err(jobs.first().map_or_else(|| Failure::new("the job is gone"), Failure::of_job));
+        return Err(jobs
+            .first()
+            .map_or_else(|| CommandError::new("the job is gone"), CommandError::of_job));
     };
     if json {
         output::result(true, &JobList::new([job]));
@@ -297,7 +299,7 @@ pub(super) async fn start_at_once(args: Args, json: bool) -> Done {
 async fn choose_point(
     operator: &Operator,
     mut request: rpc::RestoreRequest,
-) -> Result<rpc::RestoreRequest, Failure> {
+) -> Result<rpc::RestoreRequest, CommandError> {
     let plan = operator.plan_restore(request.clone()).await?;
     announce(plan.point.as_ref());
     if let Some(point) = plan.point {

@@ -7,10 +7,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use outrider_install::{Server, ServerReport, ServerRole, ServiceStatus};
 use outrider_setup::config::{ProcessRole, load};
+use outrider_terminal::{CommandError, CommandResult, output};
 
-use super::Done;
-use crate::output;
-use crate::report::Failure;
 use crate::roles::up::SiteArgs;
 
 #[derive(Debug, Subcommand)]
@@ -67,7 +65,7 @@ fn role_parser() -> impl TypedValueParser<Value = ServerRole> {
     })
 }
 
-pub(crate) async fn run(command: ServiceCommand, json: bool) -> Done {
+pub(crate) async fn run(command: ServiceCommand, json: bool) -> CommandResult {
     let mut ok = true;
     let report = match command {
         ServiceCommand::Install(command) => install(command).await?,
@@ -97,7 +95,7 @@ pub(crate) async fn run(command: ServiceCommand, json: bool) -> Done {
 }
 
 /// A wrong configuration is reported here, before a running service is stopped.
-async fn install(command: InstallCommand) -> Result<ServerReport, Failure> {
+async fn install(command: InstallCommand) -> Result<ServerReport, CommandError> {
     let server = match command {
         InstallCommand::Coordinator(MemberFolder { from }) => {
             let server = Server::open(ServerRole::Coordinator)?;

@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
+use outrider_terminal::{CommandError, CommandResult};
 
-use crate::cli::{Cli, Done};
-use crate::report::Failure;
+use crate::cli::Cli;
 
 #[derive(Debug, Args)]
 pub(crate) struct Completions {
@@ -24,7 +24,7 @@ pub(crate) struct Manual {
 }
 
 /// Prints a completion script.
-pub(super) fn completions(options: &Completions) -> Done {
+pub(super) fn completions(options: &Completions) -> CommandResult {
     let mut script = Vec::new();
     clap_complete::generate(options.shell, &mut Cli::command(), "outrider", &mut script);
     // As with all output, the reader may close early.
@@ -35,10 +35,10 @@ pub(super) fn completions(options: &Completions) -> Done {
 }
 
 /// Writes the man pages.
-pub(super) fn manual(options: &Manual) -> Done {
+pub(super) fn manual(options: &Manual) -> CommandResult {
     let write = |dir: &Path| clap_mangen::generate_to(Cli::command(), dir);
     write(&options.dir).map_err(|error| {
-        Failure::from(error).during(format!("cannot write to {}", options.dir.display()))
+        CommandError::from(error).during(format!("cannot write to {}", options.dir.display()))
     })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -5,13 +5,12 @@ use std::process::ExitCode;
 use clap::Args;
 use outrider_api::status::StatusAnswer;
 use outrider_api::text;
+use outrider_client::{NO_MAJORITY, Operator};
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandResult, Exit};
 
-use super::Done;
 use super::connect::Connection;
-use crate::operator::{NO_MAJORITY, Operator};
-use crate::output::{self, bytes};
-use crate::report::Exit;
 
 /// Maximum number of unprotected VMs that are listed.
 const SHOWN: usize = 20;
@@ -25,7 +24,7 @@ pub(super) struct Options {
     connection: Connection,
 }
 
-pub(super) async fn run(options: &Options, json: bool) -> Done {
+pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
     let operator = options.connection.open()?;
     let status = operator.status().await?;
     let alarms = alarms(&operator, &status);

@@ -13,11 +13,11 @@ pub(super) mod verify;
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use outrider_setup::config::ProcessRole;
+use outrider_terminal::CommandResult;
 
-use super::Done;
 use super::connect::Connection;
 use super::doctor::{self, Doctor};
-use outrider_setup::config::ProcessRole;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StorageCommand {
@@ -63,7 +63,7 @@ pub(crate) enum StorageCommand {
     Doctor(Doctor),
 }
 
-pub(super) async fn run(command: StorageCommand, json: bool) -> Done {
+pub(super) async fn run(command: StorageCommand, json: bool) -> CommandResult {
     match command {
         StorageCommand::Inspect { segment } => inspect::run(&segment, json),
         StorageCommand::List(connection) => layout::list(&connection, json).await,

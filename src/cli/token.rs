@@ -7,11 +7,10 @@ use outrider_api::access::{ApiTokenList, CreatedApiToken, NewApiToken};
 use outrider_api::general::Empty;
 use outrider_process::io::text::url_encoded;
 use outrider_settings::role::UserRole;
+use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
-use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -47,7 +46,7 @@ struct TokenOutput {
     token: CreatedApiToken,
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create { name, role, days, groups, connection } => {
             let request = NewApiToken { name: name.clone(), role, valid_days: days, groups };

@@ -7,15 +7,13 @@ use clap::Subcommand;
 use outrider_api::access::{User, UserAnswer, UserList};
 use outrider_api::general::Empty;
 use outrider_api::list;
+use outrider_client::new_password;
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
-use crate::operator::new_password;
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -91,7 +89,7 @@ struct PasswordOutput<'a> {
 }
 
 /// Reads or generates a password. The flag is `true` if it was generated and must be shown.
-fn password(from_stdin: bool) -> Result<(String, bool), Failure> {
+fn password(from_stdin: bool) -> Result<(String, bool), CommandError> {
     if !from_stdin {
         return Ok((new_password(), true));
     }
@@ -120,7 +118,7 @@ fn with_password(user: &rpc::User, password: &str, made: bool, json: bool) {
     eprintln!("{:?} logs in at https://COORDINATOR:9800 as {}", user.name, user.role);
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Add { name, role, password_stdin, connection } => {
             let (password, made) = password(password_stdin)?;

@@ -9,15 +9,13 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
+use outrider_client::Operator;
 use outrider_proto::model::vm_key;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
 use super::which::Which;
-use crate::operator::Operator;
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -49,7 +47,7 @@ pub(super) struct Points {
 }
 
 impl Points {
-    async fn open(mut self) -> Result<(Operator, Which), Failure> {
+    async fn open(mut self) -> Result<(Operator, Which), CommandError> {
         let operator = self.connection.open()?;
         if self.all {
             let mut vms = BTreeSet::new();
@@ -57,7 +55,7 @@ impl Points {
                 vms.insert(vm_key("Point", point.vm.as_ref())?.to_string());
             }
             if vms.is_empty() {
-                return Err(Failure::new("the fabric has no recovery points to verify")
+                return Err(CommandError::new("the fabric has no recovery points to verify")
                     .hint("Make one with `outrider backup run`."));
             }
             self.which.vm = vms.into_iter().collect();
@@ -89,7 +87,7 @@ struct VerifyOutput<'a> {
     points: &'a [Finding],
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     let began = Instant::now();
     let (level, findings) = match command {
         Command::Presence(points) => ("presence", stored::run(points, false, json).await?),

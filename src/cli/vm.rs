@@ -8,12 +8,10 @@ use outrider_api::inventory::{ForgottenVm, InheritedHistory, StartedVm, Vm, VmAn
 use outrider_api::text;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::Done;
 use super::connect::Connection;
-use crate::output;
-use crate::report::Failure;
 
 /// How long a host has to remove change tracking, and how often the command looks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -81,7 +79,7 @@ struct VmListOutput {
     vms: Vec<Vm>,
 }
 
-pub(super) async fn run(command: Command, json: bool) -> Done {
+pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::List { name, connection } => list(name, &connection, json).await,
         Command::Moves { connection } => super::history::moves(&connection, json).await,
@@ -140,14 +138,14 @@ pub(super) async fn run(command: Command, json: bool) -> Done {
     }
 }
 
-async fn release(name: &str, connection: &Connection, json: bool) -> Done {
+async fn release(name: &str, connection: &Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
     let mut vm = operator.release_vm(name).await?;
     let id = text::vm_key(vm.key.as_ref());
     let until = Instant::now() + RELEASE_TIMEOUT;
     while !vm.duties.is_empty() {
         if Instant::now() >= until {
-            return Err(Failure::unfinished(format!(
+            return Err(CommandError::unfinished(format!(
                 "the host of VM {:?} has not removed the change tracking yet; it continues",
                 vm.name
             ))
@@ -168,7 +166,7 @@ async fn release(name: &str, connection: &Connection, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(name: Option<String>, connection: &Connection, json: bool) -> Done {
+async fn list(name: Option<String>, connection: &Connection, json: bool) -> CommandResult {
     let vms = connection.open()?.vms(&name.unwrap_or_default()).await?;
     if json {
         output::result(true, &VmListOutput { vms: outrider_api::list(&vms) });

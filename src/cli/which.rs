@@ -1,10 +1,9 @@
 //! The options that choose recovery points: by id, by VM, or by protection group.
 
 use clap::Args;
+use outrider_client::Operator;
 use outrider_proto::rpc;
-
-use crate::operator::Operator;
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 // A command adds further ways to choose with `group = "which"`.
 #[derive(Debug, Args)]
@@ -47,7 +46,7 @@ impl Which {
     pub(super) async fn resolve(
         &self,
         operator: &Operator,
-    ) -> Result<(Vec<String>, Vec<String>), Failure> {
+    ) -> Result<(Vec<String>, Vec<String>), CommandError> {
         let (mut ids, mut without) = (self.point.clone(), Vec::new());
         if ids.is_empty() {
             for restore in operator.plan_restores(self.request()).await?.restores {

@@ -9,12 +9,13 @@ use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_repository::OpenPoint;
+use outrider_terminal::CommandError;
 
 use super::fabric::address;
 use super::recover::{Guest, search};
 use crate::cli::folder::IndexedFolder;
-use crate::report::{Failure, announce};
-use outrider_repository::OpenPoint;
+use crate::report::announce;
 
 /// Name in the certificate that such a command presents to storage nodes.
 const NAME: &str = "offline";
@@ -48,7 +49,7 @@ pub(super) enum Fabric {
 
 impl Offline {
     /// Reads the fabric from its storage nodes, or from a folder. Returns `None` without `--offline`.
-    pub(super) async fn open(&self) -> Result<Option<Fabric>, Failure> {
+    pub(super) async fn open(&self) -> Result<Option<Fabric>, CommandError> {
         let Some(kit) = self.kit.as_ref().filter(|_| self.offline) else { return Ok(None) };
         let kit = RecoveryKit::load(kit)?;
         if let Some(from) = &self.from {
@@ -68,7 +69,7 @@ impl Offline {
 
 impl Fabric {
     /// Recovery points of one VM, or of all if `vm` is empty.
-    pub(super) fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, Failure> {
+    pub(super) fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
         match self {
             Self::Nodes { found, .. } => Ok(found.list_points(vm)?),
             Self::Folder { folder, .. } => Ok(folder.index.list(vm)),
@@ -76,7 +77,7 @@ impl Fabric {
     }
 
     /// Opens a point for reading. The point is given by its id, or is the latest one of a VM.
-    pub(super) fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, Failure> {
+    pub(super) fn read(&self, point: &str, vm: &str) -> Result<OpenPoint, CommandError> {
         match self {
             Self::Nodes { found, guest } => {
                 let access = found.read_access(point, vm, NAME)?;

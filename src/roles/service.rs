@@ -14,6 +14,7 @@ use std::time::Duration;
 use outrider_install::{SERVICE_NAME, ServerRole};
 use outrider_process::telemetry::event_log;
 use outrider_process::telemetry::host_events::{FAILED, Kind};
+use outrider_terminal::{CommandError, CommandResult};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use windows_service::service::{
@@ -26,8 +27,6 @@ use windows_service::{define_windows_service, service_dispatcher};
 
 use super::up::UpArgs;
 use super::{RoleArgs, ServiceHandle};
-use crate::cli::Done;
-use crate::report::Failure;
 
 /// Interval between progress reports during a long start or stop.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,7 +52,7 @@ impl Launch {
         self.role.map_or(SERVICE_NAME, ServerRole::service_name)
     }
 
-    async fn run(self, service: ServiceHandle) -> Done {
+    async fn run(self, service: ServiceHandle) -> CommandResult {
         let Self { role, config, log_file } = self;
         let args = RoleArgs { config, ready_file: None, log_file, until_stdin_closes: false };
         match role {
@@ -74,17 +73,17 @@ static START: OnceLock<(Launch, tokio::runtime::Handle)> = OnceLock::new();
 define_windows_service!(entry, main);
 
 /// Hands this process to the service manager. Returns when the service has stopped.
-pub(crate) async fn dispatch(launch: Launch) -> Done {
+pub(crate) async fn dispatch(launch: Launch) -> CommandResult {
     let name = launch.name();
     let _ = START.set((launch, tokio::runtime::Handle::current()));
     let served =
         tokio::task::spawn_blocking(move || service_dispatcher::start(name, entry)).await?;
     served.map_err(|error| match &error {
         windows_service::Error::Winapi(io) if io.raw_os_error() == Some(NOT_A_SERVICE) => {
-            Failure::usage("only the service manager can run this")
+            CommandError::usage("only the service manager can run this")
                 .hint("`outrider node start` or `outrider service start` starts the service.")
         }
-        _ => Failure::from(error),
+        _ => CommandError::from(error),
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -118,7 +117,7 @@ fn main(_: Vec<OsString>) {
     reporter.report(ServiceState::Stopped, 0, code);
 }
 
-async fn run(launch: Launch, token: CancellationToken, reporter: &StatusReporter) -> Done {
+async fn run(launch: Launch, token: CancellationToken, reporter: &StatusReporter) -> CommandResult {
     let (ready, mut is_ready) = oneshot::channel();
     let service = ServiceHandle { token: token.clone(), ready: Some(ready) };
     let mut role = Box::pin(launch.run(service));

@@ -20,12 +20,11 @@ use outrider_setup::config::{ProcessRole, load};
 use outrider_setup::join::host_name;
 use outrider_setup::member::{MemberSpec, member};
 use outrider_setup::site::{FirstStart, LocalSite, SiteOptions, check_storage_dirs, prepare};
+use outrider_terminal::{CommandError, CommandResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::Done;
 use crate::cli::files::console::ConsoleFiles;
-use crate::report::Failure;
 use crate::roles::{ProcessInfo, RoleArgs, ServiceHandle, serve};
 
 #[derive(Debug, Args)]
@@ -61,16 +60,19 @@ pub(crate) struct SiteArgs {
 }
 
 impl SiteArgs {
-    fn host(&self) -> Result<String, Failure> {
+    fn host(&self) -> Result<String, CommandError> {
         Ok(self.name.clone().map_or_else(host_name, Ok)?)
     }
 
     /// Finds or creates the fabric in `dir`.
-    pub(crate) fn prepare(&self, dir: &Path) -> Result<(LocalSite, Option<FirstStart>), Failure> {
+    pub(crate) fn prepare(
+        &self,
+        dir: &Path,
+    ) -> Result<(LocalSite, Option<FirstStart>), CommandError> {
         let host = self.host()?;
         let address = match &self.address {
             Some(text) => {
-                member(&format!("{host}={text}")).map_err(|e| Failure::usage(e.to_string()))?
+                member(&format!("{host}={text}")).map_err(|e| CommandError::usage(e.to_string()))?
             }
             None => {
                 let own = outrider_process::net::network::own_address();
@@ -102,7 +104,7 @@ impl UpArgs {
     }
 }
 
-pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> Done {
+pub(crate) async fn run(options: UpArgs, service: ServiceHandle) -> CommandResult {
     let host = options.site.host()?;
     let (site, first_start) = options.site.prepare(&options.dir)?;
     let first_start = Cell::new(first_start);
@@ -151,10 +153,10 @@ struct MemberConfigs {
 
 /// Addresses that members listen on, by name.
 type Addresses = BTreeMap<String, SocketAddr>;
-type RunningMember = Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
+type RunningMember = Pin<Box<dyn Future<Output = Result<(), CommandError>>>>;
 
 impl MemberConfigs {
-    fn load(site: &LocalSite) -> Result<Self, Failure> {
+    fn load(site: &LocalSite) -> Result<Self, CommandError> {
         let coordinator =
             site.coordinator.as_deref().map(|path| load(ProcessRole::Coordinator, path));
         let storage = site.storage.iter().map(|path| load(ProcessRole::Storage, path));
@@ -194,7 +196,7 @@ impl MemberConfigs {
         self,
         ready: oneshot::Sender<Addresses>,
         token: CancellationToken,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let (started, mut starting) = mpsc::channel(1);
         let members = self.start(&started);
         drop(started);
@@ -242,7 +244,7 @@ fn start<R, E, Fut>(
 ) -> (CancellationToken, RunningMember)
 where
     R: 'static,
-    E: Into<Failure>,
+    E: Into<CommandError>,
     Fut: Future<Output = Result<(), E>>,
 {
     let (stop, started) = (CancellationToken::new(), started.clone());

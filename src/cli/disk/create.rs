@@ -6,11 +6,9 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use outrider_disk::{DiskFormat, DiskInfo, DiskKind, DiskWriter, NewDisk, ReadDisk};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
-
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -57,20 +55,20 @@ enum Kind {
     Differencing,
 }
 
-pub(super) fn run(args: &Args, json: bool) -> Done {
+pub(super) fn run(args: &Args, json: bool) -> CommandResult {
     let format = format(args)?;
     if args.file.exists() {
-        return Err(Failure::refused(format!("{} exists", args.file.display()))
+        return Err(CommandError::refused(format!("{} exists", args.file.display()))
             .hint("A disk is never overwritten: name another file or remove this one."));
     }
     let writer = match (&args.parent, args.kind) {
         (Some(parent), None | Some(Kind::Differencing)) => child(args, parent, format)?,
         (Some(_), Some(_)) => {
-            return Err(Failure::usage("only a differencing disk has a parent")
+            return Err(CommandError::usage("only a differencing disk has a parent")
                 .hint("Leave out --parent, or --kind."));
         }
         (None, Some(Kind::Differencing)) => {
-            return Err(Failure::usage("a differencing disk is made from a parent")
+            return Err(CommandError::usage("a differencing disk is made from a parent")
                 .hint("Name it with --parent."));
         }
         (None, kind) => DiskWriter::create(&args.file, &new_disk(args, format, kind)?)?,
@@ -81,7 +79,7 @@ pub(super) fn run(args: &Args, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn new_disk(args: &Args, format: DiskFormat, kind: Option<Kind>) -> Result<NewDisk, Failure> {
+fn new_disk(args: &Args, format: DiskFormat, kind: Option<Kind>) -> Result<NewDisk, CommandError> {
     let kind = if kind == Some(Kind::Fixed) { DiskKind::Fixed } else { DiskKind::Dynamic };
     let size = args.size.unwrap_or_default().as_u64();
     let default = NewDisk::of(format, kind, size);
@@ -95,15 +93,15 @@ fn new_disk(args: &Args, format: DiskFormat, kind: Option<Kind>) -> Result<NewDi
     })
 }
 
-fn child(args: &Args, parent: &Path, format: DiskFormat) -> Result<DiskWriter, Failure> {
+fn child(args: &Args, parent: &Path, format: DiskFormat) -> Result<DiskWriter, CommandError> {
     if args.sector.is_some() || args.physical_sector.is_some() {
-        return Err(Failure::usage("a differencing disk has the sectors of its parent")
+        return Err(CommandError::usage("a differencing disk has the sectors of its parent")
             .hint("Leave out --sector and --physical-sector."));
     }
     let opened = super::opened::Opened::open(parent)?;
     let of_parent = opened.disk().info().format;
     if of_parent != format {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "{} would be a {format}, its parent {} is a {of_parent}",
             args.file.display(),
             parent.display()
@@ -114,24 +112,24 @@ fn child(args: &Args, parent: &Path, format: DiskFormat) -> Result<DiskWriter, F
     Ok(DiskWriter::create_child(&args.file, parent, block_size(args)?)?)
 }
 
-fn block_size(args: &Args) -> Result<Option<u32>, Failure> {
+fn block_size(args: &Args) -> Result<Option<u32>, CommandError> {
     let convert = |size: ByteSize| {
         u32::try_from(size.as_u64()).map_err(|_| {
-            Failure::usage("a block has at most 256 MiB").hint("Give a smaller --block-size.")
+            CommandError::usage("a block has at most 256 MiB").hint("Give a smaller --block-size.")
         })
     };
     args.block_size.map(convert).transpose()
 }
 
 /// The requested format. The file name must match it, because disks are opened by their names.
-fn format(args: &Args) -> Result<DiskFormat, Failure> {
+fn format(args: &Args) -> Result<DiskFormat, CommandError> {
     let extension =
         args.file.extension().and_then(|e| e.to_str()).unwrap_or_default().to_lowercase();
     let named = match extension.as_str() {
         "vhdx" | "avhdx" => DiskFormat::Vhdx,
         "vhd" | "avhd" => DiskFormat::Vhd,
         _ => {
-            return Err(Failure::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} has no extension of a format that can be created",
                 args.file.display()
             ))
@@ -146,8 +144,11 @@ fn format(args: &Args) -> Result<DiskFormat, Failure> {
         None => named,
     };
     if asked != named {
-        return Err(Failure::usage(format!("{} is not a name for a {asked}", args.file.display()))
-            .hint("Leave out --format, or name the file accordingly."));
+        return Err(CommandError::usage(format!(
+            "{} is not a name for a {asked}",
+            args.file.display()
+        ))
+        .hint("Leave out --format, or name the file accordingly."));
     }
     Ok(named)
 }

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use outrider_disk::{DiskError, export};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::opened::Opened;
-use crate::cli::Done;
 use crate::cli::unfinished::Unfinished;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -35,7 +34,7 @@ struct ExportedDisk<'a> {
     notes: Vec<String>,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { file, out, force } = args;
     let opened = Opened::open(&file)?;
     check_target(&opened, &file, &out, force)?;
@@ -50,7 +49,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     }
     let size = opened.disk().info().size;
     let partial = Unfinished::beside(&out)
-        .map_err(|e| Failure::from(e).during(format!("cannot make {}", out.display())))?;
+        .map_err(|e| CommandError::from(e).during(format!("cannot make {}", out.display())))?;
 
     let stop = Arc::new(AtomicBool::new(false));
     let (asked, target) = (Arc::clone(&stop), partial.path());
@@ -71,13 +70,15 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
             writing.await
         }
     };
-    let failed = |e: Failure| e.during(format!("{} could not be exported", file.display()));
+    let failed = |e: CommandError| e.during(format!("{} could not be exported", file.display()));
     let written = written.map_err(|e| failed(e.into()))?.map_err(|e| match e {
-        DiskError::Stopped { .. } => Failure::new("interrupted; nothing is left of the export"),
+        DiskError::Stopped { .. } => {
+            CommandError::new("interrupted; nothing is left of the export")
+        }
         e => failed(e.into()),
     })?;
     partial.finish(force).map_err(|e| {
-        failed(Failure::from(e).during(format!("{} could not be named", out.display())))
+        failed(CommandError::from(e).during(format!("{} could not be named", out.display())))
     })?;
     if json {
         output::result(
@@ -97,17 +98,17 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 
 /// Refuses a target that exists. Even with `--force` it refuses a folder, and a file that belongs
 /// to the disk itself.
-fn check_target(opened: &Opened, file: &Path, out: &Path, force: bool) -> Result<(), Failure> {
+fn check_target(opened: &Opened, file: &Path, out: &Path, force: bool) -> Result<(), CommandError> {
     let folder = match out.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
     };
     if !folder.is_dir() {
-        return Err(Failure::refused(format!("there is no folder {}", folder.display()))
+        return Err(CommandError::refused(format!("there is no folder {}", folder.display()))
             .hint("Make it first, or name another one."));
     }
     if out.is_dir() {
-        return Err(Failure::refused(format!("{} is a folder", out.display()))
+        return Err(CommandError::refused(format!("{} is a folder", out.display()))
             .hint("Name the file to be made in it."));
     }
     if out.symlink_metadata().is_err() {
@@ -117,11 +118,14 @@ fn check_target(opened: &Opened, file: &Path, out: &Path, force: bool) -> Result
     let mut sources = opened.chain().map(outrider_disk::DiskChain::files).unwrap_or_default();
     sources.push(file.to_owned());
     if sources.iter().any(|source| source.canonicalize().is_ok_and(|real| real == target)) {
-        return Err(Failure::refused(format!("{} is a file of the disk itself", out.display()))
-            .hint("Name another file."));
+        return Err(CommandError::refused(format!(
+            "{} is a file of the disk itself",
+            out.display()
+        ))
+        .hint("Name another file."));
     }
     if !force {
-        return Err(Failure::refused(format!("{} exists", out.display()))
+        return Err(CommandError::refused(format!("{} exists", out.display()))
             .hint("Name another file, or add --force to replace it."));
     }
     Ok(())

@@ -13,13 +13,12 @@ use outrider_disk::guest::partition::{self, TableKind};
 use outrider_disk::guest::{
     Content, Entry, FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, Stat, Volume, path,
 };
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde_json::{Value, json};
 
 use self::shown::{entry_json, row, stat_json};
 use super::opened::Opened;
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 /// Bytes copied per step.
 const STEP: usize = 1 << 20;
@@ -37,11 +36,11 @@ struct Open {
     fs: Box<dyn FileSystem>,
 }
 
-pub(super) fn ls_volumes(file: &Path, json: bool) -> Done {
+pub(super) fn ls_volumes(file: &Path, json: bool) -> CommandResult {
     volumes(&open(file)?, json)
 }
 
-pub(super) fn ls(file: &Path, at: Option<&OsStr>, which: &Which, json: bool) -> Done {
+pub(super) fn ls(file: &Path, at: Option<&OsStr>, which: &Which, json: bool) -> CommandResult {
     let disk = open(file)?;
     let readable = disk.volumes.iter().filter(|v| is_readable(v)).count();
     if at.is_none() && which.volume.is_none() && (readable != 1 || disk.volumes.len() != 1) {
@@ -64,9 +63,9 @@ pub(super) fn cat(
     which: &Which,
     out: Option<PathBuf>,
     json: bool,
-) -> Done {
+) -> CommandResult {
     if json && out.is_none() {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "the content goes to standard output, where JSON would go, too",
         )
         .hint("Name a file with --out."));
@@ -77,7 +76,7 @@ pub(super) fn cat(
     let stat = open.fs.stat(id)?;
     if stat.kind != FileKind::File {
         let path = at.to_string_lossy().into_owned();
-        let failure = Failure::from(GuestError::NotAFile { path, kind: stat.kind.text() });
+        let failure = CommandError::from(GuestError::NotAFile { path, kind: stat.kind.text() });
         return Err(match &stat.target {
             Some(target) => failure.hint(format!("It leads to {target}.")),
             None => failure.hint("List it with `outrider disk ls`."),
@@ -90,11 +89,11 @@ pub(super) fn cat(
         return Ok(ExitCode::SUCCESS);
     };
     let create = File::create_new(&path)
-        .map_err(|e| Failure::new(format!("could not create {}: {e}", path.display())))?;
+        .map_err(|e| CommandError::new(format!("could not create {}: {e}", path.display())))?;
     let copied = copy(&*open.fs, id, stat.size, &create).and_then(|()| {
         create
             .sync_all()
-            .map_err(|e| Failure::new(format!("could not write {}: {e}", path.display())))
+            .map_err(|e| CommandError::new(format!("could not write {}: {e}", path.display())))
     });
     if let Err(failure) = copied {
         // A partial file could be mistaken for a complete one.
@@ -107,13 +106,20 @@ pub(super) fn cat(
     Ok(ExitCode::SUCCESS)
 }
 
-fn copy(fs: &dyn FileSystem, id: FileId, size: u64, mut out: impl Write) -> Result<(), Failure> {
+fn copy(
+    fs: &dyn FileSystem,
+    id: FileId,
+    size: u64,
+    mut out: impl Write,
+) -> Result<(), CommandError> {
     let mut buf = vec![0; STEP];
     let mut done = 0;
     while done < size {
         let read = fs.read(id, done, &mut buf)?;
         if read == 0 {
-            return Err(Failure::new(format!("the file ends after {done} of its {size} bytes")));
+            return Err(CommandError::new(format!(
+                "the file ends after {done} of its {size} bytes"
+            )));
         }
         match out.write_all(&buf[..read]).and_then(|()| out.flush()) {
             // The reader has closed the pipe.
@@ -125,7 +131,7 @@ fn copy(fs: &dyn FileSystem, id: FileId, size: u64, mut out: impl Write) -> Resu
     Ok(())
 }
 
-fn open(file: &Path) -> Result<GuestDisk, Failure> {
+fn open(file: &Path) -> Result<GuestDisk, CommandError> {
     let opened = Opened::open(file)?;
     opened.print_notes();
     let disk = GuestDisk::open(opened.into_disk(), Limits::default())?;
@@ -137,7 +143,7 @@ fn is_readable(volume: &Volume) -> bool {
     matches!(volume.content, Content::FileSystem(_))
 }
 
-fn choose(disk: &GuestDisk, which: &Which) -> Result<Open, Failure> {
+fn choose(disk: &GuestDisk, which: &Which) -> Result<Open, CommandError> {
     let volume = match which.volume {
         Some(number) => disk.volume(number)?,
         None => {
@@ -150,8 +156,10 @@ fn choose(disk: &GuestDisk, which: &Which) -> Result<Open, Failure> {
                         .iter()
                         .map(|v| format!("{} ({})", v.number, v.describe()))
                         .collect();
-                    return Err(Failure::usage("the disk has several volumes that can be read")
-                        .hint(format!("Choose one with --volume: {}.", numbers.join(", "))));
+                    return Err(CommandError::usage(
+                        "the disk has several volumes that can be read",
+                    )
+                    .hint(format!("Choose one with --volume: {}.", numbers.join(", "))));
                 }
             }
         }
@@ -159,8 +167,8 @@ fn choose(disk: &GuestDisk, which: &Which) -> Result<Open, Failure> {
     Ok(Open { volume: volume.clone(), fs: disk.file_system(volume)? })
 }
 
-fn nothing_readable(disk: &GuestDisk) -> Failure {
-    let mut failure = Failure::new(match disk.table {
+fn nothing_readable(disk: &GuestDisk) -> CommandError {
+    let mut failure = CommandError::new(match disk.table {
         TableKind::None => {
             "the disk has neither a partition table nor a file system that can be read"
         }
@@ -186,7 +194,7 @@ fn warn(open: &Open) {
 /// A volume, its file system, and a description.
 type Described<'a> = (&'a Volume, Option<Box<dyn FileSystem>>, String);
 
-fn volumes(disk: &GuestDisk, json: bool) -> Done {
+fn volumes(disk: &GuestDisk, json: bool) -> CommandResult {
     if disk.volumes.is_empty() {
         return Err(nothing_readable(disk));
     }
@@ -248,7 +256,7 @@ fn volume_json(v: &Volume, fs: Option<&dyn FileSystem>, text: &str) -> Value {
     })
 }
 
-fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> Done {
+fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> CommandResult {
     let mut found: Vec<(Entry, Result<Stat, GuestError>)> = Vec::new();
     for entry in path::sorted(&*open.fs, id)? {
         let stat = open.fs.stat(entry.id);
@@ -270,7 +278,7 @@ fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> Done {
 }
 
 /// Shows one file: its properties, and where its content is on the disk.
-fn one(open: &Open, at: &OsStr, id: FileId, stat: &Stat, json: bool) -> Done {
+fn one(open: &Open, at: &OsStr, id: FileId, stat: &Stat, json: bool) -> CommandResult {
     let extents = open.fs.extents(id);
     if json {
         let mut value = json!(stat_json(stat));

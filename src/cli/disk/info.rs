@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use outrider_disk::{DiskFormat, Layer, Presence, ReadLayer};
+use outrider_terminal::CommandResult;
+use outrider_terminal::output::{self, bytes};
 use serde::Serialize;
 
 use super::opened::Opened;
-use crate::cli::Done;
-use crate::output::{self, bytes};
 
 #[derive(Serialize)]
 struct DiskOutput<'a> {
@@ -36,7 +36,7 @@ struct LayerOutput<'a> {
     dirty: bool,
 }
 
-pub(super) fn run(file: &Path, json: bool) -> Done {
+pub(super) fn run(file: &Path, json: bool) -> CommandResult {
     let opened = Opened::open(file)?;
     let info = opened.disk().info();
     let allocated = allocated(&opened)?;

@@ -6,13 +6,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use outrider_disk::{DiskError, Origin};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::opened::Opened;
-use crate::cli::Done;
-use crate::report::Failure;
 
-pub(super) fn run(file: &Path, json: bool) -> Done {
+pub(super) fn run(file: &Path, json: bool) -> CommandResult {
     let opened = Opened::open(file)?;
     opened.print_notes();
     let mut out = BufWriter::new(io::stdout().lock());
@@ -21,7 +20,9 @@ pub(super) fn run(file: &Path, json: bool) -> Done {
         Ok(()) => Ok(ExitCode::SUCCESS),
         // The reader has closed the pipe.
         Err(MapError::Output(e)) if e.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
-        Err(MapError::Output(e)) => Err(Failure::from(e).during("the map could not be printed")),
+        Err(MapError::Output(e)) => {
+            Err(CommandError::from(e).during("the map could not be printed"))
+        }
         Err(MapError::Disk(e)) => Err(e.into()),
     }
 }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use outrider_disk::{DiskChain, RawDisk, ReadDisk};
 use outrider_proto::error_code;
-
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// An open disk; raw ones have no chain.
 pub(super) enum Opened {
@@ -16,7 +15,7 @@ pub(super) enum Opened {
 
 impl Opened {
     /// Opens a disk with its parents, read-only.
-    pub(super) fn open(file: &Path) -> Result<Self, Failure> {
+    pub(super) fn open(file: &Path) -> Result<Self, CommandError> {
         refuse_what_is_no_file(file)?;
         let extension = file.extension().and_then(|e| e.to_str()).unwrap_or_default();
         if ["raw", "img"].iter().any(|raw| extension.eq_ignore_ascii_case(raw)) {
@@ -54,8 +53,8 @@ impl Opened {
     }
 }
 
-fn refuse_what_is_no_file(file: &Path) -> Result<(), Failure> {
-    let refused = |what: String| Failure::new(format!("{}: {what}", file.display()));
+fn refuse_what_is_no_file(file: &Path) -> Result<(), CommandError> {
+    let refused = |what: String| CommandError::new(format!("{}: {what}", file.display()));
     match std::fs::metadata(file) {
         Ok(found) if found.is_dir() => Err(refused("this is a folder".into())
             .hint("Name a disk file: a .vhdx, .avhdx, .vhd, .avhd, .raw or .img.")),
@@ -68,6 +67,6 @@ fn refuse_what_is_no_file(file: &Path) -> Result<(), Failure> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             Err(refused("there is no such file".into()).hint("Check the path for typing errors."))
         }
-        Err(e) => Err(Failure::from(e).during(format!("{} cannot be opened", file.display()))),
+        Err(e) => Err(CommandError::from(e).during(format!("{} cannot be opened", file.display()))),
     }
 }

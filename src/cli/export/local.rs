@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use outrider_client::Operator;
 use outrider_node::pipeline::{Pool, Stats};
 use outrider_node::restore::{self, ImageKind, Reader};
 use outrider_proto::error_code;
 use outrider_proto::manifest::DiskManifest;
 use outrider_proto::rpc;
 use outrider_repository::OpenPoint;
+use outrider_terminal::{CommandError, output};
 use uuid::Uuid;
 
-use crate::operator::Operator;
-use crate::output;
-use crate::report::{Failure, announce};
+use crate::report::announce;
 
 /// Maximum number of decrypted bytes in memory.
 const MAX_IN_FLIGHT: usize = 32 << 20;
@@ -42,7 +42,7 @@ pub(crate) async fn export_disks(
     point: &str,
     scope: ExportScope<'_>,
     to: &Path,
-) -> Result<Vec<PathBuf>, Failure> {
+) -> Result<Vec<PathBuf>, CommandError> {
     let access = operator.read_access(point).await?;
     announce(access.point.as_ref());
     let exported =
@@ -65,9 +65,9 @@ pub(crate) async fn export_from(
     reading: OpenPoint,
     scope: ExportScope<'_>,
     to: &Path,
-) -> Result<Vec<PathBuf>, Failure> {
+) -> Result<Vec<PathBuf>, CommandError> {
     std::fs::create_dir_all(to)
-        .map_err(|e| Failure::from(e).during(format!("cannot make {}", to.display())))?;
+        .map_err(|e| CommandError::from(e).during(format!("cannot make {}", to.display())))?;
     let workers = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
     let reader = Reader {
         store: reading.backend(),
@@ -84,7 +84,7 @@ pub(crate) async fn export_from(
                     .await?
             }
             ExportScope::Checkpoint(wanted, kind) => {
-                let then = manifest.at(wanted).map_err(|e| Failure::usage(e.to_string()))?;
+                let then = manifest.at(wanted).map_err(|e| CommandError::usage(e.to_string()))?;
                 check_sectors(&then.disks, kind)?;
                 restore::export_disks(&reader, &then, kind, outrider_backends::create_image, to)
                     .await?
@@ -95,7 +95,7 @@ pub(crate) async fn export_from(
             }
         })
     };
-    let result: Result<_, Failure> = Box::pin(with_progress(&reader.stats, work)).await;
+    let result: Result<_, CommandError> = Box::pin(with_progress(&reader.stats, work)).await;
     drop(reader);
     let point = reading.id;
     reading.close().await;
@@ -106,13 +106,13 @@ pub(crate) async fn export_from(
 /// Refuses a format that has only sectors of 512 bytes for a disk with others, and warns if the
 /// format leaves their size to the hypervisor. Partition tables count in sectors, so with the wrong
 /// size the disk looks empty.
-fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), Failure> {
+fn check_sectors(disks: &[DiskManifest], kind: ImageKind) -> Result<(), CommandError> {
     for disk in disks.iter().filter(|disk| disk.logical_sector != 512) {
         let (sector, format) = (disk.logical_sector, kind.extension(disk));
         let has = format!("disk {:?} has sectors of {sector} bytes", disk.file_name);
         match kind {
             ImageKind::Vmdk => {
-                return Err(Failure::refused(format!("{has}, and a VMDK file has only sectors of 512 bytes: the guest would find no partitions"))
+                return Err(CommandError::refused(format!("{has}, and a VMDK file has only sectors of 512 bytes: the guest would find no partitions"))
                     .hint("Use --format vhdx, which records the size; or raw or qcow2, and set the size in the hypervisor."));
             }
             ImageKind::Raw | ImageKind::Qcow2 => eprintln!(

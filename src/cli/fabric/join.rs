@@ -9,10 +9,8 @@ use clap::Args;
 use outrider_process::identity::join::join;
 use outrider_proto::role::Role;
 use outrider_setup::join::{host_name, read_token};
+use outrider_terminal::{CommandResult, duration, output};
 use serde::Serialize;
-
-use crate::cli::{Done, duration};
-use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Join {
@@ -41,7 +39,7 @@ struct JoinOutput<'a> {
     not_after_unix: i64,
 }
 
-pub(crate) async fn run(options: Join, json: bool) -> Done {
+pub(crate) async fn run(options: Join, json: bool) -> CommandResult {
     let token = read_token(&options.token)?;
     let name = match (&options.name, &token.name) {
         (Some(name), _) | (None, Some(name)) => name.clone(),

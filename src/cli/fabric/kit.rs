@@ -5,11 +5,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use outrider_setup::fabric::FabricDir;
+use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Kit {
@@ -34,7 +33,7 @@ struct KitOutput<'a> {
     storage: &'a [String],
 }
 
-pub(super) async fn run(kit: Kit, json: bool) -> Done {
+pub(super) async fn run(kit: Kit, json: bool) -> CommandResult {
     let fabric = FabricDir::open(&kit.dir)?;
     let mut storage = kit.storage;
     if storage.is_empty()

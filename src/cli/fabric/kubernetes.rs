@@ -23,12 +23,10 @@ use outrider_process::io::fs;
 use outrider_proto::role::Role;
 use outrider_setup::fabric::{ENROLMENT, FabricDir, KIT_FILE, MemberAddresses, MemberSettings};
 use outrider_setup::member::{MemberSpec, member};
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde_json::{Value, json};
 
 use self::api::{ApiClient, ApiOptions, ObjectKind, SecretFiles};
-use crate::cli::Done;
-use crate::output;
-use crate::report::Failure;
 
 /// Validity of the identities. Members renew them.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -106,7 +104,7 @@ impl FabricSecrets {
         api: &ApiClient,
         dir: &Path,
         new_since: Option<Timestamp>,
-    ) -> Result<Vec<&str>, Failure> {
+    ) -> Result<Vec<&str>, CommandError> {
         let mut existing = ExistingSecrets::new();
         for (name, _) in self.derived_secrets() {
             if let Some(files) = api.secret(name).await? {
@@ -127,7 +125,7 @@ impl FabricSecrets {
             match existing.get(name) {
                 Some(files) if belongs(dir, content, files) => {}
                 Some(_) => {
-                    return Err(Failure::refused(format!(
+                    return Err(CommandError::refused(format!(
                     "Secret {name} belongs to another fabric than Secret {}; it was not replaced",
                     self.secret
                 ))
@@ -162,9 +160,9 @@ impl FabricSecrets {
         api: &ApiClient,
         existing: &ExistingSecrets<'_>,
         new_since: Option<Timestamp>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         if let Some(name) = existing.keys().next() {
-            return Err(Failure::refused(format!(
+            return Err(CommandError::refused(format!(
                 "Secret {name} exists, but Secret {} with the keys of its fabric does not; nothing was made",
                 self.secret
             ))
@@ -174,7 +172,7 @@ impl FabricSecrets {
             let claim = format!("{VOLUME}-{}", pod.name);
             let found = api.get(ObjectKind::PersistentVolumeClaim, &claim).await?;
             if found.is_some_and(|found| new_since.is_none() || created(&found) < new_since) {
-                return Err(Failure::refused(format!(
+                return Err(CommandError::refused(format!(
                     "volume claim {claim} may hold a fabric, and Secret {} with its keys does not exist; nothing was made",
                     self.secret
                 ))
@@ -185,7 +183,7 @@ impl FabricSecrets {
     }
 
     /// Makes a fabric in a folder.
-    fn create(&self, dir: &Path) -> Result<(), Failure> {
+    fn create(&self, dir: &Path) -> Result<(), CommandError> {
         let addressed = self.storage.iter().filter(|pod| pod.host.is_some());
         let mut addresses = MemberAddresses::default();
         for pod in addressed {
@@ -201,7 +199,7 @@ impl FabricSecrets {
         dir: &Path,
         name: &str,
         content: SecretContent<'_>,
-    ) -> Result<SecretFiles, Failure> {
+    ) -> Result<SecretFiles, CommandError> {
         let (role, member) = match content {
             SecretContent::Kek(key) => {
                 return Ok(SecretFiles::from([(key.to_owned(), std::fs::read(dir.join(KEK))?)]));
@@ -209,7 +207,7 @@ impl FabricSecrets {
             SecretContent::Identity(role, member) => (role, member),
         };
         if !dir.join("ca").join("ca.key").exists() {
-            return Err(Failure::refused(format!(
+            return Err(CommandError::refused(format!(
                 "Secret {name} is missing, and Secret {} has no ca.key to issue its identity with",
                 self.secret
             ))
@@ -231,7 +229,11 @@ impl FabricSecrets {
         Ok(files)
     }
 
-    fn write_operator_config(&self, fabric: &FabricDir, dir: &Path) -> Result<PathBuf, Failure> {
+    fn write_operator_config(
+        &self,
+        fabric: &FabricDir,
+        dir: &Path,
+    ) -> Result<PathBuf, CommandError> {
         let mut addresses = MemberAddresses::default();
         for pod in &self.coordinators {
             addresses.add(Role::Coordinator, pod);
@@ -258,7 +260,7 @@ fn belongs(dir: &Path, content: SecretContent<'_>, files: &SecretFiles) -> bool 
 }
 
 /// Reads the files of a fabric's folder that belong into its Secret.
-fn pack(dir: &Path) -> Result<SecretFiles, Failure> {
+fn pack(dir: &Path) -> Result<SecretFiles, CommandError> {
     let read = |(name, relative): (&str, PathBuf)| {
         Ok((name.to_owned(), std::fs::read(dir.join(relative))?))
     };
@@ -267,7 +269,7 @@ fn pack(dir: &Path) -> Result<SecretFiles, Failure> {
 
 /// Writes the files of a fabric's Secret into a folder. Those that were taken out of it are missing
 /// there, too.
-fn unpack(files: &SecretFiles, dir: &Path) -> Result<(), Failure> {
+fn unpack(files: &SecretFiles, dir: &Path) -> Result<(), CommandError> {
     for (name, relative) in secret_file_paths() {
         let path = dir.join(relative);
         fs::create_dir_durable(path.parent().unwrap_or(dir))?;
@@ -278,9 +280,9 @@ fn unpack(files: &SecretFiles, dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn run(options: FabricSecrets, json: bool) -> Done {
+pub(super) async fn run(options: FabricSecrets, json: bool) -> CommandResult {
     if let Some(pod) = options.coordinators.iter().find(|pod| pod.host.is_none()) {
-        return Err(Failure::usage(format!("coordinator {} has no address", pod.name))
+        return Err(CommandError::usage(format!("coordinator {} has no address", pod.name))
             .hint("Add the address that other members reach it under: NAME=HOST:PORT."));
     }
     let api = options.api.connect()?;

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use outrider_setup::fabric::{CaSource, renew};
+use outrider_terminal::{CommandResult, duration, output};
 use serde::Serialize;
-
-use crate::cli::{Done, duration};
-use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
@@ -40,7 +38,7 @@ struct RenewedMember<'a> {
     identity_dir: &'a Path,
 }
 
-pub(super) fn run(options: &Renew, json: bool) -> Done {
+pub(super) fn run(options: &Renew, json: bool) -> CommandResult {
     let source = match (&options.dir, &options.kit) {
         (None, Some(kit)) => CaSource::RecoveryKit(kit),
         (dir, _) => CaSource::FabricDir(dir.as_deref().unwrap_or(Path::new("."))),

@@ -10,11 +10,9 @@ use outrider_process::identity::certificate_at;
 use outrider_process::identity::enrolment::key_id_of;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, output};
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
@@ -41,15 +39,15 @@ fn member(text: &str) -> (Role, &str) {
 }
 
 /// Role, name and key of a certificate file, or of the certificate in an identity folder.
-fn shown_in(path: &Path) -> Result<(Role, String, Vec<u8>), Failure> {
+fn shown_in(path: &Path) -> Result<(Role, String, Vec<u8>), CommandError> {
     let file = if path.is_dir() { path.join("cert.pem") } else { path.to_owned() };
     let (peer, certificate) = certificate_at(&file)?;
     let key = key_id_of(&certificate)
-        .ok_or_else(|| Failure::new(format!("{} has no readable key", file.display())))?;
+        .ok_or_else(|| CommandError::new(format!("{} has no readable key", file.display())))?;
     Ok((peer.role, peer.name, key.to_vec()))
 }
 
-pub(super) async fn revoke(options: Revoke, json: bool) -> Done {
+pub(super) async fn revoke(options: Revoke, json: bool) -> CommandResult {
     let (role, name, key) = match (&options.certificate, &options.name) {
         (Some(path), _) => shown_in(path)?,
         (None, name) => {
@@ -90,7 +88,7 @@ pub(super) async fn revoke(options: Revoke, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn revoked(connection: Connection, json: bool) -> Done {
+pub(super) async fn revoked(connection: Connection, json: bool) -> CommandResult {
     let revoked = connection.open()?.revoked().await?;
     let key = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     if json {

@@ -8,10 +8,9 @@ use outrider_api::enrolment::{CreatedJoinToken, JoinTokenAnswer, JoinTokenList};
 use outrider_process::identity::token::JoinToken;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_terminal::{CommandResult, duration, output};
 
 use crate::cli::connect::Connection;
-use crate::cli::{Done, duration};
-use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -59,7 +58,7 @@ enum Joining {
     Storage,
 }
 
-pub(crate) async fn run(command: Command, json: bool) -> Done {
+pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Create(options) => create(options, json).await,
         Command::List(connection) => {
@@ -112,7 +111,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
     }
 }
 
-async fn create(options: Create, json: bool) -> Done {
+async fn create(options: Create, json: bool) -> CommandResult {
     let operator = options.connection.open()?;
     let identity = operator.identity();
     let role = match options.role {

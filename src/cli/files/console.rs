@@ -14,11 +14,11 @@ use outrider_files::names::Pattern;
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{VolumeSelector, Volumes, transfer};
 use outrider_repository::OpenPoint;
+use outrider_terminal::CommandError;
 
 use super::source::with_volumes;
 use crate::cli::files::failure;
 use crate::cli::files::shown::{entries_json, found_json, volume_json};
-use crate::report::Failure;
 
 /// Cache size for disk content of one call of the console, in bytes.
 const MEMORY: usize = 32 << 20;
@@ -58,9 +58,9 @@ impl GuestFiles for ConsoleFiles {
 
 async fn read<T: Send + 'static>(
     access: PointAccess,
-    work: impl FnOnce(&Volumes) -> Result<T, Failure> + Send + 'static,
+    work: impl FnOnce(&Volumes) -> Result<T, CommandError> + Send + 'static,
 ) -> Result<T, GuestFilesError> {
-    let reported = |failure: Failure| GuestFilesError(failure.sentence());
+    let reported = |failure: CommandError| GuestFilesError(failure.sentence());
     let reading = OpenPoint::in_cluster(&access.reply, &access.identity)
         .map_err(|error| reported(error.into()))?;
     let work = move |volumes: Volumes, reading| (work(&volumes), reading);
@@ -71,7 +71,7 @@ fn choice(place: &GuestPlace) -> VolumeSelector {
     VolumeSelector { disk: place.disk, volume: place.volume.clone() }
 }
 
-fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResults, Failure> {
+fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResults, CommandError> {
     let Some(path) = &wanted.path else {
         let shown = volumes.volumes.iter().map(volume_json).collect();
         return Ok(FileResults::Volumes(GuestVolumes {
@@ -81,7 +81,7 @@ fn list(volumes: &Volumes, wanted: GuestPlace, limit: usize) -> Result<FileResul
     };
     let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
     if place.found.kind != FileKind::Directory {
-        return Err(Failure::new(format!("{} is not a directory", place.path())));
+        return Err(CommandError::new(format!("{} is not a directory", place.path())));
     }
     let mut listing = outrider_files::list(&place);
     let total = listing.items.len();
@@ -106,7 +106,7 @@ fn find(
     pattern: &Pattern,
     limit: usize,
     until: Instant,
-) -> Result<FileResults, Failure> {
+) -> Result<FileResults, CommandError> {
     let choice = choice(&wanted);
     let places = match &wanted.path {
         Some(path) => vec![volumes.locate(&choice, path.as_bytes(), true).map_err(failure)?],
@@ -135,7 +135,7 @@ fn find(
     Ok(FileResults::Search(SearchResults { found, whole, troubles }))
 }
 
-fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result<(), Failure> {
+fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result<(), CommandError> {
     let path = wanted.path.as_deref().unwrap_or("/");
     let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
     let name = place.names().last().map_or_else(
@@ -156,10 +156,14 @@ fn send(volumes: &Volumes, wanted: GuestPlace, out: Box<dyn Download>) -> Result
         FileKind::Directory => {
             out.get_mut().begin(&format!("{name}.zip"), None)?;
             let mut zip = Zip::new(&mut out).listing_problems(PROBLEMS);
-            transfer(&[place], &mut zip, &mut |_| {}).map_err(Failure::new)?;
+            transfer(&[place], &mut zip, &mut |_| {}).map_err(CommandError::new)?;
         }
         other => {
-            return Err(Failure::new(format!("{} is {}, not a file", place.path(), other.text())));
+            return Err(CommandError::new(format!(
+                "{} is {}, not a file",
+                place.path(),
+                other.text()
+            )));
         }
     }
     Ok(out.flush()?)

@@ -10,12 +10,11 @@ use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
 use outrider_files::transfer::{FileOutcome, Target};
 use outrider_files::{Content, ContentError, GuestFile};
+use outrider_terminal::output::bytes;
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::source::{Opened, Source, failure, warn};
-use crate::cli::Done;
-use crate::output::bytes;
-use crate::report::Failure;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -38,9 +37,9 @@ struct GetOutput {
     unchanged: bool,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     if json && args.to.is_none() {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "the content goes to standard output, where JSON would go, too",
         )
         .hint("Name a file with --to."));
@@ -50,11 +49,20 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     Box::pin(source.with(get)).await
 }
 
-fn get(opened: &Opened, path: &OsStr, to: Option<&Path>, overwrite: bool, json: bool) -> Done {
+fn get(
+    opened: &Opened,
+    path: &OsStr,
+    to: Option<&Path>,
+    overwrite: bool,
+    json: bool,
+) -> CommandResult {
     let place = opened.locate(path.as_encoded_bytes(), true)?;
     if place.found.kind != FileKind::File {
-        let failure =
-            Failure::new(format!("{} is {}, not a file", place.path(), place.found.kind.text()));
+        let failure = CommandError::new(format!(
+            "{} is {}, not a file",
+            place.path(),
+            place.found.kind.text()
+        ));
         return Err(match place.found.kind {
             FileKind::Directory => failure.hint("`outrider files restore` takes whole folders."),
             _ => failure,
@@ -73,7 +81,7 @@ fn get(opened: &Opened, path: &OsStr, to: Option<&Path>, overwrite: bool, json: 
                 Ok(ExitCode::SUCCESS)
             }
             written => {
-                written.map_err(|e| Failure::from(e).during(during()))?;
+                written.map_err(|e| CommandError::from(e).during(during()))?;
                 Ok(ExitCode::SUCCESS)
             }
         };
@@ -98,9 +106,9 @@ fn make(
     content: &Content<'_>,
     to: &Path,
     overwrite: bool,
-) -> Result<(PathBuf, FileOutcome), Failure> {
+) -> Result<(PathBuf, FileOutcome), CommandError> {
     let failed = |what: String| {
-        let failure = Failure::refused(format!("{} was not made", to.display()));
+        let failure = CommandError::refused(format!("{} was not made", to.display()));
         failure.because(what)
     };
     let (folder, name) = if to.is_dir() {

@@ -5,14 +5,13 @@ use std::process::ExitCode;
 
 use outrider_api::files::{FileEntry, GuestVolumes};
 use outrider_disk::guest::FileKind;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::shown::{entries_json, volume_json};
 use super::source::{Opened, Source, warn};
-use crate::cli::Done;
 use crate::cli::disk::guest::shown::{row, stat_json};
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -48,7 +47,7 @@ struct Directory {
     trouble: Option<String>,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let path = args.path;
     let list = move |opened: &Opened| {
         let chosen = opened.choice.disk.is_some() || opened.choice.volume.is_some();
@@ -60,7 +59,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     Box::pin(args.source.with(list)).await
 }
 
-fn volumes(opened: &Opened, json: bool) -> Done {
+fn volumes(opened: &Opened, json: bool) -> CommandResult {
     for doubt in &opened.volumes.doubts {
         eprintln!("note: {doubt}");
     }
@@ -74,7 +73,7 @@ fn volumes(opened: &Opened, json: bool) -> Done {
         return Ok(ExitCode::SUCCESS);
     }
     if volumes.is_empty() {
-        return Err(Failure::new("no disk of this recovery point has a volume that is known")
+        return Err(CommandError::new("no disk of this recovery point has a volume that is known")
             .hint("`outrider restore` brings the whole VM back, `outrider export` its disks."));
     }
     let rows = volumes.iter().map(|volume| {
@@ -95,7 +94,7 @@ fn volumes(opened: &Opened, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn directory(opened: &Opened, path: &OsStr, json: bool) -> Done {
+fn directory(opened: &Opened, path: &OsStr, json: bool) -> CommandResult {
     let place = opened.locate(path.as_encoded_bytes(), true)?;
     warn(&place);
 

@@ -4,11 +4,11 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use outrider_proto::{model, rpc};
+use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::source::Source;
-use crate::cli::{Done, job};
-use crate::output;
-use crate::report::{Failure, announce};
+use crate::cli::job;
+use crate::report::announce;
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["zip", "tar", "overwrite", "owners", "offline"])]
@@ -32,7 +32,7 @@ impl Remote {
         paths: &[OsString],
         dir: &Path,
         json: bool,
-    ) -> Done {
+    ) -> CommandResult {
         let files = rpc::WantedFiles {
             paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
             disk: source.disk.unwrap_or(0).try_into()?,
@@ -57,9 +57,9 @@ impl Remote {
     }
 }
 
-fn text(path: &OsStr) -> Result<String, Failure> {
+fn text(path: &OsStr) -> Result<String, CommandError> {
     path.to_str().map(str::to_owned).ok_or_else(|| {
-        Failure::usage(format!("{} is not valid Unicode", path.display()))
+        CommandError::usage(format!("{} is not valid Unicode", path.display()))
             .hint("Name the folder above it.")
     })
 }

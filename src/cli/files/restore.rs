@@ -11,14 +11,13 @@ use outrider_files::archive::{Tar, Zip};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{GuestFile, TransferReport, transfer};
+use outrider_terminal::output::bytes;
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use super::remote::Remote;
 use super::source::{Opened, Source, warn};
-use crate::cli::Done;
 use crate::cli::unfinished::Unfinished;
-use crate::output::bytes;
-use crate::report::Failure;
 
 /// Maximum number of notes and problems that are printed; JSON has all.
 const SHOWN: usize = 20;
@@ -88,14 +87,14 @@ struct FileProblem<'a> {
     why: &'a str,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { paths, to, overwrite, owners, no_acls, remote, source } = args;
     if let Some(dir) = to.dir.as_deref().filter(|_| remote.is_wanted()) {
         return Box::pin(remote.restore(source, &paths, dir, json)).await;
     }
     let stdout = [&to.zip, &to.tar].into_iter().flatten().any(|file| is_stdout(file));
     if json && stdout {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "the archive goes to standard output, where JSON would go, too",
         )
         .hint("Name a file instead of -."));
@@ -116,7 +115,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
             To { dir: Some(dir), .. } => {
                 let during = || format!("cannot restore into {}", dir.display());
                 let folder = Folder::open(&dir, Options { overwrite, owners, no_acls });
-                let mut folder = folder.map_err(|e| Failure::from(e).during(during()))?;
+                let mut folder = folder.map_err(|e| CommandError::from(e).during(during()))?;
                 let report = run_transfer(&places, &mut folder).map_err(|f| f.during(during()))?;
                 (dir, report)
             }
@@ -130,7 +129,9 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
                     archive(&file, overwrite, |out| run_transfer(&places, &mut Tar::new(out)))?;
                 (file, report)
             }
-            To { .. } => return Err(Failure::usage("nowhere to restore to").hint("Add --to DIR.")),
+            To { .. } => {
+                return Err(CommandError::usage("nowhere to restore to").hint("Add --to DIR."));
+            }
         };
         summarize(opened, &to, &report, json)
     };
@@ -144,7 +145,7 @@ fn is_stdout(file: &Path) -> bool {
 fn run_transfer(
     places: &[GuestFile<'_>],
     target: &mut dyn Target,
-) -> Result<TransferReport, Failure> {
+) -> Result<TransferReport, CommandError> {
     let bar = if std::io::stderr().is_terminal() {
         ProgressBar::new_spinner()
     } else {
@@ -157,24 +158,24 @@ fn run_transfer(
         bar.tick();
     });
     bar.finish_and_clear();
-    report.map_err(Failure::new)
+    report.map_err(CommandError::new)
 }
 
 /// Writes an archive under a temporary name. It gets its final name only when it is complete.
 fn archive(
     file: &Path,
     overwrite: bool,
-    write: impl FnOnce(&mut dyn Write) -> Result<TransferReport, Failure>,
-) -> Result<TransferReport, Failure> {
+    write: impl FnOnce(&mut dyn Write) -> Result<TransferReport, CommandError>,
+) -> Result<TransferReport, CommandError> {
     if is_stdout(file) {
         return write(&mut BufWriter::new(std::io::stdout().lock()));
     }
     if file.symlink_metadata().is_ok() && !overwrite {
-        return Err(Failure::refused(format!("{} exists", file.display()))
+        return Err(CommandError::refused(format!("{} exists", file.display()))
             .hint("Name another file, or add --overwrite to replace it."));
     }
     let during = || format!("cannot make {}", file.display());
-    let failed = |e: std::io::Error| Failure::from(e).during(during());
+    let failed = |e: std::io::Error| CommandError::from(e).during(during());
     let part = Unfinished::beside(file).map_err(failed)?;
     let mut out = BufWriter::new(File::create_new(part.path()).map_err(failed)?);
     let report = write(&mut out).map_err(|f| f.during(during()))?;
@@ -184,7 +185,7 @@ fn archive(
     Ok(report)
 }
 
-fn summarize(opened: &Opened, to: &Path, report: &TransferReport, json: bool) -> Done {
+fn summarize(opened: &Opened, to: &Path, report: &TransferReport, json: bool) -> CommandResult {
     let whole = report.problem_count == 0;
     if json {
         let restored = RestoreOutput {
@@ -236,8 +237,11 @@ fn summarize(opened: &Opened, to: &Path, report: &TransferReport, json: bool) ->
         }
         _ => "All others are there. After fixing the cause, run the same command again.",
     };
-    Err(Failure::new(format!("{} files or folders could not be restored", report.problem_count))
-        .hint(hint))
+    Err(CommandError::new(format!(
+        "{} files or folders could not be restored",
+        report.problem_count
+    ))
+    .hint(hint))
 }
 
 #[cfg(test)]
@@ -250,7 +254,7 @@ mod tests {
         let (file, mine) = (dir.path().join("a.zip"), dir.path().join("a.zip.part"));
         std::fs::write(&mine, "mine").expect("written");
         let count = || std::fs::read_dir(dir.path()).expect("there").count();
-        assert!(archive(&file, false, |_| Err(Failure::new("storage is offline"))).is_err());
+        assert!(archive(&file, false, |_| Err(CommandError::new("storage is offline"))).is_err());
         assert_eq!(count(), 1);
         let made = archive(&file, false, |out| {
             out.write_all(b"archive")?;

@@ -10,11 +10,11 @@ use outrider_files::names::Pattern;
 use outrider_files::volumes::path_of;
 use outrider_files::walk::{WalkStep, walk};
 use outrider_files::{GuestFile, Volume};
+use outrider_terminal::CommandResult;
 use serde::Serialize;
 
 use super::shown::found_json;
 use super::source::{Opened, Source, failure, warn};
-use crate::cli::Done;
 use crate::cli::disk::guest::shown::row;
 
 #[derive(Debug, clap::Args)]
@@ -35,13 +35,13 @@ struct SearchOutput {
     troubles: u64,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (pattern, under) = (Pattern::new(&args.pattern), args.under);
     let search = move |opened: &Opened| search(opened, &pattern, under.as_deref(), json);
     Box::pin(args.source.with(search)).await
 }
 
-fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool) -> Done {
+fn search(opened: &Opened, pattern: &Pattern, under: Option<&OsStr>, json: bool) -> CommandResult {
     let (mut found, mut troubles) = (Vec::new(), 0_u64);
     let places = match under {
         Some(path) => vec![opened.locate(path.as_encoded_bytes(), true)?],

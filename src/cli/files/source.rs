@@ -5,10 +5,11 @@ use outrider_coordinator::latest_point;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
 use outrider_proto::shell::quote;
 use outrider_repository::OpenPoint;
+use outrider_terminal::CommandError;
 
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
-use crate::report::{Failure, announce};
+use crate::report::announce;
 
 /// Cache size for disk content, in bytes.
 const MEMORY: usize = 128 << 20;
@@ -51,8 +52,8 @@ impl Source {
     /// Runs `work` on the open recovery point, in a thread that may block on storage.
     pub(super) async fn with<T: Send + 'static>(
         self,
-        work: impl FnOnce(&Opened) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<T, Failure> {
+        work: impl FnOnce(&Opened) -> Result<T, CommandError> + Send + 'static,
+    ) -> Result<T, CommandError> {
         let reading = Box::pin(self.reading()).await?;
         let choice = VolumeSelector { disk: self.disk, volume: self.volume };
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
@@ -63,7 +64,7 @@ impl Source {
         Box::pin(worked).await
     }
 
-    async fn reading(&self) -> Result<OpenPoint, Failure> {
+    async fn reading(&self) -> Result<OpenPoint, CommandError> {
         let point = self.which.point.as_deref().unwrap_or_default();
         let vm = self.which.vm.as_deref().unwrap_or_default();
         if let Some(fabric) = self.offline.open().await? {
@@ -74,7 +75,7 @@ impl Source {
         let point = match latest_point(&history) {
             Some(latest) => &latest.point_id,
             None if point.is_empty() => {
-                return Err(Failure::new(format!("VM {vm:?} has no recovery point yet"))
+                return Err(CommandError::new(format!("VM {vm:?} has no recovery point yet"))
                     .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
             }
             None => point,
@@ -101,7 +102,7 @@ impl Opened {
             result: &'a T,
             fetched_bytes: u64,
         }
-        crate::output::result(
+        outrider_terminal::output::result(
             ok,
             &FilesOutput { point_id: self.point(), result, fetched_bytes: self.fetched() },
         );
@@ -117,7 +118,7 @@ impl Opened {
     }
 
     /// The file at a path. With `follow`, a link at the end of the path is resolved.
-    pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, Failure> {
+    pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, CommandError> {
         self.volumes.locate(&self.choice, path, follow).map_err(failure)
     }
 }
@@ -127,15 +128,15 @@ impl Opened {
 pub(super) async fn with_volumes<T: Send + 'static>(
     point: OpenPoint,
     memory: usize,
-    work: impl FnOnce(Volumes, OpenPoint) -> (Result<T, Failure>, OpenPoint) + Send + 'static,
-) -> Result<T, Failure> {
+    work: impl FnOnce(Volumes, OpenPoint) -> (Result<T, CommandError>, OpenPoint) + Send + 'static,
+) -> Result<T, CommandError> {
     let disks = match point.manifest().await {
         Ok(manifest) => {
             outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, memory)
         }
         Err(error) => {
-            let failure =
-                Failure::from(error).during(format!("recovery point {} cannot be read", point.id));
+            let failure = CommandError::from(error)
+                .during(format!("recovery point {} cannot be read", point.id));
             point.close().await;
             return Err(failure);
         }
@@ -154,21 +155,22 @@ pub(super) fn warn(place: &GuestFile<'_>) {
 }
 
 /// A failure that lists the volumes in question, with advice.
-pub(crate) fn failure(error: FilesError) -> Failure {
+pub(crate) fn failure(error: FilesError) -> CommandError {
     let text = error.to_string();
-    let with =
-        |failure: Failure, causes: Vec<String>| causes.into_iter().fold(failure, Failure::because);
+    let with = |failure: CommandError, causes: Vec<String>| {
+        causes.into_iter().fold(failure, CommandError::because)
+    };
     match error {
-        FilesError::NothingReadable { volumes } => with(Failure::new(text), volumes)
+        FilesError::NothingReadable { volumes } => with(CommandError::new(text), volumes)
             .hint("`outrider restore` brings the whole VM back, `outrider export` its disks."),
-        FilesError::Nowhere { volumes, .. } => with(Failure::new(text), volumes)
+        FilesError::Nowhere { volumes, .. } => with(CommandError::new(text), volumes)
             .hint("Paths begin at the root of their volume; `outrider files find NAME` looks on all volumes."),
-        FilesError::Ambiguous { volumes, .. } => with(Failure::usage(text), volumes)
+        FilesError::Ambiguous { volumes, .. } => with(CommandError::usage(text), volumes)
             .hint("Choose one with --volume, and with --disk if disks have volumes of one name."),
-        FilesError::Mount { .. } => Failure::new(text).hint(
+        FilesError::Mount { .. } => CommandError::new(text).hint(
             "`outrider files ls` lists the volumes. With --disk and --volume, a path begins at the root of that volume and ignores mounts.",
         ),
-        FilesError::NoVolume { .. } => Failure::usage(text),
+        FilesError::NoVolume { .. } => CommandError::usage(text),
         error => error.into(),
     }
 }

@@ -7,13 +7,12 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use outrider_proto::rpc;
 use outrider_settings::group::GroupSettings;
-
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct GroupOptions {
     /// How often to back up; 0s for on request only
-    #[arg(long, value_parser = crate::cli::duration, value_name = "TIME", conflicts_with = "rules")]
+    #[arg(long, value_parser = outrider_terminal::duration, value_name = "TIME", conflicts_with = "rules")]
     every: Option<Duration>,
     #[command(flatten)]
     pub(super) settings: GroupSettings,
@@ -25,7 +24,7 @@ impl GroupOptions {
         mut self,
         group: Option<&rpc::Group>,
         policy: Option<rpc::Policy>,
-    ) -> Result<rpc::GroupChanges, Failure> {
+    ) -> Result<rpc::GroupChanges, CommandError> {
         self.check_test_restores(policy.as_ref())?;
         if self.settings.schedule.zone.is_none() && self.needs_zone(group) {
             self.settings.schedule.zone = TimeZone::system().iana_name().map(str::to_owned);
@@ -39,27 +38,27 @@ impl GroupOptions {
     }
 
     /// Checks that the options can apply to one VM of a group alone.
-    pub(super) fn check_for_one_vm(&self) -> Result<(), Failure> {
+    pub(super) fn check_for_one_vm(&self) -> Result<(), CommandError> {
         let policy = &self.settings.policy;
         if policy.is_empty() {
-            return Err(Failure::usage("--only-for needs an option of the policy")
+            return Err(CommandError::usage("--only-for needs an option of the policy")
                 .hint("For example --minimum crash."));
         }
         if !policy.prove.is_empty() {
-            return Err(Failure::usage("test restores are set for the whole group")
+            return Err(CommandError::usage("test restores are set for the whole group")
                 .hint("Leave --only-for out, or put the VM into a group of its own."));
         }
         Ok(())
     }
 
     /// Refuses details of test restores that would never run.
-    fn check_test_restores(&self, policy: Option<&rpc::Policy>) -> Result<(), Failure> {
+    fn check_test_restores(&self, policy: Option<&rpc::Policy>) -> Result<(), CommandError> {
         let changes = &self.settings.policy.prove;
         let has_details =
             changes.host.is_some() || changes.folder.is_some() || changes.how.is_some();
         let every_ms = changes.every_ms.or_else(|| Some(policy?.proof.as_ref()?.every_ms));
         if has_details && every_ms.unwrap_or(0) == 0 {
-            return Err(Failure::usage("the group makes no test restores")
+            return Err(CommandError::usage("the group makes no test restores")
                 .hint("Set how often with --prove-every, for example --prove-every 30d."));
         }
         Ok(())

@@ -6,15 +6,13 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use outrider_api::retention::{GroupRetentionList, RetentionChange, RetentionPreview};
 use outrider_api::text;
+use outrider_client::Operator;
 use outrider_proto::rpc;
 use outrider_settings::retention::{RetentionChanges, RetentionRule};
+use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::effect;
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::operator::Operator;
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -73,17 +71,20 @@ impl KeepArgs {
     }
 
     /// Applies the options to the rule `now`. `None` if no option was given.
-    fn rule(&self, now: Option<rpc::RetentionRule>) -> Result<Option<rpc::RetentionRule>, Failure> {
+    fn rule(
+        &self,
+        now: Option<rpc::RetentionRule>,
+    ) -> Result<Option<rpc::RetentionRule>, CommandError> {
         let rule = self.changes.applied_to(now.unwrap_or_default().into());
         if rule.keeps_all() && !self.changes.is_empty() {
-            return Err(Failure::usage("this retention rule would keep nothing")
+            return Err(CommandError::usage("this retention rule would keep nothing")
                 .hint("Give at least one number above 0, or --keep-all to keep every point."));
         }
         Ok(self.is_given().then(|| rule.into()))
     }
 }
 
-pub(crate) async fn run(command: Command, json: bool) -> Done {
+pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Preview { vm, group, expiring, keep, connection } => {
             let request = rpc::ExplainRetentionRequest {
@@ -106,7 +107,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Done {
         Command::Set { group, keep, connection } => {
             let operator = connection.open()?;
             let group = set(&operator, &group, &keep).await?.ok_or_else(|| {
-                Failure::usage("no number is given")
+                CommandError::usage("no number is given")
                     .hint("For example --keep-daily 14, or --keep-all.")
             })?;
             changed(&group, json);
@@ -136,7 +137,7 @@ async fn preview(
     operator: &Operator,
     request: rpc::ExplainRetentionRequest,
     keep: &KeepArgs,
-) -> Result<Vec<rpc::KeptPoint>, Failure> {
+) -> Result<Vec<rpc::KeptPoint>, CommandError> {
     let points = operator.explain_retention(request.clone()).await?.points;
     if !keep.is_given() {
         return Ok(points);
@@ -185,7 +186,7 @@ async fn set(
     operator: &Operator,
     group: &str,
     keep: &KeepArgs,
-) -> Result<Option<rpc::GroupRetention>, Failure> {
+) -> Result<Option<rpc::GroupRetention>, CommandError> {
     let rules = operator.retention_rules().await?;
     let now = rules.into_iter().find(|g| g.group_name == group || g.group_id == group);
     let Some(rule) = keep.rule(now.and_then(|g| g.rule))? else { return Ok(None) };

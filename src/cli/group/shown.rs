@@ -6,9 +6,8 @@ use outrider_api::groups::{Group, GroupMove, PlannedRun};
 use outrider_api::retention::RetentionEffect;
 use outrider_api::text;
 use outrider_proto::rpc;
+use outrider_terminal::output;
 use serde::Serialize;
-
-use crate::output;
 
 /// Maximum number of runs in a printed preview; JSON has all.
 const MAX_PRINTED_RUNS: usize = 40;

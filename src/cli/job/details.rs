@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use outrider_api::text;
+use outrider_client::has_ended;
 use outrider_proto::rpc;
 use outrider_settings::policy::consistency_name;
+use outrider_terminal::output::{self, bytes, millis};
 
 use super::results;
-use crate::operator::has_ended;
-use crate::output::{self, bytes, millis};
 
 /// All lines that describe a job.
 pub(super) fn all(job: &rpc::Job) -> Vec<String> {

@@ -5,10 +5,9 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use outrider_client::has_ended;
 use outrider_proto::rpc;
-
-use crate::operator::has_ended;
-use crate::output::{bytes, plain};
+use outrider_terminal::output::{bytes, plain};
 
 /// Progress bars on a terminal; otherwise one line per change of state. Nothing with `--json`.
 pub(super) struct Progress {

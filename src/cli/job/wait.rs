@@ -4,15 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use outrider_api::jobs::JobList;
+use outrider_client::{Follow, Operator, has_ended, has_succeeded};
 use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, Exit, INTERRUPTED, output};
 
 use super::progress::Progress;
 use super::{Began, details};
-use crate::cli::Done;
-use crate::operator::{Follow, Operator, has_ended, has_succeeded};
-use crate::output;
-use crate::report::{Exit, Failure, INTERRUPTED};
 
 /// Waits for the created jobs.
 pub(in crate::cli) async fn wait(
@@ -20,7 +18,7 @@ pub(in crate::cli) async fn wait(
     began: Began,
     timeout: Option<Duration>,
     json: bool,
-) -> Done {
+) -> CommandResult {
     let ids: Vec<_> = began.jobs.into_iter().map(|job| job.job_id).collect();
     follow(operator, &ids, &began.skipped, timeout, json).await
 }
@@ -32,7 +30,7 @@ pub(in crate::cli) async fn follow(
     skipped: &[rpc::SkippedVm],
     timeout: Option<Duration>,
     json: bool,
-) -> Done {
+) -> CommandResult {
     let Watched { mut seen, stopped } = watch(operator, ids, timeout, json).await?;
     let gone = take_skipped(&mut seen);
     for vm in gone.iter().filter(|_| !json) {
@@ -51,7 +49,7 @@ pub(in crate::cli) async fn follow(
             println!("{line}");
         }
         for job in &failed {
-            eprintln!("{}", Failure::of_job(job));
+            eprintln!("{}", CommandError::of_job(job));
         }
         for job in seen.iter().filter(|job| !has_ended(job)) {
             eprintln!("{}", goes_on(job));
@@ -97,7 +95,7 @@ pub(in crate::cli) async fn watch(
     ids: &[String],
     timeout: Option<Duration>,
     json: bool,
-) -> Result<Watched, Failure> {
+) -> Result<Watched, CommandError> {
     let mut progress = Progress::new(json);
     let mut seen: Vec<rpc::Job> = Vec::new();
     let watched = operator.watch(ids, |job| {

@@ -4,18 +4,18 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args as ClapArgs;
+use outrider_client::Operator;
 use outrider_folder::{FolderRepository, OpenMode};
 use outrider_proto::{model, rpc};
 use outrider_repository::{CopyStats, OpenPoint};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::cli::folder::IndexedFolder;
 use crate::cli::which::Which;
-use crate::operator::Operator;
-use crate::output::{self, bytes};
-use crate::report::{Failure, warn_of};
+use crate::report::warn_of;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
@@ -48,7 +48,7 @@ struct CopyOutput<'a> {
     points: Vec<CopyResult>,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let (mut wanted, missing) = args.which.resolve(&operator).await?;
     for vm in &missing {
@@ -119,7 +119,7 @@ async fn copy(
     folder: &FolderRepository,
     id: &str,
     check: bool,
-) -> Result<(rpc::Point, CopyStats), Failure> {
+) -> Result<(rpc::Point, CopyStats), CommandError> {
     let access = operator.read_access(id).await?;
     warn_of(access.point.as_ref());
     let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;

@@ -6,21 +6,20 @@ use std::process::ExitCode;
 use async_trait::async_trait;
 use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
+use outrider_client::Operator;
 use outrider_folder::OpenMode;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::rpc;
 use outrider_repository::import::{
     ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
 };
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 use tonic::Status;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::cli::folder::IndexedFolder;
-use crate::operator::Operator;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
@@ -60,7 +59,7 @@ struct ImportResult {
     error: Option<String>,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let kit = args.kit.as_deref().map(RecoveryKit::load).transpose()?;
     let folder =
@@ -115,7 +114,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
 }
 
 /// The points to import. The newest come first, because they are usually needed first.
-fn chosen(folder: &IndexedFolder, args: &Args) -> Result<Vec<rpc::Point>, Failure> {
+fn chosen(folder: &IndexedFolder, args: &Args) -> Result<Vec<rpc::Point>, CommandError> {
     let vm = args.vm.as_deref().unwrap_or_default();
     let mut points = folder.index.list(vm);
     if args.point.is_some() || points.is_empty() {
@@ -131,7 +130,7 @@ async fn import(
     folder: &IndexedFolder,
     point: &rpc::Point,
     kit: Option<&RecoveryKit>,
-) -> Result<ImportedPoint, Failure> {
+) -> Result<ImportedPoint, CommandError> {
     let keys = kit.map(|kit| folder.keys(point, kit)).transpose()?;
     let spinner = ProgressBar::new_spinner();
     let show = |event: ImportEvent<'_>| match event {
@@ -149,7 +148,7 @@ async fn import(
     spinner.finish_and_clear();
     imported.map_err(|error| match error {
         ImportError::Coordinator(status) => status.into(),
-        error => error.remedy().into_iter().fold(Failure::from(error), Failure::hint),
+        error => error.remedy().into_iter().fold(CommandError::from(error), CommandError::hint),
     })
 }
 

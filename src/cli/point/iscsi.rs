@@ -6,10 +6,8 @@ use std::process::ExitCode;
 
 use clap::Args as ClapArgs;
 use outrider_export::iscsi::daemon::{self, DaemonHandle};
+use outrider_terminal::{CommandError, CommandResult};
 use uuid::Uuid;
-
-use crate::cli::Done;
-use crate::report::Failure;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
@@ -27,7 +25,7 @@ pub(crate) struct Args {
     sector: Vec<u32>,
 }
 
-pub(super) async fn run(args: Args) -> Done {
+pub(super) async fn run(args: Args) -> CommandResult {
     let disks = args.socket.into_iter().zip(args.sector).collect();
     daemon::run(&args.dir, args.point, args.address, disks).await?;
     Ok(ExitCode::SUCCESS)
@@ -39,7 +37,7 @@ pub(super) async fn offer(
     point: &str,
     address: SocketAddr,
     disks: impl Iterator<Item = (&PathBuf, u32)>,
-) -> Result<DaemonHandle, Failure> {
+) -> Result<DaemonHandle, CommandError> {
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
     command.args(["point", "iscsi-daemon"]).arg(dir.canonicalize()?);
     command.args([point, &address.to_string()]);
@@ -47,6 +45,6 @@ pub(super) async fn offer(
         command.arg("--socket").arg(socket).arg(format!("--sector={sector}"));
     }
     DaemonHandle::attach(dir, address, command).await.map_err(|error| {
-        Failure::from(error).during(format!("cannot offer an iSCSI target at {address}"))
+        CommandError::from(error).during(format!("cannot offer an iSCSI target at {address}"))
     })
 }

@@ -7,14 +7,12 @@ use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
 use outrider_api::retention::{LockedPoints, RetainedPoint, RetainedPoints};
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, duration, output};
 use serde::Serialize;
 
 use crate::cli::connect::Connection;
 use crate::cli::group::effect;
 use crate::cli::group::retention::print;
-use crate::cli::{Done, duration};
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct Points {
@@ -73,7 +71,7 @@ struct ExplanationOutput {
     point: RetainedPoint,
 }
 
-pub(crate) async fn run(command: Keeping, json: bool) -> Done {
+pub(crate) async fn run(command: Keeping, json: bool) -> CommandResult {
     let request = |points: &Points| rpc::PointsRequest {
         point_ids: points.points.clone(),
         ..rpc::PointsRequest::default()
@@ -120,7 +118,7 @@ pub(crate) async fn run(command: Keeping, json: bool) -> Done {
 }
 
 /// Prints locked points. The command succeeds only if all storage nodes enforce the lock.
-fn locked(answer: rpc::KeptPoints, json: bool) -> Done {
+fn locked(answer: rpc::KeptPoints, json: bool) -> CommandResult {
     let lacking = &answer.lacking_nodes;
     if json {
         output::result(lacking.is_empty(), &LockedPoints::from(&answer));
@@ -144,9 +142,9 @@ fn locked(answer: rpc::KeptPoints, json: bool) -> Done {
     Ok(ExitCode::FAILURE)
 }
 
-fn explained(answer: &rpc::KeptPoints, json: bool) -> Done {
+fn explained(answer: &rpc::KeptPoints, json: bool) -> CommandResult {
     let Some(point) = answer.points.first() else {
-        return Err(Failure::new("the recovery point was just removed"));
+        return Err(CommandError::new("the recovery point was just removed"));
     };
     if json {
         output::result(true, &ExplanationOutput { point: point.into() });

@@ -9,19 +9,18 @@ use std::time::Duration;
 use clap::Args as ClapArgs;
 use futures::FutureExt;
 use outrider_backends::Gateway;
+use outrider_client::Operator;
 use outrider_disk::ReadDisk;
 use outrider_export::iscsi::{self, CHAP_USER};
 use outrider_process::runtime::signals;
 use outrider_repository::OpenPoint;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
 use super::iscsi::offer;
-use crate::cli::Done;
 use crate::cli::connect::Connection;
 use crate::cli::without_coordinators::Offline;
-use crate::operator::Operator;
-use crate::output;
-use crate::report::{Failure, announce};
+use crate::report::announce;
 
 /// Cache size for disk content, bytes.
 const MEMORY: usize = 256 << 20;
@@ -60,7 +59,7 @@ struct IscsiLogin {
     secret_file: PathBuf,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (reading, operator) = match args.offline.open().await? {
         Some(fabric) => (fabric.read(&args.point, "")?, None),
         None => {
@@ -76,7 +75,7 @@ pub(super) async fn run(args: Args, json: bool) -> Done {
     let sectors: Vec<u32> = disks.iter().map(|disk| disk.info().logical_sector).collect();
     let gateway = Gateway::start(&args.overlay, point, disks).await.map_err(|error| {
         let dir = args.overlay.display();
-        Failure::from(error).during(format!("cannot serve recovery point {point} in {dir}"))
+        CommandError::from(error).during(format!("cannot serve recovery point {point} in {dir}"))
     })?;
     let sockets = gateway.sockets();
     // Signals are caught from the first poll on. The target must not be left half made.
@@ -137,7 +136,7 @@ async fn keep(operator: Option<&Operator>, point: &str) -> Infallible {
     loop {
         tokio::time::sleep(RENEW).await;
         if let Err(error) = operator.read_access(point).await {
-            let why = Failure::from(error).sentence();
+            let why = CommandError::from(error).sentence();
             eprintln!("warning: recovery point {point} may be removed while it is served: {why}");
         }
     }

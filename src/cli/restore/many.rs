@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use outrider_api::restores::{BulkRestorePlanAnswer, StartedRestores};
+use outrider_client::{Operator, has_succeeded};
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, Exit, output};
 
 use super::{Args, map};
-use crate::cli::{Done, job};
-use crate::operator::{Operator, has_succeeded};
-use crate::output;
-use crate::report::{Exit, Failure, using};
+use crate::cli::job;
+use crate::report::using;
 
 /// Number of VMs that are named in a remark about several.
 const NAMED: usize = 3;
 
 /// Restores or tests the VMs, or shows the plan.
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let rpc::RestoresRequest { group, mut vms, .. } = args.which.request();
     if let Some(path) = &args.map {
         let map = map::read(path)?;
@@ -151,7 +151,7 @@ fn begun(plan: &rpc::RestoresPlan, json: bool) -> ExitCode {
 }
 
 /// Waits for all jobs, and prints how each VM ended.
-async fn follow(operator: &Operator, mut plan: rpc::RestoresPlan, json: bool) -> Done {
+async fn follow(operator: &Operator, mut plan: rpc::RestoresPlan, json: bool) -> CommandResult {
     if !json {
         remarks(&plan);
     }
@@ -223,13 +223,15 @@ fn results(plan: &rpc::RestoresPlan) -> Vec<[String; 6]> {
 }
 
 /// Refuses options that mean one VM, or nothing for a test.
-pub(super) fn check(args: &Args) -> Result<(), Failure> {
+pub(super) fn check(args: &Args) -> Result<(), CommandError> {
     if args.offline.offline {
-        return Err(Failure::usage("without coordinators, one VM is restored at a time")
+        return Err(CommandError::usage("without coordinators, one VM is restored at a time")
             .hint("Use --point or one --vm with --offline."));
     }
     if args.replace.is_some() {
-        return Err(Failure::usage("--replace names one VM, so only one can be restored with it"));
+        return Err(CommandError::usage(
+            "--replace names one VM, so only one can be restored with it",
+        ));
     }
     let makes_no_sense = args.name.is_some()
         || args.overwrite
@@ -239,7 +241,7 @@ pub(super) fn check(args: &Args) -> Result<(), Failure> {
         || args.instant
         || args.boot_check.is_some();
     if args.test.is_some() && makes_no_sense {
-        return Err(Failure::usage("a test restore makes a VM of its own and removes it").hint(
+        return Err(CommandError::usage("a test restore makes a VM of its own and removes it").hint(
             "Leave out all but --point, --vm, --group or --map, --before, --to-host, --folder, --plan and --wait.",
         ));
     }

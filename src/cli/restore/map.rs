@@ -9,8 +9,7 @@ use std::path::Path;
 use outrider_coordinator::MAX_RESTORES;
 use outrider_process::io::text;
 use outrider_proto::rpc;
-
-use crate::report::Failure;
+use outrider_terminal::CommandError;
 
 /// Separators that spreadsheets write, by the language of the system.
 const SEPARATORS: [char; 3] = [',', ';', '\t'];
@@ -61,12 +60,12 @@ impl Column {
 }
 
 /// Reads a file.
-pub(super) fn read(path: &Path) -> Result<Map, Failure> {
+pub(super) fn read(path: &Path) -> Result<Map, CommandError> {
     let failed = || format!("the map {} cannot be used", path.display());
     let bytes =
-        text::read_bytes(path).map_err(|e| Failure::new(failed()).because(e.to_string()))?;
+        text::read_bytes(path).map_err(|e| CommandError::new(failed()).because(e.to_string()))?;
     let is_toml = path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml"));
-    parse(&bytes, is_toml).map_err(|why| Failure::usage(failed()).because(why))
+    parse(&bytes, is_toml).map_err(|why| CommandError::usage(failed()).because(why))
 }
 
 fn parse(bytes: &[u8], is_toml: bool) -> Result<Map, Reason> {

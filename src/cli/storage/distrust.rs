@@ -6,10 +6,10 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use outrider_api::inventory::DistrustResult;
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandResult, duration};
 
 use crate::cli::connect::Connection;
-use crate::cli::{Done, duration};
-use crate::output::{self, bytes};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -26,7 +26,7 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-pub(super) async fn run(args: Args, json: bool) -> Done {
+pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { host, since, plan, connection } = args;
     let request =
         rpc::DistrustHostRequest { host: host.clone(), since_unix_ms: since, dry_run: plan };

@@ -6,11 +6,9 @@ use std::process::ExitCode;
 use clap::Args;
 use outrider_format::fsck::{CheckResult, Verdict, check, repair, segments};
 use outrider_process::io::fs::{DirLock, FsError};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
-
-use crate::cli::Done;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct Fsck {
@@ -39,23 +37,23 @@ struct SegmentOutput<'a> {
     repaired: Option<&'a str>,
 }
 
-pub(crate) fn run(args: &Fsck, json: bool) -> Done {
+pub(crate) fn run(args: &Fsck, json: bool) -> CommandResult {
     let folder = args.dir.join("segments");
     if !folder.is_dir() {
-        return Err(Failure::new(format!(
+        return Err(CommandError::new(format!(
             "{} is not the folder of a storage node",
             args.dir.display()
         ))
         .hint("Name the `data_dir` of its configuration."));
     }
     let _lock = DirLock::acquire(&args.dir).map_err(|error| match error {
-        FsError::Locked { .. } => Failure::refused(error.to_string()).hint(
+        FsError::Locked { .. } => CommandError::refused(error.to_string()).hint(
             "Stop the storage node first; one that runs is checked by `outrider storage verify`.",
         ),
-        error => Failure::new(error.to_string()),
+        error => CommandError::new(error.to_string()),
     })?;
     let listed = segments(&folder).map_err(|e| {
-        Failure::new(format!("{} cannot be read", folder.display())).because(e.to_string())
+        CommandError::new(format!("{} cannot be read", folder.display())).because(e.to_string())
     })?;
     let mut found = Vec::new();
     for path in listed {

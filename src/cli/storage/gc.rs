@@ -6,11 +6,10 @@ use std::time::Duration;
 use clap::Subcommand;
 use outrider_api::storage::GarbageCollection;
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 /// Polling interval while a collection runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,7 +30,7 @@ pub(crate) enum Gc {
     Confirm(Connection),
 }
 
-pub(crate) async fn run(command: Gc, json: bool) -> Done {
+pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
     let (connection, run, confirm, wait) = match &command {
         Gc::Status(connection) => (connection, false, false, false),
         Gc::Run { wait, connection } => (connection, true, false, *wait),
@@ -42,7 +41,7 @@ pub(crate) async fn run(command: Gc, json: bool) -> Done {
         |run, confirm| operator.collection(rpc::CollectionRequest { run, confirm, groups: false });
     let before = ask(false, false).await?;
     if confirm && before.state != "needs confirmation" {
-        return Err(Failure::refused("no garbage collection waits for a confirmation")
+        return Err(CommandError::refused("no garbage collection waits for a confirmation")
             .hint("See `outrider storage gc status`."));
     }
     let mut now = ask(run, confirm).await?;

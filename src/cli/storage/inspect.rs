@@ -3,10 +3,8 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
-
-use crate::cli::Done;
-use crate::output;
 
 #[derive(Serialize)]
 struct InspectOutput<'a> {
@@ -21,7 +19,7 @@ struct InspectOutput<'a> {
     damage: Vec<String>,
 }
 
-pub(super) fn run(segment: &Path, json: bool) -> Done {
+pub(super) fn run(segment: &Path, json: bool) -> CommandResult {
     let found = outrider_format::inspect::inspect(segment)?;
     let sound = found.is_sound();
     if json {

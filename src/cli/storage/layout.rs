@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use outrider_api::layout::StorageLayout;
+use outrider_client::Operator;
 use outrider_process::config::ByteSize;
 use outrider_proto::rpc::{self, LayoutAction};
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::operator::Operator;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 /// Polling interval while data moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -106,7 +105,7 @@ pub(crate) struct SetZone {
     connection: Connection,
 }
 
-pub(crate) async fn layout(command: Layout, json: bool) -> Done {
+pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
     match command {
         Layout::Show(connection) => {
             let now = connection.open()?.show_layout().await?;
@@ -149,18 +148,18 @@ fn request(wanted: &ReplicaOptions) -> rpc::ChangeLayoutRequest {
     }
 }
 
-pub(crate) async fn list(connection: &Connection, json: bool) -> Done {
+pub(crate) async fn list(connection: &Connection, json: bool) -> CommandResult {
     show(&connection.open()?.show_layout().await?, json);
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) async fn drain(args: Drain, json: bool) -> Done {
+pub(crate) async fn drain(args: Drain, json: bool) -> CommandResult {
     let action = if args.cancel { LayoutAction::Keep } else { LayoutAction::Drain };
     let request = of(action, args.node);
     change(&args.connection, request, args.wait, json).await
 }
 
-pub(crate) async fn remove(args: Remove, json: bool) -> Done {
+pub(crate) async fn remove(args: Remove, json: bool) -> CommandResult {
     let request = rpc::ChangeLayoutRequest {
         force: args.force,
         lose_data: args.lose_data,
@@ -169,20 +168,20 @@ pub(crate) async fn remove(args: Remove, json: bool) -> Done {
     change(&args.connection, request, false, json).await
 }
 
-pub(crate) async fn replace(args: Replace, json: bool) -> Done {
+pub(crate) async fn replace(args: Replace, json: bool) -> CommandResult {
     let request =
         rpc::ChangeLayoutRequest { other: args.new, ..of(LayoutAction::Replace, args.old) };
     change(&args.connection, request, args.wait, json).await
 }
 
-pub(crate) async fn set_capacity(args: SetCapacity, json: bool) -> Done {
+pub(crate) async fn set_capacity(args: SetCapacity, json: bool) -> CommandResult {
     let capacity_bytes = args.size.as_u64();
     let request =
         rpc::ChangeLayoutRequest { capacity_bytes, ..of(LayoutAction::SetCapacity, args.node) };
     stage(&args.connection, request, json).await
 }
 
-pub(crate) async fn set_zone(args: SetZone, json: bool) -> Done {
+pub(crate) async fn set_zone(args: SetZone, json: bool) -> CommandResult {
     let request =
         rpc::ChangeLayoutRequest { zone: args.zone, ..of(LayoutAction::SetZone, args.node) };
     stage(&args.connection, request, json).await
@@ -193,7 +192,11 @@ pub(super) fn of(action: LayoutAction, node: String) -> rpc::ChangeLayoutRequest
 }
 
 /// Records a change that takes effect with the next `apply`.
-async fn stage(connection: &Connection, request: rpc::ChangeLayoutRequest, json: bool) -> Done {
+async fn stage(
+    connection: &Connection,
+    request: rpc::ChangeLayoutRequest,
+    json: bool,
+) -> CommandResult {
     show(&connection.open()?.change_layout(request).await?, json);
     if !json {
         println!("\nit counts from the next change on: see `outrider storage layout plan`");
@@ -206,7 +209,7 @@ async fn change(
     request: rpc::ChangeLayoutRequest,
     wait: bool,
     json: bool,
-) -> Done {
+) -> CommandResult {
     let operator = connection.open()?;
     let drains = matches!(request.action(), LayoutAction::Drain | LayoutAction::Replace);
     let node = request.node.clone();
@@ -214,7 +217,7 @@ async fn change(
     if wait && drains {
         now = wait_for_copies(&operator, now, json).await?;
         if now.nodes.iter().any(|place| place.name == node && place.pgs > 0) {
-            return Err(Failure::new(format!(
+            return Err(CommandError::new(format!(
                 "storage node {node} still keeps copies: its drain was cancelled"
             ))
             .hint("`outrider audit` shows by whom."));
@@ -235,13 +238,13 @@ pub(super) async fn wait_for_copies(
     operator: &Operator,
     now: rpc::LayoutReply,
     json: bool,
-) -> Result<rpc::LayoutReply, Failure> {
+) -> Result<rpc::LayoutReply, CommandError> {
     let confirmed = |now: &rpc::LayoutReply| has_moved(now) && now.unconfirmed_pgs == 0;
     let now = wait_until(operator, now, json, confirmed).await?;
     if now.lost_pgs == 0 {
         return Ok(now);
     }
-    Err(Failure::new(format!(
+    Err(CommandError::new(format!(
         "the data has moved, but recovery points need records of {} placement groups that none of the remaining storage nodes has",
         now.lost_pgs
     ))
@@ -254,7 +257,7 @@ pub(super) async fn wait_until(
     mut now: rpc::LayoutReply,
     json: bool,
     is_reached: impl Fn(&rpc::LayoutReply) -> bool,
-) -> Result<rpc::LayoutReply, Failure> {
+) -> Result<rpc::LayoutReply, CommandError> {
     let mut said = Vec::new();
     while !is_reached(&now) {
         if !json && now.waits != said {

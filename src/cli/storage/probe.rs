@@ -8,12 +8,10 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::layout::StorageNode;
 use outrider_storage_client::ClientRole;
 use outrider_storage_client::quic::probe::{Prober, describe};
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Serialize)]
 struct ProbeOutput {
@@ -30,19 +28,19 @@ struct ProbedPath {
     detail: String,
 }
 
-pub(super) async fn run(connection: &Connection, json: bool) -> Done {
+pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
     let operator = connection.open()?;
     let status = operator.status().await?;
     let fabric: FabricId = status.fabric.parse().map_err(|_| {
-        Failure::new("the coordinators name no fabric").because(status.fabric.clone())
+        CommandError::new("the coordinators name no fabric").because(status.fabric.clone())
     })?;
     let nodes = status.storage.iter().filter_map(|s| s.node.as_ref());
     let nodes: Vec<StorageNode> = nodes
-        .map(|node| StorageNode::try_from(node).map_err(|e| Failure::new(e.to_string())))
+        .map(|node| StorageNode::try_from(node).map_err(|e| CommandError::new(e.to_string())))
         .collect::<Result<_, _>>()?;
     let network = Network::default();
     let prober = Prober::new(operator.identity(), fabric, ClientRole::Operator, network)
-        .map_err(|e| Failure::new(e.to_string()))?;
+        .map_err(|e| CommandError::new(e.to_string()))?;
     let tries = nodes.iter().flat_map(|node| node.addresses.iter().map(move |at| (node, at)));
     let tries = tries.map(|(node, at)| {
         let prober = &prober;
@@ -78,7 +76,7 @@ pub(super) async fn run(connection: &Connection, json: bool) -> Done {
         println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3]));
     }
     if tried.is_empty() {
-        return Err(Failure::new("no storage node has joined yet")
+        return Err(CommandError::new("no storage node has joined yet")
             .hint("Start them; `outrider status` shows them."));
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use outrider_proto::rpc::{LayoutAction, LayoutReply, StoragePlace};
+use outrider_terminal::{CommandError, CommandResult};
 
 use super::layout::{of, show, wait_for_copies, wait_until};
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::report::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Scale {
@@ -40,16 +39,16 @@ impl Set {
     }
 
     /// Refuses a misspelled name, for which `in` would report success without draining anything.
-    fn check_name(&self, now: &LayoutReply) -> Result<(), Failure> {
+    fn check_name(&self, now: &LayoutReply) -> Result<(), CommandError> {
         if now.nodes.iter().any(|node| self.ordinal(node).is_some()) {
             return Ok(());
         }
-        Err(Failure::refused(format!("no storage node is called {}-NUMBER", self.name))
+        Err(CommandError::refused(format!("no storage node is called {}-NUMBER", self.name))
             .hint("`outrider storage list` shows their names."))
     }
 }
 
-pub(super) async fn run(command: Scale, json: bool) -> Done {
+pub(super) async fn run(command: Scale, json: bool) -> CommandResult {
     let now = match command {
         Scale::In(set) => shrink(&set, json).await?,
         Scale::Out { set, from } => grow(&set, from, json).await?,
@@ -58,7 +57,7 @@ pub(super) async fn run(command: Scale, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, Failure> {
+async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, CommandError> {
     let operator = set.connection.open()?;
     let now = operator.show_layout().await?;
     set.check_name(&now)?;
@@ -66,7 +65,7 @@ async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, Failure> {
     let (leaving, staying): (Vec<_>, Vec<_>) =
         now.nodes.iter().filter(|node| node.in_layout).partition(leaves);
     if !leaving.is_empty() && staying.len() < now.copies as usize {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "{} storage nodes would remain for {} copies; nothing was drained",
             staying.len(),
             now.copies
@@ -84,7 +83,7 @@ async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, Failure> {
     if drains { wait_for_copies(&operator, now, json).await } else { Ok(now) }
 }
 
-async fn grow(set: &Set, from: u32, json: bool) -> Result<LayoutReply, Failure> {
+async fn grow(set: &Set, from: u32, json: bool) -> Result<LayoutReply, CommandError> {
     let operator = set.connection.open()?;
     let now = operator.show_layout().await?;
     set.check_name(&now)?;

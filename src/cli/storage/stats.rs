@@ -6,12 +6,11 @@ use std::process::ExitCode;
 
 use outrider_api::text;
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 /// Label for the points of VMs that are not in a group.
 const NO_GROUP: &str = "-";
@@ -91,7 +90,7 @@ struct NewVmSpace {
     needed_bytes: u64,
 }
 
-pub(crate) async fn run(args: &Args, json: bool) -> Done {
+pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let (status, vms) = (operator.status().await?, operator.vms("").await?);
     let points = operator.points("").await?;
@@ -216,7 +215,7 @@ fn full(nodes: &[rpc::StorageNodeStatus]) -> String {
 }
 
 /// The VMs with these names, or those that have no recovery point.
-fn new_vms<'a>(vms: &'a [rpc::Vm], names: &[String]) -> Result<Vec<&'a rpc::Vm>, Failure> {
+fn new_vms<'a>(vms: &'a [rpc::Vm], names: &[String]) -> Result<Vec<&'a rpc::Vm>, CommandError> {
     if names.is_empty() {
         let waits = |vm: &&rpc::Vm| vm.points == 0 && !vm.duplicate && !vm.host.is_empty();
         return Ok(vms.iter().filter(waits).collect());
@@ -226,7 +225,7 @@ fn new_vms<'a>(vms: &'a [rpc::Vm], names: &[String]) -> Result<Vec<&'a rpc::Vm>,
         let before = found.len();
         found.extend(vms.iter().filter(|vm| vm.name == *name && !vm.duplicate));
         if found.len() == before {
-            return Err(Failure::refused(format!("no VM {name:?} is known"))
+            return Err(CommandError::refused(format!("no VM {name:?} is known"))
                 .hint("List the VMs with `outrider vm list`."));
         }
     }

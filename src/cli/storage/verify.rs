@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use outrider_api::storage::StorageVerification;
+use outrider_client::Operator;
 use outrider_proto::rpc;
+use outrider_terminal::output::{self, bytes};
+use outrider_terminal::{CommandError, CommandResult};
 use uuid::Uuid;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::operator::Operator;
-use crate::output::{self, bytes};
-use crate::report::Failure;
 
 /// Polling interval while the verification runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,7 +29,7 @@ pub(crate) struct Verify {
     connection: Connection,
 }
 
-pub(crate) async fn run(args: Verify, json: bool) -> Done {
+pub(crate) async fn run(args: Verify, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let (point, node) = (args.point.unwrap_or_default(), args.node.unwrap_or_default());
     let reply = read_all(&operator, point, node, json).await?;
@@ -50,7 +49,7 @@ pub(crate) async fn read_all(
     point_id: String,
     node: String,
     json: bool,
-) -> Result<rpc::VerifyStorageReply, Failure> {
+) -> Result<rpc::VerifyStorageReply, CommandError> {
     let request = rpc::VerifyStorageRequest { id: Uuid::new_v4().to_string(), point_id, node };
     let shows = !json && std::io::stderr().is_terminal();
     let mut reported = String::new();

@@ -2,14 +2,14 @@
 //! results, also if the command is interrupted.
 
 use clap::{ArgGroup, Args};
+use outrider_client::{Operator, has_succeeded};
 use outrider_proto::rpc;
+use outrider_terminal::CommandError;
 
 use super::{Finding, Points, stored};
 use crate::cli::connect::Connection;
 use crate::cli::job;
 use crate::cli::which::Which;
-use crate::operator::{Operator, has_succeeded};
-use crate::report::Failure;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("vms").required(true)))]
@@ -37,7 +37,7 @@ pub(crate) struct Test {
 }
 
 /// Runs consistency checks.
-pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, CommandError> {
     let operator = args.connection.open()?;
     let request = rpc::RunBackupRequest {
         vm: args.vm.unwrap_or_default(),
@@ -52,7 +52,7 @@ pub(super) async fn source(args: Source, json: bool) -> Result<Vec<Finding>, Fai
 }
 
 /// Runs test restores.
-pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Finding>, CommandError> {
     let (operator, which) = args.points.open().await?;
     let (point, mut findings) = stored::newest(&operator, &which).await?;
     if point.is_empty() {
@@ -89,7 +89,7 @@ async fn results(
     jobs: &[rpc::Job],
     level: &str,
     json: bool,
-) -> Result<Vec<Finding>, Failure> {
+) -> Result<Vec<Finding>, CommandError> {
     let ids: Vec<String> = jobs.iter().map(|job| job.job_id.clone()).collect();
     let mut findings = Vec::new();
     // Without ids, all jobs would be watched.
@@ -98,7 +98,7 @@ async fn results(
     }
     let watched = job::watch(operator, &ids, None, json).await?;
     if watched.stopped.is_some() {
-        return Err(Failure::unfinished("interrupted; the jobs continue")
+        return Err(CommandError::unfinished("interrupted; the jobs continue")
             .hint("`outrider verify report` shows their results when they have ended."));
     }
     for job in watched.seen {
@@ -112,7 +112,7 @@ async fn results(
             None if has_succeeded(&job) => {
                 (0, format!("not checked: job {} did not test this level; try again", job.job_id))
             }
-            None => (0, Failure::of_job(&job).sentence()),
+            None => (0, CommandError::of_job(&job).sentence()),
         };
         findings.push(Finding { vm_name: job.vm_name, point_id: job.point_id, took_ms, failure });
     }

@@ -10,13 +10,11 @@ use clap::Args;
 use outrider_api::verification::{PointVerification, VerificationReport};
 use outrider_process::io::fs;
 use outrider_proto::rpc;
+use outrider_terminal::{CommandError, CommandResult, output};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::Serialize;
 
-use crate::cli::Done;
 use crate::cli::connect::Connection;
-use crate::output;
-use crate::report::Failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct Report {
@@ -53,7 +51,7 @@ fn public_key(text: &str) -> Result<[u8; 32], &'static str> {
     bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("expected 44 characters of base64")
 }
 
-pub(super) async fn make(args: Report, json: bool) -> Done {
+pub(super) async fn make(args: Report, json: bool) -> CommandResult {
     let request = rpc::VerificationReportRequest { group: args.group.unwrap_or_default() };
     let signed = args.connection.open()?.verification_report(request).await?;
     let report: VerificationReport = serde_json::from_str(&signed.report)?;
@@ -74,18 +72,19 @@ pub(super) async fn make(args: Report, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn check(args: Signature, json: bool) -> Done {
+pub(super) async fn check(args: Signature, json: bool) -> CommandResult {
     let (report, signature) = (read(&args.file)?, read(&args.file.with_added_extension("sig"))?);
     let key = match args.key {
         Some(key) => key.to_vec(),
         None => args.connection.open()?.verification_report(Default::default()).await?.public_key,
     };
     if UnparsedPublicKey::new(&ED25519, key).verify(&report, &signature).is_err() {
-        return Err(Failure::new(format!("the signature of {} is not valid", args.file.display()))
-            .because("the report was changed, or another fabric signed it")
-            .hint(
-                "Get both files again, byte for byte, and the key of the fabric that made them.",
-            ));
+        return Err(CommandError::new(format!(
+            "the signature of {} is not valid",
+            args.file.display()
+        ))
+        .because("the report was changed, or another fabric signed it")
+        .hint("Get both files again, byte for byte, and the key of the fabric that made them."));
     }
     let report: VerificationReport = serde_json::from_slice(&report)?;
     if json {
@@ -98,9 +97,9 @@ pub(super) async fn check(args: Signature, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
     std::fs::read(path)
-        .map_err(|e| Failure::from(e).during(format!("cannot read {}", path.display())))
+        .map_err(|e| CommandError::from(e).during(format!("cannot read {}", path.display())))
 }
 
 fn show(report: &VerificationReport) {

@@ -2,21 +2,21 @@
 
 use std::time::Instant;
 
+use outrider_client::Operator;
 use outrider_proto::model::{required, vm_key};
 use outrider_proto::rpc;
 use outrider_repository::{OpenPoint, missing_records};
+use outrider_terminal::CommandError;
 
 use super::{Finding, Points, millis_since};
 use crate::cli::storage::verify::read_all;
 use crate::cli::which::Which;
-use crate::operator::Operator;
-use crate::report::Failure;
 
 pub(super) async fn run(
     points: Points,
     content: bool,
     json: bool,
-) -> Result<Vec<Finding>, Failure> {
+) -> Result<Vec<Finding>, CommandError> {
     let (operator, which) = points.open().await?;
     let (ids, mut findings) = newest(&operator, &which).await?;
     for point_id in ids {
@@ -35,7 +35,7 @@ pub(super) async fn run(
 pub(super) async fn newest(
     operator: &Operator,
     which: &Which,
-) -> Result<(Vec<String>, Vec<Finding>), Failure> {
+) -> Result<(Vec<String>, Vec<Finding>), CommandError> {
     let (mut ids, mut without) = (which.point.clone(), Vec::new());
     if ids.is_empty() {
         for planned in operator.plan_restores(which.request()).await?.restores {
@@ -58,7 +58,7 @@ async fn check(
     id: &str,
     content: bool,
     json: bool,
-) -> Result<Finding, Failure> {
+) -> Result<Finding, CommandError> {
     let began = Instant::now();
     let access = operator.read_access(id).await?;
     let point = required("ReadAccessReply", "point", access.point.as_ref())?;
@@ -86,10 +86,10 @@ async fn read_copies(
     operator: &Operator,
     id: &str,
     json: bool,
-) -> Result<Option<rpc::Point>, Failure> {
+) -> Result<Option<rpc::Point>, CommandError> {
     let mut reply = read_all(operator, id.to_owned(), String::new(), json).await?;
     match reply.nodes.iter().find(|node| node.state != "done") {
-        Some(rpc::NodeVerify { node, state, .. }) => Err(Failure::new(format!(
+        Some(rpc::NodeVerify { node, state, .. }) => Err(CommandError::new(format!(
             "storage node {node} is {state}; start or upgrade it, and verify again"
         ))),
         None => Ok(reply.damaged.pop()),
@@ -97,7 +97,10 @@ async fn read_copies(
 }
 
 /// Describes what the storage nodes lack of a point. Empty if they have everything.
-async fn absent(operator: &Operator, access: &rpc::ReadAccessReply) -> Result<String, Failure> {
+async fn absent(
+    operator: &Operator,
+    access: &rpc::ReadAccessReply,
+) -> Result<String, CommandError> {
     let reading = OpenPoint::in_cluster(access, operator.identity())?;
     let missing = missing_records(&*reading.backend(), reading.manifest_id).await;
     reading.close().await;

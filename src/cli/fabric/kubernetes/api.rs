@@ -8,13 +8,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use outrider_process::net::http::{self, HttpError};
+use outrider_terminal::CommandError;
 use reqwest::{Client, Method, StatusCode, Url, header};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
-
-use crate::report::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A Secret has at most one mebibyte.
@@ -65,11 +64,11 @@ pub(super) struct ApiClient {
 
 impl ApiOptions {
     /// Creates the client. Nothing is sent yet.
-    pub(super) fn connect(&self) -> Result<ApiClient, Failure> {
+    pub(super) fn connect(&self) -> Result<ApiClient, CommandError> {
         let address = self.api.clone().map_or_else(address_in_pod, Ok)?;
         let url = Url::parse(&address).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
         let url = url.ok_or_else(|| {
-            Failure::usage(format!("{address:?} is not an address of the Kubernetes API")).hint(
+            CommandError::usage(format!("{address:?} is not an address of the Kubernetes API")).hint(
                 "Begin with https:// or http://, as in http://127.0.0.1:8001 of `kubectl proxy`.",
             )
         })?;
@@ -90,12 +89,12 @@ impl ApiOptions {
 
 impl ApiClient {
     /// The files of a Secret; `None` if there is no Secret of that name.
-    pub(super) async fn secret(&self, name: &str) -> Result<Option<SecretFiles>, Failure> {
+    pub(super) async fn secret(&self, name: &str) -> Result<Option<SecretFiles>, CommandError> {
         let Some(secret) = self.get(ObjectKind::Secret, name).await? else { return Ok(None) };
         let data = secret["data"].as_object().into_iter().flatten();
         let decode = |(file, text): (&String, &Value)| {
             let bytes = text.as_str().and_then(|text| STANDARD.decode(text).ok());
-            let invalid = || Failure::new(format!("{file} of Secret {name} is not in Base64"));
+            let invalid = || CommandError::new(format!("{file} of Secret {name} is not in Base64"));
             Ok((file.clone(), bytes.ok_or_else(invalid)?))
         };
         data.map(decode).collect::<Result<_, _>>().map(Some)
@@ -106,7 +105,7 @@ impl ApiClient {
         &self,
         name: &str,
         files: &SecretFiles,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let data: BTreeMap<_, _> =
             files.iter().map(|(file, bytes)| (file, STANDARD.encode(bytes))).collect();
         self.create(ObjectKind::Secret, name, &json!(data)).await
@@ -118,13 +117,17 @@ impl ApiClient {
         name: &str,
         file: &str,
         bytes: &[u8],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let patch = json!({ "data": { file: STANDARD.encode(bytes) } });
         self.patch(ObjectKind::Secret, name, &patch).await
     }
 
     /// An object; `None` if there is none of that name.
-    pub(super) async fn get(&self, kind: ObjectKind, name: &str) -> Result<Option<Value>, Failure> {
+    pub(super) async fn get(
+        &self,
+        kind: ObjectKind,
+        name: &str,
+    ) -> Result<Option<Value>, CommandError> {
         match self.request(Method::GET, kind, Some(name), None).await? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             response => successful("read", kind, name, response).map(Some),
@@ -137,7 +140,7 @@ impl ApiClient {
         kind: ObjectKind,
         name: &str,
         data: &Value,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let object = json!({
             "apiVersion": "v1",
             "kind": format!("{kind:?}"),
@@ -155,7 +158,7 @@ impl ApiClient {
         kind: ObjectKind,
         name: &str,
         patch: &Value,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let response = self.request(Method::PATCH, kind, Some(name), Some(patch)).await?;
         successful("change", kind, name, response).map(drop)
     }
@@ -166,7 +169,7 @@ impl ApiClient {
         kind: ObjectKind,
         name: Option<&str>,
         body: Option<&Value>,
-    ) -> Result<(StatusCode, Value), Failure> {
+    ) -> Result<(StatusCode, Value), CommandError> {
         let group = if matches!(kind, ObjectKind::StatefulSet) { "apis/apps/v1" } else { "api/v1" };
         let resource = format!("{kind:?}s").to_lowercase();
         let mut url = self.url.clone();
@@ -193,7 +196,7 @@ impl ApiClient {
             Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
         };
         exchange.await.map_err(|error: HttpError| {
-            Failure::new(format!("the Kubernetes API at {} is unreachable", self.url))
+            CommandError::new(format!("the Kubernetes API at {} is unreachable", self.url))
                 .because(error.to_string())
         })
     }
@@ -204,20 +207,20 @@ fn successful(
     kind: ObjectKind,
     name: &str,
     (status, body): (StatusCode, Value),
-) -> Result<Value, Failure> {
+) -> Result<Value, CommandError> {
     if status.is_success() {
         return Ok(body);
     }
     let reason = body["message"].as_str().unwrap_or("without a reason");
-    Err(Failure::refused(format!("cannot {verb} {kind:?} {name}"))
+    Err(CommandError::refused(format!("cannot {verb} {kind:?} {name}"))
         .because(format!("the Kubernetes API answered {status}: {reason}")))
 }
 
 /// The API server's address, as each container finds it in its environment.
-fn address_in_pod() -> Result<String, Failure> {
+fn address_in_pod() -> Result<String, CommandError> {
     let variable = |name: &str| {
         std::env::var(name).map_err(|_| {
-            Failure::usage(format!("{name} is not set: this is not a pod of Kubernetes")).hint(
+            CommandError::usage(format!("{name} is not set: this is not a pod of Kubernetes")).hint(
                 "Name the API with --api, for example http://127.0.0.1:8001 of `kubectl proxy`.",
             )
         })
@@ -227,9 +230,9 @@ fn address_in_pod() -> Result<String, Failure> {
     Ok(format!("https://{host}:{port}"))
 }
 
-fn read_trimmed(path: &Path) -> Result<String, Failure> {
+fn read_trimmed(path: &Path) -> Result<String, CommandError> {
     std::fs::read_to_string(path).map(|text| text.trim().to_owned()).map_err(|error| {
-        Failure::new(format!("cannot read {}", path.display())).because(error.to_string())
+        CommandError::new(format!("cannot read {}", path.display())).because(error.to_string())
     })
 }
 

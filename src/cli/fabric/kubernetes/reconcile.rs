@@ -14,6 +14,7 @@ use outrider_process::identity::Identity;
 use outrider_process::io::fs;
 use outrider_process::runtime::signals;
 use outrider_proto::rpc::{ChangeLayoutRequest, LayoutAction};
+use outrider_terminal::{CommandError, CommandResult};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -22,8 +23,6 @@ use super::FabricSecrets;
 use super::api::{ApiClient, ObjectKind};
 use super::scaling::{PodCounts, ScalingStep, coordinator_step, storage_step};
 use super::stateful_set::{JOINED, REFUSED, SCALE_TO, STATUS, StatefulSet};
-use crate::cli::Done;
-use crate::report::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Secrets are also checked whenever the number of storage pods changes.
@@ -60,14 +59,14 @@ pub(crate) struct ReconcileArgs {
     secrets: FabricSecrets,
 }
 
-pub(crate) async fn run(args: ReconcileArgs) -> Done {
+pub(crate) async fn run(args: ReconcileArgs) -> CommandResult {
     let api = args.secrets.api.connect()?;
     let mut reconciler =
         Reconciler { args, api, session: None, secrets_checked: None, logged: BTreeMap::new() };
     let rounds = async {
         loop {
             let round = tokio::time::timeout(ROUND_TIMEOUT, Box::pin(reconciler.round())).await;
-            let result = round.unwrap_or_else(|_| Err(Failure::new("a round timed out")));
+            let result = round.unwrap_or_else(|_| Err(CommandError::new("a round timed out")));
             reconciler.log("reconciler", result.err().map(|error| error.sentence()));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -101,7 +100,7 @@ struct SetUpdate {
 }
 
 impl Reconciler {
-    async fn round(&mut self) -> Result<(), Failure> {
+    async fn round(&mut self) -> Result<(), CommandError> {
         let coordinators = StatefulSet::get(&self.api, &self.args.coordinator_set).await?;
         let Some(storage) = StatefulSet::get(&self.api, &self.args.storage_set).await? else {
             return Ok(());
@@ -131,7 +130,7 @@ impl Reconciler {
         &self,
         storage: &StatefulSet,
         coordinators: Option<&StatefulSet>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         if self.args.external_secrets {
             return Ok(());
         }
@@ -156,10 +155,10 @@ impl Reconciler {
         secrets.refresh(&self.api, &dir, &registered).await
     }
 
-    async fn open_session(&self) -> Result<(Operator, TempDir), Failure> {
+    async fn open_session(&self) -> Result<(Operator, TempDir), CommandError> {
         let name = &self.args.identity_secret;
         let files = self.api.secret(name).await?.ok_or_else(|| {
-            Failure::new(format!(
+            CommandError::new(format!(
                 "Secret {name} is missing, so no pod is added or removed: create it from an operator's identity folder"
             ))
         })?;
@@ -171,7 +170,7 @@ impl Reconciler {
         Ok((Operator::new(self.args.peers.clone(), identity, LEADER_TIMEOUT), dir))
     }
 
-    async fn step(&self, set: &StatefulSet) -> Result<SetUpdate, Failure> {
+    async fn step(&self, set: &StatefulSet) -> Result<SetUpdate, CommandError> {
         let (operator, _) = self.session.as_ref().expect("a round opens the session first");
         let scale_to = match set.annotation(SCALE_TO).map(str::parse::<usize>) {
             None => None,
@@ -196,7 +195,7 @@ impl Reconciler {
         operator: &Operator,
         set: &StatefulSet,
         pods: PodCounts,
-    ) -> Result<SetUpdate, Failure> {
+    ) -> Result<SetUpdate, CommandError> {
         let step = storage_step(&set.name, pods, &operator.show_layout().await?);
         let (action, ordinal, joined) = match step {
             ScalingStep::Join(ordinal) => (LayoutAction::Keep, ordinal, ordinal + 1),
@@ -217,7 +216,7 @@ impl Reconciler {
         operator: &Operator,
         set: &StatefulSet,
         pods: PodCounts,
-    ) -> Result<SetUpdate, Failure> {
+    ) -> Result<SetUpdate, CommandError> {
         // The fabric cannot be asked: these pods may have been its quorum.
         if let Some(joined) = pods.joined.filter(|joined| *joined > pods.replicas) {
             return Ok(outcome(set, ScalingStep::Restore(joined)));
@@ -262,7 +261,11 @@ impl Reconciler {
         Ok(SetUpdate { joined: joined.or(update.joined), ..update })
     }
 
-    async fn record(&mut self, set: &StatefulSet, mut update: SetUpdate) -> Result<(), Failure> {
+    async fn record(
+        &mut self,
+        set: &StatefulSet,
+        mut update: SetUpdate,
+    ) -> Result<(), CommandError> {
         if !set.is_ready()
             && !update.status.starts_with(REFUSED)
             && let Some(reason) = set.unschedulable(&self.api).await?

@@ -12,12 +12,12 @@ use outrider_proto::role::Role;
 use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, KIT_FILE};
 use outrider_setup::member::MemberSpec;
+use outrider_terminal::CommandError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::api::ApiClient;
 use super::{CERTIFICATE_VALIDITY, FabricSecrets, SecretContent};
-use crate::report::Failure;
 
 const CERTIFICATE: &str = "cert.pem";
 const OPERATOR_CONFIG: &str = "operator.toml";
@@ -30,7 +30,7 @@ impl FabricSecrets {
         api: &ApiClient,
         dir: &Path,
         registered: &[rpc::StorageNode],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         if !dir.join("ca").join("ca.key").exists() {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl FabricSecrets {
         let update = async |secret: &str, file: &str, bytes: &[u8]| {
             api.set_file(secret, file, bytes).await?;
             eprintln!("updated {file} in Secret {secret}");
-            Ok::<_, Failure>(())
+            Ok::<_, CommandError>(())
         };
         let address = |pod: &MemberSpec| match (&pod.host, pod.port) {
             (Some(_), Some(port)) => Some(pod.address(port)),

@@ -5,13 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_terminal::{CommandError, CommandResult, output};
 use serde_json::json;
 
 use super::api::{ApiClient, ApiOptions, ObjectKind};
 use super::stateful_set::{REFUSED, SCALE_TO, STATUS, StatefulSet};
-use crate::cli::Done;
-use crate::output;
-use crate::report::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,7 +27,7 @@ fn parse_target(text: &str) -> Result<(String, usize), String> {
     target.ok_or_else(|| "expected NAME=N, for example fab-outrider-storage=3".to_owned())
 }
 
-pub(crate) async fn run(args: ScaleInArgs, json: bool) -> Done {
+pub(crate) async fn run(args: ScaleInArgs, json: bool) -> CommandResult {
     let api = args.api.connect()?;
     for (name, target) in &args.targets {
         scale_in(&api, name, *target).await?;
@@ -40,14 +38,14 @@ pub(crate) async fn run(args: ScaleInArgs, json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn scale_in(api: &ApiClient, name: &str, target: usize) -> Result<(), Failure> {
+async fn scale_in(api: &ApiClient, name: &str, target: usize) -> Result<(), CommandError> {
     let request = async |target: Option<String>| {
         let patch = json!({ "metadata": { "annotations": { SCALE_TO: target, STATUS: null } } });
         api.patch(ObjectKind::StatefulSet, name, &patch).await
     };
     let too_large = async || {
         let set = StatefulSet::get(api, name).await?;
-        Ok::<_, Failure>(set.filter(|set| set.replicas() > target))
+        Ok::<_, CommandError>(set.filter(|set| set.replicas() > target))
     };
     if too_large().await?.is_none() {
         return Ok(());
@@ -58,10 +56,12 @@ async fn scale_in(api: &ApiClient, name: &str, target: usize) -> Result<(), Fail
         let status = set.annotation(STATUS).unwrap_or("waiting for the reconciler");
         if let Some(reason) = status.strip_prefix(REFUSED) {
             request(None).await?;
-            return Err(Failure::refused(format!("{name} keeps its pods")).because(reason));
+            return Err(CommandError::refused(format!("{name} keeps its pods")).because(reason));
         }
         if set.annotation(SCALE_TO).is_none() {
-            return Err(Failure::new(format!("{name} keeps its pods: the request was withdrawn")));
+            return Err(CommandError::new(format!(
+                "{name} keeps its pods: the request was withdrawn"
+            )));
         }
         if status != shown {
             eprintln!("{name}: {status}");

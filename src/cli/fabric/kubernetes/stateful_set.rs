@@ -1,10 +1,10 @@
 //! A StatefulSet of the chart. Its annotations hold the reconciler's requests and state.
 
 use jiff::Timestamp;
+use outrider_terminal::CommandError;
 use serde_json::{Value, json};
 
 use super::api::{ApiClient, FIELD_MANAGER, ObjectKind};
-use crate::report::Failure;
 
 /// A request for fewer pods. The reconciler removes it when it has lowered `spec.replicas`.
 pub(super) const SCALE_TO: &str = "outrider.io/scale-to";
@@ -22,7 +22,7 @@ pub(super) struct StatefulSet {
 }
 
 impl StatefulSet {
-    pub(super) async fn get(api: &ApiClient, name: &str) -> Result<Option<Self>, Failure> {
+    pub(super) async fn get(api: &ApiClient, name: &str) -> Result<Option<Self>, CommandError> {
         let object = api.get(ObjectKind::StatefulSet, name).await?;
         Ok(object.map(|object| Self { name: name.to_owned(), object }))
     }
@@ -54,7 +54,7 @@ impl StatefulSet {
         api: &ApiClient,
         replicas: Option<usize>,
         annotations: Value,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let metadata = &self.object["metadata"];
         let mut entries = annotations.as_object().into_iter().flatten();
         let annotated = entries.all(|(key, value)| metadata["annotations"][key] == *value);
@@ -81,7 +81,10 @@ impl StatefulSet {
     }
 
     /// Why the scheduler finds no node for one of the pods.
-    pub(super) async fn unschedulable(&self, api: &ApiClient) -> Result<Option<String>, Failure> {
+    pub(super) async fn unschedulable(
+        &self,
+        api: &ApiClient,
+    ) -> Result<Option<String>, CommandError> {
         for ordinal in 0..self.replicas() {
             let name = format!("{}-{ordinal}", self.name);
             let pod = api.get(ObjectKind::Pod, &name).await?.unwrap_or_default();
