@@ -2,10 +2,10 @@
 
 mod create;
 mod export;
+mod file;
 pub(super) mod guest;
 mod info;
 mod map;
-mod opened;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -98,7 +98,7 @@ fn child(args: &Args, parent: &Path, format: DiskFormat) -> Result<DiskWriter, C
         return Err(CommandError::usage("a differencing disk has the sectors of its parent")
             .hint("Leave out --sector and --physical-sector."));
     }
-    let opened = super::opened::Opened::open(parent)?;
+    let opened = super::file::DiskFile::open(parent)?;
     let of_parent = opened.disk().info().format;
     if of_parent != format {
         return Err(CommandError::refused(format!(

@@ -11,7 +11,7 @@ use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::opened::Opened;
+use super::file::DiskFile;
 use crate::cli::unfinished::Unfinished;
 
 #[derive(Debug, clap::Args)]
@@ -36,7 +36,7 @@ struct ExportedDisk<'a> {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { file, out, force } = args;
-    let opened = Opened::open(&file)?;
+    let opened = DiskFile::open(&file)?;
     check_target(&opened, &file, &out, force)?;
     let mut notes = opened.print_notes();
     let sector = opened.disk().info().logical_sector;
@@ -98,7 +98,12 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
 
 /// Refuses a target that exists. Even with `--force` it refuses a folder, and a file that belongs
 /// to the disk itself.
-fn check_target(opened: &Opened, file: &Path, out: &Path, force: bool) -> Result<(), CommandError> {
+fn check_target(
+    opened: &DiskFile,
+    file: &Path,
+    out: &Path,
+    force: bool,
+) -> Result<(), CommandError> {
     let folder = match out.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),

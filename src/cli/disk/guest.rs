@@ -1,5 +1,6 @@
 //! `outrider disk ls` and `outrider disk cat`: read the guest's files on a disk.
 
+mod json;
 pub(in crate::cli) mod shown;
 
 use std::ffi::OsStr;
@@ -15,13 +16,15 @@ use outrider_disk::guest::{
 };
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
-use serde_json::{Value, json};
 
+use self::json::{
+    CatOutput, DirectoryOutput, FileOutput, FileSystemOutput, VolumeOutput, VolumesOutput,
+};
 use self::shown::{entry_json, row, stat_json};
-use super::opened::Opened;
+use super::file::DiskFile;
 
 /// Bytes copied per step.
-const STEP: usize = 1 << 20;
+const COPY_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Which {
@@ -31,7 +34,7 @@ pub(in crate::cli) struct Which {
 }
 
 /// An open file system and the disk and volume that it is on.
-struct Open {
+struct OpenVolume {
     volume: Volume,
     fs: Box<dyn FileSystem>,
 }
@@ -101,7 +104,7 @@ pub(super) fn cat(
         return Err(failure);
     }
     if json {
-        output::json(&json!({ "ok": true, "out": path, "size_bytes": stat.size }));
+        output::result(true, &CatOutput { out: path, size_bytes: stat.size });
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -112,7 +115,7 @@ fn copy(
     size: u64,
     mut out: impl Write,
 ) -> Result<(), CommandError> {
-    let mut buf = vec![0; STEP];
+    let mut buf = vec![0; COPY_BUFFER_BYTES];
     let mut done = 0;
     while done < size {
         let read = fs.read(id, done, &mut buf)?;
@@ -132,7 +135,7 @@ fn copy(
 }
 
 fn open(file: &Path) -> Result<GuestDisk, CommandError> {
-    let opened = Opened::open(file)?;
+    let opened = DiskFile::open(file)?;
     opened.print_notes();
     let disk = GuestDisk::open(opened.into_disk(), Limits::default())?;
     disk.doubts.iter().for_each(|doubt| eprintln!("note: {doubt}"));
@@ -143,7 +146,7 @@ fn is_readable(volume: &Volume) -> bool {
     matches!(volume.content, Content::FileSystem(_))
 }
 
-fn choose(disk: &GuestDisk, which: &Which) -> Result<Open, CommandError> {
+fn choose(disk: &GuestDisk, which: &Which) -> Result<OpenVolume, CommandError> {
     let volume = match which.volume {
         Some(number) => disk.volume(number)?,
         None => {
@@ -164,7 +167,7 @@ fn choose(disk: &GuestDisk, which: &Which) -> Result<Open, CommandError> {
             }
         }
     };
-    Ok(Open { volume: volume.clone(), fs: disk.file_system(volume)? })
+    Ok(OpenVolume { volume: volume.clone(), fs: disk.file_system(volume)? })
 }
 
 fn nothing_readable(disk: &GuestDisk) -> CommandError {
@@ -181,24 +184,24 @@ fn nothing_readable(disk: &GuestDisk) -> CommandError {
 }
 
 /// Warns where the guest's own driver might show something different.
-fn warn(open: &Open) {
+fn warn(open: &OpenVolume) {
     match open.fs.doubt() {
         Ok(None) => {}
         Ok(Some(doubt)) => {
             eprintln!("note: {doubt}; what is shown may be older than what the guest sees");
         }
-        Err(e) => eprintln!("note: cannot determine whether the file system is at rest: {e}"),
+        Err(e) => eprintln!("note: cannot determine whether the file system is clean: {e}"),
     }
 }
 
 /// A volume, its file system, and a description.
-type Described<'a> = (&'a Volume, Option<Box<dyn FileSystem>>, String);
+type DescribedVolume<'a> = (&'a Volume, Option<Box<dyn FileSystem>>, String);
 
 fn volumes(disk: &GuestDisk, json: bool) -> CommandResult {
     if disk.volumes.is_empty() {
         return Err(nothing_readable(disk));
     }
-    let described: Vec<Described<'_>> = disk
+    let described: Vec<DescribedVolume<'_>> = disk
         .volumes
         .iter()
         .map(|v| {
@@ -220,11 +223,9 @@ fn volumes(disk: &GuestDisk, json: bool) -> CommandResult {
         TableKind::None => "none",
     };
     if json {
-        let volumes: Vec<Value> =
-            described.iter().map(|(v, fs, text)| volume_json(v, fs.as_deref(), text)).collect();
-        output::json(
-            &json!({ "ok": true, "table": table, "doubts": disk.doubts, "volumes": volumes }),
-        );
+        let volumes = described.iter().map(|(v, fs, text)| volume_output(v, fs.as_deref(), text));
+        let doubts = disk.doubts.clone();
+        output::result(true, &VolumesOutput { table, doubts, volumes: volumes.collect() });
         return Ok(ExitCode::SUCCESS);
     }
     let rows = described.iter().map(|(v, fs, text)| {
@@ -242,29 +243,41 @@ fn volumes(disk: &GuestDisk, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn volume_json(v: &Volume, fs: Option<&dyn FileSystem>, text: &str) -> Value {
+fn volume_output(volume: &Volume, fs: Option<&dyn FileSystem>, content: &str) -> VolumeOutput {
     let file_system = fs.map(|fs| {
         let facts = fs.facts();
-        json!({
-            "kind": facts.kind.to_string(), "label": facts.label.to_string(), "size_bytes": facts.size,
-            "cluster_bytes": facts.cluster, "id": facts.id, "doubt": fs.doubt().unwrap_or_else(|e| Some(e.to_string())),
-        })
+        FileSystemOutput {
+            kind: facts.kind.to_string(),
+            label: facts.label.to_string(),
+            size_bytes: facts.size,
+            cluster_bytes: facts.cluster,
+            id: facts.id.clone(),
+            doubt: fs.doubt().unwrap_or_else(|e| Some(e.to_string())),
+        }
     });
-    json!({
-        "volume": v.number, "offset_bytes": v.range.start, "size_bytes": v.range.len,
-        "type": v.partition.map(partition::type_name), "name": v.name, "content": text, "file_system": file_system,
-    })
+    VolumeOutput {
+        volume: volume.number,
+        offset_bytes: volume.range.start,
+        size_bytes: volume.range.len,
+        r#type: volume.partition.map(partition::type_name),
+        name: volume.name.clone(),
+        content: content.to_owned(),
+        file_system,
+    }
 }
 
-fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> CommandResult {
+fn directory(open: &OpenVolume, at: &OsStr, id: FileId, json: bool) -> CommandResult {
     let mut found: Vec<(Entry, Result<Stat, GuestError>)> = Vec::new();
     for entry in path::sorted(&*open.fs, id)? {
         let stat = open.fs.stat(entry.id);
         found.push((entry, stat));
     }
     if json {
-        let head =
-            json!({ "ok": true, "volume": open.volume.number, "path": at.to_string_lossy() });
+        let head = DirectoryOutput {
+            ok: true,
+            volume: open.volume.number,
+            path: at.to_string_lossy().into_owned(),
+        };
         output::json_with_list(&head, "entries", found.iter().map(|(e, s)| entry_json(e, s)));
         return Ok(ExitCode::SUCCESS);
     }
@@ -278,18 +291,14 @@ fn directory(open: &Open, at: &OsStr, id: FileId, json: bool) -> CommandResult {
 }
 
 /// Shows one file: its properties, and where its content is on the disk.
-fn one(open: &Open, at: &OsStr, id: FileId, stat: &Stat, json: bool) -> CommandResult {
+fn one(open: &OpenVolume, at: &OsStr, id: FileId, stat: &Stat, json: bool) -> CommandResult {
     let extents = open.fs.extents(id);
     if json {
-        let mut value = json!(stat_json(stat));
-        value["ok"] = json!(true);
-        value["volume"] = json!(open.volume.number);
-        value["path"] = json!(at.to_string_lossy());
-        value["extents"] = match &extents {
-            Ok(e) => e.iter().map(|e| json!([e.file_offset, e.disk.start, e.disk.len])).collect(),
-            Err(_) => Value::Null,
-        };
-        output::json(&value);
+        let extents = extents
+            .ok()
+            .map(|all| all.iter().map(|e| [e.file_offset, e.disk.start, e.disk.len]).collect());
+        let (volume, path) = (open.volume.number, at.to_string_lossy().into_owned());
+        output::result(true, &FileOutput { properties: stat_json(stat), volume, path, extents });
         return Ok(ExitCode::SUCCESS);
     }
     let headers = ["kind", "size", "modified", "name"];

@@ -8,7 +8,7 @@ use outrider_terminal::CommandResult;
 use outrider_terminal::output::{self, bytes};
 use serde::Serialize;
 
-use super::opened::Opened;
+use super::file::DiskFile;
 
 #[derive(Serialize)]
 struct DiskOutput<'a> {
@@ -37,7 +37,7 @@ struct LayerOutput<'a> {
 }
 
 pub(super) fn run(file: &Path, json: bool) -> CommandResult {
-    let opened = Opened::open(file)?;
+    let opened = DiskFile::open(file)?;
     let info = opened.disk().info();
     let allocated = allocated(&opened)?;
     let (mut layers, mut notes, mut dirty) = (Vec::<LayerOutput<'_>>::new(), Vec::new(), false);
@@ -87,7 +87,7 @@ pub(super) fn run(file: &Path, json: bool) -> CommandResult {
 }
 
 /// Bytes that the disk stores. They are counted, because maps of fragmented disks are rounded.
-fn allocated(opened: &Opened) -> Result<u64, outrider_disk::DiskError> {
+fn allocated(opened: &DiskFile) -> Result<u64, outrider_disk::DiskError> {
     let Some(chain) = opened.chain() else { return Ok(opened.disk().allocated()?.total_len()) };
     let mut bytes = 0;
     chain.origins(&mut |range| {

@@ -9,10 +9,10 @@ use outrider_disk::{DiskError, Origin};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
-use super::opened::Opened;
+use super::file::DiskFile;
 
 pub(super) fn run(file: &Path, json: bool) -> CommandResult {
-    let opened = Opened::open(file)?;
+    let opened = DiskFile::open(file)?;
     opened.print_notes();
     let mut out = BufWriter::new(io::stdout().lock());
     let printed = if json { print_json(&opened, &mut out) } else { print(&opened, &mut out) };
@@ -39,7 +39,7 @@ impl From<io::Error> for MapError {
     }
 }
 
-fn print(opened: &Opened, out: &mut impl Write) -> Result<(), MapError> {
+fn print(opened: &DiskFile, out: &mut impl Write) -> Result<(), MapError> {
     let files = files(opened);
     for (layer, file) in files.iter().enumerate() {
         writeln!(out, "layer {layer:<4} {file}")?;
@@ -69,7 +69,7 @@ struct MapRange {
     file_offset: u64,
 }
 
-fn print_json(opened: &Opened, out: &mut impl Write) -> Result<(), MapError> {
+fn print_json(opened: &DiskFile, out: &mut impl Write) -> Result<(), MapError> {
     let info = opened.disk().info();
     let head = MapHeader { ok: true, size_bytes: info.size, layers: files(opened) };
     let head = serde_json::to_string(&head).map_err(io::Error::from)?;
@@ -91,13 +91,13 @@ fn print_json(opened: &Opened, out: &mut impl Write) -> Result<(), MapError> {
     Ok(writeln!(out, "]}}")?)
 }
 
-fn files(opened: &Opened) -> Vec<String> {
+fn files(opened: &DiskFile) -> Vec<String> {
     let files = opened.chain().map(outrider_disk::DiskChain::files).unwrap_or_default();
     files.iter().map(|file| file.display().to_string()).collect()
 }
 
 fn for_origins(
-    opened: &Opened,
+    opened: &DiskFile,
     found: &mut dyn FnMut(Origin) -> Result<(), MapError>,
 ) -> Result<(), MapError> {
     let Some(chain) = opened.chain() else {

@@ -47,6 +47,10 @@ pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
         async move { (node, at, prober.try_path(node, at).await) }
     });
     let tried = join_all(tries).await;
+    if tried.is_empty() {
+        return Err(CommandError::new("no storage node has joined yet")
+            .hint("Start them; `outrider status` shows them."));
+    }
     let failed = tried.iter().filter(|(_, _, path)| path.is_err()).count();
     if json {
         let list: Vec<_> = tried
@@ -63,7 +67,7 @@ pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
                 }
             })
             .collect();
-        output::result(failed == 0 && !tried.is_empty(), &ProbeOutput { paths: list });
+        output::result(failed == 0, &ProbeOutput { paths: list });
     } else {
         let rows = tried.iter().map(|(node, at, path)| {
             let rtt = path
@@ -74,10 +78,6 @@ pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
         });
         let headers = ["storage", "address", "round trip", "packet", "found"];
         println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3]));
-    }
-    if tried.is_empty() {
-        return Err(CommandError::new("no storage node has joined yet")
-            .hint("Start them; `outrider status` shows them."));
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -8,12 +8,12 @@ use outrider_proto::error_code;
 use outrider_terminal::CommandError;
 
 /// An open disk; raw ones have no chain.
-pub(super) enum Opened {
+pub(super) enum DiskFile {
     Raw(RawDisk),
     Chain(Box<DiskChain>),
 }
 
-impl Opened {
+impl DiskFile {
     /// Opens a disk with its parents, read-only.
     pub(super) fn open(file: &Path) -> Result<Self, CommandError> {
         refuse_what_is_no_file(file)?;
