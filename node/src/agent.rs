@@ -51,9 +51,9 @@ use crate::metrics::NodeMetrics;
 use crate::pipeline::Pool;
 
 /// How long running jobs may take to close their files when the process shuts down.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 /// How long a hypervisor may take to list the backup artifacts.
-const LOOK: Duration = Duration::from_secs(60);
+const ORPHAN_SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// State that all parts of the agent share.
 pub(crate) struct Agent {
@@ -71,7 +71,7 @@ pub(crate) struct Agent {
     pub(crate) metrics: NodeMetrics,
     pub(crate) network: Network,
     pub(crate) boot_id: u64,
-    pub(crate) commands: Arc<hooks::Table>,
+    pub(crate) commands: Arc<hooks::HookTable>,
     /// Coordinators of an older generation (from before a recovery) are ignored.
     pub(crate) generation: Generation,
 }
@@ -105,7 +105,7 @@ pub async fn run(
     if let Some(path) = &config.status_file {
         let (path, name) = (path.clone(), config.name.clone());
         let (seen, token) = (ready_now.clone(), tasks.token());
-        tasks.spawn("status", status::keep(path, name, seen, metrics.clone(), token));
+        tasks.spawn("status", status::maintain(path, name, seen, metrics.clone(), token));
     }
     let mut bound = Bound::default();
     if let Some(address) = config.observability {
@@ -153,7 +153,7 @@ pub async fn run(
         config,
     });
     // Before the first connection, if the hypervisor already answers.
-    watcher::keep_off_cluster_networks(&agent).await;
+    watcher::exclude_cluster_networks(&agent).await;
     // The caller may have dropped the receiver: it does not need the address.
     let _ = ready.send(bound);
     let served = tokio::select! {
@@ -161,7 +161,7 @@ pub async fn run(
         () = token.cancelled() => Ok(()),
     };
     readiness.send_replace(Readiness::NotReady("ending".into()));
-    let report = tasks.shutdown(GRACE).await;
+    let report = tasks.shutdown(SHUTDOWN_GRACE).await;
     if !report.is_clean() {
         tracing::warn!(%report, "tasks were still running when the agent stopped");
     }
@@ -179,11 +179,11 @@ pub async fn look(config: &Config, backends: &dyn Backends) -> Result<Vec<VmArti
         let hypervisor = backends.connect(config, fabric, &tasks).await?;
         hypervisor.artifacts().await.map_err(|e| NodeError::Leftovers(e.to_string()))
     };
-    let found = match tokio::time::timeout(LOOK, looked).await {
+    let found = match tokio::time::timeout(ORPHAN_SCAN_TIMEOUT, looked).await {
         Ok(found) => found,
         Err(_) => Err(NodeError::Leftovers("it did not answer within a minute".into())),
     };
-    tasks.shutdown(GRACE).await;
+    tasks.shutdown(SHUTDOWN_GRACE).await;
     found
 }
 

@@ -62,18 +62,18 @@ pub(crate) use hooks::after_cancelling;
 
 use outrider_hypervisor::{Checkpoint, HypervisorError};
 
-use self::cleanup::Recorded;
-use crate::job::{JobContext, JobError, Outcome};
+use self::cleanup::OnMissingCheckpoint;
+use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::Stats;
-use crate::pipeline::journal::Adopted;
 use crate::pipeline::journal::Journal;
+use crate::pipeline::journal::JournalledCheckpoint;
 
 /// How many checkpoints may be lost during an attempt before it gives up.
-const STARTS: u32 = 3;
+const MAX_RESTARTS: u32 = 3;
 
 /// State that all phases of an attempt share.
 #[derive(Clone, Copy)]
-struct Attempt<'a> {
+struct BackupAttempt<'a> {
     context: &'a JobContext,
     message: &'a rpc::JobLease,
     vm: &'a VmKey,
@@ -83,31 +83,31 @@ struct Attempt<'a> {
     ends: Option<Instant>,
 }
 
-impl Attempt<'_> {
+impl BackupAttempt<'_> {
     /// Returns when the backup window has closed.
-    async fn hours_over(&self) -> JobError {
+    async fn window_closed(&self) -> JobError {
         match self.ends {
             Some(at) => tokio::time::sleep_until(at).await,
             None => std::future::pending().await,
         }
         self.context.phase("stopping: the backup window has closed");
-        JobError::HoursOver { vm: self.message.vm_name.clone() }
+        JobError::WindowClosed { vm: self.message.vm_name.clone() }
     }
 }
 
 /// A checkpoint to read from, with the duty that covers it.
-struct Open {
+struct OpenCheckpoint {
     checkpoint: Checkpoint,
     duty: rpc::Duty,
-    origin: Origin,
+    origin: CheckpointOrigin,
 }
 
 /// The origin of a checkpoint.
-enum Origin {
+enum CheckpointOrigin {
     /// Made by this attempt, with the data that it reuses from a lost checkpoint.
-    Made(checkpoint::How, Option<Box<reuse_after_loss::Reusable>>),
+    Made(checkpoint::CheckpointDetails, Option<Box<reuse_after_loss::ReusableData>>),
     /// Made by an earlier attempt, with the journal's record of its progress.
-    Adopted(Box<Adopted>),
+    Adopted(Box<JournalledCheckpoint>),
 }
 
 pub(crate) async fn run(
@@ -116,23 +116,23 @@ pub(crate) async fn run(
     vm: VmKey,
     work: &rpc::BackupWork,
     stats: &Arc<Stats>,
-) -> Outcome {
+) -> JobOutcome {
     let mut warnings = Vec::new();
     let ends = message.stop_after_ms.and_then(|left| {
         // An end that the clock cannot express is never reached.
         Instant::now().checked_add(Duration::from_millis(left))
     });
-    let attempt = Attempt { context, message, vm: &vm, work, stats, ends };
+    let attempt = BackupAttempt { context, message, vm: &vm, work, stats, ends };
     let result = steps(attempt, &mut warnings).await;
     let mut outcome = match result {
-        Ok(host_clean) => Outcome {
+        Ok(host_clean) => JobOutcome {
             data_safe: true,
             host_clean: host_clean.is_none(),
             error: host_clean,
             warnings,
-            ..Outcome::default()
+            ..JobOutcome::default()
         },
-        Err(error) if error.is_superseded() => Outcome::failed(error, false),
+        Err(error) if error.is_superseded() => JobOutcome::failed(error, false),
         Err(error) => {
             // The data is not safe, but the host can still be cleaned up.
             context.sources.close().await;
@@ -143,7 +143,7 @@ pub(crate) async fn run(
                     false
                 }
             };
-            Outcome { warnings, ..Outcome::failed(error, host_clean) }
+            JobOutcome { warnings, ..JobOutcome::failed(error, host_clean) }
         }
     };
     hooks::after(context, message, &vm, work, &mut outcome).await;
@@ -158,7 +158,7 @@ async fn abandon(
 ) -> Result<(), JobError> {
     let known = ask(context, message).await?;
     let bound = known.binding.as_ref();
-    cleanup::clear(context, vm.guid, &known.duties, bound, Recorded::End, None).await
+    cleanup::clear(context, vm.guid, &known.duties, bound, OnMissingCheckpoint::End, None).await
 }
 
 async fn ask(context: &JobContext, message: &rpc::JobLease) -> Result<rpc::AskReply, JobError> {
@@ -170,10 +170,10 @@ async fn ask(context: &JobContext, message: &rpc::JobLease) -> Result<rpc::AskRe
 /// Runs all phases. `Ok(None)`: both results are good; `Ok(Some(why))`: the data is safe, but the
 /// host is not clean.
 async fn steps(
-    attempt: Attempt<'_>,
+    attempt: BackupAttempt<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<JobError>, JobError> {
-    let Attempt { context, message, vm, work, .. } = attempt;
+    let BackupAttempt { context, message, vm, work, .. } = attempt;
     let mut lost = 0;
     loop {
         let known = ask(context, message).await?;
@@ -183,26 +183,33 @@ async fn steps(
             let untracked = untracked_now(context, vm, work).await;
             let handed = handover::resume(context, vm, &known, &journal, untracked).await;
             match handed_over(context, vm, handed).await? {
-                Handed::Again => continue,
-                Handed::Ended(why) => return Ok(why),
+                HandOverResult::Again => continue,
+                HandOverResult::Ended(why) => return Ok(why),
             }
         }
         // If the VM moved, this lease ends soon. A VM that is still missing after this wait has
         // moved.
-        checkpoint::until_here(context, vm.guid).await?;
+        checkpoint::wait_for_vm(context, vm.guid).await?;
         let open = match adoptable(context, vm, &known, &journal).await? {
             Some(open) => open,
             None => {
                 let bound = known.binding.as_ref();
                 let reusable = reuse_after_loss::find(context, vm.guid, &journal).await?;
-                let spare = reusable.as_ref().map(reuse_after_loss::Reusable::point);
-                cleanup::clear(context, vm.guid, &known.duties, bound, Recorded::Keep, spare)
-                    .await?;
+                let spare = reusable.as_ref().map(reuse_after_loss::ReusableData::point);
+                cleanup::clear(
+                    context,
+                    vm.guid,
+                    &known.duties,
+                    bound,
+                    OnMissingCheckpoint::Keep,
+                    spare,
+                )
+                .await?;
                 // A checkpoint grows while data waits, so none is made during a pause. Much may have
                 // changed by its end.
                 let resumed = tokio::select! {
                     biased;
-                    over = attempt.hours_over() => return Err(over),
+                    over = attempt.window_closed() => return Err(over),
                     resumed = context.store.resumed() => resumed,
                 };
                 if resumed {
@@ -212,10 +219,10 @@ async fn steps(
                 hooks::before(context, message, vm, work, warnings).await?;
                 let made = checkpoint::make(context, message, vm, work, late).await?;
                 warnings.extend(made.warnings.iter().cloned());
-                Open {
+                OpenCheckpoint {
                     checkpoint: made.checkpoint,
                     duty: made.duty,
-                    origin: Origin::Made(made.how, reusable.map(Box::new)),
+                    origin: CheckpointOrigin::Made(made.how, reusable.map(Box::new)),
                 }
             }
         };
@@ -223,7 +230,7 @@ async fn steps(
         // What was sent stays in storage, because the job is not over.
         let read = tokio::select! {
             biased;
-            over = attempt.hours_over() => return Err(over),
+            over = attempt.window_closed() => return Err(over),
             read = capture::run(attempt, &open, binding.as_ref(), &journal, warnings) => read,
         };
         match read {
@@ -242,7 +249,7 @@ async fn steps(
                     untracked_now(context, vm, work).await,
                 )
                 .await;
-                if let Handed::Ended(why) = handed_over(context, vm, handed).await? {
+                if let HandOverResult::Ended(why) = handed_over(context, vm, handed).await? {
                     return Ok(why);
                 }
             }
@@ -250,12 +257,12 @@ async fn steps(
             Err(e) => {
                 let ended = match gone(context, vm, &open.checkpoint).await {
                     None => return Err(e),
-                    Some(Gone::Checkpoint) => false,
-                    Some(Gone::Vm) => true,
+                    Some(LostSource::Checkpoint) => false,
+                    Some(LostSource::Vm) => true,
                 };
                 lost += 1;
                 tracing::warn!(error = %e, ended, "the checkpoint disappeared; starting over");
-                if lost >= STARTS {
+                if lost >= MAX_RESTARTS {
                     return Err(JobError::CheckpointGone { name: open.checkpoint.name.clone() });
                 }
                 let name = &message.vm_name;
@@ -267,7 +274,7 @@ async fn steps(
                 }
                 // The checkpoint may have disappeared together with its VM. If the VM moved, this
                 // lease ends soon.
-                match checkpoint::until_here(context, vm.guid).await {
+                match checkpoint::wait_for_vm(context, vm.guid).await {
                     Ok(()) if ended => warnings.push(format!(
                         "VM {name:?} ended while it was read (shut down, killed, or its host's power): the run waited until it was \
                          here again and resumed, reusing the data that change tracking reports as unchanged"
@@ -284,7 +291,7 @@ async fn steps(
 }
 
 /// The result of a hand-over.
-enum Handed {
+enum HandOverResult {
     /// The VM was away and is on this host again: repeat the hand-over.
     Again,
     /// `None`: the host is clean.
@@ -297,17 +304,17 @@ async fn handed_over(
     context: &JobContext,
     vm: &VmKey,
     handed: Result<(), JobError>,
-) -> Result<Handed, JobError> {
+) -> Result<HandOverResult, JobError> {
     match handed {
         Err(JobError::Hypervisor(HypervisorError::NoSuchVm { .. })) => {
             tracing::info!("the VM left this host during the hand-over");
-            match checkpoint::until_here(context, vm.guid).await {
-                Ok(()) => Ok(Handed::Again),
+            match checkpoint::wait_for_vm(context, vm.guid).await {
+                Ok(()) => Ok(HandOverResult::Again),
                 Err(e) if e.is_superseded() => Err(e),
-                Err(e) => Ok(Handed::Ended(Some(e))),
+                Err(e) => Ok(HandOverResult::Ended(Some(e))),
             }
         }
-        handed => Ok(Handed::Ended(handed.err())),
+        handed => Ok(HandOverResult::Ended(handed.err())),
     }
 }
 
@@ -320,16 +327,16 @@ async fn untracked_now(context: &JobContext, vm: &VmKey, work: &rpc::BackupWork)
 }
 
 /// What disappeared while it was read.
-enum Gone {
+enum LostSource {
     Checkpoint,
     Vm,
 }
 
 /// Determines after a failure what disappeared. A query without an answer counts as "still exists".
-async fn gone(context: &JobContext, vm: &VmKey, checkpoint: &Checkpoint) -> Option<Gone> {
+async fn gone(context: &JobContext, vm: &VmKey, checkpoint: &Checkpoint) -> Option<LostSource> {
     match context.hypervisor.checkpoints(vm.guid).await {
-        Ok(all) => all.iter().all(|c| c.id != checkpoint.id).then_some(Gone::Checkpoint),
-        Err(e) => e.is_absent().then_some(Gone::Vm),
+        Ok(all) => all.iter().all(|c| c.id != checkpoint.id).then_some(LostSource::Checkpoint),
+        Err(e) => e.is_absent().then_some(LostSource::Vm),
     }
 }
 
@@ -339,7 +346,7 @@ async fn adoptable(
     vm: &VmKey,
     known: &rpc::AskReply,
     journal: &Journal,
-) -> Result<Option<Open>, JobError> {
+) -> Result<Option<OpenCheckpoint>, JobError> {
     let job = context.lease.job().to_string();
     let open = |d: &&rpc::Duty| {
         d.job_id == job && matches!(d.state(), DutyState::Recorded | DutyState::Created)
@@ -359,10 +366,10 @@ async fn adoptable(
                 leaves = adopted.leaves.len(),
                 "resuming from the checkpoint of an earlier attempt"
             );
-            return Ok(Some(Open {
+            return Ok(Some(OpenCheckpoint {
                 checkpoint: checkpoint.clone(),
                 duty: duty.clone(),
-                origin: Origin::Adopted(Box::new(adopted)),
+                origin: CheckpointOrigin::Adopted(Box::new(adopted)),
             }));
         }
     }

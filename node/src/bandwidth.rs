@@ -16,8 +16,8 @@ mod calendar;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::Bucket;
-use calendar::{Calendar, Period};
+use bucket::TokenBucket;
+use calendar::{LimitPeriod, LimitSchedule};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use outrider_hypervisor::lease::Lease;
@@ -31,14 +31,14 @@ use crate::metrics::{LinkMetrics, NodeMetrics};
 
 /// Longest time until a waiting transfer looks at the clock again. The wall clock may have been set,
 /// and another wait may have replaced the reason that the job shows.
-const LOOK: Duration = Duration::from_secs(1);
+const MAX_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits of this host.
 pub struct Bandwidth {
     /// Data that backups send.
-    pub(crate) backups: Link,
+    pub(crate) backups: LimitedLink,
     /// Data that restores fetch.
-    pub(crate) restores: Link,
+    pub(crate) restores: LimitedLink,
 }
 
 impl Bandwidth {
@@ -50,19 +50,19 @@ impl Bandwidth {
             let windows = config.windows.iter();
             windows.map(|w| (w.hours.clone(), rate(w.limit, w.restore_limit))).collect()
         };
-        let backups = Calendar {
+        let backups = LimitSchedule {
             zone: zone.clone(),
             usual: config.limit,
             windows: windows(&|limit, _| limit),
         };
-        let restores = Calendar {
+        let restores = LimitSchedule {
             zone,
             usual: config.restore_limit.unwrap_or(config.limit),
             windows: windows(&|limit, own| own.or(config.restore_limit).unwrap_or(limit)),
         };
         Self {
-            backups: Link::new("backups", backups, clock.clone(), metrics.backups.clone()),
-            restores: Link::new("restores", restores, clock, metrics.restores.clone()),
+            backups: LimitedLink::new("backups", backups, clock.clone(), metrics.backups.clone()),
+            restores: LimitedLink::new("restores", restores, clock, metrics.restores.clone()),
         }
     }
 
@@ -78,35 +78,35 @@ impl Bandwidth {
             }
             tokio::select! {
                 () = token.cancelled() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(MAX_CLOCK_CHECK_INTERVAL) => {}
             }
         }
     }
 }
 
 /// One direction, with its limit.
-pub(crate) struct Link {
+pub(crate) struct LimitedLink {
     /// The jobs that use it, for texts.
     jobs: &'static str,
-    calendar: Calendar,
+    calendar: LimitSchedule,
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
     /// Its holder is the next to transfer. The others wait in their order.
     turn: Semaphore,
     metrics: LinkMetrics,
 }
 
 #[derive(Default)]
-struct State {
-    bucket: Bucket,
+struct LinkState {
+    bucket: TokenBucket,
     /// The current period, with the time at which it was looked up.
-    period: Option<(Timestamp, Period)>,
+    period: Option<(Timestamp, LimitPeriod)>,
 }
 
-impl Link {
+impl LimitedLink {
     fn new(
         jobs: &'static str,
-        calendar: Calendar,
+        calendar: LimitSchedule,
         clock: Arc<dyn Clock>,
         metrics: LinkMetrics,
     ) -> Self {
@@ -123,15 +123,15 @@ impl Link {
         let passing = async {
             let _turn = self.turn.acquire().await;
             while let Err(wait) = self.take(bytes) {
-                let wait = wait.min(LOOK);
+                let wait = wait.min(MAX_CLOCK_CHECK_INTERVAL);
                 tokio::time::sleep(wait).await;
                 self.metrics.waited.inc_by(wait.as_secs_f64());
             }
         };
         let reporting = async {
             loop {
-                reported |= self.tell_pause(lease);
-                tokio::time::sleep(LOOK).await;
+                reported |= self.report_pause(lease);
+                tokio::time::sleep(MAX_CLOCK_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -147,9 +147,9 @@ impl Link {
     /// Waits for the end of a pause; returns whether there was one.
     pub(crate) async fn resumed(&self, lease: &Lease) -> bool {
         let mut waited = false;
-        while self.tell_pause(lease) {
+        while self.report_pause(lease) {
             waited = true;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(MAX_CLOCK_CHECK_INTERVAL).await;
         }
         if waited {
             lease.report_wait("");
@@ -169,8 +169,8 @@ impl Link {
     }
 
     /// Reports a pause as the reason for waiting; returns whether there is one.
-    fn tell_pause(&self, lease: &Lease) -> bool {
-        let Period { rate: Rate::Paused, until } = self.period() else { return false };
+    fn report_pause(&self, lease: &Lease) -> bool {
+        let LimitPeriod { rate: Rate::Paused, until } = self.period() else { return false };
         let until = match until {
             Some(at) => {
                 let at = at.to_zoned(self.calendar.zone.clone());
@@ -186,7 +186,7 @@ impl Link {
         true
     }
 
-    fn period(&self) -> Period {
+    fn period(&self) -> LimitPeriod {
         let now = i64::try_from(self.clock.unix_millis()).ok();
         let now = now.and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
         let mut state = self.state();
@@ -203,7 +203,7 @@ impl Link {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LinkState> {
         // Code that holds the lock only calculates.
         self.state.lock()
     }

@@ -54,7 +54,7 @@ pub struct Config {
     pub bandwidth: BandwidthConfig,
     /// Hooks that policies may run before and after backups. The agent runs no others.
     #[serde(default)]
-    pub commands: crate::hooks::Table,
+    pub commands: crate::hooks::HookTable,
     /// Address for metrics and health over plain HTTP; when absent, the agent serves none.
     #[serde(default)]
     pub observability: Option<SocketAddr>,

@@ -40,11 +40,11 @@ pub fn sealer() -> Sealer {
 /// A storage tier in memory. Clones share it.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
-    inner: Arc<Mutex<Kept>>,
+    inner: Arc<Mutex<StoreState>>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct StoreState {
     durable: HashMap<ChunkId, Record>,
     /// Pages for which the store answers no although they can be read: data below them is lost.
     doubted: HashSet<ChunkId>,
@@ -232,12 +232,12 @@ impl ChunkStore for MemoryStore {
 /// A coordinator in memory, with the state of one VM. Clones share it.
 #[derive(Clone, Default)]
 pub struct MemoryCoordinator {
-    inner: Arc<Mutex<Decided>>,
+    inner: Arc<Mutex<CoordinatorState>>,
 }
 
 /// The coordinator's state.
 #[derive(Debug, Clone, Default)]
-pub struct Decided {
+pub struct CoordinatorState {
     /// All duties.
     pub duties: Vec<Duty>,
     /// The VM's binding.
@@ -266,7 +266,7 @@ impl MemoryCoordinator {
     }
 
     /// Reads or changes its state.
-    pub fn with<T>(&self, look: impl FnOnce(&mut Decided) -> T) -> T {
+    pub fn with<T>(&self, look: impl FnOnce(&mut CoordinatorState) -> T) -> T {
         look(&mut self.inner.lock())
     }
 
@@ -274,7 +274,7 @@ impl MemoryCoordinator {
         &self,
         name: &'static str,
         lease_epoch: u64,
-        effect: impl FnOnce(&mut Decided) -> T,
+        effect: impl FnOnce(&mut CoordinatorState) -> T,
     ) -> Result<T, CoordinatorError> {
         let mut decided = self.inner.lock();
         let gone = || CoordinatorError::Unavailable { doing: name, reason: "told to".into() };

@@ -28,40 +28,40 @@ pub use reports::CommandReports;
 
 /// How many bytes of a command's output are kept. Its end is kept, because it usually has the
 /// reason of a failure.
-const KEPT: usize = 8 << 10;
+const MAX_OUTPUT_BYTES: usize = 8 << 10;
 /// How long to wait for the rest of the output after a command has ended: a process that it started
 /// may keep the output open.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much later than the agent the system's own `timeout` ends a command. It takes effect only if
 /// the agent has died.
 #[cfg(unix)]
-const WATCHED: Duration = Duration::from_secs(5);
+const WATCHDOG_MARGIN: Duration = Duration::from_secs(5);
 
 /// `[commands.NAME]`: a program that policies may name.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Permitted {
+pub struct HookConfig {
     /// Absolute path.
     pub program: PathBuf,
     /// Its arguments, passed unchanged.
     #[serde(default)]
     pub arguments: Vec<String>,
     /// The command and all processes that it started are killed after this time.
-    #[serde(default = "five_minutes", with = "humantime_serde")]
+    #[serde(default = "default_timeout", with = "humantime_serde")]
     pub timeout: Duration,
 }
 
-fn five_minutes() -> Duration {
+fn default_timeout() -> Duration {
     Duration::from_secs(300)
 }
 
 /// The commands that the host's configuration permits, by name.
-pub type Table = BTreeMap<String, Permitted>;
+pub type HookTable = BTreeMap<String, HookConfig>;
 
 /// The first invalid entry of a table, with the reason in a sentence.
 #[must_use]
-pub fn wrong(table: &Table) -> Option<(String, String)> {
+pub fn first_invalid(table: &HookTable) -> Option<(String, String)> {
     table.iter().find_map(|(name, command)| {
         let reason = if !command.program.is_absolute() {
             "expected an absolute path: the search path is not used"
@@ -76,9 +76,9 @@ pub fn wrong(table: &Table) -> Option<(String, String)> {
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended {
+pub struct HookResult {
     /// Whether its exit code was 0.
-    pub good: bool,
+    pub succeeded: bool,
     /// "ok", or the reason of the failure.
     pub how: String,
     /// The end of its output, standard output and standard error combined.
@@ -88,10 +88,10 @@ pub struct Ended {
 }
 
 /// Runs a command until it ends or its timeout has passed. Dropping the future kills it, too.
-pub async fn run(command: &Permitted, environment: &[(&'static str, String)]) -> Ended {
+pub async fn run(command: &HookConfig, environment: &[(&'static str, String)]) -> HookResult {
     let started = tokio::time::Instant::now();
-    let ended = |good: bool, how: String, output: String| Ended {
-        good,
+    let ended = |good: bool, how: String, output: String| HookResult {
+        succeeded: good,
         how,
         output,
         took: started.elapsed(),
@@ -106,7 +106,7 @@ pub async fn run(command: &Permitted, environment: &[(&'static str, String)]) ->
             );
         }
     };
-    let (mut out, mut err) = (Tail::default(), Tail::default());
+    let (mut out, mut err) = (OutputTail::default(), OutputTail::default());
     let (stdout, stderr) = (tree.child.stdout.take(), tree.child.stderr.take());
     let mut reading = Box::pin(
         async {
@@ -146,14 +146,17 @@ pub async fn run(command: &Permitted, environment: &[(&'static str, String)]) ->
     };
     if !reading.is_terminated() {
         // A process that the command left running may keep its output open forever.
-        let _ = tokio::time::timeout(LAST_WORDS, &mut reading).await;
+        let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut reading).await;
     }
     drop(reading);
     let output = format!("{}\n{}", out.text(), err.text()).trim().to_owned();
     ended(good, how, output)
 }
 
-fn spawn(command: &Permitted, environment: &[(&'static str, String)]) -> std::io::Result<Tree> {
+fn spawn(
+    command: &HookConfig,
+    environment: &[(&'static str, String)],
+) -> std::io::Result<ProcessTree> {
     let mut process = limited(command)?;
     process
         .args(&command.arguments)
@@ -173,7 +176,7 @@ fn spawn(command: &Permitted, environment: &[(&'static str, String)]) -> std::io
     #[cfg(unix)]
     {
         process.process_group(0);
-        Ok(Tree { child: process.spawn()?, done: false })
+        Ok(ProcessTree { child: process.spawn()?, done: false })
     }
     #[cfg(windows)]
     {
@@ -181,7 +184,7 @@ fn spawn(command: &Permitted, environment: &[(&'static str, String)]) -> std::io
         process.creation_flags(job_object::SUSPENDED);
         let child = process.spawn()?;
         let job = job_object::JobObject::of(&child)?;
-        Ok(Tree { child, job, done: false })
+        Ok(ProcessTree { child, job, done: false })
     }
 }
 
@@ -189,7 +192,7 @@ fn spawn(command: &Permitted, environment: &[(&'static str, String)]) -> std::io
 /// well. If the agent is killed, nothing else ends its commands: its unit has the KillMode
 /// `process`, because the VMs run in that unit.
 #[cfg(unix)]
-fn limited(command: &Permitted) -> std::io::Result<Command> {
+fn limited(command: &HookConfig) -> std::io::Result<Command> {
     use std::os::unix::fs::PermissionsExt;
     let mode = std::fs::metadata(&command.program)?.permissions().mode();
     if mode & 0o111 == 0 {
@@ -199,7 +202,7 @@ fn limited(command: &Permitted) -> std::io::Result<Command> {
     let Some(timeout) = timeout.into_iter().find(|program| program.is_file()) else {
         return Ok(Command::new(&command.program));
     };
-    let seconds = (command.timeout + WATCHED).as_secs().saturating_add(1);
+    let seconds = (command.timeout + WATCHDOG_MARGIN).as_secs().saturating_add(1);
     let mut process = Command::new(timeout);
     process.args(["-s", "KILL", &seconds.to_string()]).arg(&command.program);
     Ok(process)
@@ -219,7 +222,7 @@ fn humantime_of(time: Duration) -> String {
 }
 
 /// A process and all processes that it started.
-struct Tree {
+struct ProcessTree {
     child: Child,
     /// Dropping it ends all processes in it.
     #[cfg(windows)]
@@ -227,7 +230,7 @@ struct Tree {
     done: bool,
 }
 
-impl Tree {
+impl ProcessTree {
     async fn kill(&mut self) {
         #[cfg(unix)]
         self.kill_group();
@@ -259,7 +262,7 @@ impl Tree {
     }
 }
 
-impl Drop for Tree {
+impl Drop for ProcessTree {
     fn drop(&mut self) {
         #[cfg(unix)]
         if !self.done {
@@ -270,19 +273,19 @@ impl Drop for Tree {
 
 /// The end of an output stream.
 #[derive(Default)]
-struct Tail {
+struct OutputTail {
     kept: VecDeque<u8>,
     cut: bool,
 }
 
-impl Tail {
+impl OutputTail {
     async fn read(&mut self, from: Option<impl AsyncRead + Unpin>) {
         let Some(mut from) = from else { return };
         let mut buffer = [0; 4096];
         // A read error counts as the end of the output.
         while let Ok(n @ 1..) = from.read(&mut buffer).await {
             self.kept.extend(&buffer[..n]);
-            let over = self.kept.len().saturating_sub(KEPT / 2);
+            let over = self.kept.len().saturating_sub(MAX_OUTPUT_BYTES / 2);
             self.cut |= over > 0;
             self.kept.drain(..over);
         }

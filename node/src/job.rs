@@ -21,7 +21,7 @@ use outrider_hypervisor::lease::Lease;
 use crate::config::Limits;
 use crate::coordinator_client::Coordinator;
 use crate::hooks::CommandReports;
-use crate::hooks::Table;
+use crate::hooks::HookTable;
 use crate::job::sources::Sources;
 use crate::metrics::NodeMetrics;
 use crate::pipeline::{Bounds, Pool, StatsSnapshot};
@@ -59,7 +59,7 @@ pub struct JobContext {
     /// The process's metrics.
     pub metrics: NodeMetrics,
     /// Commands that this host permits.
-    pub commands: Arc<Table>,
+    pub commands: Arc<HookTable>,
     /// What the commands of this attempt did.
     pub command_reports: CommandReports,
 }
@@ -94,7 +94,7 @@ impl JobContext {
 
 /// The two results of an attempt (promise 5), with its error, its warnings and the restored VM.
 #[derive(Debug, Default)]
-pub(crate) struct Outcome {
+pub(crate) struct JobOutcome {
     pub(crate) data_safe: bool,
     pub(crate) host_clean: bool,
     pub(crate) error: Option<JobError>,
@@ -104,7 +104,7 @@ pub(crate) struct Outcome {
     pub(crate) summary: String,
 }
 
-impl Outcome {
+impl JobOutcome {
     pub(crate) fn failed(error: JobError, host_clean: bool) -> Self {
         Self { host_clean, error: Some(error), ..Self::default() }
     }

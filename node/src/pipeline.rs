@@ -52,9 +52,9 @@ use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::PageError;
 use parking_lot::{Mutex, MutexGuard};
 
-pub(crate) use downloads::Downloads;
+pub(crate) use downloads::SharedDownloads;
 pub use plan::DiskPlan;
-pub use pool::{Pool, PoolError, Turns};
+pub use pool::{Pool, PoolError, ReadSlots};
 pub use stats::{Stats, StatsSnapshot};
 pub use tree::TreeRoot;
 pub use tree_reader::TreeReader;
@@ -140,9 +140,9 @@ pub struct Pipeline {
     store: Arc<dyn ChunkStore>,
     sealer: Sealer,
     pool: Pool,
-    turns: Turns,
-    buffers: Arc<buffers::Buffers>,
-    uploads: Arc<uploads::Uploads>,
+    turns: ReadSlots,
+    buffers: Arc<buffers::BufferPool>,
+    uploads: Arc<uploads::SharedUploads>,
     lease: Lease,
     stats: Arc<Stats>,
     bounds: Bounds,
@@ -156,11 +156,11 @@ pub struct Pipeline {
     journalled: HashMap<LeafKey, ChunkId>,
     /// Whether an earlier attempt has read from this checkpoint.
     resumed: bool,
-    state: Mutex<State>,
+    state: Mutex<PipelineState>,
 }
 
 #[derive(Default)]
-struct State {
+struct PipelineState {
     /// New leaves of this job, by disk.
     leaves: Vec<BTreeMap<u64, ChunkId>>,
     /// Leaves that have to be read completely, because storage has lost chunks of the parent's
@@ -177,11 +177,11 @@ struct State {
     /// Ids that a barrier reported as lost, with the number of that report.
     lost: HashMap<ChunkId, u64>,
     losses: u64,
-    effort: compression::Effort,
+    effort: compression::CompressionTuner,
     /// Uploads of this job that wait for their barrier.
     uploads: Vec<uploads::Upload>,
     /// Chunks that another job is sending, and that storage has not been asked for since.
-    skipped: Vec<(ChunkId, Arc<uploads::Progress>)>,
+    skipped: Vec<(ChunkId, Arc<uploads::UploadProgress>)>,
     /// Skipped chunks that storage did not confirm.
     not_uploaded: Vec<ChunkId>,
 }
@@ -213,7 +213,10 @@ impl Pipeline {
             })
             .collect();
         let numbers = (0..).take(disks.len()).collect();
-        let state = State { leaves: vec![BTreeMap::new(); disks.len()], ..State::default() };
+        let state = PipelineState {
+            leaves: vec![BTreeMap::new(); disks.len()],
+            ..PipelineState::default()
+        };
         Self {
             store,
             sealer,
@@ -307,7 +310,7 @@ impl Pipeline {
         Ok(())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PipelineState> {
         // Code that holds the lock only inserts and removes entries, so a poisoned state is still
         // consistent.
         self.state.lock()

@@ -58,13 +58,13 @@ pub use export::{TreeFile, export_disk, export_disks, export_tree};
 
 pub use outrider_hypervisor::ImageKind;
 
-use crate::job::{JobContext, JobError, Outcome};
+use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::{Pool, PoolError, Stats};
 
 /// Folders of a restored VM.
-const DISKS: &str = "Virtual Hard Disks";
-const DEFINITION: &str = "Virtual Machines";
-const CHECKPOINTS: &str = "Snapshots";
+const DISKS_FOLDER: &str = "Virtual Hard Disks";
+const DEFINITION_FOLDER: &str = "Virtual Machines";
+const CHECKPOINTS_FOLDER: &str = "Snapshots";
 
 /// Reads and decrypts chunks from storage.
 #[derive(Clone)]
@@ -105,7 +105,7 @@ pub(crate) async fn run(
     vm: VmKey,
     work: &rpc::RestoreWork,
     stats: &Arc<Stats>,
-) -> Outcome {
+) -> JobOutcome {
     match work.discard {
         true => test_restore::run(context, message, vm, work, stats).await,
         false => restore(context, message, vm, work, stats).await,
@@ -113,7 +113,7 @@ pub(crate) async fn run(
 }
 
 /// Removes what earlier attempts of a restore wrote, which was given up.
-pub(crate) async fn undo(context: &JobContext, vm: &VmKey, work: &rpc::RestoreWork) -> Outcome {
+pub(crate) async fn undo(context: &JobContext, vm: &VmKey, work: &rpc::RestoreWork) -> JobOutcome {
     undo::run(context, vm, work).await
 }
 
@@ -123,13 +123,13 @@ async fn restore(
     vm: VmKey,
     work: &rpc::RestoreWork,
     stats: &Arc<Stats>,
-) -> Outcome {
+) -> JobOutcome {
     let mut warnings = Vec::new();
     let reader = Reader::of(context, stats);
     let result = restore_vm(context, message, &vm, work, &reader, &mut warnings).await;
     let restored = |guid| Some(VmKey { realm: vm.realm.clone(), guid, role: VmRole::Primary });
     match result {
-        Ok(Restored { guid, clean, summary }) => Outcome {
+        Ok(RestoreResult { guid, clean, summary }) => JobOutcome {
             data_safe: true,
             host_clean: clean,
             restored_vm: restored(guid),
@@ -137,7 +137,7 @@ async fn restore(
             error: None,
             summary,
         },
-        Err(Failure { error, made, clean }) => Outcome {
+        Err(RestoreFailure { error, made, clean }) => JobOutcome {
             // If the VM exists but could not be started, the restore has failed. If it was started
             // and does not boot, the restore is complete: its bytes are those of the point.
             data_safe: matches!(error, JobError::NotBooted(_)),
@@ -145,13 +145,13 @@ async fn restore(
             restored_vm: made.and_then(restored),
             warnings,
             error: Some(error),
-            ..Outcome::default()
+            ..JobOutcome::default()
         },
     }
 }
 
 /// The result of a successful restore.
-struct Restored {
+struct RestoreResult {
     guid: VmGuid,
     /// Whether the restore left nothing on the host except the VM.
     clean: bool,
@@ -159,14 +159,14 @@ struct Restored {
 }
 
 /// Why a restore failed, and the VM that exists nevertheless.
-struct Failure {
+struct RestoreFailure {
     error: JobError,
     made: Option<VmGuid>,
     /// Whether the restore left nothing on the host except that VM.
     clean: bool,
 }
 
-impl<E: Into<JobError>> From<E> for Failure {
+impl<E: Into<JobError>> From<E> for RestoreFailure {
     fn from(error: E) -> Self {
         Self { error: error.into(), made: None, clean: true }
     }
@@ -179,7 +179,7 @@ async fn restore_vm(
     work: &rpc::RestoreWork,
     reader: &Reader,
     warnings: &mut Vec<String>,
-) -> Result<Restored, Failure> {
+) -> Result<RestoreResult, RestoreFailure> {
     context.phase("reading the manifest");
     let manifest_id: ChunkId = parse("RestoreWork", "manifest_id", &work.manifest_id)?;
     let manifest = fetch_manifest(reader, manifest_id).await?;
@@ -194,7 +194,7 @@ async fn restore_vm(
     }
     let manifest = match work.checkpoint.as_str() {
         "" => manifest,
-        wanted => manifest.at(wanted).map_err(|e| JobError::Unfit(e.to_string()))?,
+        wanted => manifest.at(wanted).map_err(|e| JobError::HostUnsuitable(e.to_string()))?,
     };
     context.phase("planning");
     let facts = context.hypervisor.host_facts().await?;
@@ -205,7 +205,7 @@ async fn restore_vm(
         checkpoint_trees(context.hypervisor.as_ref())?;
     }
     if let Some(why) = context.hypervisor.path_obstacle(Path::new(&work.target_folder)) {
-        return Err(JobError::Unfit(why).into());
+        return Err(JobError::HostUnsuitable(why).into());
     }
     let roots = context.hypervisor.storage_roots().await?;
     if message.attempt > 1 {
@@ -213,7 +213,7 @@ async fn restore_vm(
     }
     let inventory = context.hypervisor.inventory().await?;
     if work.keep_guid {
-        not_elsewhere(context, &manifest, &inventory).await?;
+        check_guid_is_free(context, &manifest, &inventory).await?;
     }
     let target = {
         let (manifest, work, job) = (manifest.clone(), work.clone(), context.lease.job());
@@ -223,7 +223,7 @@ async fn restore_vm(
     };
     let files = target.files(&manifest, work, |disk| steps::extension(context, work, disk));
     if let Some(why) = files.iter().find_map(|file| context.hypervisor.path_obstacle(file)) {
-        return Err(JobError::Unfit(why).into());
+        return Err(JobError::HostUnsuitable(why).into());
     }
     warnings.extend(context.hypervisor.folder_warning(&target.folder));
     if work.keep_guid || target.replaces == Some(manifest.vm.guid) {
@@ -238,7 +238,7 @@ async fn restore_vm(
             })
             .await?;
     }
-    let mut restore = steps::Restore::new(context, reader, &manifest, target, work);
+    let mut restore = steps::VmRestore::new(context, reader, &manifest, target, work);
     restore.on_shared_volume = context.hypervisor.capabilities().shared_storage
         && roots.iter().any(|(root, _)| paths::is_within(&restore.target.folder, root));
     let made = restore.run().await;
@@ -250,7 +250,7 @@ async fn restore_vm(
     warnings.append(&mut restore.notes);
     let (clean, vm) = (restore.clean, restore.progress.made);
     let summary = std::mem::take(&mut restore.summary);
-    made.map(|guid| Restored { guid, clean, summary }).map_err(|error| Failure {
+    made.map(|guid| RestoreResult { guid, clean, summary }).map_err(|error| RestoreFailure {
         error,
         made: vm,
         clean,
@@ -259,7 +259,7 @@ async fn restore_vm(
 
 fn checkpoint_trees(hypervisor: &dyn Hypervisor) -> Result<&dyn CheckpointTrees, JobError> {
     hypervisor.checkpoint_trees().ok_or_else(|| {
-        JobError::Unfit(
+        JobError::HostUnsuitable(
             "this host's hypervisor cannot restore checkpoints: restore the VM without them".into(),
         )
     })
@@ -288,7 +288,7 @@ async fn remove_planned(
 
 /// Refuses a GUID that a VM on another host has: the cluster and all tools would take the two for
 /// one VM.
-async fn not_elsewhere(
+async fn check_guid_is_free(
     context: &JobContext,
     manifest: &Manifest,
     inventory: &Inventory,

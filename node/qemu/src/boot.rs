@@ -125,7 +125,7 @@ impl Qemu {
                 Some(Ok(probe)) => probe.sign(&machine).await,
                 Some(Err(_)) => None,
                 None => {
-                    self.look(&machine, check, &mut readings, &mut settling, &mut agent, left).await
+                    self.poll(&machine, check, &mut readings, &mut settling, &mut agent, left).await
                 }
             };
             if booting.evidence.is_none() {
@@ -149,9 +149,9 @@ impl Qemu {
         lease.check()?;
         if booting.evidence.is_none() {
             booting.missing_evidence = match probe {
-                Some(Ok(probe)) => vec![probe.in_vain()],
+                Some(Ok(probe)) => vec![probe.missing_evidence()],
                 Some(Err(why)) => vec![format!("its port cannot be checked: {why}")],
-                None => in_vain(&machine, check, &readings, &agent),
+                None => missing_evidence(&machine, check, &readings, &agent),
             };
             booting.console = readings.iter().flat_map(|r| r.said.last()).collect();
             booting.screenshot =
@@ -161,7 +161,7 @@ impl Qemu {
     }
 
     /// Checks all signs once.
-    async fn look(
+    async fn poll(
         &self,
         machine: &Arc<Machine>,
         check: &BootCheck,
@@ -218,7 +218,7 @@ async fn ping(socket: &Path, timeout: Duration) -> Result<(), String> {
 }
 
 /// The signs that were checked without success, and those that could not be checked.
-fn in_vain(
+fn missing_evidence(
     machine: &Machine,
     check: &BootCheck,
     readings: &[ConsoleCursor],

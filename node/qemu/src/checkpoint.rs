@@ -161,7 +161,7 @@ impl Checkpoints {
                 // The guest was not frozen the whole time, so the checkpoint lacks the requested
                 // consistency.
                 let _one = machine.graph.lock().await;
-                self.take_down(machine, checkpoint.id).await.map_err(QemuError::from)?;
+                self.remove(machine, checkpoint.id).await.map_err(QemuError::from)?;
                 self.remove_bitmap(machine, checkpoint.id).await?;
                 Err(e.into())
             }
@@ -178,7 +178,7 @@ impl Checkpoints {
         let _one = machine.graph.lock().await;
         let busy = |what: &str| Self::busy(machine, what);
         // Ask QEMU directly, because its events may still be on their way.
-        machine.ask_for_migration().await;
+        machine.query_migration().await;
         if machine.is_migrating() {
             return Err(busy("it is being migrated").into());
         }
@@ -209,7 +209,7 @@ impl Checkpoints {
             return Err(QemuError::NoDisk { vm: machine.name.clone(), reason }.into());
         }
         // Remove the incomplete parts that an earlier attempt left.
-        self.remove_half_made(machine, &[]).await.map_err(QemuError::from)?;
+        self.remove_incomplete(machine, &[]).await.map_err(QemuError::from)?;
         self.remove_copies(machine).await?;
         lease.may_mutate()?;
         let id = CheckpointId::random();
@@ -217,7 +217,7 @@ impl Checkpoints {
         let built = self.build(machine, id, name, &captured).await;
         let gave_way = machine.is_migrating();
         if built.is_err() || gave_way {
-            if let Err(e) = self.take_down(machine, id).await {
+            if let Err(e) = self.remove(machine, id).await {
                 tracing::warn!(vm = machine.name, error = %e, "cannot remove the remains of a failed checkpoint yet");
             }
             if let Err(e) = self.remove_bitmap(machine, id).await {

@@ -180,7 +180,7 @@ impl VmDefinition {
     ///
     /// # Errors
     /// A sentence that explains why only the program that started the VM can start it again.
-    pub(crate) fn prepare_replacement(self) -> Result<Self, String> {
+    pub(crate) fn for_recovery(self) -> Result<Self, String> {
         if self.argv.is_empty() {
             return Err(UNREADABLE.into());
         }
@@ -431,12 +431,12 @@ mod tests {
 
     #[test]
     fn a_vm_that_is_set_aside_is_itself_and_waits_for_no_migration() {
-        let aside = definition(&[]).prepare_replacement().expect("readable");
+        let aside = definition(&[]).for_recovery().expect("readable");
         let line = aside.argv.join(" ");
         assert!(line.contains("/srv/web.qcow2") && line.contains("11111111"), "{line}");
         assert!(!line.contains("-incoming") && !line.contains("-daemonize"), "{line}");
         let text = serde_json::to_vec(&aside).expect("written");
         assert_eq!(VmDefinition::parse(&text), Ok(aside));
-        assert!(definition(&["-netdev", "tap,fd=27"]).prepare_replacement().is_err());
+        assert!(definition(&["-netdev", "tap,fd=27"]).for_recovery().is_err());
     }
 }

@@ -57,7 +57,7 @@ pub async fn examine(
         return out;
     }
     for monitor in &monitors {
-        out.push(look_at(monitor).await);
+        out.push(examine_vm(monitor).await);
     }
     if monitors.is_empty() && processes.is_empty() {
         let detail = "no QEMU runs on this host, so there is nothing to back up yet";
@@ -158,11 +158,11 @@ impl QemuProcess {
 }
 
 /// Checks one VM through its monitor.
-async fn look_at(monitor: &Path) -> Finding {
+async fn examine_vm(monitor: &Path) -> Finding {
     let tasks = TaskGroup::new("doctor");
     let looked = async {
-        let (machine, _events) = Machine::look_at(monitor, &tasks.spawner()).await?;
-        judged(&machine).await
+        let (machine, _events) = Machine::inspect(monitor, &tasks.spawner()).await?;
+        verdict_of(&machine).await
     };
     let finding = match looked.await {
         Ok(finding) => finding,
@@ -181,7 +181,7 @@ async fn look_at(monitor: &Path) -> Finding {
     finding
 }
 
-async fn judged(machine: &Machine) -> Result<Finding, QemuError> {
+async fn verdict_of(machine: &Machine) -> Result<Finding, QemuError> {
     let mut disks = machine.disks().await?;
     disks.retain(BlockDisk::is_guest_disk);
     let found = |verdict, detail: String| Finding::new(AREA, machine.name.clone(), verdict, detail);
@@ -209,7 +209,7 @@ async fn judged(machine: &Machine) -> Result<Finding, QemuError> {
             "backups are crash-consistent, because there is no socket NAME.qga of a guest agent beside the monitor".to_owned(),
         );
     }
-    if kept.iter().any(|disk| !disk.persistent) && !machine.bitmaps_travel().await? {
+    if kept.iter().any(|disk| !disk.persistent) && !machine.migrates_bitmaps().await? {
         remarks.push(
             "after each migration it is read in full, because a disk keeps no bitmaps and the migration capability dirty-bitmaps is off"
                 .to_owned(),

@@ -83,7 +83,7 @@ pub struct Qemu {
     exports: Mutex<HashMap<PathBuf, OpenExport>>,
     /// Limits of the read rate, by VM.
     rates: Mutex<HashMap<VmGuid, ReadLimits>>,
-    loans: ExportServers,
+    export_servers: ExportServers,
 }
 
 #[derive(Clone)]
@@ -129,7 +129,7 @@ impl Qemu {
         let fleet = Fleet::start(config.sockets.clone(), checkpoints, &tasks).await;
         let (exports, rates, loans) =
             (Mutex::default(), Mutex::default(), ExportServers::default());
-        Ok(Self { config, scratch, fleet, _tasks: tasks, exports, rates, loans })
+        Ok(Self { config, scratch, fleet, _tasks: tasks, exports, rates, export_servers: loans })
     }
 
     fn machine(&self, vm: VmGuid) -> Result<Arc<Machine>, HypervisorError> {

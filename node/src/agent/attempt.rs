@@ -8,12 +8,12 @@ use outrider_process::telemetry::host_events;
 use outrider_proto::model;
 use outrider_proto::rpc::{self, job_lease::Work};
 
-use crate::job::{JobContext, JobError, Outcome};
+use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::Stats;
 use crate::{backup, restore};
 
 /// How often the counters of a running job are sampled.
-const TICK: Duration = Duration::from_millis(250);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Does the work of a lease and reports the outcome. Returns whether both results are good.
 pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
@@ -21,7 +21,7 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     let stats = Arc::new(Stats::default());
     let outcome = {
         let ticking = async {
-            let mut tick = tokio::time::interval(TICK);
+            let mut tick = tokio::time::interval(SAMPLE_INTERVAL);
             loop {
                 tick.tick().await;
                 let now = stats.snapshot();
@@ -86,10 +86,10 @@ pub async fn run(context: JobContext, message: rpc::JobLease) -> bool {
     good
 }
 
-async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Stats>) -> Outcome {
+async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Stats>) -> JobOutcome {
     let vm = match model::vm_key("JobLease", message.vm.as_ref()) {
         Ok(vm) => vm,
-        Err(e) => return Outcome::failed(JobError::Message(e), true),
+        Err(e) => return JobOutcome::failed(JobError::Message(e), true),
     };
     match &message.work {
         Some(Work::Backup(work)) => backup::run(context, message, vm, work, stats).boxed().await,
@@ -103,7 +103,7 @@ async fn dispatch(context: &JobContext, message: &rpc::JobLease, stats: &Arc<Sta
         Some(Work::RestoreFiles(work)) => {
             restore::guest_files::run(context, message, vm.guid, work, stats).boxed().await
         }
-        None => Outcome::failed(
+        None => JobOutcome::failed(
             JobError::Message(model::FieldError {
                 message: "JobLease",
                 field: "work",

@@ -12,23 +12,23 @@ use super::Agent;
 
 /// Number of questions that are worked on at a time. The leader does without the answer to further
 /// ones.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_QUERIES: usize = 4;
 /// Number of folders that one question may name.
-const MOST_FOLDERS: usize = 1000;
+const MAX_FOLDERS: usize = 1000;
 
 /// The questions of one stream.
-pub(super) struct Rooms {
+pub(super) struct FreeSpaceQueries {
     agent: Arc<Agent>,
     running: FuturesUnordered<BoxFuture<'static, rpc::RoomAnswer>>,
 }
 
-impl Rooms {
+impl FreeSpaceQueries {
     pub(super) fn new(agent: &Arc<Agent>) -> Self {
         Self { agent: agent.clone(), running: FuturesUnordered::new() }
     }
 
-    pub(super) fn asked(&mut self, question: rpc::RoomQuestion) {
-        if self.running.len() < AT_ONCE {
+    pub(super) fn submit(&mut self, question: rpc::RoomQuestion) {
+        if self.running.len() < MAX_CONCURRENT_QUERIES {
             self.running.push(Box::pin(answer(self.agent.clone(), question)));
         }
     }
@@ -60,15 +60,15 @@ async fn answer(agent: Arc<Agent>, question: rpc::RoomQuestion) -> rpc::RoomAnsw
     };
     let listed = volumes.iter().map(volume).collect();
     let roots: Vec<PathBuf> = volumes.into_iter().map(|(root, _)| root).collect();
-    let folders = question.folders.into_iter().take(MOST_FOLDERS);
-    let look = move || folders.map(|folder| look_at(folder, &roots)).collect();
+    let folders = question.folders.into_iter().take(MAX_FOLDERS);
+    let look = move || folders.map(|folder| measure(folder, &roots)).collect();
     // On another thread, because a folder may be on a server that does not answer.
     let folders = tokio::task::spawn_blocking(look).await.unwrap_or_default();
     rpc::RoomAnswer { number: question.number, volumes: listed, folders }
 }
 
 /// The free space at a folder that may not exist yet, and whether it has content. Blocks.
-fn look_at(path: String, volumes: &[PathBuf]) -> rpc::Room {
+fn measure(path: String, volumes: &[PathBuf]) -> rpc::Room {
     let folder = Path::new(&path);
     let there = folder.ancestors().find(|folder| folder.is_dir());
     let volume = volumes
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_folder_may_be_missing_empty_or_in_use() {
         let dir = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| look_at(dir.path().join(name).display().to_string(), &[]);
+        let at = |name: &str| measure(dir.path().join(name).display().to_string(), &[]);
         let missing = at("new/web");
         assert!(missing.free_bytes > 0 && !missing.occupied && missing.error.is_empty());
         std::fs::create_dir(dir.path().join("empty")).expect("made");
@@ -105,8 +105,8 @@ mod tests {
         assert!(at("file").occupied && at("").occupied);
         assert_eq!(missing.volume, dir.path().display().to_string(), "the nearest one that exists");
         let volumes = [dir.path().join("new")];
-        let listed = look_at(dir.path().join("new/web").display().to_string(), &volumes);
+        let listed = measure(dir.path().join("new/web").display().to_string(), &volumes);
         assert_eq!(listed.volume, volumes[0].display().to_string());
-        assert!(!look_at("nowhere".into(), &[]).error.is_empty());
+        assert!(!measure("nowhere".into(), &[]).error.is_empty());
     }
 }

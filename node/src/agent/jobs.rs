@@ -27,22 +27,22 @@ use crate::job::{JobContext, Progress};
 use crate::store::{LeaderFolds, LimitedStore, RetryingStore};
 
 /// Number of closed leases that are remembered, to be reported again to the next leader.
-const REMEMBERED: usize = 256;
+const MAX_CLOSED_LEASES: usize = 256;
 /// Used until the leader has sent its own value.
 const DEFAULT_CUTOFF: Duration = Duration::from_secs(20);
 
 /// All jobs of this host.
-pub(super) struct Jobs {
+pub(super) struct JobTable {
     agent: Arc<Agent>,
     tasks: TaskGroup,
     cutoff: Duration,
-    running: HashMap<JobId, Running>,
+    running: HashMap<JobId, RunningJob>,
     closed_in: mpsc::Sender<rpc::SourcesClosed>,
     closed_out: mpsc::Receiver<rpc::SourcesClosed>,
     closed: VecDeque<rpc::SourcesClosed>,
 }
 
-struct Running {
+struct RunningJob {
     lease: Lease,
     ticket: JobTicket,
     progress: watch::Receiver<Progress>,
@@ -54,9 +54,9 @@ struct Running {
     cancelled: watch::Sender<bool>,
 }
 
-impl Jobs {
+impl JobTable {
     pub(super) fn new(agent: Arc<Agent>, tasks: TaskGroup) -> Self {
-        let (closed_in, closed_out) = mpsc::channel(REMEMBERED);
+        let (closed_in, closed_out) = mpsc::channel(MAX_CLOSED_LEASES);
         Self {
             agent,
             tasks,
@@ -89,7 +89,7 @@ impl Jobs {
             self.running.remove(&job);
             self.count();
         }
-        if self.closed.len() == REMEMBERED {
+        if self.closed.len() == MAX_CLOSED_LEASES {
             self.closed.pop_front();
         }
         self.closed.push_back(closed.clone());
@@ -97,7 +97,7 @@ impl Jobs {
     }
 
     /// Leases whose files were closed recently, for a new leader that may not know of them.
-    pub(super) fn closed_lately(&self) -> Vec<rpc::SourcesClosed> {
+    pub(super) fn recently_closed(&self) -> Vec<rpc::SourcesClosed> {
         self.closed.iter().cloned().collect()
     }
 
@@ -148,7 +148,7 @@ impl Jobs {
         }
     }
 
-    fn find(&self, job: &str, epoch: u64) -> Option<&Running> {
+    fn find(&self, job: &str, epoch: u64) -> Option<&RunningJob> {
         let job: JobId = job.parse().ok()?;
         self.running.get(&job).filter(|r| r.lease.epoch().0 == epoch)
     }
@@ -186,7 +186,7 @@ impl Jobs {
         let (done, done_seen) = watch::channel(false);
         let (cancelled, cancelled_seen) = watch::channel(false);
         let ticket = JobTicket::from(message.ticket.clone());
-        let running = Running {
+        let running = RunningJob {
             waits: lease.waits(),
             lease: lease.clone(),
             ticket: ticket.clone(),

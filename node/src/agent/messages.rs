@@ -7,11 +7,11 @@ use outrider_proto::rpc;
 
 /// Turns facts into messages of one realm.
 #[derive(Debug, Clone)]
-pub(super) struct Wire {
+pub(super) struct MessageEncoder {
     pub(super) realm: String,
 }
 
-impl Wire {
+impl MessageEncoder {
     fn key(&self, guid: VmGuid, replica: ReplicaRole) -> rpc::VmKey {
         let role = match replica {
             ReplicaRole::None => VmRole::Primary,

@@ -21,24 +21,24 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::free_space::Rooms;
-use super::jobs::Jobs;
-use super::survey::Surveys;
+use super::free_space::FreeSpaceQueries;
+use super::jobs::JobTable;
+use super::survey::SurveyQueue;
 use super::{Agent, watcher};
 
 /// Capacity of the queue of outgoing messages.
-const UP: usize = 256;
+const OUTGOING_QUEUE_CAPACITY: usize = 256;
 /// Number of heartbeats whose sending times are remembered.
-const BEATS: usize = 64;
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PENDING_HEARTBEATS: usize = 64;
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Used until the leader has sent its own value.
-const DEFAULT_RENEW: Duration = Duration::from_secs(1);
+const DEFAULT_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Electing a leader takes less time than this. An agent without a leader for longer logs a
 /// warning.
-const LONELY: Duration = Duration::from_secs(30);
+const NO_LEADER_WARNING_AFTER: Duration = Duration::from_secs(30);
 /// How often progress is sent.
-const PROGRESS: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps a stream to the leader open, forever.
 pub(super) async fn serve(
@@ -46,8 +46,8 @@ pub(super) async fn serve(
     tasks: &TaskGroup,
     readiness: &watch::Sender<Readiness>,
 ) {
-    let mut jobs = Jobs::new(agent.clone(), tasks.child("jobs"));
-    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE, Backoff::any_seed());
+    let mut jobs = JobTable::new(agent.clone(), tasks.child("jobs"));
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
     let mut lost: Option<Instant> = None;
     let mut reported = false;
     loop {
@@ -55,7 +55,7 @@ pub(super) async fn serve(
         if agent.metrics.attached.set(0) == 1 {
             (lost, reported) = (None, false);
         }
-        if !reported && lost.get_or_insert_with(Instant::now).elapsed() >= LONELY {
+        if !reported && lost.get_or_insert_with(Instant::now).elapsed() >= NO_LEADER_WARNING_AFTER {
             reported = true;
             tracing::warn!(
                 event_id = host_events::DISCONNECTED,
@@ -76,7 +76,7 @@ pub(super) async fn serve(
 /// Runs one stream until it ends; returns the reason.
 async fn attach(
     agent: &Arc<Agent>,
-    jobs: &mut Jobs,
+    jobs: &mut JobTable,
     readiness: &watch::Sender<Readiness>,
     backoff: &mut Backoff,
 ) -> Status {
@@ -90,8 +90,8 @@ async fn attach(
         Ok(started) => started.unwrap_or(0),
         Err(e) => return Status::unavailable(format!("the hypervisor does not answer: {e}")),
     };
-    let (stream_in, stream_out) = mpsc::channel::<AgentUp>(UP);
-    let (up, mut from_watcher) = mpsc::channel::<What>(UP);
+    let (stream_in, stream_out) = mpsc::channel::<AgentUp>(OUTGOING_QUEUE_CAPACITY);
+    let (up, mut from_watcher) = mpsc::channel::<What>(OUTGOING_QUEUE_CAPACITY);
     let hello = What::Hello(rpc::Hello {
         host: agent.config.name.clone(),
         realm: agent.config.realm.clone(),
@@ -113,12 +113,12 @@ async fn attach(
     // Ends with this function, because its channel closes.
     let watching = watcher::report(agent, up, readiness);
     let talking = async {
-        let mut beats = Beats::new(agent);
-        let mut surveys = Surveys::new(agent);
-        let mut rooms = Rooms::new(agent);
-        let mut renew = DEFAULT_RENEW;
+        let mut beats = Heartbeats::new(agent);
+        let mut surveys = SurveyQueue::new(agent);
+        let mut rooms = FreeSpaceQueries::new(agent);
+        let mut renew = DEFAULT_RENEW_INTERVAL;
         let mut next_beat = Instant::now();
-        let mut progress = tokio::time::interval(PROGRESS);
+        let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
         let mut welcomed = false;
         let mut newest_layout = LayoutEpoch(0);
         loop {
@@ -185,7 +185,7 @@ async fn attach(
                             "attached to the leader"
                         );
                         // The old leader may have died before it recorded them.
-                        for closed in jobs.closed_lately() {
+                        for closed in jobs.recently_closed() {
                             if send(&stream_in, What::Closed(closed)).await.is_err() {
                                 return gone();
                             }
@@ -211,8 +211,8 @@ async fn attach(
                 Some(agent_down::What::Layout(layout)) => {
                     accept_layout(agent, Some(&layout), &mut newest_layout);
                 }
-                Some(agent_down::What::Survey(request)) => surveys.asked(request),
-                Some(agent_down::What::Room(question)) => rooms.asked(question),
+                Some(agent_down::What::Survey(request)) => surveys.submit(request),
+                Some(agent_down::What::Room(question)) => rooms.submit(question),
                 Some(agent_down::What::Original(original)) => {
                     if let Ok(vm) = original.guid.parse() {
                         let images = original.paths.into_iter().map(Into::into).collect();
@@ -264,20 +264,20 @@ fn accept_layout(agent: &Agent, layout: Option<&rpc::Layout>, newest: &mut Layou
 }
 
 /// Heartbeats of one stream, with their sending times.
-struct Beats<'a> {
+struct Heartbeats<'a> {
     agent: &'a Agent,
     last: u64,
     sent: VecDeque<(u64, Duration)>,
 }
 
-impl<'a> Beats<'a> {
+impl<'a> Heartbeats<'a> {
     fn new(agent: &'a Agent) -> Self {
         Self { agent, last: 0, sent: VecDeque::new() }
     }
 
     fn next(&mut self) -> rpc::Heartbeat {
         self.last += 1;
-        if self.sent.len() == BEATS {
+        if self.sent.len() == MAX_PENDING_HEARTBEATS {
             self.sent.pop_front();
         }
         self.sent.push_back((self.last, self.agent.clock.monotonic()));

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::NodeMetrics;
 
 /// Interval for checking values that change without an event.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl Status {
 }
 
 /// Writes the file until cancelled.
-pub(crate) async fn keep(
+pub(crate) async fn maintain(
     path: PathBuf,
     name: String,
     mut readiness: watch::Receiver<Readiness>,
@@ -91,7 +91,7 @@ pub(crate) async fn keep(
         tokio::select! {
             () = token.cancelled() => {}
             _ = readiness.changed() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -122,7 +122,7 @@ mod tests {
         let tasks = TaskGroup::new("test");
         tasks.spawn(
             "status",
-            keep(path.clone(), "hv1".into(), readiness, metrics.clone(), tasks.token()),
+            maintain(path.clone(), "hv1".into(), readiness, metrics.clone(), tasks.token()),
         );
         until(&path, |s| !s.connected && !s.reason.is_empty()).await;
         sender.send_replace(Readiness::Ready);

@@ -12,29 +12,29 @@ use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use outrider_proto::rpc;
 
 use super::Agent;
-use super::messages::Wire;
+use super::messages::MessageEncoder;
 
 /// Maximum number of queued requests. The leader repeats those that were dropped.
-const WAITING: usize = 16;
+const MAX_QUEUED_REQUESTS: usize = 16;
 
 /// How long the start of a VM may take.
-const START: Duration = Duration::from_secs(60);
+const VM_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The surveys of one stream.
-pub(super) struct Surveys {
+pub(super) struct SurveyQueue {
     agent: Arc<Agent>,
     waiting: VecDeque<rpc::SurveyRequest>,
     running: Option<BoxFuture<'static, rpc::Survey>>,
 }
 
-impl Surveys {
+impl SurveyQueue {
     pub(super) fn new(agent: &Arc<Agent>) -> Self {
         Self { agent: agent.clone(), waiting: VecDeque::new(), running: None }
     }
 
     /// Queues a request.
-    pub(super) fn asked(&mut self, question: rpc::SurveyRequest) {
-        if self.waiting.len() < WAITING {
+    pub(super) fn submit(&mut self, question: rpc::SurveyRequest) {
+        if self.waiting.len() < MAX_QUEUED_REQUESTS {
             self.waiting.push_back(question);
         }
     }
@@ -68,7 +68,7 @@ async fn survey(agent: Arc<Agent>, question: rpc::SurveyRequest) -> rpc::Survey 
     }
     match agent.hypervisor.artifacts().await {
         Ok(vms) => {
-            let wire = Wire { realm: agent.config.realm.clone() };
+            let wire = MessageEncoder { realm: agent.config.realm.clone() };
             let vms = vms.into_iter().map(|vm| wire.artifacts(vm)).collect();
             let search = search(&agent, &question.sought).await;
             rpc::Survey { number, vms, error: String::new(), search, started }
@@ -85,7 +85,7 @@ async fn start(agent: &Agent, vm: &str) -> Result<(), String> {
     let vm: VmGuid = vm.parse().map_err(|_| format!("{vm:?} is not the GUID of a VM"))?;
     // No job works on the VM, so there is no lease that another host could have got.
     let clock = agent.clock.clone();
-    let lease = Lease::granted(JobId::random(), LeaseEpoch(0), START, false, clock);
+    let lease = Lease::granted(JobId::random(), LeaseEpoch(0), VM_START_TIMEOUT, false, clock);
     lease.renew(agent.clock.monotonic());
     tracing::info!(%vm, "starting a VM at an operator's request");
     agent.hypervisor.start_vm(&lease, vm).await.map_err(|error| error.to_string())

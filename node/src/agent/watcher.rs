@@ -12,10 +12,10 @@ use outrider_proto::rpc::agent_up::What;
 use tokio::sync::{mpsc, watch};
 
 use super::Agent;
-use super::messages::Wire;
+use super::messages::MessageEncoder;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Sends messages for one stream to the leader until its receiver is gone. An agent that is
 /// connected but cannot reach its hypervisor is not ready.
@@ -24,8 +24,8 @@ pub(super) async fn report(
     up: mpsc::Sender<What>,
     readiness: &watch::Sender<Readiness>,
 ) {
-    let wire = Wire { realm: agent.config.realm.clone() };
-    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE, Backoff::any_seed());
+    let wire = MessageEncoder { realm: agent.config.realm.clone() };
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
     loop {
         match watch_once(agent, &wire, &up, readiness).await {
             Ok(()) if up.is_closed() => return,
@@ -45,7 +45,7 @@ pub(super) async fn report(
 
 async fn watch_once(
     agent: &Agent,
-    wire: &Wire,
+    wire: &MessageEncoder,
     up: &mpsc::Sender<What>,
     readiness: &watch::Sender<Readiness>,
 ) -> Result<(), HypervisorError> {
@@ -86,7 +86,7 @@ async fn watch_once(
 }
 
 /// Excludes networks that the cluster reserves for itself.
-pub(super) async fn keep_off_cluster_networks(agent: &Agent) {
+pub(super) async fn exclude_cluster_networks(agent: &Agent) {
     let Some(cluster) = agent.hypervisor.cluster() else { return };
     match cluster.cluster_only_networks().await {
         Ok(networks) => agent.network.keep_off(networks),
@@ -97,12 +97,12 @@ pub(super) async fn keep_off_cluster_networks(agent: &Agent) {
 
 async fn send_inventory(
     agent: &Agent,
-    wire: &Wire,
+    wire: &MessageEncoder,
     up: &mpsc::Sender<What>,
     realized: &mut Vec<(VmGuid, ReplicaRole)>,
 ) -> Result<bool, HypervisorError> {
     let inventory = agent.hypervisor.inventory().await?;
-    keep_off_cluster_networks(agent).await;
+    exclude_cluster_networks(agent).await;
     *realized =
         inventory.vms.iter().filter(|vm| vm.realized).map(|vm| (vm.guid, vm.replica)).collect();
     Ok(up.send(What::Inventory(wire.inventory(&inventory))).await.is_ok())

@@ -51,7 +51,7 @@ pub struct BasePlan {
 
 /// Everything that the decision depends on.
 #[derive(Debug, Clone, Copy)]
-pub struct Known<'a> {
+pub struct BaseInputs<'a> {
     /// The requested kind.
     pub wanted: BackupKind,
     /// Why a consistency check or this run was requested.
@@ -74,7 +74,7 @@ pub struct Known<'a> {
 
 /// Decides which base a backup uses.
 #[must_use]
-pub fn plan_base(known: Known<'_>, disks: &[DiskFacts]) -> BasePlan {
+pub fn plan_base(known: BaseInputs<'_>, disks: &[DiskFacts]) -> BasePlan {
     let everything = |kind, reason: &str| BasePlan {
         kind,
         disks: disks
@@ -120,7 +120,7 @@ pub fn plan_base(known: Known<'_>, disks: &[DiskFacts]) -> BasePlan {
 
 /// Why there is no usable base. Shown with the recovery point.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoBase {
+pub(super) enum NoBaseReason {
     /// This is the first backup, or the last hand-over did not happen.
     #[error("first backup of this VM, or its change tracking was reset")]
     Unbound,
@@ -146,27 +146,27 @@ pub(super) enum NoBase {
 
 /// The only base that may be used, or the reason why there is none.
 fn base_of<'a>(
-    known: Known<'a>,
-) -> Result<(&'a Binding, &'a ReferencePoint, &'a Manifest), NoBase> {
+    known: BaseInputs<'a>,
+) -> Result<(&'a Binding, &'a ReferencePoint, &'a Manifest), NoBaseReason> {
     let unbound = || match known.no_base {
-        "" => NoBase::Unbound,
-        why => NoBase::GivenUp(why.to_owned()),
+        "" => NoBaseReason::Unbound,
+        why => NoBaseReason::GivenUp(why.to_owned()),
     };
     let binding = known.binding.ok_or_else(unbound)?;
     let point = known
         .reference_points
         .iter()
         .find(|p| p.id.eq_ignore_ascii_case(&binding.reference_point))
-        .ok_or(NoBase::NoReferencePoint)?;
-    let parent = known.parent.ok_or(NoBase::NoManifest)?;
+        .ok_or(NoBaseReason::NoReferencePoint)?;
+    let parent = known.parent.ok_or(NoBaseReason::NoManifest)?;
     if parent.point != binding.point {
-        return Err(NoBase::ForeignManifest);
+        return Err(NoBaseReason::ForeignManifest);
     }
     if parent.incarnation != known.incarnation {
-        return Err(NoBase::OtherIncarnation);
+        return Err(NoBaseReason::OtherIncarnation);
     }
     if parent.chunk_size != known.chunk_size {
-        return Err(NoBase::ChunkSize);
+        return Err(NoBaseReason::ChunkSize);
     }
     Ok((binding, point, parent))
 }
@@ -296,7 +296,7 @@ mod tests {
 
     impl World {
         fn plan(&self) -> BasePlan {
-            let known = Known {
+            let known = BaseInputs {
                 wanted: self.wanted,
                 why: "",
                 untracked: self.untracked,

@@ -24,8 +24,8 @@ use outrider_repository::get_one;
 
 use super::config::ConfigSets;
 use super::exclude;
-use super::layers::{self, Layers};
-use super::{Attempt, Open, Origin};
+use super::layers::{self, StoredLayers};
+use super::{BackupAttempt, CheckpointOrigin, OpenCheckpoint};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::journal::Journal;
 use crate::pipeline::journal::JournalWriter;
@@ -33,10 +33,10 @@ use crate::pipeline::{DiskJob, DiskPlan, Pipeline, SharedJournal, Stats};
 pub(super) use disks::{SourceFacts, open_disks};
 use machine::machine;
 use read_plan::{parent_root, plan_reads, reuse};
-use tracking::{Checked, Tracking, mismatch_warning};
+use tracking::{TrackingCheck, TrackingResult, mismatch_warning};
 
 /// The result after everything was read and sent: the input of the manifest.
-pub(super) struct Captured {
+pub(super) struct CaptureResult {
     pub(super) pipeline: Pipeline,
     pub(super) start: JournalStart,
     pub(super) disks: Vec<SourceFacts>,
@@ -45,10 +45,10 @@ pub(super) struct Captured {
     pub(super) sets: ConfigSets,
     pub(super) machine: Machine,
     pub(super) tracking_unproven: bool,
-    pub(super) checked: Checked,
+    pub(super) checked: TrackingResult,
     pub(super) journal: SharedJournal,
     /// The user checkpoints, if they are stored.
-    pub(super) layers: Option<Box<Layers>>,
+    pub(super) layers: Option<Box<StoredLayers>>,
     /// Notes about the user checkpoints and the VM's definition, for the point's report.
     pub(super) said: Vec<String>,
     /// Why no VM can be created from the point; empty if one can.
@@ -57,17 +57,17 @@ pub(super) struct Captured {
 
 /// Reads the missing parts of the checkpoint into storage.
 pub(super) async fn run(
-    attempt: Attempt<'_>,
-    open: &Open,
+    attempt: BackupAttempt<'_>,
+    open: &OpenCheckpoint,
     binding: Option<&Binding>,
     journal: &Journal,
     warnings: &mut Vec<String>,
-) -> Result<Captured, JobError> {
-    let Attempt { context, vm, work, stats, .. } = attempt;
+) -> Result<CaptureResult, JobError> {
+    let BackupAttempt { context, vm, work, stats, .. } = attempt;
     context.phase("opening the disks");
     let frozen = context.hypervisor.checkpoint_disks(&open.checkpoint).await?;
     let disks = open_disks(context, frozen).await?;
-    let mut tracking = Tracking::begin(attempt, open, binding, &disks).await?;
+    let mut tracking = TrackingCheck::begin(attempt, open, binding, &disks).await?;
     let mut appender = JournalWriter::after(
         journal,
         context.store.clone(),
@@ -77,10 +77,10 @@ pub(super) async fn run(
         context.lease.epoch(),
     );
     let (start, journalled) = match &open.origin {
-        Origin::Adopted(adopted) if same_disks(&adopted.start, &disks) => {
+        CheckpointOrigin::Adopted(adopted) if same_disks(&adopted.start, &disks) => {
             (adopted.start.clone(), adopted.leaves.clone())
         }
-        Origin::Adopted(_) => {
+        CheckpointOrigin::Adopted(_) => {
             // The hypervisor does not change the disks of a checkpoint, so this cannot happen. If
             // it does, never mix the two.
             return Err(JobError::Hypervisor(HypervisorError::UnexpectedResponse {
@@ -88,7 +88,7 @@ pub(super) async fn run(
                 detail: "its disks are not those that the job's journal names".into(),
             }));
         }
-        Origin::Made(how, reusable) => {
+        CheckpointOrigin::Made(how, reusable) => {
             context.phase("querying changes");
             let reused = match reusable {
                 Some(reusable) => {
@@ -154,7 +154,8 @@ pub(super) async fn run(
     context.phase("running");
     let tracking_unproven = binding.is_some_and(|b| b.tracking_unproven) && start.parent.is_some();
     let journal = Arc::new(tokio::sync::Mutex::new(appender));
-    let resumed = matches!(open.origin, Origin::Adopted(_) | Origin::Made(_, Some(_)));
+    let resumed =
+        matches!(open.origin, CheckpointOrigin::Adopted(_) | CheckpointOrigin::Made(_, Some(_)));
     let pipeline = pipeline.with_journal(journal.clone(), journalled).resumed(resumed);
     // The commit calls this again. It then has nothing to do unless storage lost something.
     let roots = pipeline.capture().boxed().await?;
@@ -164,7 +165,7 @@ pub(super) async fn run(
         warnings.push(sentence.clone());
         said.push(sentence);
     }
-    let begun = layers::Begun {
+    let begun = layers::LayerInputs {
         vm,
         open,
         start: &start,
@@ -172,8 +173,8 @@ pub(super) async fn run(
         disks: &disks,
         roots: &roots,
         adopted: match &open.origin {
-            Origin::Adopted(adopted) => Some(adopted),
-            Origin::Made(..) => None,
+            CheckpointOrigin::Adopted(adopted) => Some(adopted),
+            CheckpointOrigin::Made(..) => None,
         },
         pipeline: &pipeline,
         journal: &journal,
@@ -192,7 +193,7 @@ pub(super) async fn run(
         }
         None => None,
     };
-    Ok(Captured {
+    Ok(CaptureResult {
         pipeline,
         start,
         disks,
@@ -213,17 +214,17 @@ pub(super) async fn run(
 async fn tree(
     context: &JobContext,
     work: &rpc::BackupWork,
-    begun: &layers::Begun<'_>,
+    begun: &layers::LayerInputs<'_>,
     sets: &mut ConfigSets,
     warnings: &mut Vec<String>,
-) -> Result<Option<Result<Box<Layers>, String>>, JobError> {
+) -> Result<Option<Result<Box<StoredLayers>, String>>, JobError> {
     if work.flat_checkpoints {
         return Ok(None);
     }
     Ok(match layers::run(context, begun, sets).await? {
-        layers::Outcome::Kept(layers) => Some(Ok(layers)),
-        layers::Outcome::None => None,
-        layers::Outcome::Flat(why) => {
+        layers::TreeOutcome::Kept(layers) => Some(Ok(layers)),
+        layers::TreeOutcome::None => None,
+        layers::TreeOutcome::Flat(why) => {
             let sentence = format!(
                 "the VM's checkpoints are not kept with this point, which holds the merged state of the disks: {why}"
             );

@@ -11,29 +11,29 @@ use outrider_proto::rpc;
 use tokio::time::Instant;
 
 use crate::backup::consistency;
-use crate::backup::consistency::Method;
+use crate::backup::consistency::CheckpointStrategy;
 use crate::backup::consistency::Plan;
+use crate::backup::consistency::PreparationMethod;
 use crate::backup::consistency::Wanted;
-use crate::backup::consistency::Way;
 use crate::backup::precheck;
 use crate::backup::precheck::Situation;
 use crate::backup::precheck::Space;
 use crate::job::{JobContext, JobError};
 
 /// How often a checkpoint of another product may come first before the attempt fails.
-const ROUNDS: u32 = 5;
+const MAX_CONFLICTS: u32 = 5;
 
 /// A checkpoint that this attempt has just made.
-pub(super) struct Made {
+pub(super) struct NewCheckpoint {
     pub(super) checkpoint: Checkpoint,
     pub(super) duty: rpc::Duty,
-    pub(super) how: How,
+    pub(super) how: CheckpointDetails,
     pub(super) warnings: Vec<String>,
 }
 
 /// How and when the checkpoint was made.
-pub(super) struct How {
-    pub(super) way: Way,
+pub(super) struct CheckpointDetails {
+    pub(super) way: CheckpointStrategy,
     pub(super) taken_unix_ms: u64,
     /// Why change tracking cannot be used, now and for the next run.
     pub(super) untracked: Option<String>,
@@ -41,24 +41,24 @@ pub(super) struct How {
 }
 
 /// Whether a checkpoint has one of Outrider's names.
-pub(super) fn is_ours(checkpoint: &Checkpoint) -> bool {
+pub(super) fn is_own(checkpoint: &Checkpoint) -> bool {
     is_outrider_name(&checkpoint.name)
 }
 
 /// Suffix of a checkpoint's name when the VM may be saved for it. The duty contains the name, so
 /// any later attempt knows that it may have to start the VM again.
-const SAVES: &str = " saves";
+const SAVED_STATE_SUFFIX: &str = " saves";
 
 /// The name of this attempt's checkpoint.
 fn name(context: &JobContext, attempt: u32, plan: &Plan) -> String {
-    let saves = plan.ways.iter().any(|w| w.method == Method::SaveFirst);
-    let end = if saves { SAVES } else { "" };
+    let saves = plan.ways.iter().any(|w| w.method == PreparationMethod::SaveFirst);
+    let end = if saves { SAVED_STATE_SUFFIX } else { "" };
     format!("{CHECKPOINT_PREFIX}{} {attempt} {}{end}", context.lease.job(), context.lease.epoch())
 }
 
 /// Whether the VM may have been saved under this duty and not started again.
 pub(super) fn may_have_saved(duty: &rpc::Duty) -> bool {
-    duty.state() == rpc::DutyState::Recorded && duty.checkpoint_name.ends_with(SAVES)
+    duty.state() == rpc::DutyState::Recorded && duty.checkpoint_name.ends_with(SAVED_STATE_SUFFIX)
 }
 
 /// Why change tracking is not used for the VM.
@@ -80,7 +80,7 @@ pub(super) async fn make(
     vm: &VmKey,
     work: &rpc::BackupWork,
     late: bool,
-) -> Result<Made, JobError> {
+) -> Result<NewCheckpoint, JobError> {
     context.phase("preparing");
     context.lease.wait_to_mutate().await?;
     let wanted = Wanted {
@@ -98,7 +98,7 @@ pub(super) async fn make(
         // wait.
         let space = Space::of(work.checkpoint_space, message.expected_change);
         let (state, warnings) =
-            until_possible(context, vm, work.require_all_disks, space, late).await?;
+            wait_for_prechecks(context, vm, work.require_all_disks, space, late).await?;
         let plan = consistency::plan(&state, wanted)?;
         let checkpoint_name = name(context, message.attempt, &plan);
         let duty = context
@@ -111,14 +111,14 @@ pub(super) async fn make(
             })
             .await?;
         context.phase("creating the checkpoint");
-        let attempt = Attempt { context, vm: vm.guid, name: &checkpoint_name, work };
-        let error = match attempt.try_ways(&plan.ways).await {
+        let attempt = CheckpointAttempt { context, vm: vm.guid, name: &checkpoint_name, work };
+        let error = match attempt.try_methods(&plan.ways).await {
             Ok(made) => break (state, warnings, plan, duty, made),
             Err(error) => error,
         };
         settle(context, vm.guid, &duty, &error).await?;
         let JobError::Hypervisor(e) = &error else { return Err(error) };
-        if matches!(e, HypervisorError::ForeignCheckpoint { .. }) && rounds < ROUNDS {
+        if matches!(e, HypervisorError::ForeignCheckpoint { .. }) && rounds < MAX_CONFLICTS {
             tracing::info!(reason = %e, "checkpoint postponed");
             rounds += 1;
         } else if let Some(collision) = collision(&state, e) {
@@ -145,7 +145,12 @@ pub(super) async fn make(
     let duty =
         update_duty(context, &duty, rpc::DutyState::Created, Some(&checkpoint), None).await?;
     let omitted = precheck::omitted_disks(&state);
-    Ok(Made { checkpoint, duty, how: How { way, taken_unix_ms, untracked, omitted }, warnings })
+    Ok(NewCheckpoint {
+        checkpoint,
+        duty,
+        how: CheckpointDetails { way, taken_unix_ms, untracked, omitted },
+        warnings,
+    })
 }
 
 /// Ends the duty of a checkpoint that could not be made, if certainly nothing of it exists. While
@@ -176,7 +181,7 @@ async fn settle(
 }
 
 /// Waits until a VM is on this host (again).
-pub(super) async fn until_here(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
+pub(super) async fn wait_for_vm(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
     let started = Instant::now();
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
@@ -197,7 +202,7 @@ pub(super) async fn until_here(context: &JobContext, vm: VmGuid) -> Result<(), J
 }
 
 /// Waits for temporary obstacles: migrations, merges, backups of other products, replication.
-async fn until_possible(
+async fn wait_for_prechecks(
     context: &JobContext,
     key: &VmKey,
     require_all_disks: bool,
@@ -220,7 +225,7 @@ async fn until_possible(
                     .checkpoints(vm)
                     .await?
                     .into_iter()
-                    .filter(|c| !is_ours(c))
+                    .filter(|c| !is_own(c))
                     .collect();
                 if late && let [one] = foreign.as_slice() {
                     tracing::warn!(
@@ -263,17 +268,20 @@ fn collision(state: &VmState, error: &HypervisorError) -> Option<precheck::Obsta
 }
 
 /// One attempt to make a checkpoint.
-struct Attempt<'a> {
+struct CheckpointAttempt<'a> {
     context: &'a JobContext,
     vm: VmGuid,
     name: &'a str,
     work: &'a rpc::BackupWork,
 }
 
-impl Attempt<'_> {
+impl CheckpointAttempt<'_> {
     /// Tries the ways in order, best first. A guest that fails to quiesce is retried before the
     /// next way is tried; any other error is returned at once.
-    async fn try_ways(&self, ways: &[Way]) -> Result<(Checkpoint, Way), JobError> {
+    async fn try_methods(
+        &self,
+        ways: &[CheckpointStrategy],
+    ) -> Result<(Checkpoint, CheckpointStrategy), JobError> {
         let mut guest_failure: Option<HypervisorError> = None;
         for way in ways {
             for _ in 0..way.attempts.max(1) {
@@ -281,7 +289,7 @@ impl Attempt<'_> {
                     Ok(checkpoint) => {
                         let mut way = way.clone();
                         if let Some(failure) =
-                            guest_failure.filter(|_| way.method != Method::Quiesce)
+                            guest_failure.filter(|_| way.method != PreparationMethod::Quiesce)
                         {
                             way.reason = format!(
                                 "{}, because the guest could not quiesce its data: {failure}",
@@ -290,7 +298,7 @@ impl Attempt<'_> {
                         }
                         return Ok((checkpoint, way));
                     }
-                    Err(e) if e.is_guest_failure() && way.method == Method::Quiesce => {
+                    Err(e) if e.is_guest_failure() && way.method == PreparationMethod::Quiesce => {
                         tracing::warn!(error = %e, "the guest could not quiesce its data");
                         guest_failure = Some(e);
                     }
@@ -309,13 +317,13 @@ impl Attempt<'_> {
         ))
     }
 
-    async fn take(&self, way: &Way) -> Result<Checkpoint, HypervisorError> {
+    async fn take(&self, way: &CheckpointStrategy) -> Result<Checkpoint, HypervisorError> {
         let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
         let request = CheckpointRequest {
-            quiesce: way.method == Method::Quiesce,
+            quiesce: way.method == PreparationMethod::Quiesce,
             truncate_logs: self.work.truncate_logs,
         };
-        if way.method != Method::SaveFirst {
+        if way.method != PreparationMethod::SaveFirst {
             return hypervisor.create_checkpoint(lease, self.vm, self.name, request).await;
         }
         let saved_state = hypervisor.saved_state().ok_or_else(|| HypervisorError::Unsupported {

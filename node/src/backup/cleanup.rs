@@ -22,8 +22,8 @@ use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::rpc::{self, DutyState};
 use tokio::time::Instant;
 
-use super::checkpoint::{is_ours, may_have_saved, update_duty};
-use crate::job::{JobContext, JobError, Outcome};
+use super::checkpoint::{is_own, may_have_saved, update_duty};
+use crate::job::{JobContext, JobError, JobOutcome};
 
 /// A cleanup job: removes only what open duties name.
 pub(crate) async fn run(
@@ -31,24 +31,24 @@ pub(crate) async fn run(
     message: &rpc::JobLease,
     vm: VmKey,
     work: &rpc::CleanupWork,
-) -> Outcome {
+) -> JobOutcome {
     tracing::info!(why = work.why, "cleaning up");
     context.phase("cleaning up");
     let ask = rpc::AskRequest { job_id: context.lease.job().to_string(), vm: message.vm.clone() };
     let known = match context.coordinator.ask(ask).await {
         Ok(known) => known,
-        Err(e) => return Outcome::failed(e.into(), false),
+        Err(e) => return JobOutcome::failed(e.into(), false),
     };
     let bound = known.binding.as_ref();
-    match clear(context, vm.guid, &known.duties, bound, Recorded::End, None).await {
-        Ok(()) => Outcome { data_safe: true, host_clean: true, ..Outcome::default() },
-        Err(e) => Outcome::failed(e, false),
+    match clear(context, vm.guid, &known.duties, bound, OnMissingCheckpoint::End, None).await {
+        Ok(()) => JobOutcome { data_safe: true, host_clean: true, ..JobOutcome::default() },
+        Err(e) => JobOutcome::failed(e, false),
     }
 }
 
 /// What happens to a *recorded* duty when no checkpoint of it is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Recorded {
+pub(super) enum OnMissingCheckpoint {
     /// The duty ends.
     End,
     /// The duty stays open: the hypervisor may still execute the call of a dead attempt.
@@ -63,13 +63,14 @@ pub(super) async fn clear(
     vm: VmGuid,
     duties: &[rpc::Duty],
     binding: Option<&rpc::Binding>,
-    recorded: Recorded,
+    recorded: OnMissingCheckpoint,
     spare: Option<&str>,
 ) -> Result<(), JobError> {
     context.lease.wait_to_mutate().await?;
     let open: Vec<&rpc::Duty> = duties.iter().filter(|d| d.state() != DutyState::Done).collect();
-    if recorded == Recorded::End && open.iter().any(|d| d.state() == DutyState::Recorded) {
-        until_idle(context, vm).await?;
+    if recorded == OnMissingCheckpoint::End && open.iter().any(|d| d.state() == DutyState::Recorded)
+    {
+        wait_until_idle(context, vm).await?;
     }
     let checkpoints = context.hypervisor.checkpoints(vm).await?;
     let points = context.hypervisor.reference_points(vm).await?;
@@ -84,14 +85,14 @@ pub(super) async fn clear(
     }
 
     let nameless: Vec<&Checkpoint> =
-        checkpoints.iter().filter(|c| !is_ours(c) && !named_by(c, &open)).collect();
+        checkpoints.iter().filter(|c| !is_own(c) && !named_by(c, &open)).collect();
     let unnamed_is_ours =
         nameless.len() == 1 && open.iter().any(|d| d.state() == DutyState::Recorded);
     if nameless.len() > 1 && open.iter().any(|d| d.state() == DutyState::Recorded) {
         tracing::warn!(%vm, count = nameless.len(), "several recovery checkpoints without one of Outrider's names: none is touched");
     }
     for checkpoint in &checkpoints {
-        if is_ours(checkpoint) || named_by(checkpoint, &open) || unnamed_is_ours {
+        if is_own(checkpoint) || named_by(checkpoint, &open) || unnamed_is_ours {
             tracing::warn!(
                 checkpoint = checkpoint.name,
                 "removing a checkpoint that an earlier attempt left"
@@ -114,16 +115,16 @@ pub(super) async fn clear(
         let there = checkpoints.iter().any(|c| names(duty, c));
         let kept: Vec<&str> = [Some(bound), spare].into_iter().flatten().collect();
         match left_by_conversion(duty, there, &nameless_points, &kept, duties) {
-            Left::Nothing => {}
-            Left::Ours(point) => {
+            ConversionOutcome::Nothing => {}
+            ConversionOutcome::Ours(point) => {
                 tracing::info!(
                     reference_point = point.id,
                     "removing a reference point left by an unreported conversion"
                 );
                 context.hypervisor.destroy_reference_point(&context.lease, vm, point).await?;
             }
-            Left::Unclear(found) => {
-                unclear = Some(JobError::Unclear { vm, points: found });
+            ConversionOutcome::Unclear(found) => {
+                unclear = Some(JobError::UnexplainedReferencePoints { vm, points: found });
             }
         }
     }
@@ -131,7 +132,7 @@ pub(super) async fn clear(
         // The duties stay open, because the operator has to decide.
         return Err(unclear);
     }
-    if recorded == Recorded::End && !open.is_empty() {
+    if recorded == OnMissingCheckpoint::End && !open.is_empty() {
         wait_for_merge(context, vm).await?;
     }
     for duty in open {
@@ -142,7 +143,7 @@ pub(super) async fn clear(
             remove_point(context, vm, &points, &duty.reference_point_id).await?;
         }
         let found = unnamed_is_ours || checkpoints.iter().any(|c| names(duty, c));
-        if duty.state() == DutyState::Recorded && !found && recorded == Recorded::Keep {
+        if duty.state() == DutyState::Recorded && !found && recorded == OnMissingCheckpoint::Keep {
             continue;
         }
         update_duty(context, duty, DutyState::Done, None, None).await?;
@@ -152,7 +153,7 @@ pub(super) async fn clear(
 
 /// Waits while the hypervisor is busy with the VM: it may be making the checkpoint of an attempt
 /// that has ended, and the duty of that checkpoint must not end before.
-async fn until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
+async fn wait_until_idle(context: &JobContext, vm: VmGuid) -> Result<(), JobError> {
     let until = Instant::now() + context.times.merge_wait;
     let mut backoff =
         Backoff::new(context.times.busy_first, context.times.busy_ceiling, Backoff::any_seed());
@@ -217,7 +218,7 @@ pub(super) async fn wait_for_merge(context: &JobContext, vm: VmGuid) -> Result<(
 
 /// The result of a conversion that was announced but never reported.
 #[derive(Debug, PartialEq, Eq)]
-enum Left<'a> {
+enum ConversionOutcome<'a> {
     Nothing,
     /// Exactly one reference point appeared, and its checkpoint is gone.
     Ours(&'a ReferencePoint),
@@ -236,10 +237,10 @@ fn left_by_conversion<'a>(
     points: &[&'a ReferencePoint],
     kept: &[&str],
     duties: &[rpc::Duty],
-) -> Left<'a> {
+) -> ConversionOutcome<'a> {
     let reported = !duty.reference_point_id.is_empty();
     if !duty.converting || reported || checkpoint_there {
-        return Left::Nothing;
+        return ConversionOutcome::Nothing;
     }
     let known = |point: &ReferencePoint| {
         let same = |id: &str| point.id.eq_ignore_ascii_case(id);
@@ -249,9 +250,9 @@ fn left_by_conversion<'a>(
     };
     let new: Vec<&ReferencePoint> = points.iter().copied().filter(|p| !known(p)).collect();
     match new.as_slice() {
-        [] => Left::Nothing,
-        [one] => Left::Ours(one),
-        several => Left::Unclear(several.iter().map(|p| p.id.clone()).collect()),
+        [] => ConversionOutcome::Nothing,
+        [one] => ConversionOutcome::Ours(one),
+        several => ConversionOutcome::Unclear(several.iter().map(|p| p.id.clone()).collect()),
     }
 }
 
@@ -314,9 +315,9 @@ mod tests {
             &kept,
             &duties,
         ) {
-            Left::Nothing => "nothing".to_owned(),
-            Left::Ours(point) => format!("ours: {}", point.id),
-            Left::Unclear(points) => format!("unclear: {}", points.join(" ")),
+            ConversionOutcome::Nothing => "nothing".to_owned(),
+            ConversionOutcome::Ours(point) => format!("ours: {}", point.id),
+            ConversionOutcome::Unclear(points) => format!("unclear: {}", points.join(" ")),
         };
         assert_eq!(left(&before, false), "nothing", "it was not converted");
         assert_eq!(left(&one, false), "ours: new");
@@ -324,9 +325,9 @@ mod tests {
         assert_eq!(left(&two, false), "unclear: new newer", "never on a guess");
         let named = [rpc::Duty { reference_point_id: "NEW".into(), ..rpc::Duty::default() }];
         let by_duty = left_by_conversion(&duty, false, &refs(&one), &kept, &named);
-        assert_eq!(by_duty, Left::Nothing);
+        assert_eq!(by_duty, ConversionOutcome::Nothing);
         let silent = rpc::Duty { converting: false, ..duty.clone() };
         let silent = left_by_conversion(&silent, false, &refs(&one), &kept, &duties);
-        assert_eq!(silent, Left::Nothing);
+        assert_eq!(silent, ConversionOutcome::Nothing);
     }
 }

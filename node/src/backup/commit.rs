@@ -9,18 +9,18 @@ use outrider_proto::manifest::{CheckpointTree, DiskManifest, Layer, Manifest};
 use outrider_proto::root::Root;
 use outrider_proto::rpc::{self, CommitOutcome};
 
-use super::capture::{self, Captured};
+use super::capture::{self, CaptureResult};
 use super::layers::Roots;
-use super::{Attempt, Open};
+use super::{BackupAttempt, OpenCheckpoint};
 use crate::backup::consistency;
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{Stats, TreeRoot};
 
 /// Maximum number of rounds of sending again.
-const ROUNDS: u32 = 20;
+const MAX_RESEND_ROUNDS: u32 = 20;
 
 /// A recovery point whose commit the coordinator has acknowledged.
-pub(super) struct Committed {
+pub(super) struct CommittedPoint {
     pub(super) point: PointId,
     pub(super) manifest_id: ChunkId,
     pub(super) manifest: Manifest,
@@ -28,14 +28,14 @@ pub(super) struct Committed {
 }
 
 pub(super) async fn run(
-    attempt: Attempt<'_>,
-    open: &Open,
-    captured: Captured,
-) -> Result<Committed, JobError> {
-    let Attempt { context, message, vm, work, stats, .. } = attempt;
+    attempt: BackupAttempt<'_>,
+    open: &OpenCheckpoint,
+    captured: CaptureResult,
+) -> Result<CommittedPoint, JobError> {
+    let BackupAttempt { context, message, vm, work, stats, .. } = attempt;
     let point = capture::point_of(work)?;
     let mut lacking = String::new();
-    for _ in 0..ROUNDS {
+    for _ in 0..MAX_RESEND_ROUNDS {
         context.phase("committing");
         let roots = captured.pipeline.capture().boxed().await?;
         captured.sets.capture().boxed().await?;
@@ -91,8 +91,8 @@ pub(super) async fn run(
         let reply = context.coordinator.commit(request).await?;
         match reply.outcome() {
             CommitOutcome::Committed => {
-                let Captured { journal, .. } = captured;
-                return Ok(Committed { point, manifest_id, manifest, journal });
+                let CaptureResult { journal, .. } = captured;
+                return Ok(CommittedPoint { point, manifest_id, manifest, journal });
             }
             CommitOutcome::Superseded => return Err(JobError::Superseded { reason: reply.reason }),
             CommitOutcome::ReceiptsLacking | CommitOutcome::Unspecified => {
@@ -120,15 +120,15 @@ pub(super) async fn run(
             }
         }
     }
-    Err(JobError::ReceiptsLacking { rounds: ROUNDS, reason: lacking })
+    Err(JobError::ReceiptsMissing { rounds: MAX_RESEND_ROUNDS, reason: lacking })
 }
 
 fn manifest(
     context: &JobContext,
     message: &rpc::JobLease,
     vm: &VmKey,
-    open: &Open,
-    captured: &Captured,
+    open: &OpenCheckpoint,
+    captured: &CaptureResult,
     point: PointId,
     (roots, of_layers): (&[TreeRoot], &Roots),
 ) -> Manifest {

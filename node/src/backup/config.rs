@@ -16,10 +16,10 @@ use crate::job::{JobContext, JobError};
 use crate::pipeline::{DiskJob, DiskPlan, Pipeline, Stats, TreeReader};
 
 /// Files up to this many bytes are read at once.
-const SMALL: u64 = 8 << 20;
+const MAX_SMALL_FILE_BYTES: u64 = 8 << 20;
 /// Maximum number of configuration chunks in one manifest: the manifest lists them all, and can
 /// hold 65,536 links.
-const MOST_CHUNKS: usize = 60_000;
+const MAX_CHUNKS: usize = 60_000;
 
 /// Writes the configuration sets of one job, and keeps what may have to be sent again.
 pub(super) struct ConfigSets {
@@ -50,17 +50,17 @@ impl ConfigSets {
             let name = name.unwrap_or_default();
             self.chunks +=
                 usize::try_from(size.div_ceil(self.chunk_size.into())).unwrap_or(usize::MAX);
-            if self.chunks > MOST_CHUNKS {
-                let most = MOST_CHUNKS as u64 * u64::from(self.chunk_size);
+            if self.chunks > MAX_CHUNKS {
+                let most = MAX_CHUNKS as u64 * u64::from(self.chunk_size);
                 let detail =
                     format!("configuration files of more than {most} bytes in one recovery point");
                 let too_large = std::io::Error::new(std::io::ErrorKind::FileTooLarge, detail);
                 return Err(JobError::file("keep", &path)(too_large));
             }
-            let chunks = match size <= SMALL {
+            let chunks = match size <= MAX_SMALL_FILE_BYTES {
                 true => {
                     let (sources, file) = (context.sources.clone(), path.clone());
-                    let read = move || sources.read_file(&file, SMALL);
+                    let read = move || sources.read_file(&file, MAX_SMALL_FILE_BYTES);
                     let (bytes, _budget) =
                         context.pool.read(usize::try_from(size).unwrap_or(0), read).await?;
                     let bytes = bytes.map_err(JobError::file("read", &path))?;

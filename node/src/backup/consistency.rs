@@ -31,7 +31,7 @@ pub struct Wanted {
 
 /// How the VM is prepared for the checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Method {
+pub enum PreparationMethod {
     /// The guest quiesces first.
     Quiesce,
     /// The disks are captured in their current state, without the guest's help.
@@ -44,9 +44,9 @@ pub enum Method {
 
 /// One way of taking the checkpoint, and the resulting consistency.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Way {
+pub struct CheckpointStrategy {
     /// How the checkpoint is taken.
-    pub method: Method,
+    pub method: PreparationMethod,
     /// The consistency of the checkpoint.
     pub gives: Consistency,
     /// How often this way is tried.
@@ -57,7 +57,7 @@ pub struct Way {
 
 /// An unmet condition for a better consistency.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unmet {
+pub struct UnmetCondition {
     /// The unmet condition.
     pub condition: String,
     /// What the operator can do about it.
@@ -68,9 +68,9 @@ pub struct Unmet {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// Contains at least one way.
-    pub ways: Vec<Way>,
+    pub ways: Vec<CheckpointStrategy>,
     /// Why the plan contains nothing better.
-    pub unmet: Vec<Unmet>,
+    pub unmet: Vec<UnmetCondition>,
 }
 
 /// No way reaches the minimum: the unmet conditions, each with its remedy.
@@ -79,17 +79,17 @@ pub struct Plan {
     "VM {vm:?} cannot be backed up with the consistency that its group requires ({minimum}): {}",
     describe(conditions)
 )]
-pub struct NoWay {
+pub struct ConsistencyError {
     /// Name of the VM.
     pub vm: String,
     /// Text form of the minimum.
     pub minimum: &'static str,
     /// Contains at least one condition.
-    pub conditions: Vec<Unmet>,
+    pub conditions: Vec<UnmetCondition>,
 }
 
-fn describe(conditions: &[Unmet]) -> String {
-    let one = |c: &Unmet| format!("{} ({})", c.condition, c.remedy);
+fn describe(conditions: &[UnmetCondition]) -> String {
+    let one = |c: &UnmetCondition| format!("{} ({})", c.condition, c.remedy);
     conditions.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
@@ -136,20 +136,20 @@ pub fn from_text(text_form: &str) -> Consistency {
 /// Plans the ways of taking a checkpoint.
 ///
 /// # Errors
-/// [`NoWay`] when no way reaches the minimum.
-pub fn plan(state: &VmState, want: Wanted) -> Result<Plan, NoWay> {
-    let Plan { ways, mut unmet } = all_ways(state, want);
-    let (enough, too_little): (Vec<Way>, Vec<Way>) =
+/// [`ConsistencyError`] when no way reaches the minimum.
+pub fn plan(state: &VmState, want: Wanted) -> Result<Plan, ConsistencyError> {
+    let Plan { ways, mut unmet } = all_strategies(state, want);
+    let (enough, too_little): (Vec<CheckpointStrategy>, Vec<CheckpointStrategy>) =
         ways.into_iter().partition(|w| rank(w.gives) >= rank(want.minimum));
     if enough.is_empty() {
         // If no condition explains the failure, list the ways that fall short of the minimum.
         if unmet.is_empty() {
-            unmet.extend(too_little.iter().map(|w| Unmet {
+            unmet.extend(too_little.iter().map(|w| UnmetCondition {
                 condition: format!("{}, which gives {} only", w.reason, text(w.gives)),
                 remedy: "accept it with `outrider group edit GROUP --minimum LEVEL`",
             }));
         }
-        return Err(NoWay {
+        return Err(ConsistencyError {
             vm: state.vm.name.clone(),
             minimum: text(want.minimum),
             conditions: unmet,
@@ -158,21 +158,21 @@ pub fn plan(state: &VmState, want: Wanted) -> Result<Plan, NoWay> {
     Ok(Plan { ways: enough, unmet })
 }
 
-fn all_ways(state: &VmState, want: Wanted) -> Plan {
-    let way = |method, gives, reason: &str| Way {
+fn all_strategies(state: &VmState, want: Wanted) -> Plan {
+    let way = |method, gives, reason: &str| CheckpointStrategy {
         method,
         gives,
-        attempts: if method == Method::Quiesce { QUIESCE_ATTEMPTS } else { 1 },
+        attempts: if method == PreparationMethod::Quiesce { QUIESCE_ATTEMPTS } else { 1 },
         reason: reason.to_owned(),
     };
     let only = |way, condition: &str, remedy| Plan {
         ways: vec![way],
-        unmet: vec![Unmet { condition: condition.to_owned(), remedy }],
+        unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }],
     };
     if is_replica(state) {
         return only(
             way(
-                Method::Plain,
+                PreparationMethod::Plain,
                 Consistency::Crash,
                 "a replica is written to by its host: never better than crash-consistent",
             ),
@@ -183,14 +183,14 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
     match state.vm.power {
         PowerState::Off => {
             return Plan {
-                ways: vec![way(Method::AsItIs, Consistency::Off, "the VM was off")],
+                ways: vec![way(PreparationMethod::AsItIs, Consistency::Off, "the VM was off")],
                 unmet: vec![],
             };
         }
         PowerState::Saved if state.facts.guest.kind == GuestKind::QemuAgent => {
             return only(
                 way(
-                    Method::AsItIs,
+                    PreparationMethod::AsItIs,
                     Consistency::Crash,
                     "the VM was saved, and its memory is not part of the point",
                 ),
@@ -201,7 +201,7 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
         PowerState::Saved => {
             return only(
                 way(
-                    Method::AsItIs,
+                    PreparationMethod::AsItIs,
                     Consistency::SavedState,
                     "the VM was saved, its memory is part of the point",
                 ),
@@ -217,13 +217,18 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
     let better_than_crash = want.wanted == Consistency::Unspecified
         || rank(want.wanted) > rank(Consistency::SavedState);
     if unmet.is_empty() && (better_than_crash || release == HyperVRelease::Server2012) {
-        let (gives, reason) = at_rest(&state.facts);
-        ways.push(way(Method::Quiesce, gives, reason));
+        let (gives, reason) = quiesced_consistency(&state.facts);
+        ways.push(way(PreparationMethod::Quiesce, gives, reason));
     }
-    let save =
-        || way(Method::SaveFirst, Consistency::SavedState, &because("saved for a moment", &unmet));
+    let save = || {
+        way(
+            PreparationMethod::SaveFirst,
+            Consistency::SavedState,
+            &because("saved for a moment", &unmet),
+        )
+    };
     let may_save = want.offline && state.vm.power == PowerState::Running;
-    let not_allowed = Unmet {
+    let not_allowed = UnmetCondition {
         condition: "saving it for a moment is not allowed".into(),
         remedy: "allow it with `outrider group edit GROUP --allow-offline`",
     };
@@ -232,7 +237,7 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
         return if may_save {
             Plan {
                 ways: vec![way(
-                    Method::SaveFirst,
+                    PreparationMethod::SaveFirst,
                     Consistency::SavedState,
                     "saved for a moment, as the group asks for",
                 )],
@@ -261,15 +266,15 @@ fn all_ways(state: &VmState, want: Wanted) -> Plan {
     } else {
         because("the disks as they were in that moment", &unmet)
     };
-    ways.push(way(Method::Plain, Consistency::Crash, &reason));
+    ways.push(way(PreparationMethod::Plain, Consistency::Crash, &reason));
     Plan { ways, unmet }
 }
 
 fn only_unmet(condition: &str, remedy: &'static str) -> Plan {
-    Plan { ways: vec![], unmet: vec![Unmet { condition: condition.to_owned(), remedy }] }
+    Plan { ways: vec![], unmet: vec![UnmetCondition { condition: condition.to_owned(), remedy }] }
 }
 
-fn because(what: &str, unmet: &[Unmet]) -> String {
+fn because(what: &str, unmet: &[UnmetCondition]) -> String {
     if unmet.is_empty() { what.to_owned() } else { format!("{what}: {}", describe(unmet)) }
 }
 
@@ -279,11 +284,9 @@ fn is_replica(state: &VmState) -> bool {
 }
 
 /// The consistency after quiescing, which depends on the kind of guest.
-fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
+fn quiesced_consistency(facts: &VmFacts) -> (Consistency, &'static str) {
     match facts.guest.kind {
-        GuestKind::Windows => {
-            (Consistency::Application, "VSS writers quiesced the guest")
-        }
+        GuestKind::Windows => (Consistency::Application, "VSS writers quiesced the guest"),
         GuestKind::Unix => {
             (Consistency::FileSystem, "the guest's daemon froze its mounted file systems")
         }
@@ -300,9 +303,13 @@ fn at_rest(facts: &VmFacts) -> (Consistency, &'static str) {
 
 /// The conditions for quiescing that the host can check. Conditions that only the guest can check
 /// (dynamic disks, FAT, failing writers) appear as a failure of the guest.
-fn unmet_for_quiescing(state: &VmState, want: Wanted, release: HyperVRelease) -> Vec<Unmet> {
+fn unmet_for_quiescing(
+    state: &VmState,
+    want: Wanted,
+    release: HyperVRelease,
+) -> Vec<UnmetCondition> {
     let mut unmet = Vec::new();
-    let mut add = |condition: String, remedy| unmet.push(Unmet { condition, remedy });
+    let mut add = |condition: String, remedy| unmet.push(UnmetCondition { condition, remedy });
     if state.vm.power == PowerState::Paused {
         add(
             "it is paused: no code runs in it that could prepare it".into(),

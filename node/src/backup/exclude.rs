@@ -21,11 +21,11 @@ use crate::job::{JobContext, JobError};
 
 /// Limits for the search in one guest disk: it reads a root directory, the runs of a file,
 /// `/etc/fstab`. When a disk exceeds them, the search stops and excludes nothing of it.
-const LIMITS: Limits = Limits { bytes: 64 << 20, time: Some(Duration::from_secs(15)) };
+const SEARCH_LIMITS: Limits = Limits { bytes: 64 << 20, time: Some(Duration::from_secs(15)) };
 /// Maximum number of notes about one disk that are stored with the point.
 const MAX_REASONS: usize = 32;
 /// Memory that a search takes from the pool's budget, in bytes.
-const MEMORY: usize = 4 << 20;
+const SEARCH_MEMORY_BYTES: usize = 4 << 20;
 
 /// The excluded ranges of a VM's disks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -70,9 +70,11 @@ pub(super) async fn find(
     }
     let mut searches = Vec::with_capacity(disks.len());
     for (slot, disk) in disks {
-        let leased: Arc<dyn ReadDisk> = Arc::new(Leased { disk, lease: context.lease.clone() });
-        let (found, _budget) =
-            context.pool.read(MEMORY, move || page_files::search(leased, LIMITS)).await?;
+        let leased: Arc<dyn ReadDisk> = Arc::new(LeasedDisk { disk, lease: context.lease.clone() });
+        let (found, _budget) = context
+            .pool
+            .read(SEARCH_MEMORY_BYTES, move || page_files::search(leased, SEARCH_LIMITS))
+            .await?;
         context.lease.check()?;
         searches.push((slot, found));
     }
@@ -109,12 +111,12 @@ pub(super) fn masked(disk: Arc<dyn ReadDisk>, excluded: &[(u64, u64)]) -> Arc<dy
 }
 
 /// A disk whose reads fail once the lease has ended, so that a search stops at once.
-struct Leased {
+struct LeasedDisk {
     disk: Arc<dyn ReadDisk>,
     lease: Lease,
 }
 
-impl ReadDisk for Leased {
+impl ReadDisk for LeasedDisk {
     fn info(&self) -> &DiskInfo {
         self.disk.info()
     }

@@ -14,16 +14,16 @@ use outrider_proto::manifest::Manifest;
 use outrider_proto::model::{Binding, BoundDisk, parse};
 use outrider_proto::rpc::{self, DutyState};
 
-use super::Open;
+use super::OpenCheckpoint;
 use super::checkpoint::{announce_conversion, update_duty};
-use super::cleanup::Recorded;
-use super::commit::Committed;
+use super::cleanup::OnMissingCheckpoint;
+use super::commit::CommittedPoint;
 use super::{capture, cleanup};
 use crate::job::{JobContext, JobError};
-use crate::pipeline::journal::Adopted;
 use crate::pipeline::journal::BeforeConversion;
 use crate::pipeline::journal::Journal;
 use crate::pipeline::journal::JournalWriter;
+use crate::pipeline::journal::JournalledCheckpoint;
 
 /// The input of a hand-over.
 struct HandOver<'a> {
@@ -42,13 +42,13 @@ struct HandOver<'a> {
 pub(super) async fn after_commit(
     context: &JobContext,
     vm: &VmKey,
-    open: &Open,
-    committed: Committed,
+    open: &OpenCheckpoint,
+    committed: CommittedPoint,
     binding: Option<&Binding>,
     known: &rpc::AskReply,
     untracked: bool,
 ) -> Result<(), JobError> {
-    let Committed { point, manifest_id, manifest, journal } = committed;
+    let CommittedPoint { point, manifest_id, manifest, journal } = committed;
     let mut journal = journal.lock().await;
     let work = HandOver {
         vm,
@@ -90,7 +90,7 @@ async fn finish_duty(
     journal: &Journal,
     point: PointId,
     duty: &rpc::Duty,
-    adopted: Option<&Adopted>,
+    adopted: Option<&JournalledCheckpoint>,
     untracked: bool,
 ) -> Result<(), JobError> {
     let point_id = point;
@@ -331,7 +331,7 @@ async fn clean(context: &JobContext, vm: &VmKey, known: &[rpc::Duty]) -> Result<
     let (mine, others): (Vec<rpc::Duty>, Vec<rpc::Duty>) =
         duties.into_iter().filter(|d| d.state() != DutyState::Done).partition(|d| d.job_id == job);
     let bound = now.binding.as_ref();
-    cleanup::clear(context, vm.guid, &others, bound, Recorded::End, None).await?;
+    cleanup::clear(context, vm.guid, &others, bound, OnMissingCheckpoint::End, None).await?;
     cleanup::wait_for_merge(context, vm.guid).await?;
-    cleanup::clear(context, vm.guid, &mine, bound, Recorded::End, None).await
+    cleanup::clear(context, vm.guid, &mine, bound, OnMissingCheckpoint::End, None).await
 }

@@ -5,8 +5,8 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
 use crate::hooks;
-use crate::hooks::Ended;
-use crate::job::{JobContext, JobError, Outcome};
+use crate::hooks::HookResult;
+use crate::job::{JobContext, JobError, JobOutcome};
 
 const BEFORE: &str = "before";
 const AFTER: &str = "after";
@@ -44,7 +44,7 @@ pub(super) async fn after(
     message: &rpc::JobLease,
     vm: &VmKey,
     work: &rpc::BackupWork,
-    outcome: &mut Outcome,
+    outcome: &mut JobOutcome,
 ) {
     if work.after_command.is_empty() || outcome.error.as_ref().is_some_and(JobError::is_superseded)
     {
@@ -110,8 +110,8 @@ async fn run(
     }
     let ran = match context.commands.get(name) {
         Some(command) => hooks::run(command, &environment).await,
-        None => Ended {
-            good: false,
+        None => HookResult {
+            succeeded: false,
             how: format!(
                 "host {} permits no command of this name: define [commands.{name}] in its configuration",
                 context.host
@@ -120,16 +120,10 @@ async fn run(
             took: std::time::Duration::ZERO,
         },
     };
-    if ran.good {
+    if ran.succeeded {
         tracing::info!(command = name, when, took = ?ran.took, "hook succeeded");
     } else {
-        tracing::warn!(
-            command = name,
-            when,
-            how = ran.how,
-            output = ran.output,
-            "hook failed"
-        );
+        tracing::warn!(command = name, when, how = ran.how, output = ran.output, "hook failed");
     }
     context.command_reports.add(rpc::CommandReport {
         name: name.to_owned(),
@@ -139,9 +133,9 @@ async fn run(
         duration_ms: u64::try_from(ran.took.as_millis()).unwrap_or(u64::MAX),
         end: ran.how.clone(),
         output: ran.output.clone(),
-        good: ran.good,
+        good: ran.succeeded,
     });
-    (!ran.good).then(|| JobError::Command {
+    (!ran.succeeded).then(|| JobError::Hook {
         name: name.to_owned(),
         when,
         how: ran.how,

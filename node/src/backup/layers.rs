@@ -27,18 +27,18 @@ use outrider_proto::journal::{JournalEntry, JournalStart};
 use outrider_proto::manifest::{Manifest, SavedCheckpoint};
 
 use self::find::TreeDisk;
-use self::order::{From, Step};
-use super::Open;
+use self::order::{LayerBase, LayerStep};
+use super::OpenCheckpoint;
 use super::capture::{self, SourceFacts};
 use super::config::ConfigSets;
 use crate::job::{JobContext, JobError};
-use crate::pipeline::journal::Adopted;
+use crate::pipeline::journal::JournalledCheckpoint;
 use crate::pipeline::{DiskJob, DiskPlan, Pipeline, PipelineError, SharedJournal, Stats, TreeRoot};
 
 /// The results of the job before it captures the layers.
-pub(super) struct Begun<'a> {
+pub(super) struct LayerInputs<'a> {
     pub(super) vm: &'a VmKey,
-    pub(super) open: &'a Open,
+    pub(super) open: &'a OpenCheckpoint,
     pub(super) start: &'a JournalStart,
     /// The manifest whose unchanged pages are reused.
     pub(super) parent: Option<&'a Manifest>,
@@ -46,14 +46,14 @@ pub(super) struct Begun<'a> {
     /// The trees of the disks at the point.
     pub(super) roots: &'a [TreeRoot],
     /// The results of an earlier attempt on this checkpoint.
-    pub(super) adopted: Option<&'a Adopted>,
+    pub(super) adopted: Option<&'a JournalledCheckpoint>,
     pub(super) pipeline: &'a Pipeline,
     pub(super) journal: &'a SharedJournal,
     pub(super) stats: &'a Arc<Stats>,
 }
 
 /// The stored layers of a job.
-pub(super) struct Layers {
+pub(super) struct StoredLayers {
     checkpoints: Vec<SavedCheckpoint>,
     current: Option<outrider_proto::ids::CheckpointId>,
     disks: Vec<TreeDisk>,
@@ -73,11 +73,11 @@ struct Stage {
 pub(super) type Roots = HashMap<(usize, usize), TreeRoot>;
 
 /// The result for the tree of user checkpoints.
-pub(super) enum Outcome {
+pub(super) enum TreeOutcome {
     /// The VM has no user checkpoints.
     None,
     /// The tree is stored.
-    Kept(Box<Layers>),
+    Kept(Box<StoredLayers>),
     /// The tree is not stored, for this reason.
     Flat(String),
 }
@@ -88,13 +88,13 @@ pub(super) enum Outcome {
 /// Only errors that end the job anyway: the lease, the journal, storage.
 pub(super) async fn run(
     context: &JobContext,
-    begun: &Begun<'_>,
+    begun: &LayerInputs<'_>,
     sets: &mut ConfigSets,
-) -> Result<Outcome, JobError> {
+) -> Result<TreeOutcome, JobError> {
     match captured(context, begun, sets).boxed().await {
-        Ok(Some(layers)) => Ok(Outcome::Kept(Box::new(layers))),
-        Ok(None) => Ok(Outcome::None),
-        Err(e) if is_about_the_source(&e) => Ok(Outcome::Flat(e.to_string())),
+        Ok(Some(layers)) => Ok(TreeOutcome::Kept(Box::new(layers))),
+        Ok(None) => Ok(TreeOutcome::None),
+        Err(e) if is_about_the_source(&e) => Ok(TreeOutcome::Flat(e.to_string())),
         Err(e) => Err(e),
     }
 }
@@ -112,9 +112,9 @@ fn is_about_the_source(error: &JobError) -> bool {
 
 async fn captured(
     context: &JobContext,
-    begun: &Begun<'_>,
+    begun: &LayerInputs<'_>,
     sets: &mut ConfigSets,
-) -> Result<Option<Layers>, JobError> {
+) -> Result<Option<StoredLayers>, JobError> {
     let Some(trees) = context.hypervisor.checkpoint_trees() else { return Ok(None) };
     let mut tree = trees.user_checkpoints(begun.vm.guid, &begun.open.checkpoint).await?;
     if tree.all.is_empty() {
@@ -127,7 +127,7 @@ async fn captured(
     while !begun.pipeline.flush().await? {
         begun.pipeline.capture().boxed().await?;
     }
-    let mut layers = Layers {
+    let mut layers = StoredLayers {
         checkpoints,
         current: tree.current,
         disks,
@@ -149,17 +149,17 @@ async fn captured(
 }
 
 /// Returns the ranges whose contents come from the first files of a chain.
-type Decided = Box<dyn FnOnce(usize) -> Result<RangeSet, outrider_disk::DiskError> + Send>;
+type DecidedRanges = Box<dyn FnOnce(usize) -> Result<RangeSet, outrider_disk::DiskError> + Send>;
 
 /// Steps by (disk, layer).
-type Steps = Vec<Vec<Step>>;
+type Steps = Vec<Vec<LayerStep>>;
 
-impl Layers {
+impl StoredLayers {
     /// Decides which ranges of each layer are read, and journals the layers under separate numbers.
     async fn plan(
         &self,
         context: &JobContext,
-        begun: &Begun<'_>,
+        begun: &LayerInputs<'_>,
     ) -> Result<(Steps, Vec<Vec<u32>>), JobError> {
         let mut steps = Vec::with_capacity(self.disks.len());
         for disk in &self.disks {
@@ -188,7 +188,7 @@ impl Layers {
     async fn read(
         &mut self,
         context: &JobContext,
-        begun: &Begun<'_>,
+        begun: &LayerInputs<'_>,
         steps: &Steps,
         numbers: &[Vec<u32>],
     ) -> Result<(), JobError> {
@@ -196,7 +196,7 @@ impl Layers {
         let mut roots = Roots::new();
         let last = steps.iter().flatten().map(|s| s.stage).max().unwrap_or(0);
         for stage in 0..=last {
-            let at = |(disk, steps): (usize, &Vec<Step>)| {
+            let at = |(disk, steps): (usize, &Vec<LayerStep>)| {
                 let of_stage = steps.iter().enumerate().filter(|(_, s)| s.stage == stage);
                 of_stage.map(|(layer, _)| (disk, layer)).collect::<Vec<_>>()
             };
@@ -246,16 +246,16 @@ impl Layers {
     async fn job(
         &self,
         context: &JobContext,
-        begun: &Begun<'_>,
+        begun: &LayerInputs<'_>,
         (disk, layer): (usize, usize),
-        step: Step,
+        step: LayerStep,
         roots: &Roots,
     ) -> Result<DiskJob, JobError> {
         let of = &self.disks[disk];
         let (size, chunk_size) = (of.like.size, begun.start.chunk_size);
         let source = of.layers[layer].source.clone();
         let (other, known, masked) = match step.from {
-            From::Parent => {
+            LayerBase::Parent => {
                 let root = begun.parent.and_then(|p| self.root_in(p, of, &of.layers[layer]));
                 let none = RangeSet::new();
                 let plan =
@@ -268,28 +268,28 @@ impl Layers {
                     }
                 };
             }
-            From::Nothing => {
+            LayerBase::Nothing => {
                 let allocated = {
                     let source = source.clone();
                     context.pool.read(0, move || source.allocated()).await?.0?
                 };
                 return Ok(DiskJob { source, plan: DiskPlan::full(size, chunk_size, &allocated) });
             }
-            From::Point => {
+            LayerBase::Point => {
                 let now = of.now.unwrap_or_default();
                 // Ranges that the point excludes are zeros in its tree, but checkpoints do not
                 // exclude them.
                 let masked = begun.start.excluded.get(now).map_or(&[][..], Vec::as_slice);
                 let point = begun.disks[now].disk.clone();
-                let other: Decided = Box::new(move |count| point.decided(count));
+                let other: DecidedRanges = Box::new(move |count| point.decided(count));
                 (other, begun.roots[now], capture::ranges(masked))
             }
-            From::Layer(at) => {
+            LayerBase::Layer(at) => {
                 let known = roots.get(&(disk, at)).copied().ok_or_else(|| {
                     JobError::Unrestorable("a layer is planned before its base".into())
                 })?;
                 let layer = of.layers[at].source.clone();
-                let other: Decided = Box::new(move |count| layer.decided(count));
+                let other: DecidedRanges = Box::new(move |count| layer.decided(count));
                 (other, known, RangeSet::new())
             }
         };

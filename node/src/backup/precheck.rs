@@ -14,7 +14,7 @@ use outrider_proto::error_code::{self, ErrorCode};
 use outrider_proto::model::OmittedDisk;
 
 /// Minimum free space for a checkpoint in bytes, for disks of any size.
-const LEAST_FREE: u64 = 1 << 30;
+const MIN_FREE_BYTES: u64 = 1 << 30;
 /// Divisor for the share of its data that a guest may write while the checkpoint is open, if nothing
 /// was measured yet.
 const CHURN_DIVISOR: u64 = 20;
@@ -74,8 +74,8 @@ impl Space {
         match self {
             Self::Set(bytes) => bytes,
             // A guest can overwrite its disks, and no more.
-            Self::Measured(bytes) => LEAST_FREE.max(bytes.min(disk_bytes)),
-            Self::Unknown => LEAST_FREE.max(disk_bytes / CHURN_DIVISOR),
+            Self::Measured(bytes) => MIN_FREE_BYTES.max(bytes.min(disk_bytes)),
+            Self::Unknown => MIN_FREE_BYTES.max(disk_bytes / CHURN_DIVISOR),
         }
     }
 }

@@ -22,18 +22,18 @@ use outrider_proto::page::FANOUT;
 use super::base::DiskFacts;
 use super::exclude::Exclusion;
 use crate::job::{JobContext, JobError};
-use crate::pipeline::journal::Adopted;
 use crate::pipeline::journal::Journal;
+use crate::pipeline::journal::JournalledCheckpoint;
 use crate::pipeline::plan::to_look_at;
 
 /// The data that may be reused.
 #[derive(Debug)]
-pub(super) struct Reusable {
-    adopted: Adopted,
+pub(super) struct ReusableData {
+    adopted: JournalledCheckpoint,
     point: ReferencePoint,
 }
 
-impl Reusable {
+impl ReusableData {
     /// The reference point that must exist until the reuse is complete.
     pub(super) fn point(&self) -> &str {
         &self.point.id
@@ -42,7 +42,7 @@ impl Reusable {
 
 /// The initial state of a new checkpoint.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Reused {
+pub(super) struct ReusedState {
     pub(super) start: JournalStart,
     pub(super) leaves: HashMap<(usize, u64), ChunkId>,
 }
@@ -68,13 +68,13 @@ pub(super) async fn find(
     context: &JobContext,
     vm: outrider_proto::ids::VmGuid,
     journal: &Journal,
-) -> Result<Option<Reusable>, JobError> {
+) -> Result<Option<ReusableData>, JobError> {
     let Some(adopted) = journal.latest() else { return Ok(None) };
     let Some(bitmaps) = context.hypervisor.dirty_bitmaps() else { return Ok(None) };
     let id = bitmaps.point_of(adopted.start.checkpoint);
     let points = context.hypervisor.reference_points(vm).await?;
     let point = points.into_iter().find(|p| p.id.eq_ignore_ascii_case(&id));
-    Ok(point.map(|point| Reusable { adopted, point }))
+    Ok(point.map(|point| ReusableData { adopted, point }))
 }
 
 /// Why nothing is reused: the run then starts over from its base.
@@ -100,10 +100,10 @@ pub(super) enum NotReusable {
 /// Reuses the data, or returns why that is not possible.
 pub(super) async fn reuse(
     context: &JobContext,
-    reusable: &Reusable,
+    reusable: &ReusableData,
     new: &NewCheckpoint<'_>,
     histories: &[DiskHistory],
-) -> Result<Result<Reused, NotReusable>, JobError> {
+) -> Result<Result<ReusedState, NotReusable>, JobError> {
     let mut changed = Vec::with_capacity(new.disks.len());
     for (i, ((facts, path), history)) in new.disks.iter().zip(histories).enumerate() {
         let Some(tracking) = reusable.point.tracking_of(&facts.slot) else {
@@ -127,10 +127,10 @@ pub(super) async fn reuse(
 
 /// Decides what is reused, and builds the new initial state. Pure.
 fn merge(
-    old: &Adopted,
+    old: &JournalledCheckpoint,
     changed: &[RangeSet],
     new: &NewCheckpoint<'_>,
-) -> Result<Reused, NotReusable> {
+) -> Result<ReusedState, NotReusable> {
     let start = &old.start;
     let same_disk = |(was, (now, _)): (&JournalDisk, &(&DiskFacts, _))| {
         was.disk_id == now.disk && was.size == now.size
@@ -186,7 +186,7 @@ fn merge(
         excluded: new.excluded.journalled(),
         ..start.clone()
     };
-    Ok(Reused { start, leaves })
+    Ok(ReusedState { start, leaves })
 }
 
 #[cfg(test)]
@@ -199,9 +199,9 @@ mod tests {
     const CHUNK: u32 = 64 << 10;
     const LEAF: u64 = FANOUT as u64 * CHUNK as u64;
 
-    fn old(disk: DiskId, parent: Option<(PointId, ChunkId)>) -> Adopted {
+    fn old(disk: DiskId, parent: Option<(PointId, ChunkId)>) -> JournalledCheckpoint {
         let page = |n| ChunkId([n; 32]);
-        Adopted {
+        JournalledCheckpoint {
             start: JournalStart {
                 checkpoint: CheckpointId::random(),
                 chunk_size: CHUNK,

@@ -6,22 +6,22 @@ use crate::config::Rate;
 
 /// Unused time that counts for later transfers. It makes up for timers that fire late, and is too
 /// short for a noticeable burst.
-const SLACK: Duration = Duration::from_millis(500);
+const MAX_BURST: Duration = Duration::from_millis(500);
 
 /// The shortest wait that timers measure.
-const TICK: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Counts transferred bytes against the limit. A transfer may begin when all earlier ones are within
 /// the limit, so large and small ones have the same right to it.
 #[derive(Debug, Default)]
-pub(super) struct Bucket {
+pub(super) struct TokenBucket {
     /// Bytes that may be transferred now. Negative while earlier transfers exceed the limit.
     balance: f64,
     /// Time of the last change, on the caller's monotonic clock.
     at: Duration,
 }
 
-impl Bucket {
+impl TokenBucket {
     /// Counts a transfer if it may begin now.
     ///
     /// # Errors
@@ -31,7 +31,9 @@ impl Bucket {
         match rate {
             Rate::Paused => return Err(Duration::MAX),
             Rate::BytesPerSecond(rate) if self.balance < 0.0 => {
-                return Err(Duration::from_secs_f64(-self.balance / rate as f64).max(TICK));
+                return Err(
+                    Duration::from_secs_f64(-self.balance / rate as f64).max(TIMER_RESOLUTION)
+                );
             }
             _ => self.balance -= bytes as f64,
         }
@@ -53,7 +55,7 @@ impl Bucket {
             Rate::Paused => {}
             Rate::BytesPerSecond(rate) => {
                 let rate = rate as f64;
-                self.balance = (self.balance + rate * passed).min(rate * SLACK.as_secs_f64());
+                self.balance = (self.balance + rate * passed).min(rate * MAX_BURST.as_secs_f64());
             }
         }
     }
@@ -69,7 +71,7 @@ mod tests {
     /// Transfers records of `size` from `from` to `to` as fast as the limit allows; returns their
     /// bytes. Every wait ends `late`.
     fn transfer(
-        bucket: &mut Bucket,
+        bucket: &mut TokenBucket,
         (from, to): (Duration, Duration),
         size: u64,
         late: Duration,
@@ -98,7 +100,7 @@ mod tests {
                 for late in [Duration::ZERO, Duration::from_millis(20)] {
                     let rate = |_| Rate::BytesPerSecond(limit);
                     let sent = transfer(
-                        &mut Bucket::default(),
+                        &mut TokenBucket::default(),
                         (Duration::ZERO, MINUTE),
                         size,
                         late,
@@ -117,7 +119,7 @@ mod tests {
             20..40 => Rate::Paused,
             _ => Rate::BytesPerSecond(5 * MIB),
         };
-        let mut bucket = Bucket::default();
+        let mut bucket = TokenBucket::default();
         let mut during = |from, to| {
             let times = (Duration::from_secs(from), Duration::from_secs(to));
             transfer(&mut bucket, times, 256 << 10, Duration::from_millis(1), rate)
@@ -130,7 +132,7 @@ mod tests {
     #[test]
     fn idle_time_is_not_saved_up_and_unlimited_transfers_leave_no_debt() {
         let limit = Rate::BytesPerSecond(10 * MIB);
-        let mut bucket = Bucket::default();
+        let mut bucket = TokenBucket::default();
         assert_eq!(bucket.take(MINUTE, Rate::Unlimited, 1 << 40), Ok(()));
         let times = (2 * MINUTE, 2 * MINUTE + Duration::from_secs(1));
         let sent = transfer(&mut bucket, times, MIB, Duration::ZERO, |_| limit);
@@ -140,7 +142,7 @@ mod tests {
     #[test]
     fn bytes_that_did_not_wait_delay_the_next_ones() {
         let limit = Rate::BytesPerSecond(MIB);
-        let mut bucket = Bucket::default();
+        let mut bucket = TokenBucket::default();
         bucket.count(Duration::ZERO, limit, 3.0 * MIB as f64);
         assert_eq!(bucket.take(Duration::ZERO, limit, 1), Err(Duration::from_secs(3)));
         bucket.count(Duration::ZERO, limit, -2.0 * MIB as f64);

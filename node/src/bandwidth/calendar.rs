@@ -13,7 +13,7 @@ const HORIZON_DAYS: usize = 16;
 
 /// The limits of one direction.
 #[derive(Debug, Clone)]
-pub(crate) struct Calendar {
+pub(crate) struct LimitSchedule {
     pub(crate) zone: TimeZone,
     /// The limit outside of all windows.
     pub(crate) usual: Rate,
@@ -23,17 +23,17 @@ pub(crate) struct Calendar {
 
 /// A limit, and when another one follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Period {
+pub(crate) struct LimitPeriod {
     pub(crate) rate: Rate,
     /// `None` if the limit never changes.
     pub(crate) until: Option<Timestamp>,
 }
 
-impl Calendar {
-    pub(crate) fn at(&self, now: Timestamp) -> Period {
+impl LimitSchedule {
+    pub(crate) fn at(&self, now: Timestamp) -> LimitPeriod {
         let rate = self.rate(now);
         let until = self.edges(now).into_iter().find(|edge| self.rate(*edge) != rate);
-        Period { rate, until }
+        LimitPeriod { rate, until }
     }
 
     fn rate(&self, at: Timestamp) -> Rate {
@@ -75,9 +75,9 @@ mod tests {
 
     const SLOW: Rate = Rate::BytesPerSecond(20 << 20);
 
-    fn calendar(zone: &str, windows: &[(&str, Rate)]) -> Calendar {
+    fn calendar(zone: &str, windows: &[(&str, Rate)]) -> LimitSchedule {
         let hours = |text: &str| TimeWindow::parse(text).expect("hours");
-        Calendar {
+        LimitSchedule {
             zone: TimeZone::get(zone).expect("a zone"),
             usual: Rate::Unlimited,
             windows: windows.iter().map(|(text, rate)| (hours(text), *rate)).collect(),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     /// The limits from a time on, each with its beginning.
-    fn follow(calendar: &Calendar, from: &str, count: usize) -> Vec<(String, Rate)> {
+    fn follow(calendar: &LimitSchedule, from: &str, count: usize) -> Vec<(String, Rate)> {
         let first = from.parse().expect("a time");
         std::iter::successors(Some(first), |at| calendar.at(*at).until)
             .take(count)
@@ -93,7 +93,7 @@ mod tests {
             .collect()
     }
 
-    fn expect(calendar: &Calendar, expected: &[(&str, Rate)]) {
+    fn expect(calendar: &LimitSchedule, expected: &[(&str, Rate)]) {
         let found = follow(calendar, expected[0].0, expected.len());
         let expected: Vec<_> =
             expected.iter().map(|(at, rate)| ((*at).to_owned(), *rate)).collect();
@@ -145,7 +145,10 @@ mod tests {
     fn a_limit_without_end_is_reported_as_such() {
         let always = calendar("UTC", &[("daily", Rate::Paused)]);
         let now = "2026-01-01T00:00:00Z".parse().expect("a time");
-        assert_eq!(always.at(now), Period { rate: Rate::Paused, until: None });
-        assert_eq!(calendar("UTC", &[]).at(now), Period { rate: Rate::Unlimited, until: None });
+        assert_eq!(always.at(now), LimitPeriod { rate: Rate::Paused, until: None });
+        assert_eq!(
+            calendar("UTC", &[]).at(now),
+            LimitPeriod { rate: Rate::Unlimited, until: None }
+        );
     }
 }

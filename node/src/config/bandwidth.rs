@@ -52,7 +52,7 @@ pub enum Rate {
     Unlimited,
     /// Not at all.
     Paused,
-    /// At least `LOWEST`.
+    /// At least `MIN_RATE`.
     BytesPerSecond(u64),
 }
 
@@ -68,7 +68,7 @@ impl std::fmt::Display for Rate {
 
 /// The lowest limit that is not a pause. Below it, a number is more likely a missing unit, and jobs
 /// would seem to hang.
-const LOWEST: u64 = 64 << 10;
+const MIN_RATE: u64 = 64 << 10;
 
 impl<'de> Deserialize<'de> for Rate {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -85,7 +85,7 @@ impl<'de> Deserialize<'de> for Rate {
         };
         match bytes {
             Some(0) => Ok(Self::Paused),
-            Some(bytes) if bytes >= LOWEST => Ok(Self::BytesPerSecond(bytes)),
+            Some(bytes) if bytes >= MIN_RATE => Ok(Self::BytesPerSecond(bytes)),
             Some(_) => Err(Error::custom(format!(
                 "{text} is too low for a backup to end: write for example \"20 MiB\" (at least \"64 KiB\"), or \"0 B\" for a pause"
             ))),

@@ -20,7 +20,7 @@ impl Config {
         if self.coordinators.is_empty() {
             return wrong("coordinators", "[]", "expected at least one \"ip:port\"");
         }
-        if let Some((value, reason)) = hooks::wrong(&self.commands) {
+        if let Some((value, reason)) = hooks::first_invalid(&self.commands) {
             return wrong("commands", &value, &reason);
         }
         match self.hypervisor {

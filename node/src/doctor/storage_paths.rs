@@ -19,7 +19,7 @@ use crate::config::Config;
 
 const AREA: &str = "storage";
 /// How long to look for a leading coordinator.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tries all addresses of all storage nodes concurrently.
 pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Finding> {
@@ -27,14 +27,16 @@ pub(super) async fn storage(config: &Config, identity: Arc<Identity>) -> Vec<Fin
     let network = Network::new(config.network.clone());
     let leader =
         LeaderClient::new(config.coordinators.clone(), identity.clone()).over(network.clone());
-    let asked = leader.call(PATIENCE, |channel| async move {
+    let asked = leader.call(LEADER_TIMEOUT, |channel| async move {
         Ok(AgentClient::new(channel).storage_places(StoragePlacesRequest {}).await?.into_inner())
     });
     let layout = match asked.await {
         Ok(layout) => layout,
         Err(e) => {
-            let why =
-                format!("not checked: the coordinators did not report their addresses: {}", e.message());
+            let why = format!(
+                "not checked: the coordinators did not report their addresses: {}",
+                e.message()
+            );
             return unknown(Verdict::Differs, why);
         }
     };

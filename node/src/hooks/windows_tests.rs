@@ -9,10 +9,10 @@ use super::*;
 const HELD: &str = "COMMAND_TEST_FILE";
 const LONG: Duration = Duration::from_secs(60);
 
-fn part(name: &str, timeout: Duration) -> Permitted {
+fn part(name: &str, timeout: Duration) -> HookConfig {
     let name = format!("commands::windows_tests::{name}");
     let arguments = ["--ignored", "--exact", "--nocapture"].map(str::to_owned);
-    Permitted {
+    HookConfig {
         program: std::env::current_exe().expect("this program"),
         arguments: arguments.into_iter().chain([name]).collect(),
         timeout,
@@ -80,7 +80,7 @@ async fn one_that_takes_too_long_is_ended_with_all_that_it_started() {
     let environment = [(HELD, file.display().to_string())];
     let command = part("parent_that_waits", Duration::from_secs(15));
     let (ended, ()) = tokio::join!(run(&command, &environment), until(true, &file));
-    assert!(!ended.good && ended.how.contains("killed after 15 s"), "{ended:?}");
+    assert!(!ended.succeeded && ended.how.contains("killed after 15 s"), "{ended:?}");
     assert!(ended.output.contains("begun"), "{ended:?}");
     until(false, &file).await;
 }
@@ -104,7 +104,7 @@ async fn the_children_of_a_hook_that_exited_continue() {
     let file = dir.path().join("held");
     let environment = [(HELD, file.display().to_string())];
     let ended = run(&part("parent_that_ends", LONG), &environment).await;
-    assert!(ended.good, "{ended:?}");
+    assert!(ended.succeeded, "{ended:?}");
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(is_held(&file), "what it left running was ended");
     std::fs::write(file.with_extension("stop"), "").expect("written");

@@ -9,7 +9,7 @@ use outrider_proto::manifest::ManifestError;
 use outrider_proto::model::FieldError;
 use outrider_proto::seal::SealError;
 
-use crate::backup::consistency::NoWay;
+use crate::backup::consistency::ConsistencyError;
 use crate::backup::precheck::Obstacle;
 use crate::coordinator_client::CoordinatorError;
 use crate::pipeline::journal::JournalError;
@@ -55,15 +55,13 @@ pub enum JobError {
     Message(#[from] FieldError),
     /// The requested consistency cannot be reached.
     #[error(transparent)]
-    Consistency(#[from] NoWay),
+    Consistency(#[from] ConsistencyError),
     /// A precheck refused the job before it changed anything.
     #[error("{}", .0.sentence)]
     Precheck(Obstacle),
     /// The backup window has closed.
-    #[error(
-        "the backup window of VM {vm:?} has closed: the backup continues in the next window"
-    )]
-    HoursOver {
+    #[error("the backup window of VM {vm:?} has closed: the backup continues in the next window")]
+    WindowClosed {
         /// Name of the VM.
         vm: String,
     },
@@ -105,7 +103,7 @@ pub enum JobError {
     #[error(
         "the coordinator still lacks receipts after {rounds} rounds of sending again: {reason}"
     )]
-    ReceiptsLacking {
+    ReceiptsMissing {
         /// Number of rounds.
         rounds: u32,
         /// The coordinator's last reason.
@@ -127,15 +125,15 @@ pub enum JobError {
          product's base would be lost. The next backup of that product removes its own; then Outrider removes the one that remains",
         points.join(", ")
     )]
-    Unclear {
+    UnexplainedReferencePoints {
         /// Id of the VM.
         vm: VmGuid,
         /// Ids of these reference points.
         points: Vec<String>,
     },
     /// A command of the group failed, and the group's policy is to fail the run then.
-    #[error("the command {name:?} {when} the backup failed: {how}{}", said(.output))]
-    Command {
+    #[error("the command {name:?} {when} the backup failed: {how}{}", output_suffix(.output))]
+    Hook {
         /// Name of the command.
         name: String,
         /// "before" or "after".
@@ -153,7 +151,7 @@ pub enum JobError {
     TargetTaken(String),
     /// The host cannot run the VM that is to be restored.
     #[error("{0}")]
-    Unfit(String),
+    HostUnsuitable(String),
     /// The restored VM exists, but no sign of a successful boot was seen.
     #[error("{0}")]
     NotBooted(String),
@@ -174,7 +172,7 @@ fn is_missing(error: &DiskError) -> bool {
     }
 }
 
-fn said(output: &str) -> String {
+fn output_suffix(output: &str) -> String {
     if output.is_empty() { String::new() } else { format!("; its output: {output}") }
 }
 
@@ -245,9 +243,9 @@ impl JobError {
             Self::CheckpointGone { .. } | Self::VmEnded { .. } | Self::OtherImages { .. } => {
                 error_code::CHECKPOINT_GONE
             }
-            Self::HoursOver { .. } => error_code::BACKUP_WINDOW_CLOSED,
-            Self::ReceiptsLacking { .. } => error_code::RECEIPTS_MISSING,
-            Self::Command { .. } => error_code::HOOK_FAILED,
+            Self::WindowClosed { .. } => error_code::BACKUP_WINDOW_CLOSED,
+            Self::ReceiptsMissing { .. } => error_code::RECEIPTS_MISSING,
+            Self::Hook { .. } => error_code::HOOK_FAILED,
             Self::Restore(RestoreError::Store(e)) => of_store(e),
             Self::Restore(RestoreError::Disk(DiskError::Io { source, .. }))
             | Self::File { source, .. }
@@ -257,9 +255,9 @@ impl JobError {
             }
             Self::Restore(RestoreError::Disk(_)) | Self::File { .. } => error_code::FILE_FAILED,
             Self::Restore(_) => error_code::CHUNK_LOST,
-            Self::Unclear { .. } => error_code::HOST_UNCLEAN,
+            Self::UnexplainedReferencePoints { .. } => error_code::HOST_UNCLEAN,
             Self::TargetTaken(_) => error_code::VM_EXISTS,
-            Self::Unfit(_) => error_code::HOST_UNFIT,
+            Self::HostUnsuitable(_) => error_code::HOST_UNFIT,
             Self::Files(_) => error_code::FILES_NOT_RESTORED,
             Self::NotBooted(_) => error_code::NOT_BOOTED,
             Self::Pipeline(_)

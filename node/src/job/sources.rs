@@ -21,15 +21,15 @@ use parking_lot::RwLock;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use self::latency::Latency;
-use self::retry::{Patience, Try};
+use self::latency::ReadThrottle;
+use self::retry::{NextAttempt, ReadRetry};
 
 /// Opens disks for one job, and detects when all are closed.
 #[derive(Clone)]
 pub struct Sources {
     hypervisor: Arc<dyn Hypervisor>,
     open: TaskTracker,
-    timeout: Patience,
+    timeout: ReadRetry,
     slow_read: Option<Duration>,
 }
 
@@ -40,8 +40,8 @@ pub struct SourceDisk {
     info: DiskInfo,
     /// Replaced when its volume was unavailable; shared by concurrent reads.
     disk: RwLock<Arc<dyn FrozenSource>>,
-    timeout: Patience,
-    latency: Latency,
+    timeout: ReadRetry,
+    latency: ReadThrottle,
     // Declared after `disk`, so that it is dropped after the files are closed.
     _open: TaskTrackerToken,
 }
@@ -52,7 +52,7 @@ impl Sources {
     #[must_use]
     pub fn new(hypervisor: Arc<dyn Hypervisor>, timeout: Duration) -> Self {
         let open = TaskTracker::new();
-        let timeout = Patience::new(timeout, open.clone());
+        let timeout = ReadRetry::new(timeout, open.clone());
         Self { hypervisor, timeout, open, slow_read: None }
     }
 
@@ -68,14 +68,14 @@ impl Sources {
     /// [`DiskError`].
     pub fn open(&self, leaf: &Path) -> Result<SourceDisk, DiskError> {
         let open = self.open.token();
-        let disk = self.timeout.keep(|_| self.hypervisor.open_disk(leaf))?;
+        let disk = self.timeout.retry(|_| self.hypervisor.open_disk(leaf))?;
         Ok(SourceDisk {
             leaf: leaf.to_owned(),
             hypervisor: self.hypervisor.clone(),
             info: disk.info().clone(),
             disk: RwLock::new(disk.into()),
             timeout: self.timeout.clone(),
-            latency: Latency::new(self.slow_read),
+            latency: ReadThrottle::new(self.slow_read),
             _open: open,
         })
     }
@@ -86,7 +86,7 @@ impl Sources {
     /// I/O errors; [`io::ErrorKind::FileTooLarge`] beyond `limit` bytes.
     pub fn read_file(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
         let _open = self.open.token();
-        let read = self.timeout.keep(|_| {
+        let read = self.timeout.retry(|_| {
             self.read_file_once(path, limit).map_err(|source| DiskError::Io {
                 path: path.to_owned(),
                 op: "read",
@@ -139,7 +139,7 @@ impl ReadDisk for SourceDisk {
     }
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let begun = Instant::now();
-        let read = self.timeout.keep(|how| self.handle(how)?.read_at(offset, buf));
+        let read = self.timeout.retry(|how| self.handle(how)?.read_at(offset, buf));
         self.latency.note(begun.elapsed());
         read
     }
@@ -147,7 +147,7 @@ impl ReadDisk for SourceDisk {
         self.disk().wait_before(bytes).max(self.latency.pause())
     }
     fn allocated(&self) -> Result<RangeSet, DiskError> {
-        self.timeout.keep(|how| self.handle(how)?.allocated())
+        self.timeout.retry(|how| self.handle(how)?.allocated())
     }
 }
 
@@ -162,8 +162,8 @@ impl SourceDisk {
         self.disk.read().clone()
     }
 
-    fn handle(&self, how: Try) -> Result<Arc<dyn FrozenSource>, DiskError> {
-        if how == Try::Anew {
+    fn handle(&self, how: NextAttempt) -> Result<Arc<dyn FrozenSource>, DiskError> {
+        if how == NextAttempt::Anew {
             let disk: Arc<dyn FrozenSource> = self.hypervisor.open_disk(&self.leaf)?.into();
             // The disk of a checkpoint does not change. If it differs now, stop reading.
             if disk.info() != &self.info {
@@ -189,6 +189,6 @@ impl SourceDisk {
     /// # Errors
     /// [`DiskError`].
     pub fn decided(&self, count: usize) -> Result<RangeSet, DiskError> {
-        self.timeout.keep(|how| self.handle(how)?.decided(count))
+        self.timeout.retry(|how| self.handle(how)?.decided(count))
     }
 }

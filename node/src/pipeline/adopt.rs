@@ -13,7 +13,7 @@ use super::{LeafKey, Pipeline, PipelineError};
 use outrider_repository::BackendError;
 
 /// Leaf pages per request.
-const BATCH: usize = 64;
+const LEAVES_PER_REQUEST: usize = 64;
 
 impl Pipeline {
     pub(super) async fn adopt(&self) -> Result<(), PipelineError> {
@@ -31,7 +31,7 @@ impl Pipeline {
                 .collect()
         };
         journalled.sort_unstable_by_key(|(key, _)| *key);
-        for part in journalled.chunks(BATCH) {
+        for part in journalled.chunks(LEAVES_PER_REQUEST) {
             self.lease.check()?;
             self.adopt_part(part).await?;
         }

@@ -7,15 +7,15 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Content of new buffers. With zeros, a source that skips its holes would look correct until a
 /// buffer is used for the second time.
-const UNREAD: u8 = 0xa5;
+const FILL_BYTE: u8 = 0xa5;
 /// Maximum number of buffers that wait for a read.
-const SPARE: usize = 8;
+const MAX_SPARE_BUFFERS: usize = 8;
 
 /// The buffers that are not in use.
 #[derive(Default)]
-pub(super) struct Buffers(Mutex<Vec<Vec<u8>>>);
+pub(super) struct BufferPool(Mutex<Vec<Vec<u8>>>);
 
-impl Buffers {
+impl BufferPool {
     /// Returns the `len` bytes that `fill` writes. It must overwrite all of them.
     pub(super) fn filled<E>(
         self: &Arc<Self>,
@@ -30,9 +30,9 @@ impl Buffers {
             let chosen = free.iter().rposition(fits).or((!free.is_empty()).then_some(0));
             chosen.map(|at| free.remove(at)).filter(fits)
         };
-        let mut bytes = spare.unwrap_or_else(|| vec![UNREAD; len]);
+        let mut bytes = spare.unwrap_or_else(|| vec![FILL_BYTE; len]);
         fill(&mut bytes[..len])?;
-        Ok(Bytes::from_owner(InUse { bytes, home: Arc::clone(self) }).slice(..len))
+        Ok(Bytes::from_owner(PooledBuffer { bytes, home: Arc::clone(self) }).slice(..len))
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
@@ -40,21 +40,21 @@ impl Buffers {
     }
 }
 
-struct InUse {
+struct PooledBuffer {
     bytes: Vec<u8>,
-    home: Arc<Buffers>,
+    home: Arc<BufferPool>,
 }
 
-impl AsRef<[u8]> for InUse {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for InUse {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let mut free = self.home.lock();
-        if free.len() < SPARE {
+        if free.len() < MAX_SPARE_BUFFERS {
             free.push(std::mem::take(&mut self.bytes));
         }
     }

@@ -41,7 +41,7 @@ pub struct Comparer<'a> {
 
 /// The result of a comparison.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Compared {
+pub struct ComparisonResult {
     /// The ranges that were compared.
     pub done: RangeSet,
     /// Offset of a chunk that differs. The comparison ends there.
@@ -60,9 +60,9 @@ impl Comparer<'_> {
         &mut self,
         ranges: &RangeSet,
         deadline: Option<Instant>,
-    ) -> Result<Compared, PipelineError> {
+    ) -> Result<ComparisonResult, PipelineError> {
         let leaf_bytes = FANOUT as u64 * u64::from(self.plan.chunk_size());
-        let mut found = Compared::default();
+        let mut found = ComparisonResult::default();
         for range in ranges.iter() {
             let (mut start, range_end) = (range.start, range.end().min(self.plan.size()));
             while start < range_end {
@@ -88,7 +88,7 @@ impl Comparer<'_> {
         leaf: u64,
         start: u64,
         end: u64,
-        found: &mut Compared,
+        found: &mut ComparisonResult,
     ) -> Result<(), PipelineError> {
         let read_anyway = self.plan.chunks_to_read(leaf);
         let Some(expected) = readable(self.parent.leaf(leaf, read_anyway.len()).await)? else {

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 /// Thorough compression takes up to twice as long. It pays only if sending takes much longer still.
-const MARGIN: u32 = 4;
+const MIN_SEND_TO_SEAL_RATIO: u32 = 4;
 
 /// Moving averages of the times to seal the new chunks of one read, and to get rid of them.
 #[derive(Default)]
-pub(super) struct Effort {
+pub(super) struct CompressionTuner {
     sealing: Duration,
     sending: Duration,
 }
 
-impl Effort {
+impl CompressionTuner {
     pub(super) fn note(&mut self, sealing: Duration, sending: Duration) {
         self.sealing = (self.sealing * 7 + sealing) / 8;
         self.sending = (self.sending * 7 + sending) / 8;
@@ -20,7 +20,7 @@ impl Effort {
 
     /// Whether the network or storage limits the job, and not its processors.
     pub(super) fn has_time(&self) -> bool {
-        self.sending > self.sealing * MARGIN
+        self.sending > self.sealing * MIN_SEND_TO_SEAL_RATIO
     }
 }
 
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn a_job_compresses_thoroughly_only_while_sending_stays_slow() {
-        let (mut effort, ms) = (Effort::default(), Duration::from_millis);
+        let (mut effort, ms) = (CompressionTuner::default(), Duration::from_millis);
         let mut after = |reads, sending| {
             (0..reads).for_each(|_| effort.note(ms(10), ms(sending)));
             effort.has_time()

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// are joined under the older time.
 const MAX_SEGMENTS: usize = 128;
 /// A range is due this fraction of the period early, because runs do not start on time.
-const MARGIN: u64 = 60;
+const EARLY_DIVISOR: u64 = 60;
 
 /// When the ranges of a disk were last read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct Coverage {
 
 /// The timing of one backup, in milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub struct Timing {
+pub struct CoverageTiming {
     /// When its checkpoint was made, Unix time.
     pub now: u64,
     /// Time since the base.
@@ -55,7 +55,7 @@ impl Coverage {
     /// allocated bytes that corresponds to the elapsed time, oldest first, and everything that would
     /// be overdue at the next backup.
     #[must_use]
-    pub fn slice(&self, allocated: &RangeSet, chunk_size: u32, timing: Timing) -> RangeSet {
+    pub fn slice(&self, allocated: &RangeSet, chunk_size: u32, timing: CoverageTiming) -> RangeSet {
         let mut slice = RangeSet::new();
         if timing.period == 0 {
             return slice;
@@ -63,7 +63,7 @@ impl Coverage {
         let chunk = u64::from(chunk_size);
         let mut left = self.quota(allocated, timing) / chunk * chunk;
         let next_in = if timing.next_in == 0 { timing.elapsed } else { timing.next_in };
-        let ahead = next_in.min(timing.period / 2) + timing.period / MARGIN;
+        let ahead = next_in.min(timing.period / 2) + timing.period / EARLY_DIVISOR;
         // A time in the future comes from a wrong clock, and must not postpone a comparison.
         let age = |read_ms: u64| timing.now.abs_diff(read_ms);
         let mut segments: Vec<_> = self.spans().collect();
@@ -84,7 +84,7 @@ impl Coverage {
 
     /// The record after a backup has compared these ranges.
     #[must_use]
-    pub fn after(&self, compared: &RangeSet, allocated: &RangeSet, timing: Timing) -> Self {
+    pub fn after(&self, compared: &RangeSet, allocated: &RangeSet, timing: CoverageTiming) -> Self {
         let mut pieces = Vec::new();
         for (start, end, read_ms) in self.spans() {
             let rest = RangeSet::single(start, end - start).subtract(compared);
@@ -127,7 +127,7 @@ impl Coverage {
     }
 
     /// Allocated bytes that this backup should compare.
-    fn quota(&self, allocated: &RangeSet, timing: Timing) -> u64 {
+    fn quota(&self, allocated: &RangeSet, timing: CoverageTiming) -> u64 {
         let total = allocated.total_len();
         let share =
             (u128::from(total) * u128::from(timing.elapsed)).checked_div(timing.period.into());
@@ -173,8 +173,10 @@ mod tests {
             let (elapsed, next_in) = (interval(0), interval(1));
             now += elapsed;
             assert!(now - coverage.oldest_ms() <= PERIOD, "{intervals:?}: {coverage:?}");
-            let (timing, allocated) =
-                (Timing { now, elapsed, next_in, period: PERIOD }, allocated_at(now - START));
+            let (timing, allocated) = (
+                CoverageTiming { now, elapsed, next_in, period: PERIOD },
+                allocated_at(now - START),
+            );
             let slice = coverage.slice(&allocated, CHUNK, timing);
             read.push(slice.intersect(&allocated).total_len());
             coverage = coverage.after(&slice, &allocated, timing);
@@ -203,16 +205,21 @@ mod tests {
 
     #[test]
     fn a_slice_that_was_not_compared_is_added_to_the_next_one() {
-        let timing =
-            |day| Timing { now: START + day * DAY, elapsed: DAY, next_in: DAY, period: PERIOD };
+        let timing = |day| CoverageTiming {
+            now: START + day * DAY,
+            elapsed: DAY,
+            next_in: DAY,
+            period: PERIOD,
+        };
         let skipped = Coverage::complete(SIZE, START).after(&RangeSet::new(), &thin(), timing(1));
         assert_eq!(skipped.slice(&thin(), CHUNK, timing(2)), RangeSet::single(0, 20 * MIB));
     }
 
     #[test]
     fn turning_the_comparison_on_or_upgrading_does_not_read_everything_at_once() {
-        let on = Timing { now: START + 91 * DAY, elapsed: DAY, next_in: DAY, period: PERIOD };
-        let off = Timing { now: START + 90 * DAY, period: 0, ..on };
+        let on =
+            CoverageTiming { now: START + 91 * DAY, elapsed: DAY, next_in: DAY, period: PERIOD };
+        let off = CoverageTiming { now: START + 90 * DAY, period: 0, ..on };
         let old = Coverage::complete(SIZE, START);
         assert!(old.slice(&thin(), CHUNK, off).is_empty());
         for coverage in

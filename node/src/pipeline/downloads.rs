@@ -12,24 +12,24 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// Size of the latest chunks that are kept, bytes: how far one restore may be ahead of another.
-const KEPT: usize = 64 << 20;
+const CACHE_BYTES: usize = 64 << 20;
 /// How long a restore waits for chunks that another one is fetching.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SHARED_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Slot = watch::Receiver<Option<Bytes>>;
 
 /// The chunks that the restores of a host are fetching, or have just fetched.
 #[derive(Default)]
-pub(crate) struct Downloads(Mutex<Latest>);
+pub(crate) struct SharedDownloads(Mutex<RecentChunks>);
 
 #[derive(Default)]
-struct Latest {
+struct RecentChunks {
     slots: HashMap<ChunkId, Slot>,
     order: VecDeque<(ChunkId, usize)>,
     bytes: usize,
 }
 
-impl Downloads {
+impl SharedDownloads {
     /// The content of the chunks with these ids and lengths. Calls `fetch` for those that no other
     /// restore delivers.
     pub(crate) async fn get<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
@@ -50,7 +50,7 @@ impl Downloads {
         for (sender, bytes) in senders.into_iter().zip(fetch(ids).await?) {
             sender.send_replace(Some(bytes));
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + SHARED_FETCH_TIMEOUT;
         let mut found = Vec::with_capacity(wanted.len());
         for (mut slot, (id, _)) in slots.into_iter().zip(wanted) {
             let delivered = async { slot.wait_for(Option::is_some).await.ok()?.clone() };
@@ -63,7 +63,7 @@ impl Downloads {
     }
 }
 
-impl Latest {
+impl RecentChunks {
     /// The slot of a chunk. A new one is added to `own`, for the caller to fill.
     fn slot(
         &mut self,
@@ -79,7 +79,7 @@ impl Latest {
         self.slots.insert(id, slot.clone());
         self.order.push_back((id, len));
         self.bytes += len;
-        while self.bytes > KEPT
+        while self.bytes > CACHE_BYTES
             && let Some((oldest, len)) = self.order.pop_front()
         {
             self.slots.remove(&oldest);
@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test]
     async fn restores_share_chunks_within_a_bound_and_never_a_failure() {
-        let downloads = Arc::<Downloads>::default();
+        let downloads = Arc::<SharedDownloads>::default();
         let (other, fetched) = (Arc::clone(&downloads), &Mutex::new(Vec::new()));
         let fetch = |ids: Vec<ChunkId>| async move {
             tokio::task::yield_now().await;
@@ -106,7 +106,7 @@ mod tests {
             }
         };
         let get = async |numbers: [u8; 2]| {
-            let wanted = numbers.map(|n| (ChunkId([n; 32]), KEPT / 4));
+            let wanted = numbers.map(|n| (ChunkId([n; 32]), CACHE_BYTES / 4));
             other.get(&wanted, fetch).await.map(|chunks| chunks.concat())
         };
         assert_eq!(futures::join!(get([1, 2]), get([2, 3])), (Ok(vec![1, 2]), Ok(vec![2, 3])));

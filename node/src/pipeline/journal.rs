@@ -32,7 +32,7 @@ pub enum JournalError {
 
 /// The journal's data about one checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Adopted {
+pub struct JournalledCheckpoint {
     /// The ranges to read, and the base.
     pub start: JournalStart,
     /// Layers of user checkpoints that were begun. Their leaves are numbered after the disks of
@@ -95,12 +95,12 @@ impl Journal {
 
     /// The data about a checkpoint; `None` when nothing was journalled for it.
     #[must_use]
-    pub fn of(&self, checkpoint: CheckpointId) -> Option<Adopted> {
-        let mut found: Option<Adopted> = None;
+    pub fn of(&self, checkpoint: CheckpointId) -> Option<JournalledCheckpoint> {
+        let mut found: Option<JournalledCheckpoint> = None;
         for (_, entry) in self.entries.iter().filter(|(clear, _)| clear.checkpoint == checkpoint) {
             match (entry, found.as_mut()) {
                 (JournalEntry::Start(start), _) if start.checkpoint == checkpoint => {
-                    found = Some(Adopted {
+                    found = Some(JournalledCheckpoint {
                         start: start.clone(),
                         layers: Vec::new(),
                         histories: Vec::new(),
@@ -137,7 +137,7 @@ impl Journal {
 
     /// The data about the checkpoint that was begun last.
     #[must_use]
-    pub fn latest(&self) -> Option<Adopted> {
+    pub fn latest(&self) -> Option<JournalledCheckpoint> {
         let starts = self.entries.iter().rev();
         let last = starts.filter_map(|(_, e)| match e {
             JournalEntry::Start(start) => Some(start.checkpoint),

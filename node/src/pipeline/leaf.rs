@@ -15,7 +15,7 @@ use outrider_proto::page::Links;
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{SealError, Sealer, is_zero};
 
-use super::buffers::Buffers;
+use super::buffers::BufferPool;
 use super::plan::batches;
 use super::stats::Stats;
 use super::tree::readable;
@@ -23,9 +23,9 @@ use super::{LeafDone, LeafKey, Pipeline, PipelineError};
 
 /// Concurrent reads of one leaf; with the default sizes, they cover the whole leaf. The budget of
 /// bytes in flight bounds all reads.
-const READS: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 /// Bytes that one worker compresses and encrypts in one piece, so that many workers can share a read.
-const SEAL_PART: usize = 1 << 20;
+const SEAL_BATCH_BYTES: usize = 1 << 20;
 
 /// The id and the bytes of a chunk that was read; `None` if it is all zeros.
 type ReadChunk = Option<(ChunkId, Bytes)>;
@@ -56,7 +56,7 @@ impl Pipeline {
         let longest = (self.bounds.read_size / self.chunk_size as usize).max(1);
         let groups: Vec<Vec<(usize, ChunkId)>> = futures::stream::iter(batches(&wanted, longest))
             .map(|batch| self.do_read(key, batch, earlier.as_ref()).boxed())
-            .buffer_unordered(READS)
+            .buffer_unordered(MAX_CONCURRENT_READS)
             .try_collect()
             .await?;
         for (child, id) in groups.into_iter().flatten() {
@@ -180,7 +180,7 @@ impl Pipeline {
             self.sealer.clone()
         };
         let mut parts = Vec::new();
-        for part in chunks.chunks((SEAL_PART / self.chunk_size as usize).max(1)) {
+        for part in chunks.chunks((SEAL_BATCH_BYTES / self.chunk_size as usize).max(1)) {
             let (part, sealer) = (part.to_vec(), sealer.clone());
             let seal = move |(id, bytes): (_, Bytes)| sealer.seal(Kind::Data, id, &[], &bytes);
             parts.push(
@@ -231,7 +231,7 @@ pub(super) async fn pace(source: &dyn ReadDisk, bytes: usize) {
 pub(super) fn read_and_hash(
     source: &dyn ReadDisk,
     ranges: &[(u64, usize)],
-    buffers: &Arc<Buffers>,
+    buffers: &Arc<BufferPool>,
     sealer: &Sealer,
 ) -> Result<Vec<ReadChunk>, DiskError> {
     let total = |ranges: &[(u64, usize)]| ranges.iter().map(|(_, len)| len).sum::<usize>();

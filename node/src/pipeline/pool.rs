@@ -3,7 +3,7 @@
 //! A read of a source can stall for as long as its volume is unavailable, and it cannot be
 //! cancelled. A stalled read returns its worker permit and its share of the budget, so that an
 //! unavailable volume does not block other jobs. The threads and memory that stalled reads really
-//! use are bounded by [`Turns`]: one job has at most as many concurrent reads as there are workers.
+//! use are bounded by [`ReadSlots`]: one job has at most as many concurrent reads as there are workers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::buffers::Buffers;
-use super::downloads::Downloads;
-use super::uploads::Uploads;
+use super::buffers::BufferPool;
+use super::downloads::SharedDownloads;
+use super::uploads::SharedUploads;
 
 /// A worker thread panicked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,16 +29,16 @@ pub struct Pool {
     capacity: u32,
     count: usize,
     stands: Duration,
-    pub(super) buffers: WhileUsed<Buffers>,
-    pub(super) uploads: WhileUsed<Uploads>,
-    pub(crate) downloads: WhileUsed<Downloads>,
+    pub(super) buffers: SharedWhileUsed<BufferPool>,
+    pub(super) uploads: SharedWhileUsed<SharedUploads>,
+    pub(crate) downloads: SharedWhileUsed<SharedDownloads>,
 }
 
 /// A value that jobs share. It is freed with the last of them, so an idle agent holds no data.
 #[derive(Default)]
-pub(crate) struct WhileUsed<T>(Arc<Mutex<Weak<T>>>);
+pub(crate) struct SharedWhileUsed<T>(Arc<Mutex<Weak<T>>>);
 
-impl<T: Default> WhileUsed<T> {
+impl<T: Default> SharedWhileUsed<T> {
     pub(crate) fn get(&self) -> Arc<T> {
         let mut weak = self.0.lock();
         let value = weak.upgrade().unwrap_or_default();
@@ -47,13 +47,13 @@ impl<T: Default> WhileUsed<T> {
     }
 }
 
-impl<T> Clone for WhileUsed<T> {
+impl<T> Clone for SharedWhileUsed<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> std::fmt::Debug for WhileUsed<T> {
+impl<T> std::fmt::Debug for SharedWhileUsed<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("WhileUsed")
     }
@@ -61,9 +61,9 @@ impl<T> std::fmt::Debug for WhileUsed<T> {
 
 /// Limits the concurrent reads of one job.
 #[derive(Debug, Clone)]
-pub struct Turns(Arc<Semaphore>);
+pub struct ReadSlots(Arc<Semaphore>);
 
-impl Turns {
+impl ReadSlots {
     /// Waits for a turn, which ends when the permit is dropped.
     pub async fn next(&self) -> OwnedSemaphorePermit {
         self.0.clone().acquire_owned().await.expect("the semaphore is never closed")
@@ -71,25 +71,25 @@ impl Turns {
 }
 
 /// A read that takes longer than this counts as stalled.
-const STANDS: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The budget is counted in KiB, so that it fits the range of a semaphore.
-const UNIT: usize = 1 << 10;
+const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
 impl Pool {
     /// A pool with `workers` threads and a budget of `bytes` in flight.
     #[must_use]
     pub fn new(workers: usize, bytes: usize) -> Self {
-        let capacity = u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).max(1);
+        let capacity = u32::try_from(bytes.div_ceil(BUDGET_UNIT_BYTES)).unwrap_or(u32::MAX).max(1);
         Self {
             workers: Arc::new(Semaphore::new(workers.max(1))),
             budget: Arc::new(Semaphore::new(capacity as usize)),
             capacity,
             count: workers.max(1),
-            stands: STANDS,
-            buffers: WhileUsed::default(),
-            uploads: WhileUsed::default(),
-            downloads: WhileUsed::default(),
+            stands: STALL_THRESHOLD,
+            buffers: SharedWhileUsed::default(),
+            uploads: SharedWhileUsed::default(),
+            downloads: SharedWhileUsed::default(),
         }
     }
 
@@ -101,19 +101,20 @@ impl Pool {
 
     /// The budget of bytes in flight.
     pub(crate) fn bytes(&self) -> usize {
-        self.capacity as usize * UNIT
+        self.capacity as usize * BUDGET_UNIT_BYTES
     }
 
     /// The turns of one job.
     #[must_use]
-    pub fn turns(&self) -> Turns {
-        Turns(Arc::new(Semaphore::new(self.count)))
+    pub fn turns(&self) -> ReadSlots {
+        ReadSlots(Arc::new(Semaphore::new(self.count)))
     }
 
     /// Waits until `bytes` more may be in memory. A request beyond the total budget waits for all
     /// of it.
     pub async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let units = u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(self.capacity);
+        let units =
+            u32::try_from(bytes.div_ceil(BUDGET_UNIT_BYTES)).unwrap_or(u32::MAX).min(self.capacity);
         self.budget.clone().acquire_many_owned(units).await.expect("the semaphore is never closed")
     }
 
@@ -211,7 +212,7 @@ mod tests {
         assert_eq!(pool.budget.available_permits(), 0, "what was read counts again");
         drop(budget);
         assert_eq!(pool.workers.available_permits(), 1);
-        assert_eq!(pool.budget.available_permits(), ALL / UNIT);
+        assert_eq!(pool.budget.available_permits(), ALL / BUDGET_UNIT_BYTES);
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use super::{LeafKey, Pipeline, PipelineError};
 use outrider_repository::BackendError;
 
 /// Leaves per batch.
-const BATCH: usize = 64;
+const LEAVES_PER_BATCH: usize = 64;
 
 impl Pipeline {
     /// Queries storage again for every id of this job in these PGs, because the coordinator lacks
@@ -50,7 +50,7 @@ impl Pipeline {
                 .collect()
         };
         let mut again = Vec::new();
-        for part in leaves.chunks(BATCH) {
+        for part in leaves.chunks(LEAVES_PER_BATCH) {
             self.recheck_leaves(part, concerned, &mut again).await?;
         }
         self.recheck_small(concerned).await?;

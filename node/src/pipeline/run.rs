@@ -19,28 +19,28 @@ use outrider_repository::BarrierError;
 /// Minimum number of leaf pages in progress: one is read while the other is sent. More are begun
 /// only until they fill the budget of bytes in flight, because after a move the next host reads
 /// unfinished leaves again.
-const LEAVES: usize = 2;
+const MIN_LEAVES_IN_FLIGHT: usize = 2;
 /// Maximum number of leaf pages in progress, when little of each has changed.
-const MOST_LEAVES: usize = 32;
+const MAX_LEAVES_IN_FLIGHT: usize = 32;
 /// Maximum number of leaves finished since the last barrier. Bounds the data that is kept to locate
 /// lost ids.
-const UNCONFIRMED: usize = 2048;
+const MAX_UNCONFIRMED_LEAVES: usize = 2048;
 /// Divisor for the share of sent data that may be without a barrier. It keeps both the loss after a
 /// crash and the number of windows in a commit small.
 const BARRIER_SHARE: u64 = 8;
 /// Minimum number of encrypted bytes between two barriers.
-const LEAST_BARRIER: u64 = 32 << 20;
+const MIN_BARRIER_BYTES: u64 = 32 << 20;
 /// Rounds of sending again, without progress in between, before storage is considered broken.
-pub(super) const ROUNDS: u32 = 20;
+pub(super) const MAX_RESEND_ROUNDS: u32 = 20;
 /// Each round waits this much longer than the one before: the other storage nodes need some seconds
 /// to reconnect to one that has restarted.
 const ROUND_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A leaf in progress, with the number of losses known when it began.
-type Working<'a> = BoxFuture<'a, Result<(u64, LeafDone), PipelineError>>;
+type LeafInFlight<'a> = BoxFuture<'a, Result<(u64, LeafDone), PipelineError>>;
 
 /// The state of one call of `drive`.
-struct Drive {
+struct DriveState {
     again: VecDeque<LeafKey>,
     /// The position in the walk over the disks; `None` when only the leaves in `again` are
     /// captured.
@@ -66,7 +66,7 @@ impl Pipeline {
         Stats::set(&self.stats.changed_bytes, changed);
         self.adopt().await?;
         self.drive(Vec::new(), true).await?;
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_RESEND_ROUNDS {
             let roots = self.assemble_all().await?;
             let forced = self.ask_for_reused().await?;
             if forced.is_empty() && self.flush().await? {
@@ -74,7 +74,7 @@ impl Pipeline {
             }
             self.drive(self.forced_not_done(), true).await?;
         }
-        Err(PipelineError::KeepsLosing { rounds: ROUNDS })
+        Err(PipelineError::KeepsLosing { rounds: MAX_RESEND_ROUNDS })
     }
 
     /// Sets barriers until everything sent so far is durable. Returns false if a part of the tree
@@ -83,7 +83,7 @@ impl Pipeline {
     /// # Errors
     /// [`PipelineError`].
     pub async fn flush(&self) -> Result<bool, PipelineError> {
-        for round in 0..ROUNDS {
+        for round in 0..MAX_RESEND_ROUNDS {
             let lost = match self.barrier().await {
                 Ok(()) => return Ok(self.forced_not_done().is_empty()),
                 Err(BarrierError::Lost { ids }) => ids,
@@ -95,13 +95,13 @@ impl Pipeline {
                 self.recheck_ids(unplaced).await?;
             }
         }
-        Err(PipelineError::KeepsLosing { rounds: ROUNDS })
+        Err(PipelineError::KeepsLosing { rounds: MAX_RESEND_ROUNDS })
     }
 
     /// Captures the leaves in `again` and, with `walk`, all planned leaves that are not finished
     /// yet.
     pub(super) async fn drive(&self, again: Vec<LeafKey>, walk: bool) -> Result<(), PipelineError> {
-        let mut drive = Drive {
+        let mut drive = DriveState {
             again: again.into(),
             walk: walk.then_some((0, 0)),
             unconfirmed: Vec::new(),
@@ -129,16 +129,16 @@ impl Pipeline {
         Ok(())
     }
 
-    async fn work_off(&self, drive: &mut Drive) -> Result<(), PipelineError> {
-        let mut working: FuturesUnordered<Working<'_>> = FuturesUnordered::new();
+    async fn work_off(&self, drive: &mut DriveState) -> Result<(), PipelineError> {
+        let mut working: FuturesUnordered<LeafInFlight<'_>> = FuturesUnordered::new();
         let mut barrier: Option<BoxFuture<'_, (usize, Result<(), BarrierError>)>> = None;
         let mut journal: Option<BoxFuture<'_, Result<(), PipelineError>>> = None;
         let to_read = |(disk, leaf): LeafKey| self.disks[disk].plan.bytes_in_leaf(leaf);
         let mut ahead = 0;
         loop {
-            while (working.len() < LEAVES || ahead < self.pool.bytes())
-                && working.len() < MOST_LEAVES
-                && drive.unconfirmed.len() < UNCONFIRMED
+            while (working.len() < MIN_LEAVES_IN_FLIGHT || ahead < self.pool.bytes())
+                && working.len() < MAX_LEAVES_IN_FLIGHT
+                && drive.unconfirmed.len() < MAX_UNCONFIRMED_LEAVES
                 && let Some(key) = self.next_key(drive)
             {
                 ahead += to_read(key);
@@ -178,7 +178,7 @@ impl Pipeline {
         }
     }
 
-    fn next_key(&self, drive: &mut Drive) -> Option<LeafKey> {
+    fn next_key(&self, drive: &mut DriveState) -> Option<LeafKey> {
         if let Some(key) = drive.again.pop_front() {
             return Some(key);
         }
@@ -200,7 +200,7 @@ impl Pipeline {
         None
     }
 
-    fn barrier_is_due(&self, drive: &Drive) -> bool {
+    fn barrier_is_due(&self, drive: &DriveState) -> bool {
         if self.state().uploads.iter().any(Upload::is_awaited) {
             return true;
         }
@@ -210,13 +210,14 @@ impl Pipeline {
         if drive.unconfirmed.is_empty() && sent == 0 {
             return false;
         }
-        let distance = (total / BARRIER_SHARE).max(LEAST_BARRIER).min(self.bounds.barrier_bytes);
+        let distance =
+            (total / BARRIER_SHARE).max(MIN_BARRIER_BYTES).min(self.bounds.barrier_bytes);
         sent >= distance
-            || drive.unconfirmed.len() >= UNCONFIRMED
+            || drive.unconfirmed.len() >= MAX_UNCONFIRMED_LEAVES
             || drive.last_barrier.elapsed() >= self.bounds.barrier_interval
     }
 
-    fn leaf_done(&self, drive: &mut Drive, begun: u64, done: LeafDone) {
+    fn leaf_done(&self, drive: &mut DriveState, begun: u64, done: LeafDone) {
         let mut state = self.state();
         let touches_lost = |id: &ChunkId| state.lost.get(id).is_some_and(|loss| *loss > begun);
         if touches_lost(&done.page) || done.children.iter().any(touches_lost) {
@@ -236,7 +237,7 @@ impl Pipeline {
     /// Marks the first `covered` unconfirmed leaves as durable, except those with lost chunks.
     async fn after_barrier(
         &self,
-        drive: &mut Drive,
+        drive: &mut DriveState,
         covered: usize,
         outcome: Result<(), BarrierError>,
     ) -> Result<(), PipelineError> {
@@ -258,8 +259,8 @@ impl Pipeline {
             return Ok(());
         }
         drive.rounds += 1;
-        if drive.rounds > ROUNDS {
-            return Err(PipelineError::KeepsLosing { rounds: ROUNDS });
+        if drive.rounds > MAX_RESEND_ROUNDS {
+            return Err(PipelineError::KeepsLosing { rounds: MAX_RESEND_ROUNDS });
         }
         tokio::time::sleep(ROUND_BACKOFF * (drive.rounds - 1)).await;
         tracing::warn!(count = lost.len(), "storage lost records; they are read and sent again");

@@ -15,18 +15,18 @@ use super::{DiskPlan, PipelineError, Pool, TreeReader};
 /// Fraction of the unchanged chunks that is sampled.
 pub const FRACTION: f64 = 0.005;
 /// Number of adjacent chunks per sample: one read, one parent page.
-const RUN: u64 = 4;
+const CHUNKS_PER_RUN: u64 = 4;
 /// Minimum number of runs.
-const FEWEST: usize = 4;
+const MIN_RUNS: usize = 4;
 /// Maximum number of runs. The chance of a hit depends on their number and not on the disk's size:
 /// if tracking has missed changes in 2% of a disk, this many find one 99 times in 100.
-const MOST: usize = 256;
+const MAX_RUNS: usize = 256;
 /// Number of runs in progress at the same time.
-const READS: usize = 8;
+const MAX_CONCURRENT_RUNS: usize = 8;
 
 /// Result of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Sampled {
+pub struct SampleResult {
     /// Chunks compared.
     pub chunks: u64,
     /// Bytes read.
@@ -47,16 +47,18 @@ pub async fn compare(
     parent: &mut TreeReader,
     sealer: &Sealer,
     pool: &Pool,
-) -> Result<Sampled, PipelineError> {
+) -> Result<SampleResult, PipelineError> {
     let (parent, turns, buffers) =
         (&tokio::sync::Mutex::new(parent), &pool.turns(), &pool.buffers.get());
     let compare_run = |run: u64| async move {
-        let (leaf, first) = (run * RUN / FANOUT as u64, (run * RUN % FANOUT as u64) as usize);
+        let (leaf, first) =
+            (run * CHUNKS_PER_RUN / FANOUT as u64, (run * CHUNKS_PER_RUN % FANOUT as u64) as usize);
         let wanted = plan.chunks_to_read(leaf);
         let expected = parent.lock().await.leaf(leaf, wanted.len()).await;
         // Skip pages that storage has lost: their ranges are read anyway.
-        let Some(expected) = readable(expected)? else { return Ok(Sampled::default()) };
-        let children = (first..wanted.len()).take(RUN as usize).filter(|&child| !wanted[child]);
+        let Some(expected) = readable(expected)? else { return Ok(SampleResult::default()) };
+        let children =
+            (first..wanted.len()).take(CHUNKS_PER_RUN as usize).filter(|&child| !wanted[child]);
         let (ranges, expected): (Vec<_>, Vec<_>) =
             children.map(|child| (plan.chunk_range(leaf, child), expected[child])).unzip();
         let (chunks, bytes) = (ranges.len() as u64, ranges.iter().map(|(_, len)| len).sum());
@@ -69,27 +71,30 @@ pub async fn compare(
             })
         };
         let mismatch = pool.read(bytes, first_difference).await?.0?;
-        Ok::<_, PipelineError>(Sampled { chunks, bytes: bytes as u64, mismatch })
+        Ok::<_, PipelineError>(SampleResult { chunks, bytes: bytes as u64, mismatch })
     };
     let runs = futures::stream::iter(choose(plan, allocated));
-    let mut runs = runs.map(|run| compare_run(run).boxed()).buffered(READS);
-    let mut found = Sampled::default();
+    let mut runs = runs.map(|run| compare_run(run).boxed()).buffered(MAX_CONCURRENT_RUNS);
+    let mut found = SampleResult::default();
     while found.mismatch.is_none()
         && let Some(run) = runs.try_next().await?
     {
-        found =
-            Sampled { chunks: found.chunks + run.chunks, bytes: found.bytes + run.bytes, ..run };
+        found = SampleResult {
+            chunks: found.chunks + run.chunks,
+            bytes: found.bytes + run.bytes,
+            ..run
+        };
     }
     Ok(found)
 }
 
 /// The numbers of the runs to compare, ascending.
 fn choose(plan: &DiskPlan, allocated: &RangeSet) -> Vec<u64> {
-    let run_bytes = u64::from(plan.chunk_size()) * RUN;
+    let run_bytes = u64::from(plan.chunk_size()) * CHUNKS_PER_RUN;
     let whole_runs = |ranges: &RangeSet| ranges.align_out(run_bytes, plan.size());
     let unchanged = whole_runs(&plan.unread(&whole_runs(allocated)));
     let count = unchanged.total_len().div_ceil(run_bytes) as usize;
-    let amount = ((count as f64 * FRACTION) as usize).clamp(FEWEST, MOST).min(count);
+    let amount = ((count as f64 * FRACTION) as usize).clamp(MIN_RUNS, MAX_RUNS).min(count);
     let mut picked = rand::seq::index::sample(&mut rand::rng(), count, amount).into_vec();
     picked.sort_unstable();
     let mut runs = unchanged.iter().flat_map(|r| r.start / run_bytes..r.end().div_ceil(run_bytes));
@@ -105,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_sample_is_a_share_of_what_is_unchanged_between_a_floor_and_a_ceiling() {
-        for (mib, runs) in [(4, 2), (100, FEWEST), (20_000, 50), (10 << 20, MOST)] {
+        for (mib, runs) in [(4, 2), (100, MIN_RUNS), (20_000, 50), (10 << 20, MAX_RUNS)] {
             let size = mib << 20;
             let plan = DiskPlan::incremental(
                 size,

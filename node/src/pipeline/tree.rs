@@ -13,7 +13,7 @@ use super::{LeafKey, Pipeline, PipelineError};
 use outrider_repository::BackendError;
 
 /// Ids per request.
-const BATCH: usize = 4096;
+const IDS_PER_REQUEST: usize = 4096;
 
 /// The root of a captured disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,11 +82,11 @@ impl Pipeline {
     /// for a page with lost records below it. Of such a subtree, only the leaves on the path to the
     /// loss have to be read completely.
     pub(super) async fn ask_for_reused(&self) -> Result<Vec<LeafKey>, PipelineError> {
-        let mut ask: Vec<(ChunkId, Place)> =
+        let mut ask: Vec<(ChunkId, PagePosition)> =
             self.state().reused.iter().map(|(id, place)| (*id, *place)).collect();
         let mut forced = Vec::new();
         while !ask.is_empty() {
-            let part = ask.split_off(ask.len().saturating_sub(BATCH));
+            let part = ask.split_off(ask.len().saturating_sub(IDS_PER_REQUEST));
             let ids: Vec<ChunkId> = part.iter().map(|(id, _)| *id).collect();
             let answers = self.store.have(&ids).await?;
             for ((id, place), _) in
@@ -126,7 +126,7 @@ impl Pipeline {
 }
 
 /// Disk, level and index of a page.
-type Place = (usize, u8, u64);
+type PagePosition = (usize, u8, u64);
 
 /// Returns `None` if storage has lost a page of the parent: the data below it is then read from the
 /// source.

@@ -20,17 +20,17 @@ use outrider_repository::{BackendError, BarrierError};
 
 /// The chunks that the jobs of a host are sending.
 #[derive(Default)]
-pub(super) struct Uploads(Mutex<HashMap<ChunkId, Arc<Progress>>>);
+pub(super) struct SharedUploads(Mutex<HashMap<ChunkId, Arc<UploadProgress>>>);
 
-impl Uploads {
-    fn lock(&self) -> MutexGuard<'_, HashMap<ChunkId, Arc<Progress>>> {
+impl SharedUploads {
+    fn lock(&self) -> MutexGuard<'_, HashMap<ChunkId, Arc<UploadProgress>>> {
         self.0.lock()
     }
 }
 
 /// What other jobs see of an upload.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct UploadProgress {
     ended: CancellationToken,
     /// Another job has nothing left to do but wait for it.
     awaited: AtomicBool,
@@ -38,9 +38,9 @@ pub(super) struct Progress {
 
 /// Chunks that one job is sending. It is dropped after their barrier, or when the job fails.
 pub(super) struct Upload {
-    all: Arc<Uploads>,
+    all: Arc<SharedUploads>,
     ids: Vec<ChunkId>,
-    progress: Arc<Progress>,
+    progress: Arc<UploadProgress>,
 }
 
 impl Upload {
@@ -62,7 +62,7 @@ impl Drop for Upload {
 impl Pipeline {
     /// Removes the chunks that another job is sending, and announces the others.
     pub(super) fn begin_upload(&self, chunks: &mut Vec<(ChunkId, Bytes)>) -> Upload {
-        let (mut ids, progress) = (Vec::new(), Arc::<Progress>::default());
+        let (mut ids, progress) = (Vec::new(), Arc::<UploadProgress>::default());
         let mut state = self.state();
         let mut all = self.uploads.lock();
         chunks.retain(|(id, bytes)| match all.get(id) {
@@ -112,7 +112,10 @@ impl Pipeline {
         Ok(std::mem::take(&mut self.state().not_uploaded))
     }
 
-    async fn confirm_skipped(&self, is_due: fn(&Progress) -> bool) -> Result<(), BackendError> {
+    async fn confirm_skipped(
+        &self,
+        is_due: fn(&UploadProgress) -> bool,
+    ) -> Result<(), BackendError> {
         let ids: Vec<ChunkId> =
             self.state().skipped.extract_if(.., |(_, p)| is_due(p)).map(|(id, _)| id).collect();
         if !ids.is_empty() {

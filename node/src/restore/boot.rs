@@ -8,22 +8,22 @@ use outrider_proto::ids::VmGuid;
 use outrider_proto::rpc::RestoreWork;
 
 use super::private_folder::in_scratch;
-use super::progress_file::REPLACED;
-use super::steps::Restore;
+use super::progress_file::REPLACED_FOLDER;
+use super::steps::VmRestore;
 use crate::job::JobError;
 
 /// The default and the maximum timeout of the check.
-const PATIENCE: Duration = Duration::from_secs(300);
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Folder in `scratch_dir` with the screens of test restores.
-const SCREENS: &str = "screens";
+const SCREENSHOTS_FOLDER: &str = "screens";
 
 /// The boot check that the restore requests.
-pub(super) fn asked(work: &RestoreWork) -> Option<BootCheck> {
+pub(super) fn requested(work: &RestoreWork) -> Option<BootCheck> {
     let check = work.boot_check.as_ref()?;
     let timeout = match check.patience_ms {
-        0 => PATIENCE,
-        ms => Duration::from_millis(ms).min(LONGEST),
+        0 => DEFAULT_TIMEOUT,
+        ms => Duration::from_millis(ms).min(MAX_TIMEOUT),
     };
     let text = Some(check.text.trim().to_owned()).filter(|t| !t.is_empty());
     Some(BootCheck { timeout: timeout, text, screen: check.screen, port: check.port.parse().ok() })
@@ -34,7 +34,7 @@ pub(super) fn check_supported(
     hypervisor: &dyn Hypervisor,
     work: &RestoreWork,
 ) -> Result<(), JobError> {
-    let Some(check) = asked(work) else { return Ok(()) };
+    let Some(check) = requested(work) else { return Ok(()) };
     boot_test(hypervisor)?.boot_obstacle(&check).map_or(Ok(()), |why| Err(unsupported(why)))
 }
 
@@ -45,10 +45,10 @@ fn boot_test(hypervisor: &dyn Hypervisor) -> Result<&dyn BootTest, JobError> {
 }
 
 fn unsupported(why: &str) -> JobError {
-    JobError::Unfit(format!("the boot check cannot be made on this host: {why}"))
+    JobError::HostUnsuitable(format!("the boot check cannot be made on this host: {why}"))
 }
 
-impl Restore<'_> {
+impl VmRestore<'_> {
     /// Starts the VM and watches it.
     pub(super) async fn boot(&mut self, vm: VmGuid, check: &BootCheck) -> Result<(), JobError> {
         self.context.phase("waiting for the VM to boot");
@@ -68,7 +68,7 @@ impl Restore<'_> {
             return Ok(());
         }
         if let Some(replaced) = &self.progress.replaced {
-            let copy = self.target.folder.join(REPLACED);
+            let copy = self.target.folder.join(REPLACED_FOLDER);
             self.notes.push(format!(
                 "the files of VM {:?}, which was replaced, are kept, since the restored one was not seen to boot: {}; its \
                  definition is in {}",
@@ -82,7 +82,7 @@ impl Restore<'_> {
 
     /// Keeps a picture of a test VM's screen. It replaces that of the last test of the same original.
     async fn save_screenshot(&self, vm: VmGuid) -> Option<PathBuf> {
-        let folder = self.context.scratch.join(SCREENS);
+        let folder = self.context.scratch.join(SCREENSHOTS_FOLDER);
         let folder = in_scratch(&folder).inspect_err(|error| {
             tracing::warn!(folder = %folder.display(), %error, "cannot save a screenshot of the VM");
         }).ok()?;
@@ -100,17 +100,22 @@ mod tests {
     #[test]
     fn a_check_has_a_bound_and_an_empty_text_is_none() {
         let work = |check| RestoreWork { boot_check: check, ..RestoreWork::default() };
-        assert_eq!(asked(&work(None)), None);
+        assert_eq!(requested(&work(None)), None);
         let check =
             rpc::BootCheck { patience_ms: 0, text: " ".into(), screen: true, port: "22".into() };
-        let check = asked(&work(Some(check))).expect("asked");
+        let check = requested(&work(Some(check))).expect("asked");
         assert_eq!(
             check,
-            BootCheck { timeout: PATIENCE, text: None, screen: true, port: "22".parse().ok() }
+            BootCheck {
+                timeout: DEFAULT_TIMEOUT,
+                text: None,
+                screen: true,
+                port: "22".parse().ok()
+            }
         );
         let check =
             rpc::BootCheck { patience_ms: u64::MAX, text: "up".into(), ..Default::default() };
-        let check = asked(&work(Some(check))).expect("asked");
-        assert_eq!((check.timeout, check.text.as_deref()), (LONGEST, Some("up")));
+        let check = requested(&work(Some(check))).expect("asked");
+        assert_eq!((check.timeout, check.text.as_deref()), (MAX_TIMEOUT, Some("up")));
     }
 }

@@ -4,8 +4,8 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use super::progress_file::{ProgressFile, REPLACED, TRAIL};
-use super::{CHECKPOINTS, DEFINITION, DISKS};
+use super::progress_file::{PROGRESS_FILE, ProgressFile, REPLACED_FOLDER};
+use super::{CHECKPOINTS_FOLDER, DEFINITION_FOLDER, DISKS_FOLDER};
 use crate::job::JobError;
 
 /// Removes the files that the progress file lists, the progress file itself last, and the folders that
@@ -18,7 +18,7 @@ pub(super) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, Job
         let file = folder.join(file);
         gone(&file, std::fs::remove_file(&file))?;
     }
-    for part in [DISKS, DEFINITION, CHECKPOINTS, REPLACED] {
+    for part in [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER, REPLACED_FOLDER] {
         let part = folder.join(part);
         match progress.writes {
             Some(_) => remove_empty(&part),
@@ -26,7 +26,7 @@ pub(super) fn remove(folder: &Path, progress: &ProgressFile) -> Result<bool, Job
             None => gone(&part, std::fs::remove_dir_all(&part))?,
         }
     }
-    let trail = folder.join(TRAIL);
+    let trail = folder.join(PROGRESS_FILE);
     gone(&trail, std::fs::remove_file(&trail))?;
     Ok(std::fs::remove_dir(folder).is_ok() || matches!(folder.try_exists(), Ok(false)))
 }
@@ -93,7 +93,7 @@ mod tests {
         assert!(!remove(&folder, &progress).expect("removed"));
         assert!(foreign.iter().all(|name| folder.join(name).exists()));
         assert!(own.iter().all(|name| !folder.join(name).exists()));
-        assert!(!folder.join(TRAIL).exists() && !folder.join("Virtual Machines").exists());
+        assert!(!folder.join(PROGRESS_FILE).exists() && !folder.join("Virtual Machines").exists());
 
         let older = ProgressFile { writes: None, ..progress.clone() };
         std::fs::remove_dir_all(&folder).expect("removed");

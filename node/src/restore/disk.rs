@@ -19,19 +19,19 @@ use outrider_proto::seal::SealError;
 use outrider_repository::get_one;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use writer::{Piece, write_all};
+use writer::{DiskExtent, write_all};
 
-use super::old_disk::AtHand;
-use super::old_disk::Wanted;
+use super::old_disk::ChunkRequest;
+use super::old_disk::OldDisk;
 use super::{Reader, RestoreError, remove_file};
-use crate::pipeline::{DiskPlan, Downloads, PipelineError, PoolError, Stats, TreeReader};
+use crate::pipeline::{DiskPlan, PipelineError, PoolError, SharedDownloads, Stats, TreeReader};
 
 /// Leaf pages in flight.
-const LEAVES: usize = 3;
+const LEAVES_IN_FLIGHT: usize = 3;
 /// Chunks per request.
-const CHUNKS: usize = 16;
+const CHUNKS_PER_REQUEST: usize = 16;
 /// Answers to such requests that are queued for the disk.
-const WAITING: usize = 1;
+const WRITE_QUEUE_CAPACITY: usize = 1;
 
 /// Fetches and decrypts one chunk.
 pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, RestoreError> {
@@ -45,20 +45,20 @@ pub(super) async fn open_chunk(reader: &Reader, id: ChunkId) -> Result<Vec<u8>, 
 
 /// What a restore of a VM needs beyond an export of its disk.
 #[derive(Default)]
-pub(super) struct More {
-    pub(super) marks: Option<Marks>,
+pub(super) struct WriteOptions {
+    pub(super) marks: Option<DurabilityMarks>,
     /// The disk that is replaced.
-    pub(super) old: Option<AtHand>,
+    pub(super) old: Option<OldDisk>,
 }
 
 /// Sources of chunks that are cheaper than storage.
-struct Nearby {
-    old: Option<AtHand>,
-    downloads: Arc<Downloads>,
+struct LocalSources {
+    old: Option<OldDisk>,
+    downloads: Arc<SharedDownloads>,
 }
 
 /// Reports how far a disk is durable, so that it can be continued after a crash.
-pub(super) struct Marks {
+pub(super) struct DurabilityMarks {
     /// Shortest time between two reports. Each waits for the disk.
     pub(super) every: Duration,
     /// All leaf pages below this number are durable.
@@ -77,7 +77,7 @@ pub(super) async fn write(
     create: impl FnOnce() -> Result<Box<dyn NewDisk>, DiskError> + Send + 'static,
 ) -> Result<u64, RestoreError> {
     let begin = move || Ok((create()?, 0));
-    write_rest(reader, disk, below, chunk_size, path, begin, More::default()).await
+    write_rest(reader, disk, below, chunk_size, path, begin, WriteOptions::default()).await
 }
 
 /// Like [`write`], but `begin` may also open a file that an earlier process has written up to a leaf
@@ -89,21 +89,21 @@ pub(super) async fn write_rest(
     chunk_size: u32,
     path: &Path,
     begin: impl FnOnce() -> Result<(Box<dyn NewDisk>, u64), DiskError> + Send + 'static,
-    more: More,
+    more: WriteOptions,
 ) -> Result<u64, RestoreError> {
     // The last layer is the whole disk at the point itself.
     let Some(layer) = disk.layers.last() else {
         return Err(RestoreError::NoLayers { slot: disk.slot.clone() });
     };
     let (begun, from) = reader.pool.run(begin).await??;
-    let guard = HalfWritten { path: path.to_owned(), whole: false };
-    let (sender, receiver) = mpsc::channel::<Piece>(WAITING);
+    let guard = PartialFileGuard { path: path.to_owned(), whole: false };
+    let (sender, receiver) = mpsc::channel::<DiskExtent>(WRITE_QUEUE_CAPACITY);
     let file = path.to_owned();
     // Not on the pool: the writer waits for chunks that the pool decrypts, which could deadlock.
     let writing =
         tokio::task::spawn_blocking(move || write_all(begun, &file, receiver, more.marks));
-    let mut leaves = Leaves::new(reader, disk.size, chunk_size, layer.root, below);
-    let nearby = Nearby { old: more.old, downloads: reader.pool.downloads.get() };
+    let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, below);
+    let nearby = LocalSources { old: more.old, downloads: reader.pool.downloads.get() };
     let fetched = tokio::select! {
         fetched = fetch_all(reader, &mut leaves, &nearby, from, &sender) => fetched,
         () = sender.closed() => Ok(()),
@@ -130,7 +130,7 @@ pub(super) async fn counted<T>(
         let mut total = 0;
         for (disk, below) in &disks {
             let Some(layer) = disk.layers.last() else { continue };
-            let mut leaves = Leaves::new(reader, disk.size, chunk_size, layer.root, *below);
+            let mut leaves = LeafCursor::new(reader, disk.size, chunk_size, layer.root, *below);
             // The work meets the same error, and reports it.
             while let Ok(Some((leaf, _))) = leaves.next().await {
                 total += leaves.bytes_of(leaf);
@@ -146,14 +146,14 @@ pub(super) async fn counted<T>(
 }
 
 /// The leaf pages of a disk that have to be read.
-struct Leaves {
+struct LeafCursor {
     plan: DiskPlan,
     tree: TreeReader,
     below: TreeReader,
     next: u64,
 }
 
-impl Leaves {
+impl LeafCursor {
     fn new(
         reader: &Reader,
         size: u64,
@@ -195,10 +195,10 @@ impl Leaves {
 
 async fn fetch_all(
     reader: &Reader,
-    leaves: &mut Leaves,
-    nearby: &Nearby,
+    leaves: &mut LeafCursor,
+    nearby: &LocalSources,
     from: u64,
-    sender: &mpsc::Sender<Piece>,
+    sender: &mpsc::Sender<DiskExtent>,
 ) -> Result<(), RestoreError> {
     let mut wanted = Vec::new();
     loop {
@@ -218,7 +218,7 @@ async fn fetch_all(
         let open: Mutex<BTreeSet<u64>> = Mutex::new(wanted.iter().map(|(leaf, _)| *leaf).collect());
         let (open, next, leaves) = (&open, leaves.next, &*leaves);
         futures::stream::iter(wanted.drain(..).map(Ok::<_, RestoreError>))
-            .try_for_each_concurrent(LEAVES, |(leaf, pages)| {
+            .try_for_each_concurrent(LEAVES_IN_FLIGHT, |(leaf, pages)| {
                 let fetched = async move {
                     let present =
                         fetch_leaf(reader, &leaves.plan, nearby, leaf, pages, sender).await?;
@@ -230,7 +230,7 @@ async fn fetch_all(
                         open.first().copied().unwrap_or(next)
                     };
                     // If the writer has failed, it returns the error.
-                    let _ = sender.send(Piece::UpTo(up_to)).await;
+                    let _ = sender.send(DiskExtent::UpTo(up_to)).await;
                     Ok::<_, RestoreError>(())
                 };
                 fetched.boxed()
@@ -257,10 +257,10 @@ async fn children(
 async fn fetch_leaf(
     reader: &Reader,
     plan: &DiskPlan,
-    nearby: &Nearby,
+    nearby: &LocalSources,
     leaf: u64,
     (page, below): (ChunkId, ChunkId),
-    sender: &mpsc::Sender<Piece>,
+    sender: &mpsc::Sender<DiskExtent>,
 ) -> Result<u64, RestoreError> {
     let len = plan.leaf_len(leaf);
     let own = children(reader, page, len).await?;
@@ -270,19 +270,19 @@ async fn fetch_leaf(
         differ.map(|(i, (own, _))| (i, *own)).partition(|(_, id)| id.is_hole());
     for (child, _) in holes {
         let (offset, length) = plan.chunk_range(leaf, child);
-        if sender.send(Piece::Zeros(offset, length as u64)).await.is_err() {
+        if sender.send(DiskExtent::Zeros(offset, length as u64)).await.is_err() {
             // The writer has failed and returns the error.
             return Ok(0);
         }
     }
-    let wanted: Vec<Wanted> = present
+    let wanted: Vec<ChunkRequest> = present
         .into_iter()
         .map(|(child, id)| {
             let (offset, len) = plan.chunk_range(leaf, child);
-            Wanted { id, offset, len }
+            ChunkRequest { id, offset, len }
         })
         .collect();
-    futures::stream::iter(wanted.chunks(CHUNKS).map(Ok::<_, RestoreError>))
+    futures::stream::iter(wanted.chunks(CHUNKS_PER_REQUEST).map(Ok::<_, RestoreError>))
         .try_for_each_concurrent(2, |part| fetch_part(reader, nearby, part, sender))
         .await?;
     Ok(wanted.iter().map(|chunk| chunk.len as u64).sum())
@@ -290,9 +290,9 @@ async fn fetch_leaf(
 
 async fn fetch_part(
     reader: &Reader,
-    nearby: &Nearby,
-    part: &[Wanted],
-    sender: &mpsc::Sender<Piece>,
+    nearby: &LocalSources,
+    part: &[ChunkRequest],
+    sender: &mpsc::Sender<DiskExtent>,
 ) -> Result<(), RestoreError> {
     let total: usize = part.iter().map(|chunk| chunk.len).sum();
     let _budget = reader.pool.reserve(total).await;
@@ -315,14 +315,14 @@ async fn fetch_part(
     }
     let wanted: Vec<_> = missing.iter().map(|chunk| (chunk.id, chunk.len)).collect();
     let fetched = nearby.downloads.get(&wanted, |ids| fetch(reader, ids)).await?;
-    for (Wanted { id, offset, len }, bytes) in missing.into_iter().zip(fetched) {
+    for (ChunkRequest { id, offset, len }, bytes) in missing.into_iter().zip(fetched) {
         if bytes.len() != len {
             return Err(RestoreError::Length { id, found: bytes.len(), expected: len });
         }
         chunks.push((offset, bytes));
     }
     chunks.sort_unstable_by_key(|(offset, _)| *offset);
-    if sender.send(Piece::Chunks(chunks)).await.is_err() {
+    if sender.send(DiskExtent::Chunks(chunks)).await.is_err() {
         // The writer has failed and returns the error.
         return Ok(());
     }
@@ -348,18 +348,18 @@ async fn fetch(reader: &Reader, ids: Vec<ChunkId>) -> Result<Vec<Bytes>, Restore
 }
 
 /// Removes the file on drop, unless it is complete.
-struct HalfWritten {
+struct PartialFileGuard {
     path: PathBuf,
     whole: bool,
 }
 
-impl HalfWritten {
+impl PartialFileGuard {
     fn keep(mut self) {
         self.whole = true;
     }
 }
 
-impl Drop for HalfWritten {
+impl Drop for PartialFileGuard {
     fn drop(&mut self) {
         if !self.whole {
             remove_file(&self.path);
@@ -445,7 +445,7 @@ mod tests {
                 Ok((Box::new(Dies { disk, crashed }) as Box<dyn NewDisk>, 0))
             }
         };
-        let marks = Marks { every: Duration::ZERO, durable };
+        let marks = DurabilityMarks { every: Duration::ZERO, durable };
         let died = write_rest(
             &reader,
             &disk,
@@ -453,7 +453,7 @@ mod tests {
             CHUNK,
             &path,
             begin,
-            More { marks: Some(marks), old: None },
+            WriteOptions { marks: Some(marks), old: None },
         )
         .await;
         died.expect_err("the process died");
@@ -464,7 +464,7 @@ mod tests {
         let file = crashed.clone();
         let begin = move || Ok((Box::new(DiskWriter::open(&file)?) as Box<dyn NewDisk>, from));
         let written =
-            write_rest(&reader, &disk, None, CHUNK, &crashed, begin, More::default()).await;
+            write_rest(&reader, &disk, None, CHUNK, &crashed, begin, WriteOptions::default()).await;
         let rest = disk.size - from * 128 * u64::from(CHUNK);
         assert_eq!(written.expect("written"), rest, "only what was not durable");
         let restored = open_disk(&crashed).expect("opens");

@@ -139,7 +139,7 @@ fn child_extension(disk: &DiskManifest) -> &'static str {
 
 /// The paths of the files in the VM's folder.
 pub(super) fn paths(files: &[DiskFile], folder: &Path) -> Vec<PathBuf> {
-    files.iter().map(|f| folder.join(super::DISKS).join(&f.name)).collect()
+    files.iter().map(|f| folder.join(super::DISKS_FOLDER).join(&f.name)).collect()
 }
 
 #[cfg(test)]

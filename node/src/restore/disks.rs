@@ -9,20 +9,20 @@ use outrider_hypervisor::{Hypervisor, NewDisk, VmDisk};
 use outrider_proto::ids::ChunkId;
 use tokio::sync::watch;
 
-use super::disk::{self, Marks, More};
+use super::disk::{self, DurabilityMarks, WriteOptions};
 use super::disk_files;
 use super::disk_files::DiskFile;
-use super::old_disk::AtHand;
-use super::progress_file::Unfinished;
-use super::steps::Restore;
+use super::old_disk::OldDisk;
+use super::progress_file::PartialDisk;
+use super::steps::VmRestore;
 use super::{blocking, remove_file};
 use crate::job::JobError;
 
 /// Time after which a disk that is being written is made durable, so that a restarted agent
 /// continues there. Each time, the disk waits for its volume.
-const MARK_EVERY: Duration = Duration::from_secs(30);
+const SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-impl Restore<'_> {
+impl VmRestore<'_> {
     /// Writes all disks except those that an earlier attempt has completed.
     pub(super) async fn write_disks(&mut self) -> Result<(), JobError> {
         self.context.phase("writing disks");
@@ -41,7 +41,10 @@ impl Restore<'_> {
             self.context.lease.check()?;
             let (written, there) = (self.progress.disks.contains(&file.name), path.clone());
             if written && blocking(move || there.is_file()).await? {
-                tracing::info!(file = file.name, "skipping a disk that an earlier attempt completed");
+                tracing::info!(
+                    file = file.name,
+                    "skipping a disk that an earlier attempt completed"
+                );
                 continue;
             }
             // Not every hypervisor lists the ids. A wrong disk would only be read in vain.
@@ -90,7 +93,7 @@ impl Restore<'_> {
         let old = match old {
             Some(old) => {
                 let (hypervisor, old) = (self.context.hypervisor.clone(), old.clone());
-                blocking(move || hypervisor.open_old_disk(&old)).await?.map(AtHand::new)
+                blocking(move || hypervisor.open_old_disk(&old)).await?.map(OldDisk::new)
             }
             None => None,
         };
@@ -115,7 +118,8 @@ impl Restore<'_> {
         };
         let (durable, mut marks) = watch::channel(from);
         let (reader, chunk_size) = (self.reader, self.manifest.chunk_size);
-        let more = More { marks: Some(Marks { every: MARK_EVERY, durable }), old };
+        let more =
+            WriteOptions { marks: Some(DurabilityMarks { every: SYNC_INTERVAL, durable }), old };
         let mut writing =
             disk::write_rest(reader, &file.disk, below, chunk_size, path, begin, more).boxed();
         loop {
@@ -123,7 +127,7 @@ impl Restore<'_> {
                 written = &mut writing => return Ok(written?),
                 Ok(()) = marks.changed() => {
                     let leaf = *marks.borrow_and_update();
-                    self.progress.unfinished = Some(Unfinished::by_this_process(&file.name, leaf));
+                    self.progress.unfinished = Some(PartialDisk::by_this_process(&file.name, leaf));
                     self.progress.keep(&self.target.folder).await?;
                 }
             }
@@ -141,11 +145,11 @@ impl Restore<'_> {
         let from = unfinished.leaf_for_another_process(&file.name);
         // Before the file is touched: what was durable must not be claimed for a file that is written
         // anew, and no later attempt of this process may open the file beside this one.
-        self.progress.unfinished = from.map(|leaf| Unfinished::by_this_process(&file.name, leaf));
+        self.progress.unfinished = from.map(|leaf| PartialDisk::by_this_process(&file.name, leaf));
         self.progress.keep(&self.target.folder).await?;
         let Some(leaf) = from else { return Ok(None) };
         let (hypervisor, there) = (self.context.hypervisor.clone(), path.to_owned());
-        let opened = blocking(move || opened_again(hypervisor.as_ref(), &there)).await?;
+        let opened = blocking(move || reopen(hypervisor.as_ref(), &there)).await?;
         if opened.is_none() {
             self.progress.unfinished = None;
             self.progress.keep(&self.target.folder).await?;
@@ -163,7 +167,7 @@ fn below(files: &[DiskFile], file: &DiskFile) -> Option<ChunkId> {
 
 /// The disk that an agent was writing when it died. `None` if it is not there, or has to be written
 /// from its start. Blocks.
-fn opened_again(hypervisor: &dyn Hypervisor, path: &Path) -> Option<Box<dyn NewDisk>> {
+fn reopen(hypervisor: &dyn Hypervisor, path: &Path) -> Option<Box<dyn NewDisk>> {
     if !path.is_file() {
         return None;
     }

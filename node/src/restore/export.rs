@@ -8,7 +8,7 @@ use outrider_hypervisor::{CreateImage, ImageKind, NewDisk, image_extension, new_
 use outrider_proto::ids::CheckpointId;
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 
-use super::DISKS;
+use super::DISKS_FOLDER;
 use super::Reader;
 use super::RestoreError;
 use super::blocking;
@@ -122,7 +122,7 @@ pub async fn export_tree(
     let files = disk_files::with_checkpoints(manifest, image_extension);
     let paths = disk_files::paths(&files, dir);
     let made = |source| DiskError::Io { path: dir.to_owned(), op: "make the folder", source };
-    std::fs::create_dir_all(dir.join(DISKS)).map_err(made)?;
+    std::fs::create_dir_all(dir.join(DISKS_FOLDER)).map_err(made)?;
     for (at, (file, path)) in files.iter().zip(&paths).enumerate() {
         let parent = file.over.map(|over| paths[over].clone());
         let below = file.over.and_then(|over| files[over].disk.layers.last()).map(|l| l.root);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use into_vm::IntoVm;
+use into_vm::GuestTarget;
 use outrider_files::folder::{Folder, Options};
 use outrider_files::transfer::Target;
 use outrider_files::{TransferReport, VolumeSelector, Volumes, transfer};
@@ -22,13 +22,13 @@ use tokio::runtime::Handle;
 
 use super::private_folder::make_private;
 use super::{Reader, blocking, fetch_manifest};
-use crate::job::{JobContext, JobError, Outcome};
+use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::Stats;
 
 /// Memory for chunks that were read lately, in bytes.
-const MEMORY: usize = 64 << 20;
+const CACHE_BYTES: usize = 64 << 20;
 /// Number of failed files that a job names.
-const NAMED: usize = 20;
+const MAX_REPORTED_FAILURES: usize = 20;
 
 pub(crate) async fn run(
     context: &JobContext,
@@ -36,14 +36,14 @@ pub(crate) async fn run(
     vm: VmGuid,
     work: &FilesWork,
     stats: &Arc<Stats>,
-) -> Outcome {
+) -> JobOutcome {
     let mut warnings = Vec::new();
     let error = if work.undo {
         warnings
             .push(format!("files that were restored before the job ended stay in {}", work.folder));
         None
     } else {
-        let attempt = Attempt {
+        let attempt = FileRestore {
             context: context.clone(),
             vm,
             work: work.clone(),
@@ -57,12 +57,12 @@ pub(crate) async fn run(
     // Another attempt may be using the folder.
     let host_clean = !error.as_ref().is_some_and(JobError::is_superseded)
         && remove(staging(context), &mut warnings).await;
-    Outcome {
+    JobOutcome {
         data_safe: !work.undo && error.is_none(),
         host_clean,
         error,
         warnings,
-        ..Outcome::default()
+        ..JobOutcome::default()
     }
 }
 
@@ -84,7 +84,7 @@ async fn remove(folder: PathBuf, warnings: &mut Vec<String>) -> bool {
     }
 }
 
-struct Attempt {
+struct FileRestore {
     context: JobContext,
     vm: VmGuid,
     work: FilesWork,
@@ -95,7 +95,7 @@ struct Attempt {
     failure: Mutex<Option<BackendError>>,
 }
 
-impl Attempt {
+impl FileRestore {
     async fn restore(self: Arc<Self>, warnings: &mut Vec<String>) -> Result<(), JobError> {
         let context = &self.context;
         context.phase("restoring files");
@@ -108,7 +108,7 @@ impl Attempt {
         let manifest = fetch_manifest(&Reader::of(context, &self.stats), id).await?;
         context.lease.wait_to_mutate().await?;
         let disks =
-            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, MEMORY);
+            outrider_files::sources(self.clone(), context.sealer.clone(), &manifest, CACHE_BYTES);
         let attempt = Arc::clone(&self);
         let copied = blocking(move || attempt.copy(&Volumes::open(disks))).await?;
         context.lease.check()?;
@@ -116,9 +116,14 @@ impl Attempt {
             return Err(failure.into());
         }
         let (report, doubts) = copied?;
-        warnings.extend(doubts.into_iter().chain(report.notes(NAMED)));
-        warnings
-            .extend(report.problems.iter().take(NAMED).map(|(path, why)| format!("{path}: {why}")));
+        warnings.extend(doubts.into_iter().chain(report.notes(MAX_REPORTED_FAILURES)));
+        warnings.extend(
+            report
+                .problems
+                .iter()
+                .take(MAX_REPORTED_FAILURES)
+                .map(|(path, why)| format!("{path}: {why}")),
+        );
         match report.problems.first() {
             None => Ok(()),
             Some((path, why)) => Err(JobError::Files(format!(
@@ -156,7 +161,7 @@ impl Attempt {
 
     fn target(&self) -> Result<Box<dyn Target + '_>, JobError> {
         if self.work.into_vm {
-            return Ok(Box::new(IntoVm::new(self)?));
+            return Ok(Box::new(GuestTarget::new(self)?));
         }
         let folder = Path::new(&self.work.folder);
         let opened = make_private(folder, self.resumes)
@@ -172,7 +177,7 @@ impl Attempt {
 }
 
 #[async_trait]
-impl ReadBackend for Attempt {
+impl ReadBackend for FileRestore {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         self.context.store.have(ids).await
     }

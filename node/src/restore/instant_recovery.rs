@@ -18,16 +18,16 @@ use outrider_repository::{BackendError, ReadBackend};
 use super::blocking;
 use super::disk_files;
 use super::remove_file;
-use super::steps::Restore;
+use super::steps::VmRestore;
 use crate::job::JobError;
 use crate::pipeline::Stats;
 
 /// Memory for chunks that were read lately, in bytes.
-const MEMORY: usize = 64 << 20;
+const CACHE_BYTES: usize = 64 << 20;
 /// Pause before a read is repeated that storage could not answer.
-const SHORT: Duration = Duration::from_millis(100);
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a failed copy is tried again.
-const PAUSE: Duration = Duration::from_secs(10);
+const HYDRATION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Rejects what this host cannot do, before anything is written.
 pub(super) fn check_supported(
@@ -37,7 +37,7 @@ pub(super) fn check_supported(
 ) -> Result<(), JobError> {
     let resumes = manifest.machine.saved_state && !work.discard_saved_state;
     match work.instant && !supported(hypervisor)?.resumes_saved_state() && resumes {
-        true => Err(JobError::Unfit(
+        true => Err(JobError::HostUnsuitable(
             "the VM was saved, and this hypervisor cannot resume it with other disks: add --discard-saved-state, or restore it without --instant".into(),
         )),
         false => Ok(()),
@@ -46,18 +46,20 @@ pub(super) fn check_supported(
 
 fn supported(hypervisor: &dyn Hypervisor) -> Result<&dyn InstantRecovery, JobError> {
     hypervisor.instant_recovery().ok_or_else(|| {
-        JobError::Unfit("this host's hypervisor cannot run a VM from its recovery point: restore it without --instant".into())
+        JobError::HostUnsuitable("this host's hypervisor cannot run a VM from its recovery point: restore it without --instant".into())
     })
 }
 
-impl Restore<'_> {
+impl VmRestore<'_> {
     /// Creates images that read from the recovery point, and serves it to them. Images of an earlier
     /// attempt stay as they are.
     pub(super) async fn export(&mut self) -> Result<(), JobError> {
         let (context, reader) = (self.context, self.reader);
         context.lease.wait_to_mutate().await?;
-        let source = Arc::new(Lender { store: reader.store.clone(), lease: context.lease.clone() });
-        let disks = outrider_files::disks(source, reader.sealer.clone(), self.manifest, MEMORY);
+        let source =
+            Arc::new(ExportSource { store: reader.store.clone(), lease: context.lease.clone() });
+        let disks =
+            outrider_files::disks(source, reader.sealer.clone(), self.manifest, CACHE_BYTES);
         let names: Vec<String> = self.files.iter().map(|file| file.name.clone()).collect();
         let lent: Vec<ExportedDisk> = self
             .images()
@@ -81,21 +83,21 @@ impl Restore<'_> {
         let loan = supported(&*context.hypervisor)?
             .export(&context.lease, &self.target.folder, lent)
             .await?;
-        self.loan = Some(loan);
+        self.export = Some(loan);
         self.progress.disks = names;
         self.progress.keep(&self.target.folder).await
     }
 
     /// Starts a VM whose disks are exported, and completes them.
-    pub(super) async fn run_lent(&mut self, vm: VmGuid) -> Result<(), JobError> {
+    pub(super) async fn run_exported(&mut self, vm: VmGuid) -> Result<(), JobError> {
         let (hypervisor, lease) = (supported(&*self.context.hypervisor)?, &self.context.lease);
         let attached =
-            if self.progress.filled { Ok(()) } else { hypervisor.attach(lease, vm).await };
+            if self.progress.hydrated { Ok(()) } else { hypervisor.attach(lease, vm).await };
         let started = match attached {
             Ok(()) => self.start(vm).await,
             Err(e) => Err(e.into()),
         };
-        if !self.progress.filled {
+        if !self.progress.hydrated {
             match &started {
                 Err(JobError::Hypervisor(e)) if e.is_absent() => {
                     self.context.phase("writing disks");
@@ -106,17 +108,17 @@ impl Restore<'_> {
             }
             // A VM that does not start or boot is kept to be looked at, so it needs its disks.
             self.hydrate(vm).await?;
-            self.progress.filled = true;
+            self.progress.hydrated = true;
             self.progress.keep(&self.target.folder).await?;
         }
         // It can join its cluster now.
         self.finish(vm).await?;
-        self.leave_loan().await?;
+        self.finish_export().await?;
         started
     }
 
     /// Ends the export of complete disks, and removes its files.
-    async fn leave_loan(&mut self) -> Result<(), JobError> {
+    async fn finish_export(&mut self) -> Result<(), JobError> {
         self.end_export().await;
         let files = self.export_files().into_iter().map(|file| self.target.folder.join(file));
         let mut files: Vec<PathBuf> = files.collect();
@@ -124,12 +126,12 @@ impl Restore<'_> {
             files.retain(|file| !remove_file(file));
             files
         };
-        self.stays(blocking(stay).await?);
+        self.report_remaining(blocking(stay).await?);
         Ok(())
     }
 
     pub(super) async fn end_export(&mut self) {
-        self.loan = None;
+        self.export = None;
         let Some(instant) = self.context.hypervisor.instant_recovery() else { return };
         if let Err(error) = instant.end_export(&self.context.lease).await {
             self.clean = false;
@@ -162,9 +164,9 @@ impl Restore<'_> {
                 Err(HypervisorError::Lease(lost)) => return Err(lost.into()),
                 Err(HypervisorError::NoSuchVm { .. }) => return Err(self.removed()),
                 Err(e @ HypervisorError::RemovedWhileExported { .. }) => {
-                    self.progress.filled = true;
+                    self.progress.hydrated = true;
                     self.progress.keep(&self.target.folder).await?;
-                    self.leave_loan().await?;
+                    self.finish_export().await?;
                     let replaced = self.progress.replaced.as_ref();
                     self.notes.extend(replaced.map(|old| {
                         format!(
@@ -172,7 +174,7 @@ impl Restore<'_> {
                             super::replace::listed(&old.disks)
                         )
                     }));
-                    return Err(JobError::Unfit(format!(
+                    return Err(JobError::HostUnsuitable(format!(
                         "{e}. Its disks are complete, with all that it wrote, and stay in {}: make a VM with them, or remove the folder",
                         self.target.folder.display()
                     )));
@@ -182,7 +184,7 @@ impl Restore<'_> {
                     lease.report_wait(&format!(
                         "{e}; the VM continues reading from the recovery point, and the copy is repeated"
                     ));
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(HYDRATION_RETRY_INTERVAL).await;
                 }
             }
         }
@@ -205,13 +207,13 @@ impl Restore<'_> {
 }
 
 /// Reads chunks for disks that are in use.
-struct Lender {
+struct ExportSource {
     store: Arc<dyn ReadBackend>,
     lease: Lease,
 }
 
 #[async_trait]
-impl ReadBackend for Lender {
+impl ReadBackend for ExportSource {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
         self.store.have(ids).await
     }
@@ -221,7 +223,7 @@ impl ReadBackend for Lender {
             match self.store.get(ids).await {
                 // A guest that waits loses nothing; one that gets an error may.
                 Err(BackendError::Unavailable { .. }) if !self.lease.was_ended() => {
-                    tokio::time::sleep(SHORT).await;
+                    tokio::time::sleep(READ_RETRY_INTERVAL).await;
                 }
                 done => return done,
             }

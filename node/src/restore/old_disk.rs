@@ -13,11 +13,11 @@ use outrider_proto::seal::Sealer;
 
 /// After this many chunks in a row that differ, only samples are compared: a disk that was encrypted
 /// by an attacker is not read in vain.
-const VAIN: u32 = 256;
+const MAX_CONSECUTIVE_MISSES: u32 = 256;
 
 /// A chunk with its place on the disk.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wanted {
+pub(super) struct ChunkRequest {
     pub(super) id: ChunkId,
     pub(super) offset: u64,
     pub(super) len: usize,
@@ -25,22 +25,22 @@ pub(super) struct Wanted {
 
 /// The old disk.
 #[derive(Clone)]
-pub(super) struct AtHand {
+pub(super) struct OldDisk {
     disk: Arc<dyn ReadDisk>,
     /// Chunks in a row that differed.
     vain: Arc<AtomicU32>,
 }
 
-impl AtHand {
+impl OldDisk {
     pub(super) fn new(disk: Box<dyn ReadDisk>) -> Self {
         Self { disk: disk.into(), vain: Arc::default() }
     }
 
     /// The content of those chunks that the disk has; `None` for the others. Blocks.
-    pub(super) fn find(&self, sealer: &Sealer, wanted: &[Wanted]) -> Vec<Option<Vec<u8>>> {
+    pub(super) fn find(&self, sealer: &Sealer, wanted: &[ChunkRequest]) -> Vec<Option<Vec<u8>>> {
         let mut found = Vec::with_capacity(wanted.len());
         for (at, chunk) in wanted.iter().enumerate() {
-            let compares = at == 0 || self.vain.load(Ordering::Relaxed) < VAIN;
+            let compares = at == 0 || self.vain.load(Ordering::Relaxed) < MAX_CONSECUTIVE_MISSES;
             let same = compares.then(|| self.read(sealer, chunk)).flatten();
             if same.is_some() {
                 self.vain.store(0, Ordering::Relaxed);
@@ -52,7 +52,7 @@ impl AtHand {
         found
     }
 
-    fn read(&self, sealer: &Sealer, chunk: &Wanted) -> Option<Vec<u8>> {
+    fn read(&self, sealer: &Sealer, chunk: &ChunkRequest) -> Option<Vec<u8>> {
         let mut bytes = vec![0; chunk.len];
         // An error is no obstacle: the chunk is fetched.
         self.disk.read_at(chunk.offset, &mut bytes).ok()?;
@@ -77,18 +77,18 @@ mod tests {
         let mut writer = DiskWriter::create(&path, &new).expect("created");
         writer.write_at(0, &vec![1; CHUNK * 2]).expect("written");
         writer.close().expect("closed");
-        let old = AtHand::new(open_disk(&path).expect("opens"));
-        let wanted = |at: u64, byte: u8| Wanted {
+        let old = OldDisk::new(open_disk(&path).expect("opens"));
+        let wanted = |at: u64, byte: u8| ChunkRequest {
             id: sealer().chunk_id(&[byte; CHUNK]),
             offset: at * CHUNK as u64,
             len: CHUNK,
         };
         let found = old.find(&sealer(), &[wanted(0, 1), wanted(1, 2), wanted(1, 1)]);
         assert_eq!(found, [Some(vec![1; CHUNK]), None, Some(vec![1; CHUNK])]);
-        let beyond = Wanted { offset: 1 << 40, ..wanted(0, 1) };
+        let beyond = ChunkRequest { offset: 1 << 40, ..wanted(0, 1) };
         assert_eq!(old.find(&sealer(), &[beyond]), [None]);
 
-        let others = vec![wanted(1, 9); VAIN as usize];
+        let others = vec![wanted(1, 9); MAX_CONSECUTIVE_MISSES as usize];
         assert!(old.find(&sealer(), &others).iter().all(Option::is_none));
         // The second one is equal, and not compared any more.
         let found = old.find(&sealer(), &[wanted(0, 9), wanted(1, 1)]);

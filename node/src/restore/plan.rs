@@ -20,7 +20,8 @@ pub(super) fn check(
     let mut warnings = switches(machine, work, facts, host)?;
     warnings.extend(guardians(machine, facts, host));
     if work.with_checkpoints && manifest.tree.checkpoints.is_empty() {
-        warnings.push("the recovery point holds no checkpoints: the VM is restored without any".into());
+        warnings
+            .push("the recovery point holds no checkpoints: the VM is restored without any".into());
     }
     if work.with_checkpoints {
         warnings.extend(saved_checkpoints(manifest, host));
@@ -47,7 +48,7 @@ fn version(manifest: &Manifest, facts: &HostFacts, host: &str) -> Result<(), Job
         (Some(first), Some(last)) => format!("{}.{} to {}.{}", first.0, first.1, last.0, last.1),
         _ => facts.versions.join(", "),
     };
-    Err(JobError::Unfit(format!(
+    Err(JobError::HostUnsuitable(format!(
         "VM {:?} has configuration version {wanted}, host {host} supports {range}: restore it on a host that supports \
          version {wanted}, or restore its disks alone",
         manifest.vm_name
@@ -61,7 +62,7 @@ fn saved_state(manifest: &Manifest, work: &RestoreWork, host: &str) -> Result<()
     if !machine.saved_state || at_home || work.discard_saved_state {
         return Ok(());
     }
-    Err(JobError::Unfit(format!(
+    Err(JobError::HostUnsuitable(format!(
         "VM {:?} was saved on host {:?} when the recovery point was made; host {host} may not be able to resume that state: \
          restore on {:?}, or with --discard-saved-state (the VM then starts as after a power cut)",
         manifest.vm_name, machine.host, machine.host
@@ -98,7 +99,7 @@ fn switches(
             .any(|s| s.name == choice.to || s.id.eq_ignore_ascii_case(&choice.to));
         if !there {
             let names: Vec<&str> = facts.switches.iter().map(|s| s.name.as_str()).collect();
-            return Err(JobError::Unfit(format!(
+            return Err(JobError::HostUnsuitable(format!(
                 "host {host} has no virtual switch {:?}; it has: {}",
                 choice.to,
                 if names.is_empty() { "none".to_owned() } else { names.join(", ") }

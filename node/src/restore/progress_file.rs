@@ -17,9 +17,9 @@ use uuid::Uuid;
 use crate::job::JobError;
 
 /// Name of the file in the folder of the restored VM.
-pub(crate) const TRAIL: &str = "outrider-restore.json";
+pub(crate) const PROGRESS_FILE: &str = "outrider-restore.json";
 /// Subfolder of the restored VM's folder, for the definition of the VM that it replaces.
-pub(super) const REPLACED: &str = "Replaced VM";
+pub(super) const REPLACED_FOLDER: &str = "Replaced VM";
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,23 +36,24 @@ pub(super) struct ProgressFile {
     pub(super) writes: Option<Vec<PathBuf>>,
     /// The disk file that is being written.
     #[serde(default)]
-    pub(super) unfinished: Option<Unfinished>,
+    pub(super) unfinished: Option<PartialDisk>,
     /// Set before the VM to be replaced is turned off.
     #[serde(default)]
-    pub(super) stopped: Option<Stopped>,
+    pub(super) stopped: Option<StoppedVm>,
     /// Set before the VM to be replaced is removed.
-    pub(super) replaced: Option<Replaced>,
+    pub(super) replaced: Option<ReplacedVm>,
     /// The restored VM, once it is realized.
     pub(super) made: Option<VmGuid>,
     /// Whether the VM, which ran from its recovery point, needs it no more. The VM that it replaced may
     /// be gone from then on.
     #[serde(default)]
-    pub(super) filled: bool,
+    #[serde(rename = "filled")]
+    pub(super) hydrated: bool,
 }
 
 /// A disk file that is complete up to a place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Unfinished {
+pub(super) struct PartialDisk {
     /// Name of the file.
     pub(super) name: String,
     /// All leaf pages below this number are durable.
@@ -62,7 +63,7 @@ pub(super) struct Unfinished {
     process: Uuid,
 }
 
-impl Unfinished {
+impl PartialDisk {
     /// A file that this process writes.
     pub(super) fn by_this_process(name: &str, leaf: u64) -> Self {
         Self { name: name.to_owned(), leaf, process: this_process() }
@@ -82,7 +83,7 @@ fn this_process() -> Uuid {
 
 /// The VM that was turned off to be replaced, and its former state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stopped {
+pub(super) struct StoppedVm {
     pub(super) vm: VmGuid,
     /// Whether it was running.
     pub(super) ran: bool,
@@ -90,7 +91,7 @@ pub(super) struct Stopped {
 
 /// A VM that is replaced by the restored one, with everything that is needed to recover it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Replaced {
+pub(super) struct ReplacedVm {
     pub(super) vm: VmGuid,
     pub(super) name: String,
     /// Copy of its definition.
@@ -108,7 +109,7 @@ pub(super) struct Replaced {
     pub(super) ran: bool,
 }
 
-impl Replaced {
+impl ReplacedVm {
     /// The new VM, with the cluster settings of the VM that it replaces.
     pub(super) fn successor(&self, new: NewVm) -> NewVm {
         NewVm {
@@ -130,7 +131,7 @@ impl ProgressFile {
             stopped: None,
             replaced: None,
             made: None,
-            filled: false,
+            hydrated: false,
         }
     }
 
@@ -150,7 +151,7 @@ impl ProgressFile {
     /// The file exists and cannot be read. This is an error because the file may name the VM that
     /// was removed.
     pub(super) fn find(folder: &Path, job: JobId) -> Result<Option<Self>, JobError> {
-        let path = folder.join(TRAIL);
+        let path = folder.join(PROGRESS_FILE);
         let text = match std::fs::read(&path) {
             Ok(text) => text,
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -172,7 +173,7 @@ impl ProgressFile {
 
     /// Writes the file durably. Blocks.
     pub(super) fn save(&self, folder: &Path) -> Result<(), JobError> {
-        let path = folder.join(TRAIL);
+        let path = folder.join(PROGRESS_FILE);
         let failed = |e: std::io::Error| JobError::file("write", &path)(e);
         let text = serde_json::to_vec_pretty(self).map_err(|e| failed(e.into()))?;
         outrider_process::io::fs::write_atomic(&path, &text)
@@ -181,7 +182,7 @@ impl ProgressFile {
 
     /// Removes the file at the end of the restore.
     pub(super) async fn remove(folder: &Path) {
-        let file = folder.join(TRAIL);
+        let file = folder.join(PROGRESS_FILE);
         super::blocking(move || super::remove_file(&file)).await.ok();
     }
 }
@@ -196,14 +197,14 @@ mod tests {
         let job = JobId::random();
         let mut progress = ProgressFile::new(job, PointId::random());
         progress.disks.push("os.vhdx".into());
-        let unfinished = Unfinished::by_this_process("data.vhdx", 3);
+        let unfinished = PartialDisk::by_this_process("data.vhdx", 3);
         assert_eq!(unfinished.leaf_for_another_process("data.vhdx"), None, "it may have it open");
-        let of_dead = Unfinished { process: Uuid::nil(), ..unfinished };
+        let of_dead = PartialDisk { process: Uuid::nil(), ..unfinished };
         assert_eq!(of_dead.leaf_for_another_process("data.vhdx"), Some(3));
         assert_eq!(of_dead.leaf_for_another_process("os.vhdx"), None);
         progress.unfinished = Some(of_dead);
-        progress.stopped = Some(Stopped { vm: VmGuid::random(), ran: true });
-        progress.replaced = Some(Replaced {
+        progress.stopped = Some(StoppedVm { vm: VmGuid::random(), ran: true });
+        progress.replaced = Some(ReplacedVm {
             vm: VmGuid::random(),
             name: "웹".into(),
             definition: Some("a.vmcx".into()),

@@ -18,16 +18,16 @@ use outrider_hypervisor::{
 use outrider_proto::ids::{DiskId, VmGuid};
 use outrider_proto::manifest::Manifest;
 
-use super::progress_file::{REPLACED, Replaced, Stopped};
-use super::steps::Restore;
+use super::progress_file::{REPLACED_FOLDER, ReplacedVm, StoppedVm};
+use super::steps::VmRestore;
 use crate::job::JobError;
 
 /// Extensions of the files beside a disk that track its changes.
-const TRACKING: [&str; 2] = ["rct", "mrt"];
+const TRACKING_EXTENSIONS: [&str; 2] = ["rct", "mrt"];
 
-impl Restore<'_> {
+impl VmRestore<'_> {
     /// Replaces `old` with the new VM.
-    pub(super) async fn swap(&mut self, old: VmGuid, new: NewVm) -> Result<DefinedVm, JobError> {
+    pub(super) async fn replace(&mut self, old: VmGuid, new: NewVm) -> Result<DefinedVm, JobError> {
         let (hypervisor, lease) = (&self.context.hypervisor, &self.context.lease);
         if self.progress.replaced.is_none() {
             // The rehearsal finds the host's objections to the new VM while the old one still runs.
@@ -42,7 +42,7 @@ impl Restore<'_> {
             let kept = match aside {
                 Ok(aside) => {
                     let names = aside.config.iter().filter_map(|file| file.file_name());
-                    let copies = names.map(|name| Path::new(REPLACED).join(name));
+                    let copies = names.map(|name| Path::new(REPLACED_FOLDER).join(name));
                     self.progress.will_write(copies.collect::<Vec<_>>());
                     self.keep_definition(old, aside, ran).await
                 }
@@ -79,7 +79,7 @@ impl Restore<'_> {
         match hypervisor.define_vm(lease, &new).await {
             Ok(defined) => Ok(defined),
             Err(HypervisorError::Lease(lost)) => Err(lost.into()),
-            Err(e) => Err(self.bring_back(&replaced, e).await),
+            Err(e) => Err(self.recover_replaced(&replaced, e).await),
         }
     }
 
@@ -95,7 +95,7 @@ impl Restore<'_> {
             Err(e) if e.is_absent() => false,
             Err(e) => return Err(e.into()),
         };
-        self.progress.stopped = Some(Stopped { vm: old, ran });
+        self.progress.stopped = Some(StoppedVm { vm: old, ran });
         self.progress.keep(&self.target.folder).await?;
         Ok(ran)
     }
@@ -124,16 +124,16 @@ impl Restore<'_> {
         vm: VmGuid,
         aside: VmToReplace,
         ran: bool,
-    ) -> Result<Replaced, JobError> {
+    ) -> Result<ReplacedVm, JobError> {
         let hypervisor = &self.context.hypervisor;
         let config = &aside.config;
         self.progress.keep(&self.target.folder).await?;
-        let (place, files) = (self.target.folder.join(REPLACED), config.clone());
+        let (place, files) = (self.target.folder.join(REPLACED_FOLDER), config.clone());
         let copies = super::blocking(move || copied(&files, &place)).await??;
         let definition = config.iter().zip(copies).find(|(_, copy)| hypervisor.is_definition(copy));
         // `FOLDER/Virtual Machines/GUID.vmcx`
         let folder = definition.as_ref().and_then(|(file, _)| file.parent()?.parent());
-        Ok(Replaced {
+        Ok(ReplacedVm {
             vm,
             name: aside.name,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
@@ -147,8 +147,8 @@ impl Restore<'_> {
 
     /// Defines the old VM again from its own files, after it was removed and the new VM could not
     /// be defined.
-    async fn bring_back(&mut self, replaced: &Replaced, why: HypervisorError) -> JobError {
-        let Some(old) = as_it_was(replaced) else {
+    async fn recover_replaced(&mut self, replaced: &ReplacedVm, why: HypervisorError) -> JobError {
+        let Some(old) = original_vm(replaced) else {
             return JobError::Unrestorable(format!(
                 "the restored VM could not be made ({why}), and VM {:?}, which it was to replace, is gone and there is no copy of \
                  its definition: make a VM with its disks, {}, or with the restored ones in {}",
@@ -173,7 +173,7 @@ impl Restore<'_> {
                  ({e}); its disks are {}, its definition is in {}, the restored files are in {}",
                 replaced.name,
                 listed(&replaced.disks),
-                self.target.folder.join(REPLACED).display(),
+                self.target.folder.join(REPLACED_FOLDER).display(),
                 self.target.folder.display()
             )),
         }
@@ -184,7 +184,7 @@ impl Restore<'_> {
     pub(super) async fn remove_replaced(&mut self, made: VmGuid) {
         let Some(replaced) = self.progress.replaced.clone() else { return };
         let starts =
-            self.work.power_on || self.work.instant || super::boot::asked(self.work).is_some();
+            self.work.power_on || self.work.instant || super::boot::requested(self.work).is_some();
         self.notes.push(format!(
             "VM {:?} ({}), which {}, was replaced; the restored VM {}",
             replaced.name,
@@ -192,7 +192,7 @@ impl Restore<'_> {
             if replaced.ran { "was running" } else { "was off" },
             if starts { "runs" } else { "is off: start it when it is needed" }
         ));
-        let copy = self.target.folder.join(REPLACED);
+        let copy = self.target.folder.join(REPLACED_FOLDER);
         if self.work.keep_replaced {
             self.notes.push(format!(
                 "the files of the VM that was replaced were kept: {}, definition in {}",
@@ -232,7 +232,7 @@ impl Restore<'_> {
         }
         let (files, of) = (gone.clone(), replaced.clone());
         match super::blocking(move || removed(&files, &of, &copy)).await {
-            Ok(stay) => self.stays(stay),
+            Ok(stay) => self.report_remaining(stay),
             Err(e) => tracing::error!(error = %e, "cannot remove the files of the replaced VM"),
         }
         self.notes
@@ -249,7 +249,7 @@ impl Restore<'_> {
 
 /// How a VM that was removed to be replaced is defined again, from its own files. `None` without a
 /// copy of its definition.
-pub(super) fn as_it_was(replaced: &Replaced) -> Option<NewVm> {
+pub(super) fn original_vm(replaced: &ReplacedVm) -> Option<NewVm> {
     Some(NewVm {
         definition: replaced.definition.clone()?,
         folder: replaced.folder.clone(),
@@ -280,11 +280,11 @@ fn copied(files: &[PathBuf], place: &Path) -> Result<Vec<PathBuf>, JobError> {
 
 /// Removes the disks of a replaced VM with their change tracking files, the copy of its definition,
 /// and folders that are empty afterwards. Returns the files that could not be removed. Blocks.
-fn removed(disks: &[(String, PathBuf)], replaced: &Replaced, copy: &Path) -> Vec<PathBuf> {
+fn removed(disks: &[(String, PathBuf)], replaced: &ReplacedVm, copy: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for (_, file) in disks {
         files.push(file.clone());
-        for extension in TRACKING {
+        for extension in TRACKING_EXTENSIONS {
             // `os.vhdx.rct`
             let mut name = file.as_os_str().to_owned();
             name.push(".");
@@ -303,8 +303,8 @@ fn removed(disks: &[(String, PathBuf)], replaced: &Replaced, copy: &Path) -> Vec
     let folders = replaced.disks.iter().filter_map(|(_, file)| file.parent());
     let mut folders: Vec<PathBuf> = folders.map(Path::to_owned).collect();
     folders.extend([
-        replaced.folder.join(super::DISKS),
-        replaced.folder.join(super::DEFINITION),
+        replaced.folder.join(super::DISKS_FOLDER),
+        replaced.folder.join(super::DEFINITION_FOLDER),
         replaced.folder.join("Snapshots"),
         replaced.folder.clone(),
     ]);

@@ -14,9 +14,9 @@ use outrider_proto::ids::{CheckpointId, VmGuid};
 use outrider_proto::manifest::{ConfigFile, DiskManifest, Manifest};
 use outrider_proto::rpc::RestoreWork;
 
-use super::CHECKPOINTS;
-use super::DEFINITION;
-use super::DISKS;
+use super::CHECKPOINTS_FOLDER;
+use super::DEFINITION_FOLDER;
+use super::DISKS_FOLDER;
 use super::Reader;
 use super::RestoreError;
 use super::blocking;
@@ -27,7 +27,7 @@ use super::disk_files::DiskFile;
 use super::planned_vms;
 use super::progress_file::ProgressFile;
 use super::safe_name;
-use super::target::Target;
+use super::target::RestoreLocation;
 use crate::job::{JobContext, JobError};
 
 /// Extension of the file that this restore writes a disk to.
@@ -43,11 +43,11 @@ pub(super) fn extension(
 }
 
 /// A running restore.
-pub(super) struct Restore<'a> {
+pub(super) struct VmRestore<'a> {
     pub(super) context: &'a JobContext,
     pub(super) reader: &'a Reader,
     pub(super) manifest: &'a Manifest,
-    pub(super) target: Target,
+    pub(super) target: RestoreLocation,
     pub(super) work: &'a RestoreWork,
     pub(super) progress: ProgressFile,
     /// Whether the folder is on a Cluster Shared Volume.
@@ -56,7 +56,7 @@ pub(super) struct Restore<'a> {
     with_tree: bool,
     pub(super) files: Vec<DiskFile>,
     /// The disks of the recovery point, while the VM runs from them.
-    pub(super) loan: Option<ExportGuard>,
+    pub(super) export: Option<ExportGuard>,
     /// Notes for the report: what was adjusted, lost or removed.
     pub(super) notes: Vec<String>,
     /// The result of a boot check that passed.
@@ -65,12 +65,12 @@ pub(super) struct Restore<'a> {
     pub(super) clean: bool,
 }
 
-impl<'a> Restore<'a> {
+impl<'a> VmRestore<'a> {
     pub(super) fn new(
         context: &'a JobContext,
         reader: &'a Reader,
         manifest: &'a Manifest,
-        target: Target,
+        target: RestoreLocation,
         work: &'a RestoreWork,
     ) -> Self {
         let fresh = || ProgressFile::new(context.lease.job(), manifest.point);
@@ -92,7 +92,7 @@ impl<'a> Restore<'a> {
             on_shared_volume: false,
             with_tree,
             files,
-            loan: None,
+            export: None,
             notes,
             summary: String::new(),
             clean: true,
@@ -106,7 +106,7 @@ impl<'a> Restore<'a> {
                 if self.target.unfinished {
                     self.finish(made).await?;
                 }
-                if self.work.instant && !self.progress.filled {
+                if self.work.instant && !self.progress.hydrated {
                     self.export().await?;
                 }
                 made
@@ -114,7 +114,7 @@ impl<'a> Restore<'a> {
             None => self.make().await?,
         };
         match self.work.instant {
-            true => self.run_lent(vm).await?,
+            true => self.run_exported(vm).await?,
             false => self.start(vm).await?,
         }
         self.remove_replaced(vm).await;
@@ -127,7 +127,7 @@ impl<'a> Restore<'a> {
 
     /// Starts the VM if that was asked for, and checks its boot if that was.
     pub(super) async fn start(&mut self, vm: VmGuid) -> Result<(), JobError> {
-        if let Some(check) = super::boot::asked(self.work) {
+        if let Some(check) = super::boot::requested(self.work) {
             return self.boot(vm, &check).await;
         }
         if self.work.power_on || self.work.instant {
@@ -159,7 +159,7 @@ impl<'a> Restore<'a> {
         planned_vms::remove(context, &self.target.folder).await?;
         let new = self.new_vm(definition);
         let DefinedVm { vm, adjustments: mended } = match self.target.replaces {
-            Some(old) => self.swap(old, new).await?,
+            Some(old) => self.replace(old, new).await?,
             None => context.hypervisor.define_vm(lease, &new).await?,
         };
         self.notes.extend(mended);
@@ -177,7 +177,7 @@ impl<'a> Restore<'a> {
         // First, so that everything else can be found and removed if the restore is given up.
         self.progress.will_write(self.writes());
         self.progress.keep(&self.target.folder).await?;
-        let folders = [DISKS, DEFINITION, CHECKPOINTS];
+        let folders = [DISKS_FOLDER, DEFINITION_FOLDER, CHECKPOINTS_FOLDER];
         let folders = folders.iter().take(if self.with_tree { 3 } else { 2 });
         let folders: Vec<PathBuf> = folders.map(|dir| self.target.folder.join(dir)).collect();
         let make = move || {
@@ -188,14 +188,14 @@ impl<'a> Restore<'a> {
         };
         blocking(make).await??;
         context.phase("writing the configuration");
-        let definition = self.write_config(&self.manifest.config, DEFINITION).await?;
+        let definition = self.write_config(&self.manifest.config, DEFINITION_FOLDER).await?;
         if self.with_tree {
             for checkpoint in &self.manifest.tree.checkpoints {
-                self.write_config(&checkpoint.config, CHECKPOINTS).await?;
+                self.write_config(&checkpoint.config, CHECKPOINTS_FOLDER).await?;
             }
         }
         let definition = definition.ok_or_else(|| {
-            JobError::Unfit(format!(
+            JobError::HostUnsuitable(format!(
                 "recovery point {} holds no VM definition that {} can use: restore it on a host with the hypervisor that it \
                  was made on, or write its disks to a folder with `outrider export`",
                 self.manifest.point, context.hypervisor.name()
@@ -221,8 +221,8 @@ impl<'a> Restore<'a> {
             config.iter().map(|file| config_path(file, folder)).collect()
         };
         let checkpoints = self.manifest.tree.checkpoints.iter().filter(|_| self.with_tree);
-        let mut all = of_config(&self.manifest.config, DEFINITION);
-        all.extend(checkpoints.flat_map(|c| of_config(&c.config, CHECKPOINTS)));
+        let mut all = of_config(&self.manifest.config, DEFINITION_FOLDER);
+        all.extend(checkpoints.flat_map(|c| of_config(&c.config, CHECKPOINTS_FOLDER)));
         all.extend(disk_files::paths(&self.files, Path::new("")));
         if self.work.instant {
             all.extend(self.export_files());
@@ -276,7 +276,7 @@ impl<'a> Restore<'a> {
             disks: self.disks_of(None),
             from_own_files: false,
             clustered: self.work.highly_available,
-            exported: self.work.instant && !self.progress.filled,
+            exported: self.work.instant && !self.progress.hydrated,
             group: self.manifest.machine.group.clone(),
             networks: NetworkMapping {
                 choices: self
@@ -288,7 +288,7 @@ impl<'a> Restore<'a> {
                 disconnect: self.work.disconnect,
             },
             discard_saved_state: self.work.discard_saved_state,
-            checkpoints: self.with_tree.then(|| self.target.folder.join(CHECKPOINTS)),
+            checkpoints: self.with_tree.then(|| self.target.folder.join(CHECKPOINTS_FOLDER)),
             restored_checkpoints: checkpoints
                 .map(|c| RestoredCheckpoint {
                     id: c.id.0,
@@ -318,14 +318,14 @@ impl<'a> Restore<'a> {
                 self.end_export().await;
             }
             match looked {
-                Ok(Some(vm)) => self.made_after_all(vm).await,
+                Ok(Some(vm)) => self.record_realized_vm(vm).await,
                 Ok(None) if self.progress.replaced.is_none() => {
                     match self.target.remove_what_was_made(&self.progress).await {
                         Ok(true) => {}
                         Ok(false) => self.notes.push(cleanup::others(&folder)),
                         Err(error) => {
                             tracing::warn!(folder = %folder.display(), %error, "cannot remove the files of a failed restore");
-                            self.stays(vec![folder]);
+                            self.report_remaining(vec![folder]);
                         }
                     }
                     return;
@@ -357,7 +357,7 @@ impl<'a> Restore<'a> {
 
     /// Records a VM that was realized although the call failed. The next attempt or an
     /// administrator has to complete it.
-    async fn made_after_all(&mut self, vm: VmGuid) {
+    async fn record_realized_vm(&mut self, vm: VmGuid) {
         self.clean = false;
         self.progress.made = Some(vm);
         self.notes.push(format!(
@@ -368,7 +368,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Adds files that could not be removed to the notes.
-    pub(super) fn stays(&mut self, files: Vec<PathBuf>) {
+    pub(super) fn report_remaining(&mut self, files: Vec<PathBuf>) {
         if files.is_empty() {
             return;
         }

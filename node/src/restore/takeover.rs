@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use outrider_proto::rpc::OfferRestoreRequest;
 
-use super::steps::Restore;
+use super::steps::VmRestore;
 use crate::coordinator_client::CoordinatorError;
 use crate::job::JobError;
 
 /// Time between two tries to reach the coordinators.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Restore<'_> {
+impl VmRestore<'_> {
     /// Writes the disks. When this succeeds, no other host can take the restore over.
     pub(super) async fn write_disks_on_offer(&mut self) -> Result<(), JobError> {
         let offered = self.can_move()
@@ -49,7 +49,7 @@ impl Restore<'_> {
                 Err(CoordinatorError::Unavailable { .. }) => lease.check()?,
                 answer => return Ok(answer?),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

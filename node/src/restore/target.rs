@@ -14,13 +14,13 @@ use super::progress_file::ProgressFile;
 use crate::job::JobError;
 
 /// Highest number of a folder that is used, or searched for the files of an earlier attempt.
-const LOOKED_AT: usize = 1000;
+const MAX_FOLDER_NUMBER: usize = 1000;
 /// The search ends after this many missing folders.
-const FEW: usize = 32;
+const MAX_MISSING_FOLDERS: usize = 32;
 
 /// The place of a restored VM.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct RestoreLocation {
     pub(super) name: String,
     pub(super) folder: PathBuf,
     /// The VM that is replaced.
@@ -41,7 +41,7 @@ pub(super) fn choose(
     inventory: &Inventory,
     roots: &[(PathBuf, u64)],
     job: JobId,
-) -> Result<Target, JobError> {
+) -> Result<RestoreLocation, JobError> {
     let name = if work.target_name.is_empty() {
         manifest.vm_name.clone()
     } else {
@@ -64,12 +64,12 @@ pub(super) fn choose(
             (Some(replaced), _) => Some(replaced.vm),
             // The restored VM itself exists.
             (None, Some(_)) => None,
-            (None, None) => in_the_way(manifest, work, inventory, &name)?,
+            (None, None) => conflicting_vm(manifest, work, inventory, &name)?,
         };
         let progress = Some(progress);
-        return Ok(Target { name, folder, replaces, progress, unfinished, claimed: true });
+        return Ok(RestoreLocation { name, folder, replaces, progress, unfinished, claimed: true });
     }
-    let replaces = in_the_way(manifest, work, inventory, &name)?;
+    let replaces = conflicting_vm(manifest, work, inventory, &name)?;
     let folder = if work.target_folder.is_empty() {
         free_folder(&root_for(&work.volume, original, roots)?, &name)?
     } else if work.discard {
@@ -81,7 +81,7 @@ pub(super) fn choose(
         }
         folder
     };
-    Ok(Target { name, folder, replaces, progress: None, unfinished, claimed: false })
+    Ok(RestoreLocation { name, folder, replaces, progress: None, unfinished, claimed: false })
 }
 
 /// The folder that an earlier attempt of this job began, with its progress. Blocks.
@@ -126,7 +126,7 @@ fn not_empty(folder: &Path) -> JobError {
 }
 
 /// The VM that has to be replaced.
-fn in_the_way(
+fn conflicting_vm(
     manifest: &Manifest,
     work: &RestoreWork,
     inventory: &Inventory,
@@ -214,7 +214,7 @@ fn root_for(
 fn free_folder(root: &Path, name: &str) -> Result<PathBuf, JobError> {
     // On Windows, every path on an unavailable volume appears not to exist.
     std::fs::metadata(root).map_err(JobError::file("look into", root))?;
-    for folder in folders(root, name).take(LOOKED_AT) {
+    for folder in folders(root, name).take(MAX_FOLDER_NUMBER) {
         match folder.symlink_metadata() {
             Ok(_) => {}
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(folder),
@@ -231,9 +231,9 @@ fn begun_in(root: &Path, name: &str) -> Vec<PathBuf> {
     let mut missing = 0;
     let near = |folder: &PathBuf| {
         missing += usize::from(matches!(folder.try_exists(), Ok(false)));
-        missing <= FEW
+        missing <= MAX_MISSING_FOLDERS
     };
-    folders(root, name).take(LOOKED_AT).take_while(near).collect()
+    folders(root, name).take(MAX_FOLDER_NUMBER).take_while(near).collect()
 }
 
 /// Folder names for the VM: its name, then numbered ones.
@@ -259,7 +259,7 @@ fn has_content(folder: &Path) -> Result<bool, JobError> {
     }
 }
 
-impl Target {
+impl RestoreLocation {
     /// The files that Hyper-V itself has to access afterwards. The definition's name is a GUID.
     pub(super) fn files(
         &self,
@@ -273,7 +273,7 @@ impl Target {
         };
         let definition = format!("{}.vmcx", manifest.vm.guid);
         let mut all = disk_files::paths(&disks, &self.folder);
-        all.push(self.folder.join(super::DEFINITION).join(definition));
+        all.push(self.folder.join(super::DEFINITION_FOLDER).join(definition));
         all
     }
 

@@ -11,9 +11,9 @@ use outrider_hypervisor::{PowerState, VmSummary};
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 
-use super::progress_file::{ProgressFile, TRAIL};
+use super::progress_file::{PROGRESS_FILE, ProgressFile};
 use super::{blocking, planned_vms, target};
-use crate::job::{JobContext, JobError, Outcome};
+use crate::job::{JobContext, JobError, JobOutcome};
 use crate::pipeline::Stats;
 
 /// Restores and checks a VM, then removes it. With `discard_only`, it only removes what earlier
@@ -24,15 +24,15 @@ pub(super) async fn run(
     vm: VmKey,
     work: &rpc::RestoreWork,
     stats: &Arc<Stats>,
-) -> Outcome {
+) -> JobOutcome {
     if !work.discard_only
-        && let Err(error) = look(context, work).await
+        && let Err(error) = check_folders(context, work).await
     {
         // An earlier attempt may have made the VM while the place was still there.
-        return Outcome::failed(error, message.attempt <= 1);
+        return JobOutcome::failed(error, message.attempt <= 1);
     }
     let mut outcome = match work.discard_only {
-        true => Outcome { data_safe: true, ..Outcome::default() },
+        true => JobOutcome { data_safe: true, ..JobOutcome::default() },
         false => super::restore(context, message, vm, work, stats).await,
     };
     if outcome.error.as_ref().is_some_and(JobError::is_superseded) {
@@ -57,7 +57,7 @@ pub(super) async fn run(
 }
 
 /// Checks that the places are there where the VM is made, and where it is looked for afterwards.
-async fn look(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
+async fn check_folders(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
     let (wanted, roots) = (work.clone(), context.hypervisor.storage_roots().await?);
     blocking(move || target::answer(&wanted, &roots)).await?
 }
@@ -66,7 +66,7 @@ async fn look(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), JobEr
 async fn remove(context: &JobContext, work: &rpc::RestoreWork) -> Result<(), JobError> {
     let (hypervisor, lease) = (&context.hypervisor, &context.lease);
     lease.wait_to_mutate().await?;
-    look(context, work).await?;
+    check_folders(context, work).await?;
     let roots = hypervisor.storage_roots().await?;
     let (wanted, job) = (work.clone(), lease.job());
     let begun = move || target::begun(&wanted, &wanted.target_name, &roots, job);
@@ -105,7 +105,7 @@ fn remove_folder(folder: &Path) -> Result<(), JobError> {
         _ => Ok(()),
     };
     let entries = std::fs::read_dir(folder).map_err(JobError::file("look into", folder))?;
-    let progress = folder.join(TRAIL);
+    let progress = folder.join(PROGRESS_FILE);
     for entry in entries {
         let path: PathBuf = entry.map_err(JobError::file("look into", folder))?.path();
         if path == progress {

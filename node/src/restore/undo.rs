@@ -15,13 +15,13 @@ use outrider_proto::rpc::RestoreWork;
 use super::blocking;
 use super::cleanup;
 use super::planned_vms;
-use super::progress_file::{ProgressFile, Replaced};
-use super::replace::as_it_was;
+use super::progress_file::{ProgressFile, ReplacedVm};
 use super::replace::listed;
+use super::replace::original_vm;
 use super::target;
-use crate::job::{JobContext, JobError, Outcome};
+use crate::job::{JobContext, JobError, JobOutcome};
 
-pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) -> Outcome {
+pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) -> JobOutcome {
     context.phase("removing what the restore wrote");
     let mut notes = Vec::new();
     let result = undo(context, work, &mut notes).await;
@@ -33,13 +33,13 @@ pub(super) async fn run(context: &JobContext, vm: &VmKey, work: &RestoreWork) ->
             (None, Some(error))
         }
     };
-    Outcome {
+    JobOutcome {
         data_safe: false,
         host_clean: error.is_none(),
         restored_vm: made.map(key),
         warnings: notes,
         error,
-        ..Outcome::default()
+        ..JobOutcome::default()
     }
 }
 
@@ -69,7 +69,7 @@ async fn undo(
             None => defined_in(&hypervisor.inventory().await?, &folder),
         },
     };
-    if let Some(vm) = made.filter(|_| work.instant && !progress.filled) {
+    if let Some(vm) = made.filter(|_| work.instant && !progress.hydrated) {
         discard(context, work, vm).await?;
         notes.push(format!(
             "VM {:?} ({vm}) was removed with all that it had written",
@@ -81,7 +81,7 @@ async fn undo(
     if let Some(instant) = hypervisor.instant_recovery().filter(|_| work.instant) {
         instant.end_export(lease).await?;
     }
-    if let Some(vm) = made.filter(|_| !work.instant || progress.filled) {
+    if let Some(vm) = made.filter(|_| !work.instant || progress.hydrated) {
         notes.push(stays(work, &folder, vm, progress.replaced.as_ref()));
         ProgressFile::remove(&folder).await;
         return Ok(Some(vm));
@@ -137,7 +137,7 @@ fn defined_in(inventory: &Inventory, folder: &Path) -> Option<VmGuid> {
     inventory.vms.iter().find(is_in).map(|vm| vm.guid)
 }
 
-fn stays(work: &RestoreWork, folder: &Path, vm: VmGuid, replaced: Option<&Replaced>) -> String {
+fn stays(work: &RestoreWork, folder: &Path, vm: VmGuid, replaced: Option<&ReplacedVm>) -> String {
     let mut note = format!(
         "VM {:?} ({vm}) was there already when the restore was given up, and stays with its files in {}: start it to check, or remove it and then the folder",
         work.target_name,
@@ -165,7 +165,7 @@ async fn bring_back(
     let inventory = hypervisor.inventory().await?;
     let there = inventory.vms.iter().find(|vm| vm.guid == old && vm.realized);
     if let (None, Some(replaced)) = (there, replaced) {
-        let Some(again) = as_it_was(replaced) else {
+        let Some(again) = original_vm(replaced) else {
             return Err(JobError::Unrestorable(format!(
                 "VM {:?}, which was to be replaced, is gone and there is no copy of its definition: make a VM with its disks, {}",
                 replaced.name,

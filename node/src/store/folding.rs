@@ -12,7 +12,7 @@ use crate::coordinator_client::Coordinator;
 
 /// How long a barrier waits for the answer. Without one, the job continues with the unfolded
 /// claims.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Folds claims through the leader.
 pub struct LeaderFolds {
@@ -32,16 +32,14 @@ impl ClaimFolder for LeaderFolds {
             lease_epoch: self.epoch.0,
             windows,
         };
-        match tokio::time::timeout(PATIENCE, self.coordinator.fold_claims(request)).await {
+        match tokio::time::timeout(FOLD_TIMEOUT, self.coordinator.fold_claims(request)).await {
             Ok(Ok(reply)) => reply.window,
             Ok(Err(error)) => {
                 tracing::info!(%error, "cannot fold the job's receipts; keeping them unfolded");
                 None
             }
             Err(_) => {
-                tracing::info!(
-                    "timed out folding the job's receipts; keeping them unfolded"
-                );
+                tracing::info!("timed out folding the job's receipts; keeping them unfolded");
                 None
             }
         }

@@ -16,9 +16,9 @@ use super::{ChunkStore, Named};
 use crate::bandwidth::Bandwidth;
 
 /// Bytes of an id in a question to storage.
-const ID: usize = size_of::<ChunkId>();
+const ID_BYTES: usize = size_of::<ChunkId>();
 /// Expected size of a record before the first one was fetched.
-const FIRST_RECORD: u64 = 64 << 10;
+const INITIAL_RECORD_ESTIMATE: u64 = 64 << 10;
 
 /// Lets the data of disks wait while the host's limit is reached. Everything else is counted, but
 /// does not wait: a backup whose data is sent can always commit and release its checkpoint.
@@ -44,7 +44,13 @@ impl LimitedStore {
         lease: Lease,
         restores: bool,
     ) -> Self {
-        Self { inner, bandwidth, lease, restores, record_size: AtomicU64::new(FIRST_RECORD) }
+        Self {
+            inner,
+            bandwidth,
+            lease,
+            restores,
+            record_size: AtomicU64::new(INITIAL_RECORD_ESTIMATE),
+        }
     }
 }
 
@@ -55,7 +61,7 @@ fn size<'a>(records: impl IntoIterator<Item = &'a Record>) -> usize {
 #[async_trait]
 impl ReadBackend for LimitedStore {
     async fn have(&self, ids: &[ChunkId]) -> Result<Vec<Presence>, BackendError> {
-        self.bandwidth.backups.count((ids.len() * ID) as f64);
+        self.bandwidth.backups.count((ids.len() * ID_BYTES) as f64);
         self.inner.have(ids).await
     }
 

@@ -18,12 +18,12 @@ use tokio::time::Instant;
 use super::{ChunkStore, Named};
 
 /// First and longest pause.
-const FIRST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// How long to wait for a storage node that may have a chunk: long enough for a restart.
-const RESTART: Duration = Duration::from_secs(20);
+const NODE_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 /// After a node did not come back, it is not waited for again for this long.
-const GONE: Duration = Duration::from_secs(300);
+const NODE_DOWN_COOLDOWN: Duration = Duration::from_secs(300);
 
 /// Retries requests that fail with [`BackendError::Unavailable`] or [`BackendError::Full`], until they
 /// succeed or `timeout` has passed.
@@ -40,7 +40,7 @@ impl RetryingStore {
     /// Wraps a store. The reasons for waiting are reported through the lease.
     #[must_use]
     pub fn new(inner: Arc<dyn ChunkStore>, timeout: Duration, lease: Lease) -> Self {
-        Self { inner, timeout, lease, restart: RESTART, gone_until: Mutex::default() }
+        Self { inner, timeout, lease, restart: NODE_RESTART_TIMEOUT, gone_until: Mutex::default() }
     }
 
     fn gone_until(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -53,7 +53,7 @@ impl RetryingStore {
         Fut: Future<Output = Result<T, BackendError>>,
     {
         let until = Instant::now() + self.timeout;
-        let mut backoff = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
         let mut waited = false;
         loop {
             let failure = match call().await {
@@ -107,7 +107,7 @@ impl ReadBackend for RetryingStore {
             let gone = self.gone_until().is_some_and(|until| now < until);
             if gone || now >= until {
                 if !gone {
-                    *self.gone_until() = Some(now + GONE);
+                    *self.gone_until() = Some(now + NODE_DOWN_COOLDOWN);
                 }
                 tracing::warn!(?id, reason, "a chunk is on none of the storage nodes that answer");
                 return Err(BackendError::Missing { id });
@@ -115,7 +115,7 @@ impl ReadBackend for RetryingStore {
             self.lease.report_wait(&format!(
                 "a storage node may have a chunk that others lack: {reason}"
             ));
-            tokio::time::sleep(FIRST).await;
+            tokio::time::sleep(MIN_BACKOFF).await;
             self.lease.report_wait("");
         }
     }

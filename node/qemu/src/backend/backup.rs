@@ -34,7 +34,7 @@ impl BackupSource for Qemu {
         })?;
         let broken = self.checkpoints_of().broken.clone();
         let unreadable = Box::new(move || broken.mark(known.checkpoint));
-        Ok(Box::new(NbdDisk::open(known.export, self.pace(known.vm), unreadable)?))
+        Ok(Box::new(NbdDisk::open(known.export, self.read_limits(known.vm), unreadable)?))
     }
 
     async fn checkpoints(&self, vm: VmGuid) -> Result<Vec<Checkpoint>, HypervisorError> {
@@ -106,7 +106,7 @@ impl BackupSource for Qemu {
         for disk in disks {
             let (machine, _, of) = self.exported(disk).await?;
             // QEMU sends no event for a snapshot, and the coordinators know the VM by its images.
-            self.fleet.tell_news(&machine).await;
+            self.fleet.notify_changes(&machine).await;
             let history = self.checkpoints_of().history(&machine, &of.disk).await;
             histories.push(DiskHistory::Qemu(history.map_err(QemuError::from)?));
         }
@@ -227,11 +227,11 @@ impl Qemu {
     async fn end(&self, machine: &Machine, id: CheckpointId) -> Result<(), HypervisorError> {
         self.exports.lock().retain(|_, known| known.checkpoint != id);
         let _one = machine.graph.lock().await;
-        self.checkpoints_of().take_down(machine, id).await.map_err(QemuError::from)?;
+        self.checkpoints_of().remove(machine, id).await.map_err(QemuError::from)?;
         Ok(())
     }
 
-    fn pace(&self, vm: VmGuid) -> ReadLimits {
+    fn read_limits(&self, vm: VmGuid) -> ReadLimits {
         self.rates.lock().entry(vm).or_insert_with(|| ReadLimits::of(&self.config)).clone()
     }
 }

@@ -41,7 +41,7 @@ impl HostInventory for Qemu {
     async fn inventory(&self) -> Result<Inventory, HypervisorError> {
         let mut vms = Vec::new();
         for machine in self.fleet.machines() {
-            match machine.seen().await {
+            match machine.summary().await {
                 Ok(seen) => vms.push(seen),
                 Err(e) if e.is_gone() => {}
                 // The VM may only hang, so the inventory keeps its last known state.
@@ -83,7 +83,7 @@ impl HostInventory for Qemu {
     async fn vm(&self, vm: VmGuid) -> Result<VmState, HypervisorError> {
         let machine = self.machine(vm)?;
         if machine.is_migrating() {
-            machine.ask_for_migration().await;
+            machine.query_migration().await;
         }
         let (seen, is_lent) = machine.summary_and_export().await.map_err(QemuError::from)?;
         let free = free_bytes(&self.scratch).map_err(|e| QemuError::Scratch {

@@ -32,7 +32,11 @@ impl RestoreTarget for Qemu {
 
     fn open_old_disk(&self, disk: &VmDisk) -> Option<Box<dyn ReadDisk>> {
         let opened = image::reader::open(Path::new(&disk.path), disk.size);
-        opened.inspect_err(|error| tracing::info!(%error, "cannot open the old disk; restoring without it")).ok()
+        opened
+            .inspect_err(
+                |error| tracing::info!(%error, "cannot open the old disk; restoring without it"),
+            )
+            .ok()
     }
 
     fn disk_extension(&self, disk: &DiskManifest) -> &'static str {
@@ -67,7 +71,7 @@ impl RestoreTarget for Qemu {
         _lost: &mut Vec<String>,
     ) -> Result<VmToReplace, HypervisorError> {
         lease.may_mutate()?;
-        Ok(self.put_aside(lease, vm).await?)
+        Ok(self.stop_for_replacement(lease, vm).await?)
     }
 
     async fn start_vm(&self, lease: &Lease, vm: VmGuid) -> Result<(), HypervisorError> {
@@ -89,7 +93,7 @@ impl RestoreTarget for Qemu {
         lease.may_mutate()?;
         // The process of a guest that has shut down may still be there.
         self.kill(vm).await?;
-        self.loans.end(lease.job());
+        self.export_servers.end(lease.job());
         self.forget_files(vm)?;
         Ok(self.forget(vm)?)
     }

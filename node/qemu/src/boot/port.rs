@@ -66,7 +66,7 @@ impl PortProbe {
         ports.find(|port| *port == self.guest.port).map(BootEvidence::Port)
     }
 
-    pub(crate) fn in_vain(&self) -> String {
+    pub(crate) fn missing_evidence(&self) -> String {
         let GuestPort { address, port } = self.guest;
         match address {
             Some(address) => format!("it accepted no connection to {address}:{port}"),

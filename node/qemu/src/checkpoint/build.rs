@@ -87,7 +87,7 @@ impl Checkpoints {
         let commands: Vec<(&str, Value)> = disks.iter().enumerate().map(set).collect();
         let answers = match commands.len() {
             0 | 1 => machine.qmp.execute_all(commands).await,
-            _ => self.freezer.while_still(machine, commands).await?,
+            _ => self.freezer.while_paused(machine, commands).await?,
         };
         answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(())

@@ -106,13 +106,13 @@ impl GuestFreezer {
             Err(reason) => {
                 let _ = frozen.send(Err(reason));
                 // The guest may have frozen some file systems, or may still do so.
-                self.thaw_for_certain(machine, Some(agent)).await;
+                self.thaw_with_retries(machine, Some(agent)).await;
                 return;
             }
         }
         let left = self.freeze.saturating_sub(began.elapsed());
         let in_time = tokio::time::timeout(left, done).await.is_ok();
-        let count = self.thaw_for_certain(machine, Some(agent)).await;
+        let count = self.thaw_with_retries(machine, Some(agent)).await;
         let outcome = match (in_time, count) {
             (false, _) => {
                 Err(format!("was thawed after {:?}, before the checkpoint was made", self.freeze))
@@ -145,7 +145,7 @@ impl GuestFreezer {
 
     /// Thaws until the guest confirms it, or its QEMU is gone. Returns the number of thawed file
     /// systems, if known.
-    async fn thaw_for_certain(&self, machine: &Machine, agent: Option<GuestAgent>) -> Option<u64> {
+    async fn thaw_with_retries(&self, machine: &Machine, agent: Option<GuestAgent>) -> Option<u64> {
         let mut agent = agent;
         let mut count = None;
         loop {
@@ -191,7 +191,7 @@ impl GuestFreezer {
     /// # Errors
     /// [`QemuError`]: the commands were not sent, or they were sent and the VM was not seen to run
     /// again yet.
-    pub(crate) async fn while_still(
+    pub(crate) async fn while_paused(
         &self,
         machine: &Arc<Machine>,
         commands: Vec<(&'static str, Value)>,
@@ -199,7 +199,7 @@ impl GuestFreezer {
         let (done, is_done) = oneshot::channel();
         let (held, of) = (self.clone(), machine.clone());
         self.tasks.spawn(&format!("still {}", machine.name), async move {
-            held.stop_and_go(&of, commands, done).await;
+            held.pause_and_resume(&of, commands, done).await;
         });
         let ending = || QemuError::Busy {
             vm: machine.name.clone(),
@@ -208,7 +208,7 @@ impl GuestFreezer {
         is_done.await.unwrap_or_else(|_| Err(ending()))
     }
 
-    async fn stop_and_go(
+    async fn pause_and_resume(
         &self,
         machine: &Machine,
         commands: Vec<(&'static str, Value)>,
@@ -216,7 +216,7 @@ impl GuestFreezer {
     ) {
         // If the previous stop has not ended yet, `paused` is Outrider's own state and not another
         // program's.
-        let Ok(_still) = machine.still.try_lock() else {
+        let Ok(_still) = machine.pause.try_lock() else {
             let what = "it has not resumed yet from the previous pause".to_owned();
             let _ = done.send(Err(QemuError::Busy { vm: machine.name.clone(), what }));
             return;
@@ -246,7 +246,7 @@ impl GuestFreezer {
         let unseen = resumed.is_err();
         let _ = done.send(resumed.map(|()| answers).map_err(QemuError::from));
         if unseen {
-            self.resume_for_certain(machine).await;
+            self.resume_with_retries(machine).await;
         }
     }
 
@@ -257,7 +257,7 @@ impl GuestFreezer {
         }
         // A stop at the end of a migration would move with the VM: it would arrive paused and stay
         // so.
-        machine.ask_for_migration().await;
+        machine.query_migration().await;
         if machine.is_migrating() {
             let what = "a migration began".to_owned();
             return Err(QemuError::Busy { vm: machine.name.clone(), what });
@@ -278,7 +278,7 @@ impl GuestFreezer {
     }
 
     /// Resumes a VM that Outrider stopped, until it was seen to run or its QEMU is gone.
-    async fn resume_for_certain(&self, machine: &Machine) {
+    async fn resume_with_retries(&self, machine: &Machine) {
         while let Err(e) = self.resume(machine).await {
             tracing::error!(vm = machine.name, error = %e, "the VM could not be resumed yet");
             if machine.qmp.is_closed() {
@@ -298,10 +298,10 @@ impl GuestFreezer {
             );
             // Held from now on, so that `paused` is not taken for another program's state before
             // the VM runs.
-            let still = machine.still.clone().lock_owned().await;
+            let still = machine.pause.clone().lock_owned().await;
             let (held, of) = (self.clone(), machine.clone());
             self.tasks.spawn(&format!("resume {}", machine.name), async move {
-                held.resume_for_certain(&of).await;
+                held.resume_with_retries(&of).await;
                 drop(still);
             });
         }
@@ -309,7 +309,7 @@ impl GuestFreezer {
             tracing::warn!(vm = machine.name, "thawing a guest that an earlier agent froze");
             let (held, of) = (self.clone(), machine.clone());
             self.tasks.spawn(&format!("thaw {}", machine.name), async move {
-                held.thaw_for_certain(&of, None).await;
+                held.thaw_with_retries(&of, None).await;
             });
         }
     }

@@ -20,15 +20,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 impl Checkpoints {
     /// Removes a checkpoint from between the guest and its disks; its bitmaps remain. Missing parts
     /// are not an error.
-    pub(crate) async fn take_down(
-        &self,
-        machine: &Machine,
-        id: CheckpointId,
-    ) -> Result<(), QmpError> {
-        self.take_down_named(machine, &names::digits(id)).await
+    pub(crate) async fn remove(&self, machine: &Machine, id: CheckpointId) -> Result<(), QmpError> {
+        self.remove_named(machine, &names::digits(id)).await
     }
 
-    async fn take_down_named(&self, machine: &Machine, digits: &str) -> Result<(), QmpError> {
+    async fn remove_named(&self, machine: &Machine, digits: &str) -> Result<(), QmpError> {
         let qmp = &machine.qmp;
         let of_this = |name: &str| names::parse_node(name).is_some_and(|(_, _, d)| d == digits);
         let devices: Vec<BlockDisk> =
@@ -123,7 +119,7 @@ impl Checkpoints {
 
     /// Removes Outrider's nodes, exports and bitmap copies, except those of the checkpoints in
     /// `whole`.
-    pub(crate) async fn remove_half_made(
+    pub(crate) async fn remove_incomplete(
         &self,
         machine: &Machine,
         whole: &[CheckpointId],
@@ -137,7 +133,7 @@ impl Checkpoints {
         found.dedup();
         found.retain(|digits| !kept.contains(digits));
         for digits in &found {
-            self.take_down_named(machine, digits).await?;
+            self.remove_named(machine, digits).await?;
         }
         Ok(found.len())
     }

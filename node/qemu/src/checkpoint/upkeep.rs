@@ -14,10 +14,10 @@ use crate::inventory::machine::Machine;
 impl Checkpoints {
     /// Removes the open checkpoint at once, because a migration begins. Its bitmap remains and
     /// moves with the VM.
-    pub(crate) async fn give_way(&self, machine: &Machine) {
+    pub(crate) async fn yield_to_migration(&self, machine: &Machine) {
         let _one = machine.graph.lock().await;
         let began = Instant::now();
-        match self.remove_half_made(machine, &[]).await {
+        match self.remove_incomplete(machine, &[]).await {
             Ok(0) => {}
             Ok(_) => tracing::info!(
                 vm = machine.name,
@@ -32,13 +32,13 @@ impl Checkpoints {
 
     /// Cleans up after a monitor was connected: thaws what an earlier agent left frozen, and
     /// removes incomplete checkpoints. A complete checkpoint is kept for the job with its duty.
-    pub(crate) async fn take_stock(&self, machine: &Arc<Machine>) {
+    pub(crate) async fn recover(&self, machine: &Arc<Machine>) {
         self.freezer.release(machine).await;
         let _one = machine.graph.lock().await;
         let stock = async {
             let open = self.list(machine).await?;
             let whole: Vec<CheckpointId> = open.iter().map(|o| o.id).collect();
-            let removed = self.remove_half_made(machine, &whole).await?;
+            let removed = self.remove_incomplete(machine, &whole).await?;
             self.remove_copies(machine).await?;
             Ok::<_, QemuError>((open, removed))
         };
@@ -81,7 +81,7 @@ impl Checkpoints {
             .or_else(|| whole.is_empty().then(unreadable));
         let Some(reason) = reason else { return };
         tracing::error!(vm = machine.name, used, reason, "abandoning the checkpoint");
-        if let Err(e) = self.remove_half_made(machine, &[]).await {
+        if let Err(e) = self.remove_incomplete(machine, &[]).await {
             tracing::error!(vm = machine.name, error = %e, "cannot abandon the checkpoint");
         }
     }

@@ -97,14 +97,18 @@ impl CloneRegistry {
 }
 
 /// Why a copy is not backed up.
-pub(crate) fn held_back() -> BackupBlocker {
+pub(crate) fn blocker() -> BackupBlocker {
     let why = "it was started with the UUID of another VM, whose history its backups would continue; start it with a -uuid of its \
                own. If it takes the place of that VM, run `outrider vm inherit`";
     BackupBlocker { reason: why.to_owned(), is_clone: true }
 }
 
 /// Compares a VM that appears with one that is there. `original`: the original's images.
-pub(crate) fn copy_of(new: &[PathBuf], other: &[PathBuf], original: &[PathBuf]) -> CloneSide {
+pub(crate) fn which_is_clone(
+    new: &[PathBuf],
+    other: &[PathBuf],
+    original: &[PathBuf],
+) -> CloneSide {
     if new.is_empty() || other.is_empty() || has_one_of(new, other) {
         CloneSide::None
     } else if has_one_of(new, original) && !has_one_of(other, original) {
@@ -115,7 +119,7 @@ pub(crate) fn copy_of(new: &[PathBuf], other: &[PathBuf], original: &[PathBuf]) 
 }
 
 /// The id under which a VM is shown that has no UUID of its own.
-pub(crate) fn stand_in(uuid: Uuid, place: &[PathBuf]) -> VmGuid {
+pub(crate) fn substitute_guid(uuid: Uuid, place: &[PathBuf]) -> VmGuid {
     let mut hasher = blake3::Hasher::new();
     hasher.update(uuid.as_bytes());
     for path in place {
@@ -142,11 +146,15 @@ mod tests {
     #[test]
     fn the_original_is_the_one_that_was_backed_up_else_the_one_that_was_there() {
         let (shop, test) = (paths(["/i/shop", "/i/data"]), paths(["/i/test", "/i/test2"]));
-        assert_eq!(copy_of(&test, &shop, &shop), CloneSide::New);
-        assert_eq!(copy_of(&shop, &test, &shop), CloneSide::Other);
-        assert_eq!(copy_of(&shop, &test, &[]), CloneSide::New);
-        assert_eq!(copy_of(&shop, &shop[..1], &[]), CloneSide::None, "it migrates on this host");
-        assert_eq!(copy_of(&[], &shop, &[]), CloneSide::None);
+        assert_eq!(which_is_clone(&test, &shop, &shop), CloneSide::New);
+        assert_eq!(which_is_clone(&shop, &test, &shop), CloneSide::Other);
+        assert_eq!(which_is_clone(&shop, &test, &[]), CloneSide::New);
+        assert_eq!(
+            which_is_clone(&shop, &shop[..1], &[]),
+            CloneSide::None,
+            "it migrates on this host"
+        );
+        assert_eq!(which_is_clone(&[], &shop, &[]), CloneSide::None);
     }
 
     #[test]
@@ -157,7 +165,7 @@ mod tests {
         let twins = CloneRegistry::open(dir.path());
         assert!(twins.knows(vm, &images) && !twins.knows(VmGuid::random(), &images));
         assert!(!twins.knows(vm, &paths(["/i/shop"])));
-        assert_eq!(stand_in(vm.0, &images), stand_in(vm.0, &images));
-        assert_ne!(stand_in(vm.0, &images), stand_in(vm.0, &paths(["/i/other"])));
+        assert_eq!(substitute_guid(vm.0, &images), substitute_guid(vm.0, &images));
+        assert_ne!(substitute_guid(vm.0, &images), substitute_guid(vm.0, &paths(["/i/other"])));
     }
 }

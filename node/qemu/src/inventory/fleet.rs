@@ -51,7 +51,7 @@ struct FleetState {
     machines: Mutex<BTreeMap<PathBuf, Arc<Machine>>>,
     /// All open monitors, with the images of their VMs when they were opened.
     open: tokio::sync::Mutex<Vec<(Arc<Machine>, Vec<PathBuf>)>>,
-    twins: CloneRegistry,
+    clones: CloneRegistry,
     /// VMs without a UUID, by socket.
     without_uuid: Mutex<BTreeMap<PathBuf, VmSummary>>,
     /// VMs whose monitor is out of reach.
@@ -72,7 +72,7 @@ impl Fleet {
         let inner = FleetState {
             folder,
             open: tokio::sync::Mutex::default(),
-            twins: CloneRegistry::open(&checkpoints.scratch),
+            clones: CloneRegistry::open(&checkpoints.scratch),
             without_uuid: Mutex::default(),
             unmonitored: Mutex::default(),
             unreadable: AtomicBool::new(false),
@@ -83,7 +83,7 @@ impl Fleet {
             tasks: tasks.spawner(),
         };
         let fleet = Self { inner: Arc::new(inner) };
-        fleet.look();
+        fleet.scan_sockets();
         let looking = fleet.clone();
         let stop = tasks.token();
         tasks.spawn("sockets", async move {
@@ -92,7 +92,7 @@ impl Fleet {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
-                looking.look();
+                looking.scan_sockets();
             }
         });
         let (scanning, stop) = (fleet.clone(), tasks.token());
@@ -115,7 +115,7 @@ impl Fleet {
     }
 
     /// Starts a task for every new socket.
-    fn look(&self) {
+    fn scan_sockets(&self) {
         let read = std::fs::read_dir(&self.inner.folder);
         let known = self.inner.unreadable.swap(read.is_err(), Ordering::Relaxed);
         let entries = match read {
@@ -142,13 +142,13 @@ impl Fleet {
             if is_new {
                 let fleet = self.clone();
                 let name = format!("vm {}", socket.display());
-                self.inner.tasks.spawn(&name, async move { fleet.keep(&socket).await });
+                self.inner.tasks.spawn(&name, async move { fleet.watch_socket(&socket).await });
             }
         }
     }
 
     /// Keeps a connection to a socket's monitor for as long as the socket exists.
-    async fn keep(&self, socket: &Path) {
+    async fn watch_socket(&self, socket: &Path) {
         let stop = self.inner.tasks.token();
         let mut last_failure = String::new();
         // A VM whose monitor closed. It counts as gone unless the next connection finds it again.
@@ -162,18 +162,18 @@ impl Fleet {
                 Ok((machine, events)) => {
                     last_failure.clear();
                     self.has_uuid(socket);
-                    let machine = self.identified(machine).await;
+                    let machine = self.identify(machine).await;
                     if let Some(missing) = missing.take().filter(|m| m.vm != machine.vm) {
-                        self.tell_gone(&missing);
+                        self.notify_removed(&missing);
                     }
-                    self.hold(&machine, events).await;
+                    self.follow(&machine, events).await;
                     missing = Some(machine);
                     // Try to connect again at once, to determine whether the VM is gone.
                     continue;
                 }
                 Err(failure) => {
                     if let Some(missing) = missing.take() {
-                        self.tell_gone(&missing);
+                        self.notify_removed(&missing);
                     }
                     match &failure {
                         QemuError::NoUuid { .. } => self.has_no_uuid(socket, &failure),
@@ -198,7 +198,7 @@ impl Fleet {
             }
         }
         if let Some(missing) = missing.filter(|_| !stop.is_cancelled()) {
-            self.tell_gone(&missing);
+            self.notify_removed(&missing);
         }
         self.has_uuid(socket);
         self.inner.watched.send_modify(|w| {
@@ -221,10 +221,10 @@ impl Fleet {
         let now: Vec<VmSummary> = now.collect();
         let before = std::mem::replace(&mut *self.inner.unmonitored.lock(), now.clone());
         for ended in before.iter().filter(|vm| now.iter().all(|other| other.guid != vm.guid)) {
-            self.tell(InventoryEvent::VmRemoved(ended.guid, ReplicaRole::None));
+            self.notify(InventoryEvent::VmRemoved(ended.guid, ReplicaRole::None));
         }
         for seen in now.into_iter().filter(|vm| !before.contains(vm)) {
-            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
+            self.notify(InventoryEvent::VmChanged(Box::new(seen)));
         }
     }
 
@@ -233,14 +233,14 @@ impl Fleet {
         let why = BackupBlocker { reason: why.to_string(), is_clone: false };
         let seen = unreachable_vm(&[socket.to_owned()], stem(socket), why);
         if self.inner.without_uuid.lock().insert(socket.to_owned(), seen.clone()).is_none() {
-            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
+            self.notify(InventoryEvent::VmChanged(Box::new(seen)));
         }
     }
 
     /// The VM of this socket has a UUID, or is gone.
     fn has_uuid(&self, socket: &Path) {
         if let Some(seen) = self.inner.without_uuid.lock().remove(socket) {
-            self.tell(InventoryEvent::VmRemoved(seen.guid, ReplicaRole::None));
+            self.notify(InventoryEvent::VmRemoved(seen.guid, ReplicaRole::None));
         }
     }
 
@@ -251,12 +251,12 @@ impl Fleet {
         all
     }
 
-    fn tell_gone(&self, machine: &Machine) {
+    fn notify_removed(&self, machine: &Machine) {
         tracing::info!(vm = machine.name, guid = %machine.vm, "a VM's QEMU has ended");
         // Another process of this host may run the VM now, after a migration within the host.
         match self.find(machine.vm).and_then(|other| other.last()) {
-            Some(other) => self.tell(InventoryEvent::VmChanged(Box::new(other))),
-            None => self.tell(InventoryEvent::VmRemoved(machine.vm, ReplicaRole::None)),
+            Some(other) => self.notify(InventoryEvent::VmChanged(Box::new(other))),
+            None => self.notify(InventoryEvent::VmRemoved(machine.vm, ReplicaRole::None)),
         }
     }
 
@@ -270,7 +270,7 @@ impl Fleet {
 
     /// Sends a change to all listeners. A listener whose queue is full is dropped: its channel
     /// closes, and it takes a full inventory.
-    pub(crate) fn tell(&self, change: InventoryEvent) {
+    pub(crate) fn notify(&self, change: InventoryEvent) {
         self.inner.listeners.lock().retain(|l| l.try_send(change.clone()).is_ok());
     }
 
@@ -313,7 +313,7 @@ impl Fleet {
 /// A running VM whose disks are unknown, under an id that follows from `place`.
 fn unreachable_vm(place: &[PathBuf], name: String, why: BackupBlocker) -> VmSummary {
     VmSummary {
-        guid: clones::stand_in(uuid::Uuid::nil(), place),
+        guid: clones::substitute_guid(uuid::Uuid::nil(), place),
         name,
         power: PowerState::Running,
         replica: ReplicaRole::None,

@@ -35,7 +35,7 @@ pub(crate) struct Machine {
     /// Held during changes of the block graph, so that there is only one at a time.
     pub(crate) graph: tokio::sync::Mutex<()>,
     /// Held while the VM is stopped for a short time, until it runs again.
-    pub(crate) still: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) pause: Arc<tokio::sync::Mutex<()>>,
     /// Whether an outgoing migration is in progress.
     migrating: AtomicBool,
     /// Whether a checkpoint of Outrider may be open.
@@ -63,8 +63,8 @@ impl Machine {
         socket: &Path,
         tasks: &TaskSpawner,
     ) -> Result<(Self, mpsc::Receiver<QmpEvent>), QemuError> {
-        let (machine, events) = Self::look_at(socket, tasks).await?;
-        machine.want_migration_events().await;
+        let (machine, events) = Self::inspect(socket, tasks).await?;
+        machine.enable_migration_events().await;
         Ok((machine, events))
     }
 
@@ -72,7 +72,7 @@ impl Machine {
     ///
     /// # Errors
     /// [`QemuError`].
-    pub(crate) async fn look_at(
+    pub(crate) async fn inspect(
         socket: &Path,
         tasks: &TaskSpawner,
     ) -> Result<(Self, mpsc::Receiver<QmpEvent>), QemuError> {
@@ -93,7 +93,7 @@ impl Machine {
             uuid: VmGuid(vm),
             name,
             graph: tokio::sync::Mutex::new(()),
-            still: Arc::default(),
+            pause: Arc::default(),
             migrating: AtomicBool::new(false),
             has_checkpoint: AtomicBool::new(false),
             held_back: None,
@@ -108,16 +108,16 @@ impl Machine {
 
     /// Enables MIGRATION events, which are off by default. They cannot be enabled during a
     /// migration; the agent then relies on RESUME and STOP.
-    async fn want_migration_events(&self) {
+    async fn enable_migration_events(&self) {
         let wanted = json!({ "capabilities": [{ "capability": "events", "state": true }] });
         if let Err(e) = self.qmp.execute("migrate-set-capabilities", wanted).await {
             tracing::debug!(vm = self.name, error = %e, "cannot enable migration events");
         }
-        self.ask_for_migration().await;
+        self.query_migration().await;
     }
 
     /// Queries QEMU for an outgoing migration, because events may have been missed.
-    pub(crate) async fn ask_for_migration(&self) {
+    pub(crate) async fn query_migration(&self) {
         let arriving = self.run_state().await.is_ok_and(|s| s == "inmigrate");
         match self.qmp.execute("query-migrate", Value::Null).await {
             Ok(now) => {
@@ -139,7 +139,7 @@ impl Machine {
 
     /// Whether the VM runs here, and not only its migration.
     pub(crate) async fn is_here(&self) -> bool {
-        self.seen().await.is_ok_and(|seen| seen.realized)
+        self.summary().await.is_ok_and(|seen| seen.realized)
     }
 
     /// The guest agent's socket, if it exists.
@@ -217,7 +217,7 @@ impl Machine {
     }
 
     /// Whether a migration transfers dirty bitmaps that no image stores.
-    pub(crate) async fn bitmaps_travel(&self) -> Result<bool, QmpError> {
+    pub(crate) async fn migrates_bitmaps(&self) -> Result<bool, QmpError> {
         let all = self.qmp.execute("query-migrate-capabilities", Value::Null).await?;
         let all = all.as_array().into_iter().flatten();
         Ok(all.filter(|c| c["capability"] == "dirty-bitmaps").any(|c| c["state"] == true))
@@ -229,11 +229,11 @@ impl Machine {
     }
 
     /// The VM's facts for the coordinators.
-    pub(crate) async fn seen(&self) -> Result<VmSummary, QmpError> {
+    pub(crate) async fn summary(&self) -> Result<VmSummary, QmpError> {
         Ok(self.summary_and_export().await?.0)
     }
 
-    /// [`Self::seen`], and whether a disk still reads data from a recovery point.
+    /// [`Self::summary`], and whether a disk still reads data from a recovery point.
     pub(crate) async fn summary_and_export(&self) -> Result<(VmSummary, bool), QmpError> {
         let state = self.run_state().await?;
         let disks = self.disks().await?;
@@ -305,9 +305,9 @@ impl Machine {
         self.last().is_some_and(|last| last.notes != self.notes())
     }
 
-    /// [`Self::seen`], if it differs from the last reported state.
-    pub(crate) async fn news(&self) -> Result<Option<VmSummary>, QmpError> {
-        let seen = self.seen().await?;
+    /// [`Self::summary`], if it differs from the last reported state.
+    pub(crate) async fn changed_summary(&self) -> Result<Option<VmSummary>, QmpError> {
+        let seen = self.summary().await?;
         let mut last = self.last.lock();
         if last.as_ref() == Some(&seen) {
             return Ok(None);

@@ -38,7 +38,7 @@ impl Qemu {
         open: &OpenCheckpoint,
     ) -> Result<PathBuf, QemuError> {
         let definition = self.definition_of(machine, open);
-        self.write_down(machine.vm, &definition)
+        self.save_definition(machine.vm, &definition)
     }
 
     /// The definition of a running VM, with the disks of a checkpoint.
@@ -73,7 +73,7 @@ impl Qemu {
         }
     }
 
-    fn write_down(&self, vm: VmGuid, definition: &VmDefinition) -> Result<PathBuf, QemuError> {
+    fn save_definition(&self, vm: VmGuid, definition: &VmDefinition) -> Result<PathBuf, QemuError> {
         let folder = self.scratch.join("definitions").join(vm.to_string());
         let path = folder.join(definition::FILE);
         std::fs::create_dir_all(&folder)
@@ -207,14 +207,14 @@ impl Qemu {
         write_new(&definition)?;
         let vm = VmGuid(definition.uuid);
         if let Some(seen) = self.defined_only(&[]).into_iter().find(|seen| seen.guid == vm) {
-            self.fleet.tell(InventoryEvent::VmChanged(Box::new(seen)));
+            self.fleet.notify(InventoryEvent::VmChanged(Box::new(seen)));
         }
         Ok(DefinedVm { vm, adjustments: notes })
     }
 
     /// Stops a VM that is to be replaced. Writes its definition first, so that it can be started
     /// again.
-    pub(crate) async fn put_aside(
+    pub(crate) async fn stop_for_replacement(
         &self,
         lease: &Lease,
         vm: VmGuid,
@@ -225,15 +225,15 @@ impl Qemu {
             let disks = known.disks.iter().map(|d| aside(vm, &d.slot, Path::new(&d.path)));
             let (disks, name) = (disks.collect(), known.name.clone());
             let kept = VmDefinition { aside: true, ..known };
-            let config = vec![self.write_down(vm, &kept)?];
+            let config = vec![self.save_definition(vm, &kept)?];
             return Ok(VmToReplace { config, disks, name, ..VmToReplace::default() });
         };
         let found = machine.disks().await.map_err(QemuError::from)?;
         let ran = machine.run_state().await.map_err(QemuError::from)? == "running";
         let name = machine.name.clone();
         let unusable = |reason| QemuError::NotReplaced { vm: name.clone(), reason };
-        let kept = self.running(&machine, found.iter()).prepare_replacement().map_err(unusable)?;
-        let config = vec![self.write_down(vm, &kept)?];
+        let kept = self.running(&machine, found.iter()).for_recovery().map_err(unusable)?;
+        let config = vec![self.save_definition(vm, &kept)?];
         if known.is_none() {
             write_new(&kept)?;
         }

@@ -42,7 +42,7 @@ impl InstantRecovery for Qemu {
     ) -> Result<ExportGuard, HypervisorError> {
         // The images name this path, so it is the same in each attempt of the job.
         let socket = self.fleet.folder().join(format!("{}.nbd", lease.job()));
-        self.loans.serve(lease, &socket, disks).await
+        self.export_servers.serve(lease, &socket, disks).await
     }
 
     async fn hydrate(

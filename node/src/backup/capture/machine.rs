@@ -3,14 +3,14 @@
 use outrider_hypervisor::HypervisorError;
 use outrider_proto::manifest::Machine;
 
-use crate::backup::Open;
+use crate::backup::OpenCheckpoint;
 use crate::job::{JobContext, JobError};
 
 /// Reads the properties of the VM besides its disks. A failure does not fail the backup: the point
 /// then lacks data for planning restores, and its report mentions it.
 pub(super) async fn machine(
     context: &JobContext,
-    open: &Open,
+    open: &OpenCheckpoint,
     warnings: &mut Vec<String>,
 ) -> Result<Machine, JobError> {
     match context.hypervisor.machine(&open.checkpoint).await {

@@ -15,30 +15,30 @@ use tokio::time::Instant;
 
 use super::disks::SourceFacts;
 use super::pairs;
-use super::tracking::{DiskBase, Tracking, allocated, tree};
-use crate::backup::base::{BaseDecision, DiskFacts, Known, plan_base};
-use crate::backup::checkpoint::How;
+use super::tracking::{DiskBase, TrackingCheck, allocated, tree};
+use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
+use crate::backup::checkpoint::CheckpointDetails;
 use crate::backup::consistency;
 use crate::backup::exclude::{self, Exclusion};
 use crate::backup::reuse_after_loss;
-use crate::backup::{Attempt, Open};
+use crate::backup::{BackupAttempt, OpenCheckpoint};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::compare::Comparer;
-use crate::pipeline::coverage::Timing;
+use crate::pipeline::coverage::CoverageTiming;
 use crate::pipeline::{DiskPlan, Stats, sample};
 
 /// The data of a lost checkpoint that this one reuses. `None` when there is none; the reason is
 /// logged.
 pub(super) async fn reuse(
-    attempt: Attempt<'_>,
-    open: &Open,
+    attempt: BackupAttempt<'_>,
+    open: &OpenCheckpoint,
     binding: Option<&Binding>,
-    how: &How,
-    reusable: &reuse_after_loss::Reusable,
+    how: &CheckpointDetails,
+    reusable: &reuse_after_loss::ReusableData,
     disks: &[SourceFacts],
     histories: &[DiskHistory],
-) -> Result<Option<reuse_after_loss::Reused>, JobError> {
-    let Attempt { context, message, work, .. } = attempt;
+) -> Result<Option<reuse_after_loss::ReusedState>, JobError> {
+    let BackupAttempt { context, message, work, .. } = attempt;
     let excluded = exclusion(context, work, open, how, disks).await?;
     let new = reuse_after_loss::NewCheckpoint {
         excluded: &excluded,
@@ -67,17 +67,18 @@ pub(super) async fn reuse(
 
 /// Decides which ranges of each disk are read.
 pub(super) async fn plan_reads(
-    attempt: Attempt<'_>,
-    open: &Open,
+    attempt: BackupAttempt<'_>,
+    open: &OpenCheckpoint,
     binding: Option<&Binding>,
-    how: &How,
+    how: &CheckpointDetails,
     disks: &[SourceFacts],
-    tracking: &mut Tracking,
+    tracking: &mut TrackingCheck,
     warnings: &[String],
 ) -> Result<JournalStart, JobError> {
-    let Attempt { context, message, work, .. } = attempt;
+    let BackupAttempt { context, message, work, .. } = attempt;
     let facts: Vec<DiskFacts> = disks.iter().map(|d| d.facts.clone()).collect();
-    let known = Known { untracked: how.untracked.as_deref(), ..tracking.known(attempt, binding) };
+    let known =
+        BaseInputs { untracked: how.untracked.as_deref(), ..tracking.known(attempt, binding) };
     let plan = plan_base(known, &facts);
     let mut reasons = vec![how.way.reason.clone()];
     reasons.extend(plan.reasons.iter().cloned());
@@ -150,8 +151,8 @@ pub(super) async fn plan_reads(
 async fn exclusion(
     context: &JobContext,
     work: &rpc::BackupWork,
-    open: &Open,
-    how: &How,
+    open: &OpenCheckpoint,
+    how: &CheckpointDetails,
     disks: &[SourceFacts],
 ) -> Result<Exclusion, JobError> {
     if !work.skip_page_files {
@@ -171,14 +172,14 @@ async fn exclusion(
 
 /// The ranges that an incremental reads of one disk, or why change tracking cannot be trusted.
 async fn checked_changes(
-    attempt: Attempt<'_>,
+    attempt: BackupAttempt<'_>,
     disk: &SourceFacts,
     excluded: &RangeSet,
     base: &mut DiskBase,
-    timing: Timing,
+    timing: CoverageTiming,
     deadline: Option<Instant>,
 ) -> Result<Result<RangeSet, String>, JobError> {
-    let Attempt { context, message, stats, .. } = attempt;
+    let BackupAttempt { context, message, stats, .. } = attempt;
     if let TrackingContinuity::Broken(why) = &base.continuity {
         return Ok(Err(why.clone()));
     }

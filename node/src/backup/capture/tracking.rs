@@ -19,15 +19,15 @@ use serde::{Deserialize, Serialize};
 
 use super::disks::SourceFacts;
 use super::{fetch_manifest, ranges};
-use crate::backup::base::{BaseDecision, DiskFacts, Known, plan_base};
-use crate::backup::{Attempt, Open, exclude};
+use crate::backup::base::{BaseDecision, BaseInputs, DiskFacts, plan_base};
+use crate::backup::{BackupAttempt, OpenCheckpoint, exclude};
 use crate::job::{JobContext, JobError};
-use crate::pipeline::coverage::{Coverage, Timing};
+use crate::pipeline::coverage::{Coverage, CoverageTiming};
 use crate::pipeline::{DiskPlan, TreeReader, TreeRoot, compare, plan};
 
 /// What a manifest records about a disk for the next backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct TrackingRecord {
     history: DiskHistory,
     coverage: Coverage,
 }
@@ -47,7 +47,7 @@ pub(super) struct DiskBase {
 }
 
 /// The state of the checks. Lists are in the order of the disks.
-pub(super) struct Tracking {
+pub(super) struct TrackingCheck {
     pub(super) points: Vec<ReferencePoint>,
     /// The manifest of the bound recovery point, if it can be read.
     pub(super) bound: Option<Manifest>,
@@ -56,20 +56,20 @@ pub(super) struct Tracking {
 }
 
 /// The results, for the manifest and the commit.
-pub(in crate::backup) struct Checked {
+pub(in crate::backup) struct TrackingResult {
     pub(in crate::backup) records: Vec<(DiskId, String)>,
     pub(in crate::backup) comparison: rpc::Comparison,
 }
 
-impl Tracking {
+impl TrackingCheck {
     /// Reads the histories of the disks, and compares them with those of the base.
     pub(super) async fn begin(
-        attempt: Attempt<'_>,
-        open: &Open,
+        attempt: BackupAttempt<'_>,
+        open: &OpenCheckpoint,
         binding: Option<&Binding>,
         disks: &[SourceFacts],
     ) -> Result<Self, JobError> {
-        let Attempt { context, vm, work, .. } = attempt;
+        let BackupAttempt { context, vm, work, .. } = attempt;
         let histories = histories(attempt, open, disks).await?;
         // A clone may have started in the VM's place since the job was leased.
         let is_known =
@@ -92,7 +92,7 @@ impl Tracking {
         };
         let mut tracking = Self { points, bound, histories, bases: Vec::new() };
         // A run that reads everything has a base, too: it checks change tracking against it.
-        let known = Known {
+        let known = BaseInputs {
             wanted: BackupKind::Incremental,
             untracked: work.no_change_tracking.then_some(""),
             ..tracking.known(attempt, binding)
@@ -109,10 +109,10 @@ impl Tracking {
     /// The input of the base rule.
     pub(super) fn known<'a>(
         &'a self,
-        attempt: Attempt<'a>,
+        attempt: BackupAttempt<'a>,
         binding: Option<&'a Binding>,
-    ) -> Known<'a> {
-        Known {
+    ) -> BaseInputs<'a> {
+        BaseInputs {
             wanted: attempt.work.kind(),
             why: &attempt.work.why,
             untracked: None,
@@ -126,8 +126,8 @@ impl Tracking {
     }
 
     /// The timing of the rolling comparison for a checkpoint that was made at `now`.
-    pub(super) fn timing(&self, work: &rpc::BackupWork, now: u64) -> Timing {
-        Timing {
+    pub(super) fn timing(&self, work: &rpc::BackupWork, now: u64) -> CoverageTiming {
+        CoverageTiming {
             now,
             elapsed: self.bound.as_ref().map_or(0, |base| now.saturating_sub(base.taken_unix_ms)),
             next_in: work.next_run_in_ms,
@@ -143,11 +143,11 @@ impl Tracking {
     /// Completes the checks after the disks were read into the trees below `roots`.
     pub(super) async fn finish(
         self,
-        attempt: Attempt<'_>,
+        attempt: BackupAttempt<'_>,
         start: &JournalStart,
         disks: &[SourceFacts],
         roots: &[TreeRoot],
-    ) -> Result<Checked, JobError> {
+    ) -> Result<TrackingResult, JobError> {
         let timing = self.timing(attempt.work, start.taken_unix_ms);
         let (mut records, mut oldest, mut mismatches) = (Vec::new(), timing.now, Vec::new());
         for (i, (history, base)) in self.histories.into_iter().zip(self.bases).enumerate() {
@@ -172,10 +172,13 @@ impl Tracking {
                 (None, false) => Coverage::complete(size, timing.now),
             };
             oldest = oldest.min(coverage.oldest_ms());
-            records.push((disk.facts.disk, json(&Record { history, coverage })));
+            records.push((disk.facts.disk, json(&TrackingRecord { history, coverage })));
         }
         let mismatch = mismatches.into_iter().min_by_key(|found| found.matched_unix_ms);
-        Ok(Checked { records, comparison: rpc::Comparison { in_full_unix_ms: oldest, mismatch } })
+        Ok(TrackingResult {
+            records,
+            comparison: rpc::Comparison { in_full_unix_ms: oldest, mismatch },
+        })
     }
 }
 
@@ -184,7 +187,7 @@ impl DiskBase {
     /// out of the new point.
     pub(super) async fn changes(
         &self,
-        attempt: Attempt<'_>,
+        attempt: BackupAttempt<'_>,
         disk: &SourceFacts,
         excluded: &RangeSet,
     ) -> Result<RangeSet, HypervisorError> {
@@ -208,7 +211,7 @@ impl DiskBase {
     /// change tracking reports them as unchanged.
     async fn missed(
         &self,
-        attempt: Attempt<'_>,
+        attempt: BackupAttempt<'_>,
         disk: &SourceFacts,
         excluded: &RangeSet,
         root: ChunkId,
@@ -248,7 +251,7 @@ pub(super) fn mismatch_warning(found: &rpc::Mismatch) -> String {
 
 /// The allocated chunks of a disk, without the excluded ranges.
 pub(super) async fn allocated(
-    attempt: Attempt<'_>,
+    attempt: BackupAttempt<'_>,
     disk: &SourceFacts,
     excluded: &RangeSet,
 ) -> Result<RangeSet, JobError> {
@@ -262,11 +265,11 @@ pub(super) fn tree(context: &JobContext, root: ChunkId, plan: &DiskPlan) -> Tree
 }
 
 async fn histories(
-    attempt: Attempt<'_>,
-    open: &Open,
+    attempt: BackupAttempt<'_>,
+    open: &OpenCheckpoint,
     disks: &[SourceFacts],
 ) -> Result<Vec<DiskHistory>, JobError> {
-    let Attempt { context, vm, .. } = attempt;
+    let BackupAttempt { context, vm, .. } = attempt;
     let paths: Vec<PathBuf> = disks.iter().map(|disk| disk.path.clone()).collect();
     let mut histories = context.hypervisor.histories(vm.guid, &open.checkpoint, &paths).await?;
     for (history, disk) in histories.iter_mut().zip(disks) {
@@ -291,7 +294,8 @@ fn base_of(
     };
     let unknown = || Coverage::unknown(disk.size, bound.taken_unix_ms);
     let text = bound.tracking.iter().find(|(id, _)| *id == disk.disk).map(|(_, text)| text);
-    let (continuity, coverage) = match text.map(|text| serde_json::from_str::<Record>(text)) {
+    let (continuity, coverage) = match text.map(|text| serde_json::from_str::<TrackingRecord>(text))
+    {
         Some(Ok(record)) => (history.since(Some(&record.history), &tracking_id), record.coverage),
         Some(Err(error)) => {
             let why =
@@ -331,7 +335,10 @@ mod tests {
         );
         for history in [hyperv, qemu] {
             let text = format!(r#"{{"history":{{{history}}},{coverage}}}"#);
-            assert_eq!(json(&serde_json::from_str::<Record>(&text).expect("it opens")), text);
+            assert_eq!(
+                json(&serde_json::from_str::<TrackingRecord>(&text).expect("it opens")),
+                text
+            );
         }
     }
 }

@@ -74,7 +74,7 @@ struct Row {
     vm: VmState,
     want: Wanted,
     /// Expected methods and results, best first; empty when refused.
-    expect: Vec<(Method, Consistency)>,
+    expect: Vec<(PreparationMethod, Consistency)>,
     /// Words in the reason of the last way, or in the refusal.
     says: &'static str,
 }
@@ -83,7 +83,7 @@ fn row(
     id: &'static str,
     changes: &[&dyn Fn(&mut VmState)],
     want: Wanted,
-    expect: &[(Method, Consistency)],
+    expect: &[(PreparationMethod, Consistency)],
     says: &'static str,
 ) -> Row {
     Row { id, vm: with(changes), want, expect: expect.to_vec(), says }
@@ -91,7 +91,7 @@ fn row(
 
 #[allow(clippy::too_many_lines, reason = "one table")]
 fn table() -> Vec<Row> {
-    use Method::{AsItIs, Plain, Quiesce, SaveFirst};
+    use PreparationMethod::{AsItIs, Plain, Quiesce, SaveFirst};
     let power = |power| move |s: &mut VmState| s.vm.power = power;
     let backup = |service| move |s: &mut VmState| s.facts.guest.backup = service;
     let kind = |kind| move |s: &mut VmState| s.facts.guest.kind = kind;
@@ -103,13 +103,7 @@ fn table() -> Vec<Row> {
     let app = (Quiesce, Application);
     let crash = (Plain, Crash);
     vec![
-        row(
-            "Windows at rest on 2016+",
-            &[],
-            ASKED,
-            &[app, crash],
-            "in that moment",
-        ),
+        row("Windows at rest on 2016+", &[], ASKED, &[app, crash], "in that moment"),
         row(
             "the service may be older",
             &[&backup(ServiceState::RunningOlderProtocol)],
@@ -126,13 +120,7 @@ fn table() -> Vec<Row> {
             "Enable-VMIntegrationService",
         ),
         row("service absent", &[&silent], ASKED, &[crash], "does not answer"),
-        row(
-            "service too old",
-            &[&backup(ServiceState::Incompatible)],
-            ASKED,
-            &[crash],
-            "too old",
-        ),
+        row("service too old", &[&backup(ServiceState::Incompatible)], ASKED, &[crash], "too old"),
         row(
             "service lost",
             &[&backup(ServiceState::LostContact)],
@@ -182,13 +170,7 @@ fn table() -> Vec<Row> {
             &[(Quiesce, FileSystem), crash],
             "",
         ),
-        row(
-            "and says so",
-            &[&kind(GuestKind::Unknown)],
-            least(Application),
-            &[],
-            "Data Exchange",
-        ),
+        row("and says so", &[&kind(GuestKind::Unknown)], least(Application), &[], "Data Exchange"),
         row("crash is asked for", &[], asked(Crash), &[crash], "requires no more"),
         row(
             "user checkpoints disabled change no plan",
@@ -212,13 +194,7 @@ fn table() -> Vec<Row> {
             &[],
             "resume it",
         ),
-        row(
-            "saved",
-            &[&power(PowerState::Saved)],
-            ASKED,
-            &[(AsItIs, SavedState)],
-            "memory",
-        ),
+        row("saved", &[&power(PowerState::Saved)], ASKED, &[(AsItIs, SavedState)], "memory"),
         row(
             "saved is no application",
             &[&power(PowerState::Saved)],
@@ -226,21 +202,9 @@ fn table() -> Vec<Row> {
             &[],
             "start it",
         ),
-        row(
-            "off",
-            &[&power(PowerState::Off)],
-            least(Application),
-            &[(AsItIs, Off)],
-            "off",
-        ),
+        row("off", &[&power(PowerState::Off)], least(Application), &[(AsItIs, Off)], "off"),
         row("2012 R2, all conditions", &[&on(9600)], ASKED, &[app, crash], ""),
-        row(
-            "2012 R2 without SCSI",
-            &[&on(9600), &no_scsi],
-            ASKED,
-            &[crash],
-            "10103",
-        ),
+        row("2012 R2 without SCSI", &[&on(9600), &no_scsi], ASKED, &[crash], "10103"),
         row(
             "2012 R2, checkpoints elsewhere",
             &[&on(9600), &elsewhere],
@@ -258,13 +222,7 @@ fn table() -> Vec<Row> {
             &[(SaveFirst, SavedState)],
             "does not answer",
         ),
-        row(
-            "2008 R2, too",
-            &[&on(7601), &silent],
-            OFFLINE,
-            &[(SaveFirst, SavedState)],
-            "",
-        ),
+        row("2008 R2, too", &[&on(7601), &silent], OFFLINE, &[(SaveFirst, SavedState)], ""),
         row(
             "else every unmet condition with its remedy",
             &[&on(9200), &silent],
@@ -336,13 +294,7 @@ fn table() -> Vec<Row> {
             &[app, crash],
             "",
         ),
-        row(
-            "replica side",
-            &[&replica(ReplicaSide::Replica)],
-            ASKED,
-            &[crash],
-            "replica",
-        ),
+        row("replica side", &[&replica(ReplicaSide::Replica)], ASKED, &[crash], "replica"),
         row("extended replica", &[&replica(ReplicaSide::Extended)], ASKED, &[crash], "replica"),
         row(
             "a replica is never better",
@@ -358,13 +310,7 @@ fn table() -> Vec<Row> {
             &[crash],
             "",
         ),
-        row(
-            "what only the guest sees leads to the next way",
-            &[],
-            ASKED,
-            &[app, crash],
-            "",
-        ),
+        row("what only the guest sees leads to the next way", &[], ASKED, &[app, crash], ""),
         row(
             "a shielded VM is captured as any other",
             &[&|s| s.facts.shielded = true],
@@ -445,8 +391,14 @@ fn no_plan_breaks_the_policy() {
                                 assert!(!plan.ways.is_empty(), "{what}");
                                 for way in &plan.ways {
                                     assert!(rank(way.gives) >= rank(minimum), "{what}");
-                                    assert!(offline || way.method != Method::SaveFirst, "{what}");
-                                    assert!(quiesce || way.method != Method::Quiesce, "{what}");
+                                    assert!(
+                                        offline || way.method != PreparationMethod::SaveFirst,
+                                        "{what}"
+                                    );
+                                    assert!(
+                                        quiesce || way.method != PreparationMethod::Quiesce,
+                                        "{what}"
+                                    );
                                     assert!(!way.reason.is_empty(), "{what}");
                                 }
                                 let worse =

@@ -2,10 +2,10 @@
 
 use outrider_proto::manifest::{CheckpointTree, DiskManifest, FormerDisk, FrozenLayer, Layer};
 
-use super::order::From;
-use super::{Layers, Roots, Steps, find};
+use super::order::LayerBase;
+use super::{Roots, Steps, StoredLayers, find};
 
-impl Layers {
+impl StoredLayers {
     /// Inserts the layers before those of the point, and returns the tree.
     pub(in crate::backup) fn describe(
         &self,
@@ -48,7 +48,7 @@ impl Layers {
     pub(super) fn report(&self, steps: &Steps) -> String {
         let names: Vec<String> = self.checkpoints.iter().map(|c| format!("{:?}", c.name)).collect();
         let all = steps.iter().flatten().count();
-        let same = steps.iter().flatten().filter(|s| s.from == From::Parent).count();
+        let same = steps.iter().flatten().filter(|s| s.from == LayerBase::Parent).count();
         format!(
             "checkpoints kept with the point: {} ({all} layers of disks, {same} of them unchanged since the point before)",
             names.join(", ")

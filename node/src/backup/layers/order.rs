@@ -8,7 +8,7 @@
 
 /// The known tree that a layer is derived from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum From {
+pub(super) enum LayerBase {
     /// The same layer of the parent point: nothing has changed since.
     Parent,
     /// The disk at the point.
@@ -21,8 +21,8 @@ pub(super) enum From {
 
 /// How a layer is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Step {
-    pub(super) from: From,
+pub(super) struct LayerStep {
+    pub(super) from: LayerBase,
     /// Number of files of its own chain, from the leaf, that the other chain lacks.
     pub(super) own: usize,
     /// Number of files of the other chain that its own chain lacks.
@@ -37,16 +37,16 @@ pub(super) fn plan<F: PartialEq>(
     point: Option<&[F]>,
     layers: &[Vec<F>],
     unchanged: &[bool],
-) -> Vec<Step> {
-    let kept = Step { from: From::Parent, own: 0, other: 0, stage: 0 };
-    let mut steps: Vec<Option<Step>> =
+) -> Vec<LayerStep> {
+    let kept = LayerStep { from: LayerBase::Parent, own: 0, other: 0, stage: 0 };
+    let mut steps: Vec<Option<LayerStep>> =
         unchanged.iter().map(|unchanged| unchanged.then_some(kept)).collect();
     steps.resize(layers.len(), None);
-    let mut known: Vec<(From, &[F], usize)> = Vec::new();
-    known.extend(point.map(|chain| (From::Point, chain, 0)));
+    let mut known: Vec<(LayerBase, &[F], usize)> = Vec::new();
+    known.extend(point.map(|chain| (LayerBase::Point, chain, 0)));
     for (at, chain) in layers.iter().enumerate() {
         if steps[at].is_some() {
-            known.push((From::Layer(at), chain, 1));
+            known.push((LayerBase::Layer(at), chain, 1));
         }
     }
     loop {
@@ -55,18 +55,20 @@ pub(super) fn plan<F: PartialEq>(
             .flat_map(|(at, _)| known.iter().map(move |other| (at, other)))
             .filter_map(|(at, (from, chain, stage))| {
                 let (own, other) = apart(&layers[at], chain)?;
-                Some((own + other, at, Step { from: *from, own, other, stage: *stage }))
+                Some((own + other, at, LayerStep { from: *from, own, other, stage: *stage }))
             })
             .min_by_key(|(apart, at, step)| (*apart, step.stage, *at));
         let (at, step) = match nearest {
             Some((_, at, step)) => (at, step),
             None => match steps.iter().position(Option::is_none) {
-                Some(at) => (at, Step { from: From::Nothing, own: 0, other: 0, stage: 0 }),
+                Some(at) => {
+                    (at, LayerStep { from: LayerBase::Nothing, own: 0, other: 0, stage: 0 })
+                }
                 None => return steps.into_iter().flatten().collect(),
             },
         };
         steps[at] = Some(step);
-        known.push((From::Layer(at), &layers[at], step.stage + 1));
+        known.push((LayerBase::Layer(at), &layers[at], step.stage + 1));
     }
 }
 
@@ -86,8 +88,8 @@ mod tests {
         files.chars().rev().collect()
     }
 
-    fn step(from: From, own: usize, other: usize, stage: usize) -> Step {
-        Step { from, own, other, stage }
+    fn step(from: LayerBase, own: usize, other: usize, stage: usize) -> LayerStep {
+        LayerStep { from, own, other, stage }
     }
 
     #[test]
@@ -96,11 +98,11 @@ mod tests {
         // is a <- x <- y.
         let layers = ["a", "ab", "abc", "ax", "axy"].map(chain);
         let plan = plan(Some(&chain("abcd")), &layers, &[false; 5]);
-        assert_eq!(plan[2], step(From::Point, 0, 1, 0));
-        assert_eq!(plan[1], step(From::Layer(2), 0, 1, 1));
-        assert_eq!(plan[0], step(From::Layer(1), 0, 1, 2));
-        assert_eq!(plan[3], step(From::Layer(0), 1, 0, 3));
-        assert_eq!(plan[4], step(From::Layer(3), 1, 0, 4));
+        assert_eq!(plan[2], step(LayerBase::Point, 0, 1, 0));
+        assert_eq!(plan[1], step(LayerBase::Layer(2), 0, 1, 1));
+        assert_eq!(plan[0], step(LayerBase::Layer(1), 0, 1, 2));
+        assert_eq!(plan[3], step(LayerBase::Layer(0), 1, 0, 3));
+        assert_eq!(plan[4], step(LayerBase::Layer(3), 1, 0, 4));
     }
 
     #[test]
@@ -108,17 +110,17 @@ mod tests {
      {
         let layers = ["a", "ab", "ax"].map(chain);
         let plan = plan(Some(&chain("abcd")), &layers, &[true, false, false]);
-        assert_eq!(plan[0], step(From::Parent, 0, 0, 0));
-        assert_eq!(plan[1], step(From::Layer(0), 1, 0, 1));
-        assert_eq!(plan[2], step(From::Layer(0), 1, 0, 1));
+        assert_eq!(plan[0], step(LayerBase::Parent, 0, 0, 0));
+        assert_eq!(plan[1], step(LayerBase::Layer(0), 1, 0, 1));
+        assert_eq!(plan[2], step(LayerBase::Layer(0), 1, 0, 1));
     }
 
     #[test]
     fn a_disk_that_the_vm_has_not_any_more_is_read_once_and_then_reported() {
         let layers = ["p", "pq", "z"].map(chain);
         let plan = plan(None, &layers, &[false; 3]);
-        assert_eq!(plan[0], step(From::Nothing, 0, 0, 0));
-        assert_eq!(plan[1], step(From::Layer(0), 1, 0, 1));
-        assert_eq!(plan[2], step(From::Nothing, 0, 0, 0), "another file altogether");
+        assert_eq!(plan[0], step(LayerBase::Nothing, 0, 0, 0));
+        assert_eq!(plan[1], step(LayerBase::Layer(0), 1, 0, 1));
+        assert_eq!(plan[2], step(LayerBase::Nothing, 0, 0, 0), "another file altogether");
     }
 }

@@ -9,12 +9,12 @@ use outrider_proto::journal::JournalLayer;
 use outrider_proto::manifest::Manifest;
 
 use super::find::{TreeDisk, TreeLayer};
-use super::{Begun, Layers};
+use super::{LayerInputs, StoredLayers};
 use crate::job::{JobContext, JobError};
 use crate::pipeline::{DiskPlan, PipelineError, Stats, TreeReader, sample};
 use outrider_repository::BackendError;
 
-impl Layers {
+impl StoredLayers {
     pub(super) fn journalled(&self, disk: &TreeDisk, layer: &TreeLayer) -> JournalLayer {
         JournalLayer {
             checkpoint: self.checkpoints[layer.checkpoint].id,
@@ -30,7 +30,7 @@ impl Layers {
     pub(super) async fn kept(
         &self,
         context: &JobContext,
-        begun: &Begun<'_>,
+        begun: &LayerInputs<'_>,
         disk: &TreeDisk,
         layer: &TreeLayer,
     ) -> Result<Option<ChunkId>, JobError> {
@@ -92,7 +92,7 @@ impl Layers {
     /// Leaves of a layer that an earlier attempt has stored, if its files are unchanged.
     pub(super) fn adopted(
         &self,
-        begun: &Begun<'_>,
+        begun: &LayerInputs<'_>,
         disk: &TreeDisk,
         layer: usize,
     ) -> Vec<(u64, ChunkId)> {

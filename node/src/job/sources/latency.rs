@@ -6,25 +6,25 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// Longest pause before a read. Reads go on, so that the job notices when the volume recovers.
-const LONGEST: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// Part of the average that each read replaces, as a divisor.
-const SHARE: u32 = 8;
+const SMOOTHING_DIVISOR: u32 = 8;
 
 /// The pace of the reads of one disk.
 #[derive(Debug)]
-pub(super) struct Latency {
+pub(super) struct ReadThrottle {
     /// How long reads may take on average. `None`: as long as they do.
     limit: Option<Duration>,
-    now: Mutex<Now>,
+    now: Mutex<ThrottleState>,
 }
 
 #[derive(Debug, Default)]
-struct Now {
+struct ThrottleState {
     average: Option<Duration>,
     pause: Duration,
 }
 
-impl Latency {
+impl ReadThrottle {
     pub(super) fn new(limit: Option<Duration>) -> Self {
         Self { limit, now: Mutex::default() }
     }
@@ -35,11 +35,11 @@ impl Latency {
         let Some(limit) = self.limit else { return };
         let mut now = self.now.lock();
         let before = now.average.unwrap_or(took);
-        let average = before - before / SHARE + took / SHARE;
+        let average = before - before / SMOOTHING_DIVISOR + took / SMOOTHING_DIVISOR;
         now.average = Some(average);
         now.pause = match average > limit {
-            true => (now.pause * 2).max(took).min(LONGEST),
-            false if now.pause < limit / SHARE => Duration::ZERO,
+            true => (now.pause * 2).max(took).min(MAX_PAUSE),
+            false if now.pause < limit / SMOOTHING_DIVISOR => Duration::ZERO,
             false => now.pause / 2,
         };
     }
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn reads_pause_longer_and_longer_while_the_volume_is_slow_and_not_at_all_when_it_is_fast() {
-        let latency = Latency::new(Some(50 * MS));
+        let latency = ReadThrottle::new(Some(50 * MS));
         latency.note(20 * MS);
         assert_eq!(latency.pause(), Duration::ZERO);
         latency.note(400 * MS);
@@ -66,10 +66,10 @@ mod tests {
         latency.note(400 * MS);
         assert_eq!(latency.pause(), 800 * MS);
         (0..20).for_each(|_| latency.note(400 * MS));
-        assert_eq!(latency.pause(), LONGEST);
+        assert_eq!(latency.pause(), MAX_PAUSE);
         (0..40).for_each(|_| latency.note(5 * MS));
         assert_eq!(latency.pause(), Duration::ZERO);
-        let unlimited = Latency::new(None);
+        let unlimited = ReadThrottle::new(None);
         unlimited.note(Duration::from_secs(9));
         assert_eq!(unlimited.pause(), Duration::ZERO);
     }

@@ -12,44 +12,48 @@ use outrider_disk::DiskError;
 use outrider_process::runtime::backoff::Backoff;
 use tokio_util::task::TaskTracker;
 
-const FIRST: Duration = Duration::from_millis(50);
-const LONGEST: Duration = Duration::from_secs(1);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// How soon a waiting reader notices that the job closes its sources.
-const SLICE: Duration = Duration::from_millis(50);
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Failures on one handle before the disk is opened again.
-const SAME_HANDLE: u32 = 3;
+const MAX_FAILURES_PER_HANDLE: u32 = 3;
 
 /// How long a job waits for its sources.
 #[derive(Clone)]
-pub(super) struct Patience {
+pub(super) struct ReadRetry {
     longest: Duration,
     sources: TaskTracker,
 }
 
 /// How the caller makes its next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Try {
+pub(super) enum NextAttempt {
     /// With the same handle.
     Same,
     /// With a new handle.
     Anew,
 }
 
-impl Patience {
+impl ReadRetry {
     pub(super) fn new(longest: Duration, sources: TaskTracker) -> Self {
         Self { longest, sources }
     }
 
     /// Retries `attempt` until it succeeds, fails permanently, or has failed for too long. Blocks.
-    pub(super) fn keep<T>(
+    pub(super) fn retry<T>(
         &self,
-        mut attempt: impl FnMut(Try) -> Result<T, DiskError>,
+        mut attempt: impl FnMut(NextAttempt) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
         let begun = Instant::now();
-        let mut pauses = Backoff::new(FIRST, LONGEST, Backoff::any_seed());
+        let mut pauses = Backoff::new(MIN_BACKOFF, MAX_BACKOFF, Backoff::any_seed());
         let mut failures = 0;
         loop {
-            let how = if failures < SAME_HANDLE { Try::Same } else { Try::Anew };
+            let how = if failures < MAX_FAILURES_PER_HANDLE {
+                NextAttempt::Same
+            } else {
+                NextAttempt::Anew
+            };
             let error = match attempt(how) {
                 Err(error) if why(&error).is_some() => error,
                 answer => return answer,
@@ -73,7 +77,7 @@ impl Patience {
             if left.is_zero() {
                 return;
             }
-            std::thread::sleep(left.min(SLICE));
+            std::thread::sleep(left.min(CANCEL_POLL_INTERVAL));
         }
     }
 }
@@ -114,26 +118,35 @@ mod tests {
 
     #[test]
     fn what_passes_is_waited_for_first_on_the_same_handle() {
-        let timeout = Patience::new(Duration::from_secs(60), TaskTracker::new());
+        let timeout = ReadRetry::new(Duration::from_secs(60), TaskTracker::new());
         let mut tries = Vec::new();
-        let answer = timeout.keep(|how| {
+        let answer = timeout.retry(|how| {
             tries.push(how);
             if tries.len() < 5 { Err(failing(io::ErrorKind::TimedOut)) } else { Ok(7) }
         });
         assert_eq!(answer.ok(), Some(7));
-        assert_eq!(tries, [Try::Same, Try::Same, Try::Same, Try::Anew, Try::Anew]);
+        assert_eq!(
+            tries,
+            [
+                NextAttempt::Same,
+                NextAttempt::Same,
+                NextAttempt::Same,
+                NextAttempt::Anew,
+                NextAttempt::Anew
+            ]
+        );
     }
 
     #[test]
     fn what_does_not_pass_is_reported_at_once_and_what_takes_too_long_in_a_sentence() {
-        let timeout = Patience::new(Duration::from_millis(20), TaskTracker::new());
+        let timeout = ReadRetry::new(Duration::from_millis(20), TaskTracker::new());
         let mut tries = 0;
-        let answer: Result<(), _> = timeout.keep(|_| {
+        let answer: Result<(), _> = timeout.retry(|_| {
             tries += 1;
             Err(failing(io::ErrorKind::PermissionDenied))
         });
         assert!(answer.is_err() && tries == 1);
-        let answer: Result<(), _> = timeout.keep(|_| Err(failing(io::ErrorKind::TimedOut)));
+        let answer: Result<(), _> = timeout.retry(|_| Err(failing(io::ErrorKind::TimedOut)));
         let text = answer.expect_err("it lasts").to_string();
         assert!(text.contains("/csv/a.vhdx") && text.contains("5120"), "{text}");
     }
@@ -141,9 +154,9 @@ mod tests {
     #[test]
     fn a_job_that_closes_its_sources_is_not_kept() {
         let sources = TaskTracker::new();
-        let timeout = Patience::new(Duration::from_secs(3600), sources.clone());
+        let timeout = ReadRetry::new(Duration::from_secs(3600), sources.clone());
         let waits = std::thread::spawn(move || {
-            timeout.keep(|_| Err::<(), _>(failing(io::ErrorKind::ResourceBusy)))
+            timeout.retry(|_| Err::<(), _>(failing(io::ErrorKind::ResourceBusy)))
         });
         sources.close();
         assert!(waits.join().expect("no panic").is_err());

@@ -9,15 +9,15 @@ use outrider_hypervisor::NewDisk;
 use outrider_process::io::uncached;
 use tokio::sync::mpsc;
 
-use super::Marks;
+use super::DurabilityMarks;
 
 /// Adjacent chunks are joined into writes of up to this length, bytes.
-const LONGEST: usize = 4 << 20;
+const MAX_WRITE_BYTES: usize = 4 << 20;
 /// Bytes after which the system is asked to write its cache of the file to the disk.
-const WRITE_BACK: u64 = 16 << 20;
+const WRITE_BACK_BYTES: u64 = 16 << 20;
 
 /// A part of a disk to be written.
-pub(super) enum Piece {
+pub(super) enum DiskExtent {
     /// Chunks with their offsets, in ascending order.
     Chunks(Vec<(u64, Bytes)>),
     Zeros(u64, u64),
@@ -30,8 +30,8 @@ pub(super) enum Piece {
 pub(super) fn write_all(
     mut disk: Box<dyn NewDisk>,
     path: &Path,
-    mut pieces: mpsc::Receiver<Piece>,
-    marks: Option<Marks>,
+    mut pieces: mpsc::Receiver<DiskExtent>,
+    marks: Option<DurabilityMarks>,
 ) -> Result<u64, DiskError> {
     disk.bypass_cache();
     // For the writes that do not bypass it. The disk then works while chunks are fetched, instead of
@@ -43,19 +43,19 @@ pub(super) fn write_all(
     let mut last = Instant::now();
     while let Some(piece) = pieces.blocking_recv() {
         match piece {
-            Piece::Chunks(chunks) => {
+            DiskExtent::Chunks(chunks) => {
                 for run in runs(&chunks) {
                     let bytes = uncached::join(&mut buffer, run.iter().map(|(_, b)| &b[..]));
                     disk.write_at(run[0].0, bytes)?;
                     written += bytes.len() as u64;
-                    if written % WRITE_BACK < bytes.len() as u64 {
+                    if written % WRITE_BACK_BYTES < bytes.len() as u64 {
                         write_back();
                     }
                 }
             }
-            Piece::Zeros(offset, len) => disk.write_zeroes(offset, len)?,
-            Piece::UpTo(leaf) => {
-                let due = |marks: &&Marks| {
+            DiskExtent::Zeros(offset, len) => disk.write_zeroes(offset, len)?,
+            DiskExtent::UpTo(leaf) => {
+                let due = |marks: &&DurabilityMarks| {
                     leaf > *marks.durable.borrow() && last.elapsed() >= marks.every
                 };
                 if let Some(marks) = marks.as_ref().filter(due) {
@@ -75,7 +75,7 @@ pub(super) fn write_all(
 fn runs(chunks: &[(u64, Bytes)]) -> impl Iterator<Item = &[(u64, Bytes)]> {
     chunks
         .chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next)
-        .flat_map(|run| run.chunks((LONGEST / run[0].1.len().max(1)).max(1)))
+        .flat_map(|run| run.chunks((MAX_WRITE_BYTES / run[0].1.len().max(1)).max(1)))
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_write_ends_at_a_hole_and_at_its_longest() {
-        let half = Bytes::from(vec![1; LONGEST / 2]);
+        let half = Bytes::from(vec![1; MAX_WRITE_BYTES / 2]);
         let chunks = [0, 1, 2, 4, 5].map(|n| (n * half.len() as u64, half.clone()));
         assert_eq!(runs(&chunks).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 2]);
     }

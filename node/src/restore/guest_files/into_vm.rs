@@ -11,15 +11,15 @@ use outrider_files::names::NameRules;
 use outrider_files::transfer::{FileOutcome, Target, TargetError};
 use outrider_hypervisor::{GuestFileCopy, HypervisorError};
 
-use super::{Attempt, staging};
+use super::{FileRestore, staging};
 use crate::job::{JobContext, JobError};
 use crate::restore::private_folder::in_scratch;
 use crate::restore::remove_file;
 
 /// Space that stays free in the scratch folder, which is usually on the host's system disk.
-const RESERVE: u64 = 256 << 20;
+const RESERVED_BYTES: u64 = 256 << 20;
 /// After so many failed copies in a row, the cause is the VM and not the files.
-const FAILURES: u32 = 5;
+const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 
 /// The hypervisor's way to copy files into guests.
 pub(super) fn copier(context: &JobContext) -> Result<&dyn GuestFileCopy, JobError> {
@@ -30,8 +30,8 @@ pub(super) fn copier(context: &JobContext) -> Result<&dyn GuestFileCopy, JobErro
     })
 }
 
-pub(super) struct IntoVm<'a> {
-    attempt: &'a Attempt,
+pub(super) struct GuestTarget<'a> {
+    attempt: &'a FileRestore,
     copier: &'a dyn GuestFileCopy,
     dir: PathBuf,
     folder: Folder,
@@ -40,8 +40,8 @@ pub(super) struct IntoVm<'a> {
     escaped: HashSet<Vec<u8>>,
 }
 
-impl<'a> IntoVm<'a> {
-    pub(super) fn new(attempt: &'a Attempt) -> Result<Self, JobError> {
+impl<'a> GuestTarget<'a> {
+    pub(super) fn new(attempt: &'a FileRestore) -> Result<Self, JobError> {
         let (context, job) = (&attempt.context, staging(&attempt.context));
         let copier = copier(context)?;
         let open = || {
@@ -55,7 +55,7 @@ impl<'a> IntoVm<'a> {
     }
 }
 
-impl Target for IntoVm<'_> {
+impl Target for GuestTarget<'_> {
     fn rules(&self) -> NameRules {
         NameRules::Windows
     }
@@ -77,13 +77,13 @@ impl Target for IntoVm<'_> {
         _: Option<SecurityDescriptor>,
         content: &Content<'_>,
     ) -> Result<FileOutcome, TargetError> {
-        let Attempt { context, vm, work, runtime, .. } = self.attempt;
+        let FileRestore { context, vm, work, runtime, .. } = self.attempt;
         if path.contains(&b'%') && !self.escaped.insert(path.to_vec()) {
             return Err(TargetError::This(
                 "another file got the same name; restore this one separately".into(),
             ));
         }
-        let needed = stat.size.saturating_add(RESERVE);
+        let needed = stat.size.saturating_add(RESERVED_BYTES);
         if outrider_process::io::fs::free_space(&self.dir).is_ok_and(|free| free < needed) {
             return Err(TargetError::This(format!(
                 "it needs {} MiB of free space in `scratch_dir` of host {}",
@@ -105,7 +105,9 @@ impl Target for IntoVm<'_> {
         };
         match copied {
             Ok(()) => Ok(FileOutcome::New),
-            Err(error) if self.failures < FAILURES => Err(TargetError::This(error.to_string())),
+            Err(error) if self.failures < MAX_CONSECUTIVE_FAILURES => {
+                Err(TargetError::This(error.to_string()))
+            }
             Err(error) => Err(TargetError::Ended(error.to_string())),
         }
     }

@@ -15,19 +15,23 @@ const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Fleet {
     /// Handles one QEMU from its greeting until its monitor closes.
-    pub(super) async fn hold(&self, machine: &Arc<Machine>, mut events: mpsc::Receiver<QmpEvent>) {
+    pub(super) async fn follow(
+        &self,
+        machine: &Arc<Machine>,
+        mut events: mpsc::Receiver<QmpEvent>,
+    ) {
         let stop = self.inner.tasks.token();
         let socket = machine.qmp.socket().to_owned();
         tracing::info!(vm = machine.name, guid = %machine.vm, qemu = %machine.qmp.version(), "connected to a VM's monitor");
         // Before the VM is reported: thaw, resume and remove what an agent that died has left.
-        self.inner.checkpoints.take_stock(machine).await;
+        self.inner.checkpoints.recover(machine).await;
         if machine.is_migrating() {
-            self.inner.checkpoints.give_way(machine).await;
+            self.inner.checkpoints.yield_to_migration(machine).await;
         }
-        self.tell_news(machine).await;
+        self.notify_changes(machine).await;
         self.inner.machines.lock().insert(socket.clone(), machine.clone());
         if let Some(seen) = machine.last() {
-            self.tell(InventoryEvent::VmChanged(Box::new(seen)));
+            self.notify(InventoryEvent::VmChanged(Box::new(seen)));
         }
         self.tried(&socket);
         hint_at_bitmaps(machine).await;
@@ -40,19 +44,19 @@ impl Fleet {
                 // The agent shuts down, not the VM, so no change is reported.
                 () = stop.cancelled() => return,
                 event = events.recv() => match event {
-                    Some(event) => self.happened(machine, event).await,
+                    Some(event) => self.handle_event(machine, event).await,
                     None => break,
                 },
                 _ = tick.tick() => {
                     // A VM that arrives by migration can be distinguished from a clone only afterwards.
                     if is_arriving && is_here() {
                         is_arriving = false;
-                        if self.has_twin(machine) {
+                        if self.has_clone(machine) {
                             machine.qmp.close();
                         }
                     }
                     if machine.has_new_notes() {
-                        self.tell_news(machine).await;
+                        self.notify_changes(machine).await;
                     }
                     if machine.has_checkpoint() {
                         self.inner.checkpoints.watch_scratch(machine).await;
@@ -63,7 +67,7 @@ impl Fleet {
         self.inner.machines.lock().remove(&socket);
     }
 
-    async fn happened(&self, machine: &Arc<Machine>, event: QmpEvent) {
+    async fn handle_event(&self, machine: &Arc<Machine>, event: QmpEvent) {
         match event.name.as_str() {
             "MIGRATION" => {
                 let status = event.data["status"].as_str().unwrap_or_default();
@@ -71,9 +75,9 @@ impl Fleet {
                 let leaving = is_leaving(status) && !self.is_arriving(machine).await;
                 machine.set_migrating(leaving);
                 if leaving {
-                    self.inner.checkpoints.give_way(machine).await;
+                    self.inner.checkpoints.yield_to_migration(machine).await;
                 }
-                self.tell_news(machine).await;
+                self.notify_changes(machine).await;
             }
             // This may be one of the agent's own short stops, or the end of a migration. The events
             // that follow are decisive.
@@ -83,13 +87,13 @@ impl Fleet {
                 // Either a migration failed, or this is the end of one of the agent's own short
                 // stops while a migration continues.
                 if event.name == "RESUME" {
-                    machine.ask_for_migration().await;
+                    machine.query_migration().await;
                 }
-                self.tell_news(machine).await;
+                self.notify_changes(machine).await;
             }
             "BLOCK_JOB_COMPLETED" => {
                 machine.block_job_ended(event.data["type"].as_str().unwrap_or_default());
-                self.tell_news(machine).await;
+                self.notify_changes(machine).await;
             }
             "BLOCK_IMAGE_CORRUPTED" => {
                 tracing::error!(vm = machine.name, detail = %event.data, "QEMU found a disk image corrupt; check it with qemu-img check");
@@ -105,12 +109,12 @@ impl Fleet {
     }
 
     /// Reports the VM if it has changed.
-    pub(crate) async fn tell_news(&self, machine: &Machine) {
-        match machine.news().await {
+    pub(crate) async fn notify_changes(&self, machine: &Machine) {
+        match machine.changed_summary().await {
             Ok(Some(seen)) => {
                 let known = self.inner.machines.lock().contains_key(machine.qmp.socket());
                 if known {
-                    self.tell(InventoryEvent::VmChanged(Box::new(seen)));
+                    self.notify(InventoryEvent::VmChanged(Box::new(seen)));
                 }
             }
             Ok(None) => {}
@@ -125,7 +129,7 @@ impl Fleet {
 async fn hint_at_bitmaps(machine: &Machine) {
     let Ok(disks) = machine.disks().await else { return };
     let forgetful = disks.iter().find(|d| d.uncapturable.is_none() && !d.persistent);
-    if let (Some(disk), Ok(false)) = (forgetful, machine.bitmaps_travel().await) {
+    if let (Some(disk), Ok(false)) = (forgetful, machine.migrates_bitmaps().await) {
         tracing::warn!(
             vm = machine.name,
             disk = disk.slot,

@@ -13,9 +13,9 @@ use crate::inventory::machine::{Machine, top_images};
 impl Fleet {
     /// Determines which VM a new monitor belongs to. Of two that run with one UUID, the copy is held
     /// back.
-    pub(super) async fn identified(&self, mut machine: Machine) -> Arc<Machine> {
-        let (vm, twins) = (machine.vm, &self.inner.twins);
-        let images = machine.seen().await.map(|seen| top_images(&seen)).unwrap_or_default();
+    pub(super) async fn identify(&self, mut machine: Machine) -> Arc<Machine> {
+        let (vm, twins) = (machine.vm, &self.inner.clones);
+        let images = machine.summary().await.map(|seen| top_images(&seen)).unwrap_or_default();
         let previous = twins.backed_up(vm);
         let is_missing =
             |image: &PathBuf| image.is_absolute() && matches!(image.try_exists(), Ok(false));
@@ -28,7 +28,7 @@ impl Fleet {
         let is_twin = open.iter().any(|(other, _)| other.vm == vm);
         if !is_copy && is_twin && machine.is_here().await {
             for (other, theirs) in open.iter().filter(|(other, _)| other.vm == vm) {
-                let copy = clones::copy_of(&images, theirs, &twins.original(vm));
+                let copy = clones::which_is_clone(&images, theirs, &twins.original(vm));
                 if copy == CloneSide::None || !other.is_here().await {
                     continue;
                 }
@@ -45,7 +45,7 @@ impl Fleet {
             }
         }
         if is_copy {
-            machine.hold_back(clones::stand_in(vm.0, &images), clones::held_back());
+            machine.hold_back(clones::substitute_guid(vm.0, &images), clones::blocker());
         }
         let machine = Arc::new(machine);
         open.push((machine.clone(), images));
@@ -55,7 +55,7 @@ impl Fleet {
     /// Learns which images an original has. If it was held back as the copy, its monitor is opened
     /// again, and it is identified anew.
     pub(crate) fn set_original(&self, vm: VmGuid, images: Vec<PathBuf>) {
-        self.inner.twins.set_original(vm, images.clone());
+        self.inner.clones.set_original(vm, images.clone());
         for machine in self.inner.machines.lock().values().filter(|m| m.uuid == vm && m.vm != vm) {
             if machine.last().is_some_and(|seen| clones::has_one_of(&top_images(&seen), &images)) {
                 machine.qmp.close();
@@ -64,7 +64,7 @@ impl Fleet {
     }
 
     /// Whether another process of this host runs a VM with this one's UUID and other images.
-    pub(super) fn has_twin(&self, machine: &Arc<Machine>) -> bool {
+    pub(super) fn has_clone(&self, machine: &Arc<Machine>) -> bool {
         let images = machine.last().map(|seen| top_images(&seen)).unwrap_or_default();
         let all = self.inner.machines.lock();
         let others =
@@ -72,7 +72,7 @@ impl Fleet {
         others.filter_map(|other| other.last()).any(|other| {
             let stays =
                 other.realized && other.images.as_ref().is_some_and(|theirs| !theirs.leaving);
-            stays && clones::copy_of(&images, &top_images(&other), &[]) != CloneSide::None
+            stays && clones::which_is_clone(&images, &top_images(&other), &[]) != CloneSide::None
         })
     }
 }
