@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use outrider_proto::ids::VmGuid;
 use roxmltree::{Document, Node};
 
+use crate::STATE_DIR;
 use crate::error::LibvirtError;
 use crate::xml::{child, child_attribute, child_text, children};
 
@@ -79,8 +80,6 @@ impl Domain {
             return Err(LibvirtError::NotADomain);
         };
         let notes = ["title", "description"].into_iter().filter_map(|n| child_text(root, n));
-        let nvram = child(root, "os").and_then(|os| child(os, "nvram"));
-        let nvram = nvram.and_then(|n| child_attribute(n, "source", "file").or(n.text()));
         let mut tpms = children(devices, "tpm").filter_map(|tpm| child(tpm, "backend"));
         let tpm = tpms.find(|backend| backend.attribute("type") == Some("emulator"));
         let mut channels = children(devices, "channel").filter_map(|c| child(c, "target"));
@@ -104,7 +103,7 @@ impl Domain {
             run_id: root.attribute("id").and_then(|id| id.parse().ok()),
             notes: notes.collect::<Vec<_>>().join("\n"),
             disks: children(devices, "disk").filter_map(Disk::parse).collect(),
-            nvram: nvram.map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from),
+            nvram: child(root, "os").and_then(|os| nvram_file(os, name)),
             tpm_version: tpm.map(|tpm| tpm.attribute("version").unwrap_or("2.0").to_owned()),
             guest_agent_connected: agent.and_then(|a| a.attribute("state")) == Some("connected"),
             console_file: console_file.map(PathBuf::from),
@@ -188,6 +187,21 @@ impl Image {
     }
 }
 
+/// Whether a domain with this `<os>` has UEFI variables.
+pub(crate) fn has_nvram(os: Node<'_, '_>) -> bool {
+    let is_flash = child_attribute(os, "loader", "type") == Some("pflash");
+    child(os, "nvram").is_some()
+        || (is_flash || os.attribute("firmware") == Some("efi"))
+            && child_attribute(os, "loader", "stateless") != Some("yes")
+}
+
+/// Where libvirt selects the firmware at each start, the inactive XML does not name the file.
+fn nvram_file(os: Node<'_, '_>, name: &str) -> Option<PathBuf> {
+    let named = child(os, "nvram").and_then(|n| child_attribute(n, "source", "file").or(n.text()));
+    let named = named.map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from);
+    named.or_else(|| has_nvram(os).then(|| format!("{STATE_DIR}/qemu/nvram/{name}_VARS.fd").into()))
+}
+
 /// The id that libvirt gives the device of a disk. The XML of a domain that is off has only those
 /// that a user chose, so the others are derived as libvirt derives them.
 fn device_id(disk: Node<'_, '_>, target: &str) -> String {
@@ -217,6 +231,13 @@ pub(crate) mod tests {
     /// A running domain with one of everything that needs care.
     pub(crate) const SAMPLE: &str = include_str!("domain/sample.xml");
 
+    /// The sample as libvirt 9.0 stores it after `virt-install --boot uefi`.
+    pub(crate) fn with_automatic_firmware() -> String {
+        let lines =
+            SAMPLE.lines().filter(|line| !line.contains("<loader") && !line.contains("<nvram"));
+        lines.collect::<String>().replace("<os>", "<os firmware='efi'>")
+    }
+
     #[test]
     fn disks_have_the_ids_of_their_devices_and_their_chains() {
         let domain = Domain::parse(SAMPLE).expect("a domain");
@@ -243,6 +264,10 @@ pub(crate) mod tests {
         assert_eq!(domain.nvram, Some("/var/lib/libvirt/qemu/nvram/web_VARS.fd".into()));
         assert_eq!((domain.tpm_version.as_deref(), domain.run_id), (Some("2.0"), Some(7)));
         assert!(domain.guest_agent_connected);
+        assert_eq!(
+            Domain::parse(&with_automatic_firmware()).expect("a domain").nvram,
+            domain.nvram
+        );
         assert!(matches!(Domain::parse("<network/>"), Err(LibvirtError::NotADomain)));
     }
 }

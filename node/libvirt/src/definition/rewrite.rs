@@ -7,7 +7,7 @@ use outrider_proto::ids::VmGuid;
 use roxmltree::{Document, Node};
 
 use super::{DomainPlan, PAUSE_ON_ERROR, TargetHost, chosen_network, image_format};
-use crate::domain::Disk;
+use crate::domain::{Disk, has_nvram};
 use crate::error::LibvirtError;
 use crate::xml::{XmlEdits, child, child_attribute, child_text, children, escape};
 
@@ -77,11 +77,15 @@ impl Rewriter<'_> {
                 _ => {}
             }
         }
-        if let Some(node) = child(root, "os").and_then(|os| child(os, "nvram")) {
-            let kept = node.attributes().filter(|a| a.name() != "type");
-            let kept: String =
-                kept.map(|a| format!(" {}='{}'", a.name(), escape(a.value()))).collect();
-            self.edits.replace(node, format!("<nvram{kept}>{}</nvram>", escape(nvram.display())));
+        let Some(os) = child(root, "os").filter(|os| has_nvram(*os)) else { return };
+        let kept = children(os, "nvram").flat_map(|old| old.attributes());
+        let kept = kept.filter(|a| a.name() != "type");
+        let kept: String = kept.map(|a| format!(" {}='{}'", a.name(), escape(a.value()))).collect();
+        children(os, "nvram").for_each(|old| self.edits.remove(old));
+        for kind in children(os, "type") {
+            let text = &root.document().input_text()[kind.range()];
+            self.edits
+                .replace(kind, format!("{text}<nvram{kept}>{}</nvram>", escape(nvram.display())));
         }
     }
 
@@ -252,7 +256,7 @@ mod tests {
     use super::*;
     use crate::definition::tests::host;
     use crate::domain::Domain;
-    use crate::domain::tests::SAMPLE;
+    use crate::domain::tests::{SAMPLE, with_automatic_firmware};
 
     fn restore() -> NewVm {
         let disk = |slot: &str, file: &str| (slot.to_owned(), Path::new("/new").join(file));
@@ -337,6 +341,18 @@ mod tests {
         assert!(plan.xml.contains("<link state='down'/>") && !plan.xml.contains("install.iso"));
         let notes = plan.notes.join("; ");
         assert!(notes.contains("\"dmz\"") && notes.contains("install.iso"), "{notes}");
+    }
+
+    #[test]
+    fn the_uefi_variables_get_a_file_of_their_own_whether_or_not_the_xml_names_one() {
+        let (new, nvram, host) = (&restore(), Path::new("/new/nvram.fd"), &host());
+        let request =
+            RewriteRequest { new, vm: VmGuid::random(), nvram, host, file_exists: &|_| true };
+        for xml in [SAMPLE, &with_automatic_firmware()] {
+            let xml = rewrite(xml, &request).expect("rewritten").xml;
+            assert_eq!(Domain::parse(&xml).expect("a domain").nvram.as_deref(), Some(nvram));
+            assert_eq!(xml.matches("<nvram").count(), 1, "{xml}");
+        }
     }
 
     #[test]
