@@ -2,15 +2,14 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::SystemTime;
-
-use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
 
 use crate::domain::Image;
 
 /// The byte that QEMU locks while it may write to an image.
-const WRITER_LOCK_OFFSET: u64 = 101;
+const WRITER_LOCK_OFFSET: libc::off_t = 101;
 /// The qcow2 specification's bound on the name of a backing file.
 const MAX_BACKING_NAME_BYTES: u64 = 1023;
 
@@ -73,14 +72,7 @@ impl FileStamp {
     /// Opens the file, so that a network file system asks its server. Takes no lock.
     pub(crate) fn read(path: &str) -> io::Result<Self> {
         let file = File::open(path)?;
-        let lock = Flock {
-            start: WRITER_LOCK_OFFSET,
-            length: 1,
-            pid: None,
-            typ: FlockType::WriteLock,
-            offset_type: FlockOffsetType::Set,
-        };
-        let has_writer = matches!(fcntl_getlk(&file, &lock), Ok(Some(_)));
+        let has_writer = has_writer(&file);
         let metadata = file.metadata()?;
         Ok(Self {
             inode: metadata.ino(),
@@ -89,4 +81,15 @@ impl FileStamp {
             has_writer,
         })
     }
+}
+
+/// Whether QEMU holds its lock for writing. False where the file system has no locks.
+#[expect(unsafe_code, reason = "rustix panics on QEMU's locks, which belong to no process")]
+fn has_writer(file: &File) -> bool {
+    // SAFETY: `flock` consists of integers, for which zero is valid.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    (lock.l_type, lock.l_start, lock.l_len) = (libc::F_WRLCK as _, WRITER_LOCK_OFFSET, 1);
+    // SAFETY: the descriptor is open, and `F_GETLK` writes only to `lock`.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLK, &raw mut lock) };
+    result == 0 && lock.l_type != libc::F_UNLCK as libc::c_short
 }

@@ -128,7 +128,11 @@ impl Host {
                 offset: path.metadata().map_or(0, |file| file.len()),
                 path,
             }),
-            None => Client::open_console(vm).await.ok().map(ConsoleSource::Stream),
+            None => Client::open_console(vm)
+                .await
+                .inspect_err(|error| tracing::warn!(%vm, %error, "cannot open the console"))
+                .ok()
+                .map(ConsoleSource::Stream),
         };
         if matches!(self.client.state(vm).await?, DomainState::Paused | DomainState::IoError) {
             self.client.resume(vm).await?;
@@ -182,7 +186,7 @@ impl Host {
 
 fn missing_signs(check: &BootCheck, has_console: bool) -> Vec<String> {
     let mut missing = vec![match (&check.text, has_console) {
-        (_, false) => "it has no serial console that is a pty or a file".to_owned(),
+        (_, false) => "its first serial console cannot be read: it has none that is a pty or a file, or see the agent's log".to_owned(),
         (Some(text), true) => format!("the text {text:?} is not on its serial console"),
         (None, true) => "no login prompt is on its serial console".to_owned(),
     }];

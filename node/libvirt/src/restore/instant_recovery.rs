@@ -16,6 +16,7 @@ use outrider_qemu::image::overlay::hydrate_offline;
 use serde_json::json;
 
 use crate::client::{DomainState, OPERATION_INVALID};
+use crate::domain::Image;
 use crate::error::LibvirtError;
 use crate::image::ImageHeader;
 use crate::{Host, Libvirt, STATE_DIR, blocking};
@@ -70,6 +71,8 @@ impl InstantRecovery for Libvirt {
                     }
                     is_complete => is_complete?,
                 },
+                // The restore would remove the images. Complete ones may be in use on another host.
+                Err(error) if error.is_absent() && are_complete(images).await => true,
                 Err(error) if error.is_absent() => return Err(HypervisorError::NoSuchVm { vm }),
                 Err(error) => return Err(error.into()),
             };
@@ -79,6 +82,20 @@ impl InstantRecovery for Libvirt {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// False if an image still reads from the recovery point, or cannot be read.
+async fn are_complete(images: &[PathBuf]) -> bool {
+    let image = |path: &PathBuf| Image {
+        path: path.display().to_string(),
+        format: "qcow2".into(),
+        ..Image::default()
+    };
+    let images: Vec<Image> = images.iter().map(image).collect();
+    blocking(move || {
+        images.iter().map(ImageHeader::read).all(|header| header.size > 0 && !header.is_hydrating)
+    })
+    .await
 }
 
 impl Host {
