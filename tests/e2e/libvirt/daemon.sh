@@ -5,7 +5,7 @@ set -eu
 # Everything in this network namespace is ended below.
 [ "$(readlink /proc/self/ns/net)" != "$(readlink "/proc/$PPID/ns/net")" ]
 cd "$1"
-mkdir -p run lib/images lib/dnsmasq etc log/libvirt/qemu log/swtpm/libvirt/qemu cache ca
+mkdir -p run/lock lib/images lib/dnsmasq etc log/libvirt/qemu log/swtpm/libvirt/qemu cache ca
 mkdir -p /var/lib/libvirt /etc/libvirt /var/lib/swtpm-localca
 for pair in run:/run lib:/var/lib/libvirt etc:/etc/libvirt log:/var/log cache:/var/cache ca:/var/lib/swtpm-localca; do
     mount --bind "${pair%%:*}" "${pair#*:}"

@@ -54,5 +54,5 @@ async fn points_of_both_generations_boot() {
     back_up(&fabric, "new", 2, 0).await;
     fabric.outrider("restore --wait --vm new --to-host kvm1 --name new-kvm --instant --boot-check 4m --boot-text guest:_ready");
     let xml = host.virsh("dumpxml new-kvm --inactive");
-    assert!(xml.contains("bus='sata'") && xml.contains("<nvram"), "{xml}");
+    assert!(xml.contains("bus='sata'") && xml.contains("firmware='efi'"), "{xml}");
 }

@@ -113,7 +113,8 @@ async fn uefi_variables_and_tpm_state_are_those_of_the_point() {
     assert_eq!(point.consistency(), Consistency::Off, "{point:?}");
     let state_of = |vm: &str| {
         let nvram = host.virsh(&format!("dumpxml {vm} --xpath //nvram"));
-        let nvram = nvram.split(['>', '<']).nth(2).expect("a path").to_owned();
+        let nvram = nvram.split(['>', '<']).nth(2).map(str::to_owned);
+        let nvram = nvram.unwrap_or_else(|| format!("/var/lib/libvirt/qemu/nvram/{vm}_VARS.fd"));
         let tpm = format!(
             "/var/lib/libvirt/swtpm/{}/tpm2/tpm2-00.permall",
             host.virsh(&format!("domuuid {vm}"))

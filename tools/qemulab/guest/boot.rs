@@ -40,8 +40,12 @@ pub(crate) fn boot() -> io::Result<Machine> {
         kernel::load_module(&Path::new("/modules").join(name))
             .map_err(|e| io::Error::other(format!("module {name}: {e}")))?;
     }
-    let port = File::options().read(true).write(true).open("/dev/ttyS1")?;
-    kernel::make_raw(&port)?;
+    let open = |path| {
+        let port = File::options().read(true).write(true).open(path)?;
+        kernel::make_raw(&port).map(|()| port)
+    };
+    // A VM that was converted from another hypervisor has only its console.
+    let port = open("/dev/ttyS1").or_else(|_| open("/dev/ttyS0"))?;
 
     let names = appear(parameter("outrider.disks").unwrap_or(0) as usize)?;
     let mut states = Vec::new();
