@@ -1,5 +1,6 @@
 //! What a route is. One declaration gives its handler, who may call it, and its OpenAPI operation.
 
+mod body;
 pub(crate) mod call;
 pub(crate) mod dispatch;
 pub(crate) mod download;

@@ -14,7 +14,7 @@ use outrider_tests::operator::run;
 use pins::Pins;
 use script::Script;
 
-const SCRIPTS: [&str; 5] = ["operator", "http", "machines", "tools", "bench"];
+const SCRIPTS: [&str; 6] = ["operator", "http", "administration", "machines", "tools", "bench"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_of_operator_commands_and_metrics_keep_their_keys() {
@@ -24,6 +24,13 @@ async fn answers_of_operator_commands_and_metrics_keep_their_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_of_the_http_api_keep_their_keys() {
     Script::load("http").check(Plan::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_of_http_calls_for_administrators_keep_their_keys() {
+    Script::load("administration")
+        .check(Plan { coordinators: 3, storage: 2, ..Plan::default() })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -145,8 +145,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
     message(&calls, "This is a test").await;
     picture(&browser, "alarms");
     is_open_to_all(&browser, "alarms");
-    let restores =
-        calls.lock().iter().filter(|m| m.contains("restore of")).count();
+    let restores = calls.lock().iter().filter(|m| m.contains("restore of")).count();
     assert_eq!(restores, 1);
     assert_ne!(browser.script("return document.title").expect("a title"), "run");
     assert_eq!(browser.complaints(), Vec::<String>::new());
@@ -177,7 +176,7 @@ async fn a_viewer_on_a_phone_sees_everything_and_is_offered_no_changes() {
     ] {
         browser.script(&format!("location.hash = '#/{page}'")).expect("it goes there");
         let text = browser.shows(shown).await;
-        for offered in ["Back up now", "Cancel", "Run now", "People"] {
+        for offered in ["Back up now", "Cancel", "Run now", "Users"] {
             assert!(!text.contains(offered), "{page} offers {offered:?}: {text}");
         }
         let wide = "return document.documentElement.scrollWidth > innerWidth";
@@ -248,7 +247,7 @@ async fn a_group_is_made_in_the_browser_and_reported_and_deleted_with_a_question
     is_open_to_all(&browser, "report");
 
     // Somebody who may only look.
-    browser.press("People").await;
+    browser.press("Users").await;
     browser.fill("user", "bob").await;
     browser.fill("password", "correct horse").await;
     browser.reach("Add a user").await;

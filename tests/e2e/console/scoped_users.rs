@@ -1,4 +1,4 @@
-//! People who are confined to groups, against every call of the HTTP API that reads.
+//! Users who are scoped to groups, against every call of the HTTP API that reads.
 
 use std::io::{BufRead, BufReader};
 
@@ -71,7 +71,9 @@ async fn a_user_scoped_to_groups_finds_no_trace_of_other_vms() {
             assert!(!seen.contains(trace), "{path} reveals {trace}: {seen}");
         }
         revealing += usize::from(all.contains("payroll"));
-        let own = all.contains("webshop") && !path.contains("audit");
+        // Calls that look at all VMs refuse scoped users.
+        let refused = seen.starts_with("HTTP/1.1 403") && seen.contains("scoped to some groups");
+        let own = !refused && all.contains("webshop") && !path.contains("audit");
         assert_eq!(seen.contains("webshop"), own, "{path}: {seen}");
     }
     assert!(revealing >= 12, "only {revealing} calls had something to hide");

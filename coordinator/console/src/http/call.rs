@@ -68,7 +68,7 @@ impl Call {
     /// Parses the query of a `GET`, or the body of any other call.
     pub(super) fn input<T: DeserializeOwned>(&self) -> ApiResult<T> {
         if self.method != Method::GET {
-            return parse_body(&self.body);
+            return super::body::parse(&self.body);
         }
         Query::try_from_uri(&self.uri).map(|Query(query)| query).map_err(|error| {
             ApiError::bad_request(format!("the query of {} is invalid: {error}", self.uri.path()))
@@ -79,10 +79,4 @@ impl Call {
 /// The number of rows for the parameter `limit`.
 pub(crate) fn page_size(limit: usize) -> usize {
     if limit == 0 { DEFAULT_PAGE_SIZE } else { limit.min(MAX_PAGE_SIZE) }
-}
-
-pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
-    serde_json::from_slice(body).map_err(|error| {
-        ApiError::bad_request(format!("the body is not the JSON that this call takes: {error}"))
-    })
 }

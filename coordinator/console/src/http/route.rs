@@ -7,7 +7,7 @@ use outrider_settings::role::UserRole;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
-use super::call::{Call, parse_body};
+use super::call::Call;
 use super::output::{MediaTypes, Output, SchemaSet};
 use crate::error::ApiResult;
 
@@ -185,7 +185,7 @@ where
         Signature {
             input: Some(schemas.add::<I>()),
             output: O::describe(schemas),
-            check_body: |body| parse_body::<I>(body).map(drop),
+            check_body: |body| super::body::parse::<I>(body).map(drop),
         }
     }
 }

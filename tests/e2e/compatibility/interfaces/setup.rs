@@ -41,6 +41,7 @@ impl Setup {
         let client = anonymous.with("content-type: application/json");
         let variables = [
             ("dir", fabric.dir().display().to_string()),
+            ("in-an-hour", (jiff::Timestamp::now().as_millisecond() + 3_600_000).to_string()),
             ("unused", free_address().to_string()),
             ("last-coordinator", fabric.addresses.last().expect("one").clone()),
         ];

@@ -1,0 +1,92 @@
+//! Parses the JSON bodies of requests.
+
+use serde::de::value::{MapDeserializer, SeqDeserializer};
+use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
+use serde_json::{Error, Value};
+
+use crate::error::{ApiError, ApiResult};
+
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
+    let parsed = serde_json::from_slice(body).and_then(|json| T::deserialize(StrictJson(json)));
+    parsed.map_err(|error| {
+        ApiError::bad_request(format!("the body is not the JSON that this call takes: {error}"))
+    })
+}
+
+/// Refuses a list in the place of an object. serde would take its items as the fields in their
+/// order, and so read `[7]` as a retention policy that keeps seven points.
+struct StrictJson(Value);
+
+impl<'de> Deserializer<'de> for StrictJson {
+    type Error = Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.0 {
+            Value::Array(items) => {
+                SeqDeserializer::new(items.into_iter().map(Self)).deserialize_any(visitor)
+            }
+            Value::Object(fields) => {
+                let fields = fields.into_iter().map(|(key, value)| (key, Self(value)));
+                MapDeserializer::new(fields).deserialize_any(visitor)
+            }
+            other => other.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        _: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        if self.0.is_object() {
+            self.deserialize_any(visitor)
+        } else {
+            self.0.deserialize_map(visitor)
+        }
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.0.deserialize_enum(name, variants, visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct
+        newtype_struct seq tuple tuple_struct map identifier ignored_any
+    }
+}
+
+impl IntoDeserializer<'_, Error> for StrictJson {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use outrider_settings::group::GroupSettings;
+
+    use super::*;
+
+    #[test]
+    fn a_list_is_not_taken_for_an_object() {
+        let parsed = |body: &str| parse::<GroupSettings>(body.as_bytes());
+        let settings =
+            parsed(r#"{"keep": {"last": 7}, "add_vms": ["web"], "policy": {"minimum": "crash"}}"#);
+        assert_eq!(settings.expect("valid").keep.and_then(|keep| keep.last), Some(7));
+        for body in ["[]", r#"{"keep": [7]}"#, r#"{"policy": {"prove": []}}"#] {
+            assert!(parsed(body).is_err(), "{body}");
+        }
+    }
+}
