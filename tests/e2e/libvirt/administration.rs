@@ -93,6 +93,7 @@ impl TrackedVm<'_> {
             }
             Clone => {
                 self.turn_off();
+                let clone = format!("clone{tag}");
                 daemon.run(&[
                     "virt-clone",
                     "--connect",
@@ -100,11 +101,11 @@ impl TrackedVm<'_> {
                     "-o",
                     name,
                     "-n",
-                    "clone",
+                    clone.as_str(),
                     "--auto-clone",
                 ]);
-                self.fabric.known("clone", self.host, "off").await;
-                self.virsh("undefine clone --remove-all-storage");
+                self.fabric.known(&clone, self.host, "off").await;
+                self.virsh(&format!("undefine {clone} --remove-all-storage"));
             }
             Redefine => {
                 let file = format!("{IMAGES}/{name}.xml");

@@ -31,15 +31,16 @@ impl<'a> TrackedVm<'a> {
         let mut random = StdRng::seed_from_u64(seed);
         let mut content = vec![0; 48 << 20];
         random.fill_bytes(&mut content[..data_mib << 20]);
-        let base = format!("{IMAGES}/{name}-base.raw");
-        let mut file = std::fs::File::create(fabric.image(&base)).expect("created");
+        let [raw, base] = ["raw", "qcow2"].map(|format| format!("{IMAGES}/{name}-base.{format}"));
+        let mut file = std::fs::File::create(fabric.image(&raw)).expect("created");
         file.write_all(&content[..data_mib << 20]).expect("written");
         file.set_len(content.len() as u64).expect("extended");
+        fabric.hosts[0].run(&["qemu-img", "convert", "-O", "qcow2", &raw, &base]);
         let size_gib = content.len() as f64 / f64::from(1 << 30);
         fabric.hosts[0].install(
             name,
             64,
-            &format!("--disk size={size_gib},backing_store={base},backing_format=raw"),
+            &format!("--disk size={size_gib},backing_store={base},backing_format=qcow2"),
         );
         fabric.known(name, 0, "running").await;
         Self { fabric, name, host: 0, content, random }
