@@ -23,6 +23,7 @@ mod instant;
 pub(crate) mod job;
 pub(crate) mod node;
 mod point;
+mod qualify;
 mod recover;
 mod restore;
 mod service;

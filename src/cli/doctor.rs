@@ -55,7 +55,7 @@ pub(super) async fn run(role: ProcessRole, options: Doctor, json: bool) -> Comma
 }
 
 /// The configuration file of the service that is installed on this machine.
-fn installed(role: ProcessRole) -> Result<PathBuf, CommandError> {
+pub(super) fn installed(role: ProcessRole) -> Result<PathBuf, CommandError> {
     let packaged = role.packaged();
     let mut places = vec![packaged.clone()];
     if role == ProcessRole::Node {

@@ -13,6 +13,7 @@ use outrider_terminal::{CommandResult, duration, output};
 use serde::Serialize;
 
 use super::doctor::{self, Doctor};
+use super::qualify::{self, QualifyArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -32,6 +33,8 @@ pub(crate) enum NodeCommand {
     },
     /// Check this host against the requirements of backups; changes nothing. Exits with 1 when something would stop backups
     Doctor(Doctor),
+/// Test what the agent assumes of Hyper-V, with small VMs that it creates and removes. Exits with 1 when backups or restores cannot be relied on
+Qualify(QualifyArgs),
     /// The entry point for the Windows service manager
     #[cfg(windows)]
     #[command(hide = true)]
@@ -109,7 +112,8 @@ pub(crate) async fn run(command: NodeCommand, json: bool) -> CommandResult {
         NodeCommand::Start => Ok(print_service(outrider_install::start().await?, json)),
         NodeCommand::Stop => Ok(print_service(outrider_install::stop().await?, json)),
         NodeCommand::Status { root } => status(root, json),
-        NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
+        NodeCommand::Qualify(args) => qualify::run(args, json).await,
+NodeCommand::Doctor(options) => doctor::run(ProcessRole::Node, options, json).await,
         #[cfg(windows)]
         NodeCommand::Service { config } => {
             use crate::roles::service::{Launch, dispatch};

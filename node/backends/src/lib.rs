@@ -2,6 +2,7 @@
 
 mod connect;
 mod doctor;
+pub mod qualify;
 #[cfg(not(unix))]
 mod without_qemu;
 

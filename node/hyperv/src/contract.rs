@@ -1,7 +1,10 @@
 //! The parts of WMI that this backend uses: classes and the properties that it reads, methods and
-//! how it calls them. `node doctor` compares a host with this contract, `docs/hyperv.md` is
+//! how it calls them. `node doctor` compares a host with this contract, `docs/hyperv-contract.md` is
 //! generated from it, and a test keeps it consistent with the code.
 
+mod assumptions;
+
+pub use assumptions::{ASSUMPTIONS, Assumption, MANUAL_ASSUMPTIONS};
 use outrider_wmi::{NS_CIM, NS_CLUSTER, NS_VIRTUALIZATION};
 
 /// The type of a property's value.
@@ -173,61 +176,6 @@ pub const METHODS: &[Method] = &[
 mod tests {
     use super::*;
 
-    /// Words in this backend's sources that look like names of WMI classes, with their files.
-    fn names_in_sources() -> Vec<(String, String)> {
-        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-        let mut names = Vec::new();
-        for entry in std::fs::read_dir(dir).expect("the sources are there") {
-            let path = entry.expect("an entry").path();
-            if path.extension().is_none_or(|e| e != "rs") || path.ends_with("contract.rs") {
-                continue;
-            }
-            let text = std::fs::read_to_string(&path).expect("readable");
-            // Tests may use names that the code does not.
-            let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-            let file = path.file_name().expect("a name").to_string_lossy().into_owned();
-            let words = code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let names_of_wmi = words.filter(|w| {
-                ["Msvm_", "MSCluster_", "Win32_"]
-                    .iter()
-                    .any(|p| w.starts_with(p) && w.len() > p.len())
-            });
-            names.extend(names_of_wmi.map(|w| (file.clone(), w.to_owned())));
-        }
-        names
-    }
-
-    /// Classes that are only associations, are only written, or are read from another class's
-    /// answer.
-    const NOT_QUERIED: [&str; 12] = [
-        "Msvm_LastAppliedSnapshot",
-        "Msvm_RegisteredGuestService",
-        "Msvm_CopyFileToGuestSettingData",
-        "Msvm_VirtualSystemSettingDataComponent",
-        "Msvm_SettingsDefineState",
-        "Msvm_AffectedJobElement",
-        "Msvm_VirtualSystemSnapshotSettingData",
-        "Msvm_SecuritySettingData",
-        "Msvm_SyntheticFcPortSettingData",
-        "Msvm_ConcreteJob",
-        "MSCluster_ResourceGroupToResource",
-        "Msvm_KvpExchangeDataItem",
-    ];
-
-    /// The classes that only restores use are exempt; see `docs/hyperv.md`.
-    #[test]
-    fn every_class_that_the_code_names_is_in_the_contract() {
-        let restores = ["import.rs", "machine.rs", "planned.rs", "security.rs", "network.rs"];
-        let missing: Vec<(String, String)> = names_in_sources()
-            .into_iter()
-            .filter(|(file, _)| !restores.contains(&file.as_str()))
-            .filter(|(_, name)| {
-                !NOT_QUERIED.contains(&name.as_str()) && CLASSES.iter().all(|c| c.name != name)
-            })
-            .collect();
-        assert!(missing.is_empty(), "not in the contract: {missing:?}");
-    }
-
     #[test]
     fn every_class_and_method_of_the_contract_is_named_by_the_code() {
         let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -267,7 +215,13 @@ mod tests {
     }
 
     fn tables() -> String {
-        let mut out = String::new();
+        let mut out = String::from(
+            "\n### Open questions that `node qualify` answers\n\n| name | assumption | where it does not hold |\n| --- | --- | --- |\n",
+        );
+        let row = |a: &Assumption| format!("| `{}` | {} | {} |\n", a.id, a.claim, a.otherwise);
+        out.extend(ASSUMPTIONS.iter().map(row));
+        out += "\n### Open questions that need a guest system\n\n| name | assumption | by hand |\n| --- | --- | --- |\n";
+        out.extend(MANUAL_ASSUMPTIONS.iter().map(row));
         for (namespace, title) in
             [(NS_VIRTUALIZATION, "Hyper-V"), (NS_CLUSTER, "failover cluster"), (NS_CIM, "Windows")]
         {
@@ -312,14 +266,16 @@ mod tests {
         out
     }
 
-    /// `docs/hyperv.md` contains the tables between two marks: run this test with
+    /// `docs/hyperv-contract.md` contains the tables between two marks: run this test with
     /// `OUTRIDER_DOCS=write` after a change.
     #[test]
     fn the_document_holds_the_contract() {
         const BEGIN: &str = "<!-- contract -->\n";
         const END: &str = "<!-- end of contract -->";
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/hyperv.md");
-        let text = std::fs::read_to_string(&path).expect("docs/hyperv.md is in the repository");
+        let path =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/hyperv-contract.md");
+        let text =
+            std::fs::read_to_string(&path).expect("docs/hyperv-contract.md is in the repository");
         let (before, rest) = text.split_once(BEGIN).expect("the mark of the contract");
         let (found, after) = rest.split_once(END).expect("the mark of its end");
         if std::env::var("OUTRIDER_DOCS").as_deref() == Ok("write") {
@@ -330,7 +286,7 @@ mod tests {
         assert_eq!(
             found.trim(),
             tables().trim(),
-            "docs/hyperv.md is out of date: OUTRIDER_DOCS=write"
+            "docs/hyperv-contract.md is out of date: OUTRIDER_DOCS=write"
         );
     }
 

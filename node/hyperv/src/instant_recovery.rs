@@ -225,6 +225,14 @@ impl HyperV {
         Ok(())
     }
 
+    /// The disks that are served for this job.
+    pub(crate) async fn served_disks(
+        &self,
+        lease: &Lease,
+    ) -> Result<Vec<Arc<HydratingDisk>>, HypervisorError> {
+        Ok(self.active_export(lease).await?.disks)
+    }
+
     fn initiator<'a>(&'a self, lease: &'a Lease) -> Initiator<'a> {
         Initiator { provider: &self.provider, lease }
     }

@@ -10,15 +10,18 @@
 //! | `instant_recovery` | VMs that run from their recovery point |
 //! | `vm` | power state, drives and guest of one VM |
 //! | [`contract`] | what the agent needs of WMI, and what it assumes |
+//! | `diagnosis`, [`qualify`] | compare a host with the contract: by reading, and with test VMs |
 
 mod backup;
 mod cluster;
 pub mod codes;
 pub mod contract;
+mod diagnosis;
 mod error;
 mod instant_recovery;
 mod inventory;
 mod provider;
+pub mod qualify;
 mod restore;
 mod vm;
 mod wql;
@@ -28,8 +31,8 @@ use std::sync::Arc;
 
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{
-    BootTest, CheckpointTrees, FailoverCluster, GuestFileCopy,
-    Hypervisor, InstantRecovery, PlannedVms, SavedState,
+    BootTest, CheckpointTrees, FailoverCluster, GuestFileCopy, Hypervisor, InstantRecovery,
+    PlannedVms, SavedState,
 };
 use outrider_wmi::Wmi;
 use outrider_wmi::files::HostFiles;

@@ -45,14 +45,14 @@ fn is_refusal(error: &DiskError) -> bool {
     matches!(source.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ResourceBusy)
 }
 
-struct AttachedDisk {
+pub(crate) struct AttachedDisk {
     path: PathBuf,
     attached: Attached,
     info: DiskInfo,
 }
 
 impl AttachedDisk {
-    fn new(path: &Path, attached: Attached) -> Self {
+    pub(crate) fn new(path: &Path, attached: Attached) -> Self {
         let facts = &attached.facts;
         let info = DiskInfo {
             size: facts.size,

@@ -85,7 +85,8 @@ impl Provider {
         let is_added = |o: &Object| {
             o.str("ResourceSubType") == Some(kind)
                 && before.iter().all(|old| old.path != o.path)
-                && properties.iter().all(|(name, value)| is_same(o.get(name), value))
+                // A host may assign identifiers of its own.
+&& properties.iter().all(|(name, value)| *name == "VirtualSystemIdentifiers" || is_same(o.get(name), value))
         };
         let added = || async { Ok(self.components(&doing, to).await?.into_iter().find(is_added)) };
         self.change(lease, call).await?.read_back("the VM does not have it", added).await

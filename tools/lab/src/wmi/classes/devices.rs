@@ -154,8 +154,7 @@ pub(super) fn definitions(host: &Host) -> Vec<Object> {
             .with("Version", v.as_str())
     };
     let isolation =
-        settings(VSSD, "Microsoft:Definition\\VirtualSystem\\GuestStateIsolationType\\1")
-            .with("GuestStateIsolationType", 1_u32);
+        settings(VSSD, "Microsoft:Definition\\VirtualSystem\\GuestStateIsolationType\\1");
     host.resources.versions.iter().map(version).chain([isolation]).collect()
 }
 

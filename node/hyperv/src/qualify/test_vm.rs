@@ -1,0 +1,157 @@
+//! Defines the test VMs, and makes their guest write.
+
+use std::path::Path;
+use std::time::Duration;
+
+use outrider_hypervisor::{BackupSource, HostInventory, InventoryEvent};
+use outrider_proto::ids::VmGuid;
+use outrider_wmi::{Object, Value};
+
+use super::{Answer, Failure, Qualification, VM_NAME, guest};
+use crate::inventory::disks::SCSI;
+use crate::provider::Call;
+use crate::vm::drives::{DriveLocation, DriveMedium};
+use crate::wql::{RESOURCE, SETTINGS};
+
+const IDE: &str = "Microsoft:Hyper-V:Emulated IDE Controller";
+const MEMORY_MIB: u64 = 64;
+/// How often, and at which interval, a checkpoint is searched for the guest's write.
+const BOOT_CHECKS: u32 = 20;
+const BOOT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Qualification {
+    /// Defines a VM without devices, which does not start with its host.
+    pub(super) async fn define(&self, generation: u8, folder: &Path) -> Answer<VmGuid> {
+        let provider = &self.hyperv.provider;
+        let root = folder.display().to_string();
+        let settings = Object::new(SETTINGS, "")
+            .with("ElementName", format!("{VM_NAME} {generation}"))
+            .with("VirtualSystemSubType", format!("Microsoft:Hyper-V:SubType:{generation}"))
+            .with("ConfigurationDataRoot", root.as_str())
+            .with("SnapshotDataRoot", root.as_str())
+            .with("SwapFileDataRoot", root.as_str())
+            .with("AutomaticStartupAction", 2_u16);
+        let memory =
+            provider.default_device("Msvm_MemorySettingData", "Microsoft:Hyper-V:Memory").await?;
+        let memory = memory
+            .with("VirtualQuantity", MEMORY_MIB)
+            .with("Reservation", MEMORY_MIB)
+            .with("DynamicMemoryEnabled", false);
+        let call = Call::management("define a test VM", "DefineSystem")
+            .arg("SystemSettings", settings)
+            .arg("ResourceSettings", vec![memory]);
+        let defined = provider.change(&self.lease, call).await?;
+        Ok(defined.read_back("it does not exist", || self.hyperv.realized_vm_in(folder)).await?)
+    }
+
+    pub(super) async fn settings(&self, vm: VmGuid) -> Answer<Object> {
+        self.hyperv
+            .active_settings(vm)
+            .await?
+            .ok_or_else(|| Failure::error("the test VM has no settings"))
+    }
+
+    /// A running VM of generation 1, which boots from IDE and has a second disk on SCSI.
+    pub(super) async fn start_test_vm(&self) -> Answer<VmGuid> {
+        self.clean_up().await?;
+        let folder = self.folder.join("1");
+        let disks = folder.clone();
+        self.local(move || guest::create_disks(&disks)).await?;
+        let vm = self.define(1, &folder).await?;
+        let (provider, settings) = (&self.hyperv.provider, self.settings(vm).await?);
+        let scsi = provider.add_device(&self.lease, &settings.path, (RESOURCE, SCSI), &[]).await?;
+        let devices = self.hyperv.components(&settings).await?;
+        let is_first_ide =
+            |o: &&Object| o.str("ResourceSubType") == Some(IDE) && o.str("Address") == Some("0");
+        let ide = devices
+            .iter()
+            .find(is_first_ide)
+            .ok_or_else(|| Failure::error("the test VM has no IDE controller"))?;
+        for (location, (controller, disk)) in
+            [ide, &scsi].into_iter().zip(guest::disk_paths(&folder)).enumerate()
+        {
+            let place = DriveLocation {
+                controller: controller.str("InstanceID").unwrap_or_default().into(),
+                location: location.to_string(),
+            };
+            self.hyperv.put_into(&self.lease, vm, &place, Some(DriveMedium::File(&disk))).await?;
+        }
+        self.hyperv.start(&self.lease, vm).await?;
+        Ok(vm)
+    }
+
+    pub(super) async fn set(
+        &self,
+        vm: VmGuid,
+        property: &str,
+        value: impl Into<Value>,
+    ) -> Answer<()> {
+        let settings = self.settings(vm).await?.with(property, value);
+        Ok(self
+            .hyperv
+            .provider
+            .modify_system(&self.lease, "change the test VM", &settings, &[property])
+            .await?)
+    }
+
+    /// Boots the guest again, and waits until its disk has more boots than `boots`.
+    pub(super) async fn guest_write(&self, vm: VmGuid, boots: u16) -> Answer<()> {
+        // A cluster restarts a VM that is turned off behind its back.
+        self.hyperv.take_offline(&self.lease, vm).await?;
+        self.hyperv.turn_off(&self.lease, vm).await?;
+        self.hyperv.start(&self.lease, vm).await?;
+        let snapshot = self.snapshot_after(vm, boots).await?;
+        self.discard(vm, &snapshot.checkpoint).await
+    }
+
+    /// A checkpoint of a booting VM that has more boots than `boots`.
+    pub(super) async fn snapshot_after(
+        &self,
+        vm: VmGuid,
+        boots: u16,
+    ) -> Answer<super::backup::Snapshot> {
+        for _ in 0..BOOT_CHECKS {
+            let snapshot = self.snapshot(vm).await?;
+            if snapshot.content.boots() > boots {
+                return Ok(snapshot);
+            }
+            self.hyperv.destroy_checkpoint(&self.lease, vm, &snapshot.checkpoint).await?;
+            self.hyperv.until_merged(&self.lease, vm).await?;
+            self.pause(BOOT_CHECK_INTERVAL).await?;
+        }
+        Err(Failure::error(
+            "no checkpoint holds the guest's write; look at the screen of the test VM to see whether it boots",
+        ))
+    }
+
+    async fn pause(&self, time: Duration) -> Answer<()> {
+        let time = time.min(self.patience() / BOOT_CHECKS);
+        self.observed(async {
+            tokio::time::sleep(time).await;
+            Ok(())
+        })
+        .await
+    }
+
+    /// How long to wait for something that takes seconds.
+    pub(super) fn patience(&self) -> Duration {
+        self.hyperv.provider.times.busy_patience.min(Duration::from_secs(60))
+    }
+
+    pub(super) async fn events(&self, vm: VmGuid) -> Answer {
+        let mut events = self.hyperv.watch().await?;
+        let name = format!("{VM_NAME} 1 0");
+        self.set(vm, "ElementName", name.as_str()).await?;
+        let renamed = async {
+            while let Some(event) = events.recv().await {
+                if matches!(event, InventoryEvent::VmChanged(changed) if changed.name == name) {
+                    return Ok(String::new());
+                }
+            }
+            Err(Failure::error("the subscription ended"))
+        };
+        tokio::time::timeout(self.patience(), renamed)
+            .await
+            .map_err(|_| Failure::error("no event reported the new name of the test VM"))?
+    }
+}
