@@ -43,5 +43,5 @@ fn of_members(leader: &Leader, settled: bool) -> Vec<Alarm> {
     let member = leader.member();
     let level = member.replica().read(|state| state.members.level);
     let is_low = |free| member.space().is_low(free);
-    rules::members::seen(&member.views(), leader.settings().id, level, settled, is_low)
+    rules::members::alarms(&member.views(), leader.settings().id, level, settled, is_low)
 }

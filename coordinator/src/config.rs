@@ -12,7 +12,7 @@ use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
 use serde::Deserialize;
 
-use crate::config::pace::Pace;
+use crate::config::pace::NotificationTimes;
 use crate::outgoing::Proxy;
 
 mod alerts;
@@ -362,7 +362,7 @@ impl Config {
         if self.console.certificate.is_some() != self.console.key.is_some() {
             return Err(ConfigConflict::ConsoleCertificate);
         }
-        if let Err(error) = Pace::new(&self.alerts) {
+        if let Err(error) = NotificationTimes::new(&self.alerts) {
             return Err(ConfigConflict::Alerts { fault: error.to_string() });
         }
         if let Some(fault) = self.alerts.mail.as_ref().and_then(MailConfig::fault) {

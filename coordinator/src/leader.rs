@@ -17,7 +17,7 @@ mod term;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use outrider_control::events::Event;
+use outrider_control::events::FollowEvent;
 use outrider_control::settings::Settings;
 use outrider_control::state_backups::StateBackupController;
 use outrider_control::time::Now;
@@ -30,7 +30,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 pub(crate) use self::board::AlarmBoard;
 pub(crate) use self::ids::{RandomIds, backup, new_job, operator_ticket, test_job};
-pub use self::queries::Outlook;
+pub use self::queries::JobOutlook;
 pub(crate) use self::runner::Runner;
 pub(crate) use self::term::Downlink;
 use self::term::Term;
@@ -55,7 +55,7 @@ pub struct Leader {
     /// Numbers terms and sessions.
     serials: AtomicU64,
     /// Events for the follow controller, each with the Raft term in which it was received.
-    events: mpsc::Sender<(u64, Event)>,
+    events: mpsc::Sender<(u64, FollowEvent)>,
     protection: protection::ProtectionCache,
     /// The last term for which [`Self::introduce`] has succeeded.
     introduced: tokio::sync::Mutex<Option<u64>>,
@@ -141,7 +141,7 @@ impl Leader {
     pub(crate) async fn propose(&self, change: Change) -> Result<Outcome, ProposeError> {
         let replica = self.member.replica();
         if let Some(refusal) = replica.read(|state| out_of_scope(state, &change)) {
-            return Ok(Refusal::People(refusal).into());
+            return Ok(Refusal::Users(refusal).into());
         }
         let audited = replica.read(|state| state.members.level) >= levels::AUDITED;
         let describe = |change: &Change| replica.read(|state| describe(state, change));

@@ -59,8 +59,8 @@ pub(crate) struct Metrics {
     pub(crate) jobs_pending: Gauge,
     pub(crate) vms: Gauge,
     pub(crate) points: Gauge,
-    pub(crate) open_duties: Gauge,
-    pub(crate) resting_duties: Gauge,
+    pub(crate) open_cleanup_tasks: Gauge,
+    pub(crate) suspended_cleanup_tasks: Gauge,
     /// Number of conditions on hosts that last too long.
     pub(crate) trace_alarms: Gauge,
     pub(crate) alarms: Family<AlarmLabel, Gauge>,
@@ -105,11 +105,11 @@ impl Metrics {
         registry.register("jobs_pending", "Jobs that wait for a host", m.jobs_pending.clone());
         registry.register("vms", "VMs known", m.vms.clone());
         registry.register("points", "Recovery points", m.points.clone());
-        registry.register("open_duties", "Open cleanup duties", m.open_duties.clone());
+        registry.register("open_duties", "Open cleanup duties", m.open_cleanup_tasks.clone());
         registry.register(
             "resting_duties",
             "Duties of VMs that no longer exist",
-            m.resting_duties.clone(),
+            m.suspended_cleanup_tasks.clone(),
         );
         registry.register(
             "trace_alarms",

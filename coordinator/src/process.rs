@@ -10,7 +10,7 @@ mod server;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::settings::{Limits, Settings};
+use outrider_control::settings::{JobLimits, Settings};
 use outrider_process::identity::Identity;
 use outrider_process::identity::enrolment::SealedEnrolment;
 use outrider_process::identity::renewal::keep_fresh_by;
@@ -23,7 +23,7 @@ use outrider_process::telemetry::metrics::Metrics as ProcessMetrics;
 use outrider_process::telemetry::observability::{self, Readiness};
 use outrider_raft::space::Space;
 use outrider_raft::{Member, RaftTimes, Setup, StartError, Store, settle};
-use outrider_state::access::enrolment::Authority;
+use outrider_state::access::enrolment::EnrolmentCa;
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::{ClientRole, Limits as ClientLimits};
 use tokio::sync::{oneshot, watch};
@@ -35,14 +35,14 @@ use self::error::cannot_write;
 use self::first_keys::hold_keys;
 use self::server::serve;
 use crate::alarms::monitor;
-use crate::alarms::notify::Alerts;
+use crate::alarms::notify::Notifier;
 use crate::config::Config;
 use crate::frontend::{Frontend, FrontendContext, RunningFrontend};
 use crate::identity::enrolment::Enroller;
 use crate::identity::keys::KeyRing;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
-use crate::recovery::Returning;
+use crate::recovery::UnlistedPointFinder;
 use crate::state_backups::seal::StateBackupSealer;
 use crate::state_backups::writer::StateBackupWriter;
 
@@ -192,12 +192,12 @@ async fn run_once(
             stop.run_until_cancelled(writer.run()).await;
         });
         if !config.copies.every.is_zero() {
-            let returning = Returning { leader: Arc::clone(&leader) };
+            let returning = UnlistedPointFinder { leader: Arc::clone(&leader) };
             group.spawn_critical("returning points", returning.run(group.token()));
         }
     }
     {
-        let alerts = Alerts {
+        let alerts = Notifier {
             leader: Arc::clone(&leader),
             config: config.alerts.clone(),
             describe_job: crate::api::operator::job_view,
@@ -288,7 +288,7 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
         address: config.advertised(),
         lease: config.lease.clone(),
         storage: config.storage.clone(),
-        limits: Limits {
+        limits: JobLimits {
             per_host: config.limits.jobs_per_host,
             fabric: config.limits.jobs,
             per_volume: config.limits.jobs_per_volume,
@@ -301,13 +301,13 @@ fn settings(config: &Config, identity: &Identity, enrolment: Option<SealedEnrolm
         retention: config.retention.clone(),
         state_backup_interval: config.copies.every,
         survey_interval: config.leftovers.every,
-        orphan_bounds: outrider_control::settings::Bounds {
+        orphan_bounds: outrider_control::settings::OrphanLimits {
             checkpoint_ms: millis(config.leftovers.checkpoint_age),
             merge_ms: millis(config.leftovers.merge),
         },
         absent_after: config.leftovers.absent_after,
         ca_pem: String::from_utf8_lossy(identity.ca_pem()).into_owned(),
-        enrolment: enrolment.map(|e| Authority { cert_pem: e.cert_pem, key: e.key }),
+        enrolment: enrolment.map(|e| EnrolmentCa { cert_pem: e.cert_pem, key: e.key }),
     }
 }
 

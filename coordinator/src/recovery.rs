@@ -9,6 +9,6 @@ mod unlisted_points;
 
 pub use rebuild::{Forced, RebuildError, Rebuilt, check, force_new, rebuild};
 pub use search::{Found, RecoveryError, Search};
-pub(crate) use unlisted_points::Returning;
+pub(crate) use unlisted_points::UnlistedPointFinder;
 
 pub use crate::identity::keys::open_keys;

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
 use outrider_control::gc::interval;
-use outrider_control::schedule::{Decision, Live, Planner};
-use outrider_control::settings::{Limits, RetentionConfig};
+use outrider_control::schedule::{JobPlanner, LeaderFacts, ScheduleDecision};
+use outrider_control::settings::{JobLimits, RetentionConfig};
 use outrider_proto::ids::{
     ChunkId, GroupId, JobId, PlacementEpoch, PointId, VmGuid, VmIncarnation, VmKey, VmRole,
 };
 use outrider_settings::retention::RetentionRule;
-use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
-use outrider_state::groups::{NewGroup, Policy};
-use outrider_state::inventory::vms::{Traits, Vm};
+use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
+use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::inventory::vms::{Vm, VmTraits};
 use outrider_state::points::Point;
-use outrider_state::retention::policy::{Candidate, Verdict, judge};
+use outrider_state::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
 use outrider_state::{Change, Command, State};
 
 use crate::leader::backup;
@@ -54,7 +54,7 @@ impl MadeUp {
             let key =
                 VmKey { realm: "cluster".into(), guid: VmGuid::random(), role: VmRole::Primary };
             let host = format!("host-{:04}", n % hosts.max(1));
-            let disks: Vec<Disk> = (0..2).map(|disk| made_up_disk(n, disk)).collect();
+            let disks: Vec<DiskInfo> = (0..2).map(|disk| made_up_disk(n, disk)).collect();
             for _ in 0..points {
                 let id = PointId::random();
                 state.points.insert(id, made_up_point(id, &key, n, &host, &disks));
@@ -70,12 +70,12 @@ impl MadeUp {
                 placement: PlacementEpoch(1),
                 incarnation: VmIncarnation(1),
                 held_back: String::new(),
-                is_copy: false,
-                copies: std::collections::BTreeSet::new(),
+                is_clone: false,
+                clones: std::collections::BTreeSet::new(),
                 duplicate: false,
                 gone_since_ms: None,
                 first_seen_ms: 1,
-                traits: Traits::default(),
+                traits: VmTraits::default(),
             };
             state.vms.insert(key, vm);
         }
@@ -85,7 +85,7 @@ impl MadeUp {
                 name: format!("group-{n}"),
                 vms: std::collections::BTreeSet::new(),
                 patterns: vec![format!("vm-{n:03}*")],
-                policy: Policy { every_ms: DAY_MS, ..Policy::default() },
+                policy: BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() },
                 created_ms: 0,
             };
             state.apply(Command { at_ms: 0, change: Change::CreateGroup(Box::new(group)) });
@@ -104,10 +104,11 @@ impl MadeUp {
         serde_json::to_writer(&mut counted, &copy)
             .expect("the state has text keys, and counting never fails");
         let encode = began.elapsed();
-        let mut planner = Planner::default();
+        let mut planner = JobPlanner::default();
         let mut tick = |state: &State, now_ms| {
             let began = Instant::now();
-            let decisions = planner.tick(state, &Live::default(), &Limits::default(), now_ms);
+            let decisions =
+                planner.tick(state, &LeaderFacts::default(), &JobLimits::default(), now_ms);
             (began.elapsed(), decisions, planner.has_runs_left())
         };
         let (decide, ..) = tick(&copy, 1);
@@ -128,8 +129,8 @@ impl MadeUp {
 }
 
 /// The change that starts a group's run.
-fn run_of(decision: Decision) -> Option<Change> {
-    let Decision::RunGroup { group, kind, vms, skipped, next_run_ms, .. } = decision else {
+fn run_of(decision: ScheduleDecision) -> Option<Change> {
+    let ScheduleDecision::RunGroup { group, kind, vms, skipped, next_run_ms, .. } = decision else {
         return None;
     };
     let jobs = vms.into_iter().map(|vm| backup(vm, Some(group), kind, "scheduled")).collect();
@@ -142,10 +143,10 @@ fn run_of(decision: Decision) -> Option<Change> {
 pub fn expired(taken_ms: &[u64], rule: RetentionRule) -> Vec<bool> {
     let id = PointId::from_bytes([0; 16]);
     let candidate =
-        |&taken_ms| Candidate { id, taken_ms, good: true, full: false, protected: None };
-    let points: Vec<Candidate> = taken_ms.iter().map(candidate).collect();
+        |&taken_ms| RetentionCandidate { id, taken_ms, good: true, full: false, protected: None };
+    let points: Vec<RetentionCandidate> = taken_ms.iter().map(candidate).collect();
     let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
-    verdicts.into_iter().map(|verdict| verdict == Verdict::Expire).collect()
+    verdicts.into_iter().map(|verdict| verdict == RetentionVerdict::Expire).collect()
 }
 
 /// Time between two collections of space while only retention removes points. The last one `waited`
@@ -168,7 +169,7 @@ impl std::io::Write for Counted {
     }
 }
 
-fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[Disk]) -> Point {
+fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[DiskInfo]) -> Point {
     Point {
         id,
         vm: vm.clone(),
@@ -180,7 +181,7 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[Disk]) ->
         committed_ms: 1_700_000_000_000,
         consistency: Consistency::Application,
         kind: BackupKind::Incremental,
-        stats: Stats { read_bytes: 1 << 30, sent_bytes: 1 << 28, ..Stats::default() },
+        stats: RunStats { read_bytes: 1 << 30, sent_bytes: 1 << 28, ..RunStats::default() },
         reasons: vec!["the guest's writers took part".into()].into(),
         omitted: Vec::new(),
         disks_only: String::new(),
@@ -196,8 +197,8 @@ fn made_up_point(id: PointId, vm: &VmKey, n: u32, host: &str, disks: &[Disk]) ->
     }
 }
 
-fn made_up_disk(vm: u32, disk: u32) -> Disk {
-    Disk {
+fn made_up_disk(vm: u32, disk: u32) -> DiskInfo {
+    DiskInfo {
         id: format!("{vm:08x}-0000-4000-8000-{disk:012x}"),
         size_bytes: 64 << 30,
         slot: format!("scsi 0:{disk}"),

@@ -10,14 +10,14 @@ pub(crate) mod writer;
 use outrider_control::state_backups::Objection;
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_proto::state_backup::StateBackupName;
-use outrider_state::coordinators::state_backups::Position;
+use outrider_state::coordinators::state_backups::BackupPosition;
 
 use crate::leader::Leader;
 
 /// The position of the state in its log.
-fn position(leader: &Leader) -> Position {
+fn position(leader: &Leader) -> BackupPosition {
     let last = leader.member().raft().metrics().borrow().last_applied;
-    Position {
+    BackupPosition {
         generation: leader.member().replica().read(|state| state.generation),
         term: last.map_or(0, |id| id.leader_id.term),
         index: last.map_or(0, |id| id.index),

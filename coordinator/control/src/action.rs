@@ -6,7 +6,7 @@ use outrider_proto::ids::{ChunkId, JobId, LayoutEpoch, LeaseEpoch, PointId};
 use outrider_proto::rpc::{agent_down, storage_down};
 use outrider_state::Change;
 
-use crate::events::Event;
+use crate::events::FollowEvent;
 use crate::ids::SessionId;
 
 /// One effect of a decision.
@@ -26,9 +26,9 @@ pub enum Action {
     /// Has each storage node that is not busy read back a sample of the tree of this manifest.
     Sample(ChunkId),
     /// Queues an event for the follow controller, and waits while the queue is full.
-    Report(Box<Event>),
+    Report(Box<FollowEvent>),
     /// Queues an event unless the queue is full. The controllers are told if it was queued.
-    TryReport(Box<Event>),
+    TryReport(Box<FollowEvent>),
     /// Proposes a change to Raft.
     Propose(Box<Change>, Option<FollowUp>),
     /// Proposes a change, unless some coordinator runs a release that cannot read it.

@@ -7,7 +7,7 @@
 
 use outrider_state::State;
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
 use crate::sessions::SessionController;
 use crate::state_backups::Objection;
@@ -55,9 +55,9 @@ pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, sessions: &SessionController, 
     let holders = holders_of_lost_data(sessions, cx);
     if !holders.is_empty() {
         // There are enough storage nodes. The layout is missing only because the state is lost.
-        alarms.retain(|alarm| alarm.code != Code::NoLayout);
+        alarms.retain(|alarm| alarm.code != AlarmCode::NoLayout);
         alarms.push(Alarm::new(
-            Code::FabricLost,
+            AlarmCode::FabricLost,
             "fabric",
             format!(
                 "this fabric exists: storage {} holds its data, and the coordinators have lost their state",
@@ -69,7 +69,7 @@ pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, sessions: &SessionController, 
     for (node, objection) in objections(cx) {
         let object = format!("storage/{node}");
         let offline =
-            alarms.iter().position(|a| a.code == Code::StorageOffline && a.object == object);
+            alarms.iter().position(|a| a.code == AlarmCode::StorageOffline && a.object == object);
         let was_offline = offline.map(|place| alarms.remove(place)).is_some();
         let (what, next) = objection.describe(node);
         match objection {
@@ -78,11 +78,11 @@ pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, sessions: &SessionController, 
             // A takeover usually ends before nodes count as offline.
             Objection::Ahead | Objection::Unreachable(_) if !was_offline => {}
             Objection::Unreachable(_) => {
-                alarms.push(Alarm::new(Code::StorageOffline, object, what, next));
+                alarms.push(Alarm::new(AlarmCode::StorageOffline, object, what, next));
             }
             _ => {
                 let what = format!("{what}. Nothing is deleted, and the node is not used");
-                alarms.push(Alarm::new(Code::FabricLost, object, what, next));
+                alarms.push(Alarm::new(AlarmCode::FabricLost, object, what, next));
             }
         }
     }
@@ -91,13 +91,13 @@ pub(crate) fn add_alarms(alarms: &mut Vec<Alarm>, sessions: &SessionController, 
 
 fn unconfirmed_alarm(state: &State) -> Option<Alarm> {
     let recovered_ms = state.recovery.as_ref().map(|recovery| recovery.at_ms);
-    let what = if state.backups.taken_over_ms == recovered_ms {
+    let what = if state.state_backups.taken_over_ms == recovered_ms {
         "the storage nodes held a newer or another state than the coordinators, which have taken it over"
     } else {
         "the coordinators were recovered"
     };
     state.is_unconfirmed().then(|| Alarm::new(
-        Code::RecoveryUnconfirmed,
+        AlarmCode::RecoveryUnconfirmed,
         "fabric",
         format!("{what}, and nothing is deleted until an operator has checked the result"),
         "compare `outrider point list` with what you expect, then run `outrider fabric confirm-recovery`",

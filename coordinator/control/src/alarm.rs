@@ -9,9 +9,9 @@ macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
         /// Kind of an alarm. The texts are stable because scripts and alert rules use them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Code { $($(#[$doc])* $name,)* }
+        pub enum AlarmCode { $($(#[$doc])* $name,)* }
 
-        impl Code {
+        impl AlarmCode {
             /// All codes. `docs/operations/alarms.md` explains each.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
@@ -105,7 +105,7 @@ codes! {
     ChainGrows = "chain-grows",
 }
 
-impl Code {
+impl AlarmCode {
     /// Whether VMs are not protected, or data is in danger. Such alarms are sent at once.
     /// `charts/outrider/rules/outrider.yaml` calls the same codes critical.
     pub fn is_urgent(self) -> bool {
@@ -131,7 +131,7 @@ impl Code {
 /// A condition that an operator must act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alarm {
-    pub code: Code,
+    pub code: AlarmCode,
     /// The affected object: `storage/s1`, `host/hv-1`, `coordinator/2`, `vm/...`, `fabric`.
     pub object: String,
     /// What happened, as a clause that names the object.
@@ -142,7 +142,7 @@ pub struct Alarm {
 
 impl Alarm {
     pub fn new(
-        code: Code,
+        code: AlarmCode,
         object: impl Into<String>,
         what: impl Into<String>,
         next: impl Into<String>,
@@ -179,7 +179,8 @@ mod tests {
         let rules =
             concat!(env!("CARGO_MANIFEST_DIR"), "/../../charts/outrider/rules/outrider.yaml");
         let rules = std::fs::read_to_string(rules).expect("the rules");
-        let urgent = Code::ALL.iter().filter(|code| code.is_urgent()).map(|code| code.as_str());
+        let urgent =
+            AlarmCode::ALL.iter().filter(|code| code.is_urgent()).map(|code| code.as_str());
         let urgent = urgent.collect::<Vec<_>>().join("|");
         for sign in ["=~", "!~"] {
             assert!(rules.contains(&format!("code{sign}\"{urgent}\"")), "code{sign}\"{urgent}\"");
@@ -195,7 +196,7 @@ mod tests {
             .filter_map(|line| line.strip_prefix("| `")?.split_once('`'))
             .map(|(code, _)| code)
             .collect();
-        let declared: BTreeSet<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
+        let declared: BTreeSet<&str> = AlarmCode::ALL.iter().map(|code| code.as_str()).collect();
         assert_eq!(explained, declared, "one row for each code in docs/operations/alarms.md");
     }
 }

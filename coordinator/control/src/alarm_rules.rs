@@ -10,13 +10,13 @@ pub mod test_restores;
 use outrider_state::State;
 
 use crate::alarm::Alarm;
-use crate::protection::Overview;
+use crate::protection::ProtectionOverview;
 
 /// The alarms about VMs and their recovery points.
-pub fn of_vms(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm> {
-    let mut alarms = backups::seen(state, overview);
-    alarms.extend(test_restores::seen(state, overview, now_ms));
-    alarms.extend(damage::seen(state));
-    alarms.extend(comparisons::seen(state));
+pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<Alarm> {
+    let mut alarms = backups::alarms(state, overview);
+    alarms.extend(test_restores::alarms(state, overview, now_ms));
+    alarms.extend(damage::alarms(state));
+    alarms.extend(comparisons::alarms(state));
     alarms
 }

@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
-use outrider_state::groups::roster::Roster;
-use outrider_state::jobs::{Stage, Work};
+use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::jobs::{JobStage, Work};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days to judge by.
 const SAMPLE_DAYS: usize = 7;
 
 /// The groups of many VMs. VMs without a group belong to `None`.
-pub struct Groups<'s> {
+pub struct GroupLookup<'s> {
     state: &'s State,
-    roster: Roster<'s>,
+    roster: MembershipIndex<'s>,
     /// Thousands of points and jobs belong to few VMs.
     known: BTreeMap<&'s VmKey, Option<GroupId>>,
 }
 
-impl<'s> Groups<'s> {
+impl<'s> GroupLookup<'s> {
     pub fn of(state: &'s State) -> Self {
-        Self { state, roster: Roster::of(state), known: BTreeMap::new() }
+        Self { state, roster: MembershipIndex::of(state), known: BTreeMap::new() }
     }
 
     pub fn find(&mut self, key: &'s VmKey) -> Option<GroupId> {
@@ -36,11 +36,11 @@ impl<'s> Groups<'s> {
 /// Bytes that backups of each group send to storage on a usual day. This is the median of the last
 /// week, so that the first backup of many VMs on one day does not count.
 pub fn added_per_day(state: &State, now_ms: u64) -> BTreeMap<Option<GroupId>, u64> {
-    let mut groups = Groups::of(state);
+    let mut groups = GroupLookup::of(state);
     let mut days: BTreeMap<Option<GroupId>, [u64; SAMPLE_DAYS]> = BTreeMap::new();
     let mut first: BTreeMap<Option<GroupId>, usize> = BTreeMap::new();
     for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
-        let Stage::Ended { at_ms, .. } = job.stage else { continue };
+        let JobStage::Ended { at_ms, .. } = job.stage else { continue };
         let ago = usize::try_from(now_ms.saturating_sub(at_ms) / DAY_MS).unwrap_or(usize::MAX);
         let group = groups.find(&job.vm);
         let oldest = first.entry(group).or_default();
@@ -62,8 +62,8 @@ pub fn added_per_day(state: &State, now_ms: u64) -> BTreeMap<Option<GroupId>, u6
 #[cfg(test)]
 mod tests {
     use outrider_state::Change;
-    use outrider_state::facts::Stats;
-    use outrider_state::jobs::Report;
+    use outrider_state::facts::RunStats;
+    use outrider_state::jobs::AttemptReport;
     use outrider_state::testing::World;
 
     use super::*;
@@ -71,9 +71,13 @@ mod tests {
     fn back_up(w: &mut World, vm: &VmKey, sent_bytes: u64) {
         let (job, epoch) = w.leased(vm, "hv1");
         w.commit(job, epoch);
-        let stats = Stats { sent_bytes, ..Stats::default() };
-        let report =
-            Box::new(Report { data_safe: true, host_clean: true, stats, ..Report::default() });
+        let stats = RunStats { sent_bytes, ..RunStats::default() };
+        let report = Box::new(AttemptReport {
+            data_safe: true,
+            host_clean: true,
+            stats,
+            ..AttemptReport::default()
+        });
         w.apply(Change::Finish { job, epoch, report, retry_at_ms: None });
     }
 

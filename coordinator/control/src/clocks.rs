@@ -6,7 +6,7 @@ use std::time::Duration;
 use outrider_proto::rpc::{self, agent_down, storage_down};
 
 use crate::action::Action;
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::ids::SessionId;
 use crate::sessions::{PerSession, SessionController};
 use crate::time::{Now, millis};
@@ -136,7 +136,7 @@ impl ClockOffset {
         let way = if self.ms > 0 { "ahead of" } else { "behind" };
         let by = humantime::format_duration(Duration::from_secs(skew_ms / 1000));
         Some(Alarm::new(
-            Code::ClockOff,
+            AlarmCode::ClockOff,
             object,
             format!("the clock of {object} is {by} {way} the leading coordinator's"),
             "have both machines set their clocks by a time server",

@@ -118,7 +118,7 @@ impl Round {
 
     /// The steps of a round that begins now.
     pub fn steps(self, cx: &Context<'_>) -> &'static [Step] {
-        let stores_points = cx.state.members.level >= levels::KEEPING
+        let stores_points = cx.state.members.level >= levels::HOLDS
             && !cx.state.storage.layout.pgs.is_empty()
             && cx.keys.is_some();
         match self {

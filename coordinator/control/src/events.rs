@@ -3,33 +3,33 @@
 use std::time::Duration;
 
 use outrider_proto::ids::{VmGuid, VmKey};
-use outrider_state::inventory::vms::Sighting;
+use outrider_state::inventory::vms::VmReport;
 
 /// A VM instance as one agent reports it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Instance {
-    pub facts: Sighting,
+pub struct VmInstance {
+    pub facts: VmReport,
     /// False for a planned VM, which never claims its placement.
     pub realized: bool,
     /// The owner that the cluster database names, as read by this agent.
     pub owner: Option<String>,
-    pub hints: Hints,
+    pub hints: CloneHints,
 }
 
 /// What an agent reports.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "most events are of the largest kind")]
-pub enum Event {
+pub enum FollowEvent {
     /// All VMs on the host, and the cluster's list of nodes that are up and down.
     Inventory {
         host: String,
         realm: String,
-        vms: Vec<Instance>,
+        vms: Vec<VmInstance>,
         up: Vec<String>,
         down: Vec<String>,
     },
     /// A VM appeared or changed.
-    Seen { host: String, instance: Instance },
+    Seen { host: String, instance: VmInstance },
     /// The host no longer has the VM.
     Gone { host: String, vm: VmKey },
     /// The cluster database names an owner.
@@ -42,14 +42,14 @@ pub enum Event {
     /// The host was removed from the fabric.
     Forgotten { host: String },
     /// A host's answer to a search for VMs that no host reports.
-    Searched(Searched),
+    Searched(SearchResult),
     /// The state has changed which instances are clones.
     Review,
 }
 
 /// What may explain why an instance has other images than its VM had.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Hints {
+pub struct CloneHints {
     /// The process received the VM by migration.
     pub arrived: bool,
     /// The process is migrating the VM away, or has done so.
@@ -61,7 +61,7 @@ pub struct Hints {
 /// A host's answer to a search: which of the VMs it knows in any form, or finds in the cluster
 /// database.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Searched {
+pub struct SearchResult {
     pub host: String,
     pub realm: String,
     /// When the search was sent, by the leader's monotonic clock. The host looked later than this.

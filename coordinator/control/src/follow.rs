@@ -1,7 +1,7 @@
 //! Follow decides where each VM runs, from what agents report. `docs/follow.md` lists the rules;
 //! each has a test.
 //!
-//! [`Follow`] holds what the agents reported to *this* leader. The state holds what was decided.
+//! [`PlacementTracker`] holds what the agents reported to *this* leader. The state holds what was decided.
 //! Agents attach to a new leader with a full inventory, so the leader's part may be lost. The
 //! module is pure: events and state in, changes out.
 
@@ -14,19 +14,19 @@ mod placement;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use absence::{Absence, MAX_SOUGHT_VMS};
-use clones::Clones;
+use absence::{AbsenceTracker, MAX_SOUGHT_VMS};
+use clones::CloneFilter;
 use outrider_proto::ids::{VmGuid, VmKey, VmRole};
-use outrider_state::inventory::images::Images;
-use outrider_state::inventory::vms::{Sighting, Traits, Vm};
+use outrider_state::inventory::images::VmImages;
+use outrider_state::inventory::vms::{Vm, VmReport, VmTraits};
 use outrider_state::{Change, State, levels};
 
-use crate::events::{Event, Instance, Searched};
+use crate::events::{FollowEvent, SearchResult, VmInstance};
 
 /// What agents reported to this leader.
 #[derive(Debug, Default)]
-pub struct Follow {
-    vms: BTreeMap<VmKey, Reports>,
+pub struct PlacementTracker {
+    vms: BTreeMap<VmKey, VmReports>,
     /// Hosts whose full inventory this leader has. Only for them does a missing VM mean anything.
     heard: BTreeSet<String>,
     /// Hosts that are unreachable for so long that none of them holds a lease.
@@ -34,22 +34,22 @@ pub struct Follow {
     /// Realms with a cluster database, which reports dead hosts.
     clusters: BTreeSet<String>,
     /// Answers of hosts to searches for VMs that no host reports.
-    absence: Absence,
-    clones: Clones,
+    absence: AbsenceTracker,
+    clones: CloneFilter,
     /// Time between the two checks of all hosts that prove that a VM no longer exists.
     grace: Duration,
     clock: u64,
 }
 
 #[derive(Debug, Default)]
-struct Reports {
+struct VmReports {
     /// Latest owner event of the cluster.
     owner: Option<String>,
-    by: BTreeMap<String, Report>,
+    by: BTreeMap<String, HostReport>,
 }
 
 #[derive(Debug)]
-struct Report {
+struct HostReport {
     realized: bool,
     /// Whether it is only the definition of a libvirt domain, which several hosts may have.
     stopped: bool,
@@ -62,20 +62,20 @@ struct Report {
     since: Option<u64>,
 }
 
-impl Reports {
+impl VmReports {
     /// Rule F19: a stopped instance gives way to one that runs on another host.
-    fn gives_way(&self, report: &Report) -> bool {
+    fn gives_way(&self, report: &HostReport) -> bool {
         report.stopped && self.by.iter().any(|(host, other)| !other.stopped && other.claims(host))
     }
 }
 
-impl Report {
+impl HostReport {
     fn claims(&self, host: &str) -> bool {
         self.realized && !self.disowned && (!self.clustered || self.owner.as_deref() == Some(host))
     }
 }
 
-impl Follow {
+impl PlacementTracker {
     /// `grace` is the time between the two checks of all hosts that prove that a VM no longer
     /// exists.
     pub fn new(grace: Duration) -> Self {
@@ -83,12 +83,12 @@ impl Follow {
     }
 
     /// Records an event and returns the changes that follow from it.
-    pub fn apply(&mut self, event: Event, state: &State) -> Vec<Change> {
+    pub fn apply(&mut self, event: FollowEvent, state: &State) -> Vec<Change> {
         let events = self.clones.filter(event, state, &self.silent);
         events.into_iter().flat_map(|event| self.apply_filtered(event, state)).collect()
     }
 
-    /// Whether [`Event::Review`] would change anything.
+    /// Whether [`FollowEvent::Review`] would change anything.
     pub fn needs_review(&self, state: &State) -> bool {
         self.clones.needs_review(state, &self.silent)
     }
@@ -104,14 +104,14 @@ impl Follow {
     }
 
     /// Applies an event in which clones have ids of their own.
-    fn apply_filtered(&mut self, event: Event, state: &State) -> Vec<Change> {
+    fn apply_filtered(&mut self, event: FollowEvent, state: &State) -> Vec<Change> {
         let mut changes = Vec::new();
         match event {
-            Event::Review => {}
+            FollowEvent::Review => {}
             // The report was under way when the host was removed.
-            Event::Inventory { host, .. } | Event::Seen { host, .. }
+            FollowEvent::Inventory { host, .. } | FollowEvent::Seen { host, .. }
                 if !state.hosts.contains_key(&host) => {}
-            Event::Forgotten { host } => {
+            FollowEvent::Forgotten { host } => {
                 self.heard.remove(&host);
                 self.silent.remove(&host);
                 self.absence.forget(&host);
@@ -119,8 +119,8 @@ impl Follow {
                     reports.by.remove(&host);
                 }
             }
-            Event::Searched(answer) => self.searched(&answer, state, &mut changes),
-            Event::Inventory { host, realm, vms, up, down } => {
+            FollowEvent::Searched(answer) => self.searched(&answer, state, &mut changes),
+            FollowEvent::Inventory { host, realm, vms, up, down } => {
                 self.silent.remove(&host);
                 if !up.is_empty() || !down.is_empty() {
                     self.clusters.insert(realm.clone());
@@ -132,17 +132,17 @@ impl Follow {
                     }
                 }
             }
-            Event::Seen { host, instance } => {
+            FollowEvent::Seen { host, instance } => {
                 self.seen(&host, instance, false, state, &mut changes);
             }
-            Event::Gone { host, vm } => self.gone(&host, &vm, state, &mut changes),
-            Event::Owner { vm, owner } => self.owner(&vm, owner, state, &mut changes),
-            Event::Host { realm, host, up } => {
+            FollowEvent::Gone { host, vm } => self.gone(&host, &vm, state, &mut changes),
+            FollowEvent::Owner { vm, owner } => self.owner(&vm, owner, state, &mut changes),
+            FollowEvent::Host { realm, host, up } => {
                 self.clusters.insert(realm.clone());
                 self.host(&realm, &host, up, state, &mut changes);
             }
-            Event::Silent { host, silent: false } => drop(self.silent.remove(&host)),
-            Event::Silent { host, silent: true } => self.silent(host, state, &mut changes),
+            FollowEvent::Silent { host, silent: false } => drop(self.silent.remove(&host)),
+            FollowEvent::Silent { host, silent: true } => self.silent(host, state, &mut changes),
         }
         changes
     }
@@ -152,11 +152,11 @@ impl Follow {
         let shown = |vm: &VmKey| {
             roles(vm).any(|role| self.vms.get(&role).is_some_and(|reports| !reports.by.is_empty()))
         };
-        state.owed().into_iter().filter(|vm| vm.realm == realm && !shown(vm)).collect()
+        state.vms_to_locate().into_iter().filter(|vm| vm.realm == realm && !shown(vm)).collect()
     }
 
     /// Rule F15: a VM is absent only if all hosts and the cluster database report so twice.
-    fn searched(&mut self, answer: &Searched, state: &State, changes: &mut Vec<Change>) {
+    fn searched(&mut self, answer: &SearchResult, state: &State, changes: &mut Vec<Change>) {
         self.absence.heard(answer);
         let sought = self.sought(&answer.realm, state);
         self.absence.keep(&answer.realm, &sought);
@@ -173,7 +173,7 @@ impl Follow {
         &mut self,
         host: &str,
         realm: &str,
-        vms: Vec<Instance>,
+        vms: Vec<VmInstance>,
         state: &State,
         changes: &mut Vec<Change>,
     ) {
@@ -198,7 +198,7 @@ impl Follow {
             }
         }
         let ended = state.vms.iter().filter(|(key, vm)| {
-            vm.copies.contains(host) && key.realm == realm && !self.instance_at(key, host)
+            vm.clones.contains(host) && key.realm == realm && !self.instance_at(key, host)
         });
         changes.extend(ended.map(|(key, _)| copy_ended(key, host)));
         // The state places these VMs here, but the host does not list them. Other hosts may have
@@ -217,7 +217,7 @@ impl Follow {
     fn seen(
         &mut self,
         host: &str,
-        instance: Instance,
+        instance: VmInstance,
         fresh: bool,
         state: &State,
         changes: &mut Vec<Change>,
@@ -230,13 +230,13 @@ impl Follow {
                 // once they are gone.
                 return;
             }
-            facts.traits = Traits::default();
+            facts.traits = VmTraits::default();
         }
         self.absence.shown(&key);
         let reports = self.vms.entry(key.clone()).or_default();
         let cluster_owner = reports.owner.clone();
         let (clustered, realized) = (facts.clustered, instance.realized);
-        let report = reports.by.entry(host.to_owned()).or_insert_with(|| Report {
+        let report = reports.by.entry(host.to_owned()).or_insert_with(|| HostReport {
             realized: false,
             stopped: false,
             clustered,
@@ -263,7 +263,7 @@ impl Follow {
         let known = state.vms.get(&key);
         if !realized {
             if known.is_none() && is_defined(&facts, host, state) {
-                facts.traits.images = Images::default();
+                facts.traits.images = VmImages::default();
                 changes.push(Change::VmSeen(Box::new(facts)));
                 changes.push(Change::VmPlaced { vm: key.clone(), host: host.to_owned() });
                 changes.push(Change::VmGone { vm: key });
@@ -290,14 +290,14 @@ impl Follow {
             facts.traits.clone_from(&vm.traits);
         }
         facts.traits.images = match known {
-            _ if state.members.level < levels::IMAGES => Images::default(),
+            _ if state.members.level < levels::IMAGES => VmImages::default(),
             Some(vm) if images.is_empty() => vm.traits.images.clone(),
             // After an upgrade, only the host that has the VM can say which images are its own.
             Some(vm) if vm.traits.images.is_empty() && is_held_elsewhere(vm, host) => {
-                Images::default()
+                VmImages::default()
             }
-            _ if images.is_empty() => Images::default(),
-            _ => Images { host: host.to_owned(), ..images },
+            _ if images.is_empty() => VmImages::default(),
+            _ => VmImages { host: host.to_owned(), ..images },
         };
         // A host that is cut off from its cluster cannot read the name.
         if let Some(vm) = known.filter(|_| clustered && facts.traits.cluster_group.is_empty()) {
@@ -436,7 +436,7 @@ impl Follow {
 }
 
 /// Whether a host that otherwise lists only running VMs has this one defined, and it is off.
-fn is_defined(facts: &Sighting, host: &str, state: &State) -> bool {
+fn is_defined(facts: &VmReport, host: &str, state: &State) -> bool {
     facts.state == "off"
         && state.hosts.get(host).is_some_and(|host| !host.capabilities().lists_stopped_vms)
 }
@@ -447,7 +447,7 @@ fn is_held_elsewhere(vm: &Vm, host: &str) -> bool {
 
 /// Whether the host runs a clone of the VM, which does not take its place.
 fn is_copy(known: Option<&Vm>, host: &str) -> bool {
-    known.is_some_and(|vm| vm.copies.contains(host))
+    known.is_some_and(|vm| vm.clones.contains(host))
 }
 
 fn copy_ended(vm: &VmKey, host: &str) -> Change {

@@ -139,7 +139,7 @@ impl GcController {
         let (state, now) = (cx.state, cx.now.monotonic);
         self.unlisted.retain(|id, root| {
             !state.points.contains_key(id)
-                && !state.keeping.has_ended(id)
+                && !state.retention.has_ended(id)
                 && state.may_be_of(root.job, *id, root.taken_unix_ms)
         });
         let nodes = nodes(sessions, state);
@@ -154,7 +154,8 @@ impl GcController {
         if is_moving && !self.is_idle() {
             self.start_over();
         }
-        if obstacle.is_some() || !state.keeping.removing.is_empty() && self.yield_to_removals(now) {
+        if obstacle.is_some() || !state.retention.removing.is_empty() && self.yield_to_removals(now)
+        {
             return Vec::new();
         }
         let is_running = |(id, epoch): &BackupAttempt| {
@@ -296,7 +297,7 @@ fn obstacle(state: &State, nodes: &BTreeMap<String, GcNode>) -> Option<GcObstacl
     if state.is_unconfirmed() {
         return Some(GcObstacle::UnconfirmedRecovery);
     }
-    if state.members.level < levels::KEEPING {
+    if state.members.level < levels::HOLDS {
         return Some(GcObstacle::OldCoordinators);
     }
     if nodes.is_empty() {

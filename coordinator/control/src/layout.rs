@@ -11,13 +11,13 @@ mod placement;
 pub(crate) mod repair;
 pub mod steps;
 
-use outrider_state::storage::{NewLayout, Slots, Storage};
+use outrider_state::storage::{NewLayout, StorageState, StoredLayout};
 
 use self::placement::{Site, place};
 use crate::settings::StorageConfig;
 
 /// The first layout, if it is due.
-pub fn plan(storage: &Storage, wanted: &StorageConfig) -> Option<NewLayout> {
+pub fn plan(storage: &StorageState, wanted: &StorageConfig) -> Option<NewLayout> {
     let has_layout = !storage.layout.pgs.is_empty();
     if has_layout || storage.nodes.len() < usize::from(wanted.nodes) {
         return None;
@@ -30,13 +30,13 @@ pub fn plan(storage: &Storage, wanted: &StorageConfig) -> Option<NewLayout> {
     let nowhere = vec![Vec::new(); usize::from(wanted.pg_count)];
     let rows = place(&sites, &nowhere, usize::from(wanted.replicas));
     let number = |site: usize| u16::try_from(site).unwrap_or(u16::MAX);
-    Some(NewLayout(Slots {
+    Some(NewLayout(StoredLayout {
         epoch: storage.layout.epoch.next(),
         replicas: wanted.replicas,
         min_durable: wanted.min_durable,
         pgs: rows.into_iter().map(|row| row.into_iter().map(number).collect()).collect(),
         nodes: sites.into_iter().map(|site| site.name).collect(),
-        ..Slots::default()
+        ..StoredLayout::default()
     }))
 }
 

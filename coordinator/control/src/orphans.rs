@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 pub use message::from_message;
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
-pub use watch::Watch;
+pub use watch::SurveyLog;
 
 /// What a host reports about one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,13 +21,13 @@ pub struct VmSurvey {
     pub name: String,
     pub checkpoints: Vec<Checkpoint>,
     pub points: Vec<ReferencePoint>,
-    pub chains: Vec<Chain>,
+    pub chains: Vec<DiskChain>,
     pub merging: bool,
 }
 
 /// Type of a checkpoint, by who creates such checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum CheckpointKind {
     Recovery,
     User,
     Replica,
@@ -38,7 +38,7 @@ pub enum Kind {
 pub struct Checkpoint {
     pub id: String,
     pub name: String,
-    pub kind: Kind,
+    pub kind: CheckpointKind,
     /// When it was created, Unix milliseconds; 0: unknown.
     pub created_ms: u64,
     /// Whether its name has Outrider's format.
@@ -56,13 +56,13 @@ pub struct ReferencePoint {
 
 /// A disk that writes to a child file. `files` starts with that file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Chain {
+pub struct DiskChain {
     pub slot: String,
     pub files: Vec<String>,
     pub broken: String,
 }
 
-impl Chain {
+impl DiskChain {
     /// Number of child files.
     fn children(&self) -> usize {
         self.files.len().saturating_sub(1)
@@ -71,15 +71,15 @@ impl Chain {
 
 /// What the state records about a VM that may explain what its host reports.
 #[derive(Debug, Clone, Default)]
-pub struct Known {
-    pub duties: Vec<KnownDuty>,
+pub struct RecordedArtifacts {
+    pub duties: Vec<RecordedCleanup>,
     /// Id of the bound reference point.
     pub bound: Option<String>,
 }
 
 /// An open duty.
 #[derive(Debug, Clone, Default)]
-pub struct KnownDuty {
+pub struct RecordedCleanup {
     pub checkpoint: String,
     pub checkpoint_name: String,
     pub reference_point: String,
@@ -89,18 +89,18 @@ pub struct KnownDuty {
     pub converting: bool,
 }
 
-impl Known {
+impl RecordedArtifacts {
     /// Reads what the state records about a VM.
     pub fn of(state: &State, vm: &VmKey) -> Self {
-        let duty = |duty: &outrider_state::jobs::cleanup::Duty| KnownDuty {
+        let duty = |duty: &outrider_state::jobs::cleanup::CleanupTask| RecordedCleanup {
             checkpoint: duty.checkpoint.clone(),
             checkpoint_name: duty.checkpoint_name.clone(),
             reference_point: duty.reference_point.clone(),
-            unnamed: duty.state == outrider_state::jobs::cleanup::DutyState::Recorded,
+            unnamed: duty.state == outrider_state::jobs::cleanup::CleanupState::Recorded,
             converting: duty.converting.is_some() && duty.reference_point.is_empty(),
         };
         Self {
-            duties: state.open_duties(vm).map(duty).collect(),
+            duties: state.open_cleanup_tasks(vm).map(duty).collect(),
             bound: state.bases.get(vm).map(|base| base.binding.reference_point.clone()),
         }
     }
@@ -123,7 +123,7 @@ impl Known {
 
 /// The likely owner of an orphan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum OrphanOwner {
     Ours,
     AnotherProduct,
     User,
@@ -131,7 +131,7 @@ pub enum Owner {
     Unknown,
 }
 
-impl Owner {
+impl OrphanOwner {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ours => "ours",
@@ -145,13 +145,13 @@ impl Owner {
 
 /// The kind of an orphan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum OrphanKind {
     Checkpoint,
     ReferencePoint,
     Chain,
 }
 
-impl What {
+impl OrphanKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Checkpoint => "checkpoint",
@@ -164,10 +164,10 @@ impl What {
 /// A checkpoint, reference point or chain that nothing in the state explains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Orphan {
-    pub what: What,
+    pub what: OrphanKind,
     pub id: String,
     pub name: String,
-    pub owner: Owner,
+    pub owner: OrphanOwner,
     pub created_ms: u64,
     pub chain: Vec<String>,
     pub why: String,
@@ -176,13 +176,13 @@ pub struct Orphan {
 
 /// The orphans of a VM, and the number of checkpoints and reference points that are
 /// explained.
-pub fn orphans(found: &VmSurvey, known: &Known) -> (Vec<Orphan>, u32) {
+pub fn orphans(found: &VmSurvey, known: &RecordedArtifacts) -> (Vec<Orphan>, u32) {
     let mut orphans = Vec::new();
     let mut explained = 0;
-    let files = |chains: &[Chain]| -> Vec<String> {
+    let files = |chains: &[DiskChain]| -> Vec<String> {
         chains.iter().max_by_key(|c| c.files.len()).map(|c| c.files.clone()).unwrap_or_default()
     };
-    let recovery = || found.checkpoints.iter().filter(|c| c.kind == Kind::Recovery);
+    let recovery = || found.checkpoints.iter().filter(|c| c.kind == CheckpointKind::Recovery);
     let nameless: BTreeSet<&str> = recovery()
         .filter(|c| !c.ours && !known.explains_checkpoint(c))
         .map(|c| c.id.as_str())
@@ -193,35 +193,37 @@ pub fn orphans(found: &VmSurvey, known: &Known) -> (Vec<Orphan>, u32) {
             continue;
         }
         let (owner, why, next) = match checkpoint.kind {
-            Kind::User => (
-                Owner::User,
+            CheckpointKind::User => (
+                OrphanOwner::User,
                 "an administrator's checkpoint; every write goes to its child file".to_owned(),
                 "delete it in Hyper-V Manager when it is no longer needed; backups continue",
             ),
-            Kind::Replica => (
-                Owner::Replica,
+            CheckpointKind::Replica => (
+                OrphanOwner::Replica,
                 "a recovery point of Hyper-V Replica".to_owned(),
                 "nothing: Hyper-V Replica removes it by its own rules",
             ),
-            Kind::Recovery if checkpoint.ours => (
-                Owner::Ours,
+            CheckpointKind::Recovery if checkpoint.ours => (
+                OrphanOwner::Ours,
                 "it has one of Outrider's names, and no open duty refers to it".to_owned(),
                 "run a backup of the VM (`outrider backup run --vm`): it removes what earlier ones left before it begins",
             ),
-            Kind::Recovery if nameless.len() == 1 && known.duties.iter().any(|d| d.unnamed) => {
+            CheckpointKind::Recovery
+                if nameless.len() == 1 && known.duties.iter().any(|d| d.unnamed) =>
+            {
                 // A checkpoint of Outrider that was created but not named yet.
                 explained += 1;
                 continue;
             }
-            Kind::Recovery => (
-                Owner::AnotherProduct,
+            CheckpointKind::Recovery => (
+                OrphanOwner::AnotherProduct,
                 "a backup checkpoint of another product or of another fabric".to_owned(),
                 "find out which other product backs up this VM; if none of its backups runs, remove it with Get-VMSnapshot -SnapshotType Recovery | \
                  Remove-VMSnapshot (QEMU: block-export-del). Outrider never touches it, and waits with the VM's backup",
             ),
         };
         orphans.push(Orphan {
-            what: What::Checkpoint,
+            what: OrphanKind::Checkpoint,
             id: checkpoint.id.clone(),
             name: checkpoint.name.clone(),
             owner,
@@ -238,22 +240,22 @@ pub fn orphans(found: &VmSurvey, known: &Known) -> (Vec<Orphan>, u32) {
         }
         let (owner, why, next) = match point.ours {
             Some(true) => (
-                Owner::Ours,
+                OrphanOwner::Ours,
                 "made by this fabric, and neither bound nor named by a duty",
                 "run a backup of the VM (`outrider backup run --vm`): it removes those that are not bound",
             ),
             Some(false) => (
-                Owner::AnotherProduct,
+                OrphanOwner::AnotherProduct,
                 "another program's",
                 "leave it to the program that made it; changed blocks are recorded for it as long as it exists",
             ),
             None if known.duties.iter().any(|d| d.converting) => (
-                Owner::Unknown,
+                OrphanOwner::Unknown,
                 "a conversion by Outrider was not reported; this may be its result",
                 "nothing: the next job of the VM finds out. If it stays, its duty says `outrider vm list --json`",
             ),
             None => (
-                Owner::Unknown,
+                OrphanOwner::Unknown,
                 "not bound and not named by a duty; reference points have no name, so it is another product's or of a fabric \
                  that was removed without --clean",
                 "if no other backup product protects the VM, remove it with the method DestroyReferencePoint of \
@@ -261,7 +263,7 @@ pub fn orphans(found: &VmSurvey, known: &Known) -> (Vec<Orphan>, u32) {
             ),
         };
         orphans.push(Orphan {
-            what: What::ReferencePoint,
+            what: OrphanKind::ReferencePoint,
             id: point.id.clone(),
             name: point.name.clone(),
             owner,
@@ -276,7 +278,7 @@ pub fn orphans(found: &VmSurvey, known: &Known) -> (Vec<Orphan>, u32) {
 }
 
 /// Each checkpoint has one child file per disk. Only a running merge explains additional files.
-fn unexplained_chain(found: &VmSurvey, chain: &Chain) -> Option<Orphan> {
+fn unexplained_chain(found: &VmSurvey, chain: &DiskChain) -> Option<Orphan> {
     let checkpoints = found.checkpoints.len();
     let children = chain.children();
     let broken = !chain.broken.is_empty();
@@ -298,10 +300,10 @@ fn unexplained_chain(found: &VmSurvey, chain: &Chain) -> Option<Orphan> {
         )
     };
     Some(Orphan {
-        what: What::Chain,
+        what: OrphanKind::Chain,
         id: chain.slot.clone(),
         name: chain.files.first().cloned().unwrap_or_default(),
-        owner: Owner::Unknown,
+        owner: OrphanOwner::Unknown,
         created_ms: 0,
         chain: chain.files.clone(),
         why,

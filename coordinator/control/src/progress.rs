@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_state::State;
-use outrider_state::facts::Stats;
+use outrider_state::facts::RunStats;
 
 use crate::action::Action;
 use crate::context::Context;
 
 /// Progress of a running job.
 #[derive(Debug, Clone, Default)]
-pub struct Progress {
+pub struct JobProgress {
     pub phase: String,
     /// The restored VM runs from the recovery point now.
     pub runs_from_point: bool,
-    pub stats: Stats,
+    pub stats: RunStats,
     pub total_bytes: u64,
     /// What the job waits for and how to resolve it. Empty if the job is not waiting.
     pub waits: String,
@@ -25,7 +25,7 @@ pub struct Progress {
 
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTracker {
-    pub(crate) jobs: BTreeMap<JobId, Progress>,
+    pub(crate) jobs: BTreeMap<JobId, JobProgress>,
 }
 
 impl ProgressTracker {
@@ -34,7 +34,7 @@ impl ProgressTracker {
         &mut self,
         host: &str,
         (job, epoch): (JobId, LeaseEpoch),
-        mut progress: Progress,
+        mut progress: JobProgress,
         cx: &Context<'_>,
     ) -> Vec<Action> {
         let lease = cx.state.jobs.get(job).and_then(|job| job.current(epoch));

@@ -20,7 +20,7 @@ use judge::Judge;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
 
-use crate::alarm::Code;
+use crate::alarm::AlarmCode;
 
 /// Shortest and longest time that a run may take before its VM is late. Within these limits, it is
 /// half of the time to the next run.
@@ -40,7 +40,7 @@ pub struct Protection {
     /// What the operator should do. May be empty.
     pub next: String,
     /// The alarm to raise, if an operator must act.
-    pub alarm: Option<Code>,
+    pub alarm: Option<AlarmCode>,
     /// Further problems. Their alarms stay active while the condition hides them.
     others: Vec<Finding>,
 }
@@ -51,7 +51,7 @@ struct Finding {
     condition: Condition,
     why: String,
     next: String,
-    alarm: Option<Code>,
+    alarm: Option<AlarmCode>,
 }
 
 impl Finding {
@@ -59,18 +59,18 @@ impl Finding {
         Self { condition, why: why.into(), next: next.into(), alarm: None }
     }
 
-    fn alarm(self, code: Code) -> Self {
+    fn alarm(self, code: AlarmCode) -> Self {
         self.alarm_if(true, code)
     }
 
-    fn alarm_if(self, is_raised: bool, code: Code) -> Self {
+    fn alarm_if(self, is_raised: bool, code: AlarmCode) -> Self {
         Self { alarm: is_raised.then_some(code), ..self }
     }
 }
 
 impl Protection {
     /// All alarms about the VM, each with the cause and the remedy.
-    pub fn alarms(&self) -> impl Iterator<Item = (Code, &str, &str)> {
+    pub fn alarms(&self) -> impl Iterator<Item = (AlarmCode, &str, &str)> {
         let others = self.others.iter().map(|other| (other.alarm, &other.why, &other.next));
         let all = std::iter::once((self.alarm, &self.why, &self.next)).chain(others);
         all.filter_map(|(code, why, next)| Some((code?, why.as_str(), next.as_str())))
@@ -83,7 +83,7 @@ impl Protection {
 
 /// The totals of a set of VMs. Copies need no backups and are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct ProtectionSummary {
     pub vms: usize,
     pub protected: usize,
     /// VMs without any usable recovery point.
@@ -92,7 +92,7 @@ pub struct Summary {
     pub severity: Severity,
 }
 
-impl Summary {
+impl ProtectionSummary {
     pub fn of<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> Self {
         let mut summary = Self::default();
         for vm in vms.into_iter().filter(|vm| vm.condition != Condition::Copy) {
@@ -107,13 +107,13 @@ impl Summary {
 
 /// The protection of all known VMs.
 #[derive(Debug, Clone, Default)]
-pub struct Overview {
+pub struct ProtectionOverview {
     pub vms: BTreeMap<VmKey, Protection>,
     /// The VMs of each severity and condition, by name.
     by_condition: BTreeMap<(Reverse<Severity>, Condition), Vec<VmKey>>,
 }
 
-impl Overview {
+impl ProtectionOverview {
     /// The protection of all VMs while storage is online.
     pub fn of(state: &State, now_ms: u64) -> Self {
         Self::new(state, &[], now_ms)

@@ -1,7 +1,7 @@
 //! Removes ended jobs and other outdated entries from the state, in small batches.
 
 use outrider_state::Change;
-use outrider_state::pruning::Prune;
+use outrider_state::pruning::PruneBatch;
 
 use crate::action::{Action, FollowUp, Scan};
 use crate::context::Context;
@@ -13,7 +13,7 @@ pub(crate) fn search(cx: &Context<'_>) -> Vec<Action> {
     Vec::from_iter((retention_ms > 0).then_some(Action::Scan(Scan::Outdated { before_ms })))
 }
 
-pub(crate) fn remove(batch: Box<Prune>) -> Vec<Action> {
+pub(crate) fn remove(batch: Box<PruneBatch>) -> Vec<Action> {
     if batch.is_empty() {
         return Vec::new();
     }

@@ -34,7 +34,7 @@ pub struct WindowClaim {
 
 /// The windows of a job, and what is needed to verify their receipts.
 #[derive(Debug)]
-pub struct Claims {
+pub struct JobClaims {
     pub fabric: FabricId,
     pub job: JobId,
     /// Public half of the key that signs folded receipts.
@@ -44,8 +44,8 @@ pub struct Claims {
 
 /// The parts of a commit that prove durability.
 #[derive(Debug)]
-pub struct Evidence {
-    pub claims: Claims,
+pub struct CommitEvidence {
+    pub claims: JobClaims,
     pub point: PointId,
     pub manifest: ChunkId,
     /// Encoded receipts of the root record.
@@ -57,7 +57,7 @@ pub type Witnesses = BTreeSet<(String, NodeIncarnation)>;
 
 /// Why a commit is not durable yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Lacking {
+pub enum MissingReceipts {
     /// There is no layout to check against.
     #[error("too few storage nodes have joined: there is no layout yet")]
     NoLayout,
@@ -72,11 +72,11 @@ pub enum Lacking {
 /// Checks the evidence against the layout.
 ///
 /// # Errors
-/// [`Lacking`]. The agent asks the storage nodes again, sends what is missing, and repeats the
+/// [`MissingReceipts`]. The agent asks the storage nodes again, sends what is missing, and repeats the
 /// commit.
-pub fn verify(evidence: &Evidence, layout: &Layout) -> Result<Witnesses, Lacking> {
+pub fn verify(evidence: &CommitEvidence, layout: &Layout) -> Result<Witnesses, MissingReceipts> {
     // Only an empty layout has no PG for the manifest.
-    let manifest_pg = layout.pg_of(&evidence.manifest).ok_or(Lacking::NoLayout)?;
+    let manifest_pg = layout.pg_of(&evidence.manifest).ok_or(MissingReceipts::NoLayout)?;
     let mut judged = judge(&evidence.claims, layout);
     let of_manifest = |&(pg, puts, haves): &PgCounts| pg == manifest_pg && (puts > 0 || haves > 0);
     // Every point has its own manifest. A commit that claims nothing for it cannot have stored it.
@@ -84,7 +84,7 @@ pub fn verify(evidence: &Evidence, layout: &Layout) -> Result<Witnesses, Lacking
         judged.lacking.insert(manifest_pg);
     }
     if !judged.lacking.is_empty() {
-        return Err(Lacking::Pgs(judged.lacking.into_iter().collect()));
+        return Err(MissingReceipts::Pgs(judged.lacking.into_iter().collect()));
     }
     verify_root(evidence, layout, &mut judged.witnesses)?;
     Ok(judged.witnesses)
@@ -95,10 +95,13 @@ pub fn verify(evidence: &Evidence, layout: &Layout) -> Result<Witnesses, Lacking
 /// detects them.
 ///
 /// # Errors
-/// [`Lacking::NoLayout`].
-pub fn fold(claims: &Claims, layout: &Layout) -> Result<(Vec<PgCounts>, FoldedReceipt), Lacking> {
+/// [`MissingReceipts::NoLayout`].
+pub fn fold(
+    claims: &JobClaims,
+    layout: &Layout,
+) -> Result<(Vec<PgCounts>, FoldedReceipt), MissingReceipts> {
     if layout.pgs.is_empty() {
-        return Err(Lacking::NoLayout);
+        return Err(MissingReceipts::NoLayout);
     }
     let judged = judge(claims, layout);
     // Only whether a count is zero matters from here on.
@@ -143,20 +146,23 @@ impl SmallestSets {
 
 /// The nodes that the windows of a PG depend on.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct RestsOn {
+struct PgDependencies {
     puts: SmallestSets,
     haves: SmallestSets,
 }
 
-struct Judged {
-    covered: BTreeMap<PgId, RestsOn>,
+struct ClaimVerdict {
+    covered: BTreeMap<PgId, PgDependencies>,
     lacking: BTreeSet<PgId>,
     witnesses: Witnesses,
 }
 
-fn judge(claims: &Claims, layout: &Layout) -> Judged {
-    let mut judged =
-        Judged { covered: BTreeMap::new(), lacking: BTreeSet::new(), witnesses: Witnesses::new() };
+fn judge(claims: &JobClaims, layout: &Layout) -> ClaimVerdict {
+    let mut judged = ClaimVerdict {
+        covered: BTreeMap::new(),
+        lacking: BTreeSet::new(),
+        witnesses: Witnesses::new(),
+    };
     for claim in &claims.windows {
         let words = words(claims, claim, layout, &mut judged.witnesses);
         for &(pg, puts, haves) in &claim.pgs {
@@ -176,17 +182,17 @@ fn judge(claims: &Claims, layout: &Layout) -> Judged {
 }
 
 /// The contents of a claim's receipts.
-enum Words {
+enum ReceiptContents {
     /// Per storage node and PG, the best receipt: number of puts up to which all are held, and
     /// number of ids that it already had.
     Signed(BTreeMap<u16, BTreeMap<PgId, (u32, u32)>>),
     /// A leader's earlier summary, without nodes that are no longer current.
-    Folded(BTreeMap<PgId, RestsOn>),
+    Folded(BTreeMap<PgId, PgDependencies>),
 }
 
-impl Words {
+impl ReceiptContents {
     /// The nodes that a PG of the claim depends on. `None` if they are too few.
-    fn cover(&self, layout: &Layout, pg: PgId, puts: u32, haves: u32) -> Option<RestsOn> {
+    fn cover(&self, layout: &Layout, pg: PgId, puts: u32, haves: u32) -> Option<PgDependencies> {
         let replicas = layout.pgs.get(usize::from(pg.0))?;
         let needed = usize::from(layout.min_durable).max(1);
         let on = match self {
@@ -196,7 +202,7 @@ impl Words {
                     let said = |node: &&u16| words.get(*node).and_then(|pgs| pgs.get(&pg));
                     replicas.iter().filter(|node| said(node).is_some_and(enough)).copied().collect()
                 };
-                let mut on = RestsOn::default();
+                let mut on = PgDependencies::default();
                 if puts > 0 {
                     on.puts.add(those(&|(through, _)| *through >= puts));
                 }
@@ -214,15 +220,15 @@ impl Words {
 }
 
 fn words(
-    claims: &Claims,
+    claims: &JobClaims,
     claim: &WindowClaim,
     layout: &Layout,
     witnesses: &mut Witnesses,
-) -> Words {
+) -> ReceiptContents {
     if let [only] = &claim.receipts[..]
         && let Ok(folded) = FoldedReceipt::verify(only, &claims.ticket_key)
     {
-        return Words::Folded(unfold(claims, &folded, layout, witnesses));
+        return ReceiptContents::Folded(unfold(claims, &folded, layout, witnesses));
     }
     let mut by_node: BTreeMap<u16, BTreeMap<PgId, (u32, u32)>> = BTreeMap::new();
     for bytes in &claim.receipts {
@@ -247,15 +253,15 @@ fn words(
             word.1 = word.1.max(pg.haves);
         }
     }
-    Words::Signed(by_node)
+    ReceiptContents::Signed(by_node)
 }
 
 fn unfold(
-    claims: &Claims,
+    claims: &JobClaims,
     folded: &FoldedReceipt,
     layout: &Layout,
     witnesses: &mut Witnesses,
-) -> BTreeMap<PgId, RestsOn> {
+) -> BTreeMap<PgId, PgDependencies> {
     if (folded.fabric, folded.job) != (claims.fabric, claims.job) {
         return BTreeMap::new();
     }
@@ -282,16 +288,16 @@ fn unfold(
         smallest
     };
     let rests_on =
-        |pg: &FoldedPg| (pg.pg, RestsOn { puts: read(&pg.puts), haves: read(&pg.haves) });
+        |pg: &FoldedPg| (pg.pg, PgDependencies { puts: read(&pg.puts), haves: read(&pg.haves) });
     let counts = |pg: &&FoldedPg| layout.is_as_under(pg.pg, folded.layout_epoch);
     folded.pgs.iter().filter(counts).map(rests_on).collect()
 }
 
 fn verify_root(
-    evidence: &Evidence,
+    evidence: &CommitEvidence,
     layout: &Layout,
     witnesses: &mut Witnesses,
-) -> Result<(), Lacking> {
+) -> Result<(), MissingReceipts> {
     let needed = usize::from(layout.min_durable).max(1);
     let mut by_record: BTreeMap<ChunkId, BTreeSet<String>> = BTreeMap::new();
     for bytes in &evidence.roots {
@@ -313,7 +319,7 @@ fn verify_root(
     }
     // Receipts of two different root records for one point are not added up.
     let found = by_record.values().map(BTreeSet::len).max().unwrap_or(0);
-    if found >= needed { Ok(()) } else { Err(Lacking::Root { found, needed }) }
+    if found >= needed { Ok(()) } else { Err(MissingReceipts::Root { found, needed }) }
 }
 
 fn key_of<'l>(layout: &'l Layout, name: &str) -> Option<&'l [u8]> {

@@ -16,7 +16,7 @@ use outrider_proto::removal::Removal;
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::Change;
-use outrider_state::retention::{KeepingChange, Mode, RETENTION};
+use outrider_state::retention::{DeleteMode, RETENTION, RetentionChange};
 
 use self::locks::LockController;
 use crate::action::{Action, FollowUp, Scan};
@@ -67,7 +67,7 @@ impl RetentionController {
             return Vec::new();
         }
         self.last_expiry = Some(cx.now.monotonic);
-        let applies = !cx.state.keeping.rules.is_empty() && !cx.state.is_unconfirmed();
+        let applies = !cx.state.retention.rules.is_empty() && !cx.state.is_unconfirmed();
         Vec::from_iter(
             applies.then_some(Action::Scan(Scan::ExpiredPoints { now_ms: cx.now.unix_ms })),
         )
@@ -82,7 +82,7 @@ impl RetentionController {
         cx: &Context<'_>,
     ) -> Vec<Action> {
         let nodes = &cx.state.storage.layout.nodes;
-        let removing = || cx.state.keeping.removing.iter().take(MAX_BATCH);
+        let removing = || cx.state.retention.removing.iter().take(MAX_BATCH);
         let gone = || {
             removing().filter(|(id, _)| {
                 self.removed_by.get(id).is_some_and(|by| nodes.iter().all(|n| by.contains(n)))
@@ -91,7 +91,7 @@ impl RetentionController {
         let points: Vec<PointId> = gone().map(|(id, _)| *id).collect();
         if !points.is_empty() {
             let by_operator = gone().any(|(_, removing)| !removing.expired);
-            let change = keep(KeepingChange::Removed { points: points.clone() });
+            let change = keep(RetentionChange::Removed { points: points.clone() });
             return vec![Action::propose_then(
                 change,
                 FollowUp::PointsRemoved { points, by_operator },
@@ -151,11 +151,11 @@ impl RetentionController {
 pub(crate) fn delete_expired(points: &[PointId], cx: &Context<'_>) -> Vec<Action> {
     let delete = |batch: &[PointId]| {
         tracing::info!(points = batch.len(), "recovery points have expired");
-        Action::propose(keep(KeepingChange::Delete {
+        Action::propose(keep(RetentionChange::Delete {
             points: batch.iter().map(|point| (*point, cx.ids.cleanup_task())).collect(),
             by: RETENTION.to_owned(),
             why: "no rule of its group keeps it any more".to_owned(),
-            mode: Mode::Expired,
+            mode: DeleteMode::Expired,
         }))
     };
     points.chunks(MAX_BATCH).map(delete).collect()
@@ -172,18 +172,18 @@ pub(crate) fn begin_removals(
         return Vec::new();
     }
     let delay_ms = millis(cx.settings.retention.delete_delay);
-    let due = state.keeping.deleted.iter().filter(|(id, deleted)| {
+    let due = state.retention.deleted.iter().filter(|(id, deleted)| {
         deleted.at_ms.saturating_add(delay_ms) <= now_ms && state.may_remove(id, now_ms)
     });
     let points = locks.unlocked(due.map(|(id, _)| *id).take(MAX_BATCH).collect(), sessions, cx);
     if points.is_empty() {
         return Vec::new();
     }
-    vec![Action::propose(keep(KeepingChange::Remove { points }))]
+    vec![Action::propose(keep(RetentionChange::Remove { points }))]
 }
 
-fn keep(change: KeepingChange) -> Change {
-    Change::Keep(Box::new(change))
+fn keep(change: RetentionChange) -> Change {
+    Change::Retention(Box::new(change))
 }
 
 /// When to repeat a scan of all points or locks that ran from `began` until `now`.

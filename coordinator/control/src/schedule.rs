@@ -15,22 +15,22 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use backup_window::{Closed, Gates};
-use futile::Futile;
+use backup_window::{BackupWindows, ClosedWindow};
+use futile::SkipRules;
 use load::Load;
 use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Job, RestoreKind, Stage, Work};
-use queue::{Passed, Queue};
+use outrider_state::jobs::{Job, JobStage, RestoreKind, Work};
+use queue::{Queue, QueueCursors};
 use runs::Runs;
 
-use crate::settings::Limits;
+use crate::settings::JobLimits;
 
 /// What only the leader knows.
 #[derive(Debug, Clone, Default)]
-pub struct Live {
+pub struct LeaderFacts {
     /// Attached agents with the id of their process start.
     pub attached: BTreeMap<String, u64>,
     /// VMs on hosts that are being drained with Outrider orphans that no recorded duty explains,
@@ -46,7 +46,7 @@ pub struct Live {
 
 /// An action that is due.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Decision {
+pub enum ScheduleDecision {
     /// A group's run is due. Runs that were missed meanwhile are merged into this one. VMs in
     /// `checks`, a subset of `vms`, are read in full.
     RunGroup {
@@ -73,7 +73,7 @@ pub enum Decision {
 
 /// Why a job waits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Waits {
+pub enum WaitReason {
     #[error("waits until {0} ms for another try")]
     BackOff(u64),
     #[error("too few storage nodes have joined: start more of them")]
@@ -107,7 +107,7 @@ pub enum Waits {
     )]
     StorageBusy,
     #[error("waits for {0}; `outrider backup run` starts it now")]
-    Hours(Closed),
+    Hours(ClosedWindow),
     #[error("a test restore runs on host {0}: the next one starts when it has ended")]
     TestRuns(String),
     #[error("VM {0} is restored first")]
@@ -127,22 +127,22 @@ const MAX_JOBS_PER_TICK: usize = 4096;
 /// Decides in ticks of bounded cost. If more jobs wait than a tick looks at, the next one continues
 /// behind them.
 #[derive(Debug, Default)]
-pub struct Planner {
+pub struct JobPlanner {
     runs: Runs,
-    passed: Passed,
+    passed: QueueCursors,
     /// The next job to check for being futile.
     unchecked: Option<JobId>,
 }
 
-impl Planner {
+impl JobPlanner {
     /// The decisions that are due.
     pub fn tick(
         &mut self,
         state: &State,
-        live: &Live,
-        limits: &Limits,
+        live: &LeaderFacts,
+        limits: &JobLimits,
         now_ms: u64,
-    ) -> Vec<Decision> {
+    ) -> Vec<ScheduleDecision> {
         let mut decisions = self.runs.tick(state, now_ms);
         decisions.extend(departures(state));
         decisions.extend(takeovers::due(state, live));
@@ -157,12 +157,12 @@ impl Planner {
         self.runs.is_under_way()
     }
 
-    fn skips(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
-        let futile = Futile::new(state, now_ms);
+    fn skips(&mut self, state: &State, now_ms: u64) -> Vec<ScheduleDecision> {
+        let futile = SkipRules::new(state, now_ms);
         let mut jobs =
             state.jobs.unfinished_from(self.unchecked.unwrap_or(JobId::from_bytes([0; 16])));
         let skip = |job: &Job| {
-            futile.why(job).map(|(why, code)| Decision::Skip { job: job.id, why, code })
+            futile.why(job).map(|(why, code)| ScheduleDecision::Skip { job: job.id, why, code })
         };
         let skips = jobs.by_ref().take(MAX_JOBS_PER_TICK).filter_map(skip).collect();
         self.unchecked = jobs.next().map(|job| job.id);
@@ -172,12 +172,12 @@ impl Planner {
     fn leases(
         &mut self,
         state: &State,
-        live: &Live,
-        limits: &Limits,
+        live: &LeaderFacts,
+        limits: &JobLimits,
         now_ms: u64,
-    ) -> Vec<Decision> {
+    ) -> Vec<ScheduleDecision> {
         let (mut load, gates, futile) =
-            (Load::of(state), Gates::new(state), Futile::new(state, now_ms));
+            (Load::of(state), BackupWindows::new(state), SkipRules::new(state, now_ms));
         let mut queue = Queue::of(&state.jobs, &load, std::mem::take(&mut self.passed));
         let (mut decisions, mut tried) = (Vec::new(), 0);
         while !load.is_full(limits)
@@ -188,7 +188,7 @@ impl Planner {
                 && futile.why(job).is_none()
             {
                 load.add(job, &host);
-                decisions.push(Decision::Lease { job: job.id, host, boot_id, placement });
+                decisions.push(ScheduleDecision::Lease { job: job.id, host, boot_id, placement });
             }
             tried += usize::from(job.attempts.is_empty());
             if tried == MAX_JOBS_PER_TICK {
@@ -201,26 +201,35 @@ impl Planner {
 }
 
 /// Jobs to drop and bases to release on hosts that are being drained.
-fn departures(state: &State) -> Vec<Decision> {
+fn departures(state: &State) -> Vec<ScheduleDecision> {
     let mut decisions = Vec::new();
-    for host in state.hosts.keys().filter(|host| state.is_leaving(host)) {
-        let departure = state.departure(host);
+    for host in state.hosts.keys().filter(|host| state.is_draining(host)) {
+        let departure = state.drain_status(host);
         let free = |vm: &VmKey| {
             state.jobs.active(vm).is_none_or(|job| matches!(job.work, Work::Cleanup { .. }))
         };
         decisions.extend(
-            departure.pending.into_iter().map(|job| Decision::Drop { job, host: host.clone() }),
+            departure
+                .pending
+                .into_iter()
+                .map(|job| ScheduleDecision::Drop { job, host: host.clone() }),
         );
-        decisions
-            .extend(departure.bases.into_iter().filter(free).map(|vm| Decision::Release { vm }));
+        decisions.extend(
+            departure.bases.into_iter().filter(free).map(|vm| ScheduleDecision::Release { vm }),
+        );
     }
     decisions
 }
 
 /// Cleanups for open duties and for orphans on hosts that are being drained. Both are retried
 /// after a back-off.
-fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
-    let owed = state.duties.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
+fn due_cleanups(
+    state: &State,
+    live: &LeaderFacts,
+    limits: &JobLimits,
+    now_ms: u64,
+) -> Vec<ScheduleDecision> {
+    let owed = state.cleanup_tasks.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
     let owed = owed.map(|vm| (vm, "an earlier job left something on the host"));
     let shown = live.litter.iter().filter(|(vm, at)| !state.worked_on_since(vm, **at));
     let shown = shown
@@ -231,7 +240,7 @@ fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec
         .filter(|(vm, _)| state.jobs.active(vm).is_none())
         .filter(|(vm, _)| state.vms.get(*vm).is_some_and(Vm::is_workable))
         .filter(|(vm, _)| {
-            state.cleanups.get(vm).is_none_or(|tries| {
+            state.failed_cleanups.get(vm).is_none_or(|tries| {
                 // After a restore in place that failed, the operator may want to repeat it at once.
                 let waits = tries.failed.max(u32::from(state.owes_only_bases(vm)));
                 waits == 0
@@ -239,35 +248,41 @@ fn due_cleanups(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec
                     || tries.last_ms > now_ms.saturating_add(HOUR_MS)
             })
         })
-        .map(|(vm, why)| Decision::Cleanup { vm: vm.clone(), why: why.to_owned() })
+        .map(|(vm, why)| ScheduleDecision::Cleanup { vm: vm.clone(), why: why.to_owned() })
         .collect()
 }
 
 /// Why a pending job waits. `None` if it is about to be leased.
-pub fn waits(state: &State, live: &Live, limits: &Limits, job: &Job, now_ms: u64) -> Option<Waits> {
-    ready(state, live, limits, (&Load::of(state), &Gates::new(state)), job, now_ms).err()
+pub fn waits(
+    state: &State,
+    live: &LeaderFacts,
+    limits: &JobLimits,
+    job: &Job,
+    now_ms: u64,
+) -> Option<WaitReason> {
+    ready(state, live, limits, (&Load::of(state), &BackupWindows::new(state)), job, now_ms).err()
 }
 
 fn ready(
     state: &State,
-    live: &Live,
-    limits: &Limits,
-    (load, gates): (&Load<'_>, &Gates<'_>),
+    live: &LeaderFacts,
+    limits: &JobLimits,
+    (load, gates): (&Load<'_>, &BackupWindows<'_>),
     job: &Job,
     now_ms: u64,
-) -> Result<(String, u64, PlacementEpoch), Waits> {
-    if let Stage::Pending { not_before_ms } = job.stage
+) -> Result<(String, u64, PlacementEpoch), WaitReason> {
+    if let JobStage::Pending { not_before_ms } = job.stage
         && not_before_ms > now_ms
         // A longer delay than any back-off was set by a leader whose clock was ahead.
         && not_before_ms <= now_ms.saturating_add(limits.back_off_max_ms.max(HOUR_MS))
     {
-        return Err(Waits::BackOff(not_before_ms));
+        return Err(WaitReason::BackOff(not_before_ms));
     }
     if let Some(waits) = turns::waits(state, live, job, now_ms) {
         return Err(waits);
     }
     if let Some(closed) = gates.holds(job, now_ms) {
-        return Err(Waits::Hours(closed));
+        return Err(WaitReason::Hours(closed));
     }
     let vm = state.vms.get(&job.vm);
     let host = match &job.work {
@@ -275,7 +290,7 @@ fn ready(
         Work::Backup { .. } | Work::Cleanup { .. } => {
             let host = vm.filter(|vm| vm.is_workable()).and_then(|vm| vm.host.clone());
             let off = vm.is_some_and(|vm| state.is_off(vm));
-            host.ok_or(if off { Waits::VmOff } else { Waits::NoHost })?
+            host.ok_or(if off { WaitReason::VmOff } else { WaitReason::NoHost })?
         }
     };
     let cleans = match &job.work {
@@ -283,17 +298,17 @@ fn ready(
         Work::Restore(restore) => restore.only_discards(),
         Work::Backup { .. } => false,
     };
-    if !cleans && state.is_leaving(&host) {
-        return Err(Waits::HostLeaving(host));
+    if !cleans && state.is_draining(&host) {
+        return Err(WaitReason::HostLeaving(host));
     }
     if !cleans && state.storage.layout.pgs.is_empty() {
-        return Err(Waits::NoLayout);
+        return Err(WaitReason::NoLayout);
     }
     if state.hosts.get(&host).is_some_and(|h| !h.up) {
-        return Err(Waits::HostDown(host));
+        return Err(WaitReason::HostDown(host));
     }
     let Some(boot_id) = live.attached.get(&host).copied() else {
-        return Err(Waits::HostSilent(host));
+        return Err(WaitReason::HostSilent(host));
     };
     load.admits(job, &host, live, limits)?;
     Ok((host, boot_id, vm.map_or(PlacementEpoch(0), |vm| vm.placement)))
@@ -301,7 +316,7 @@ fn ready(
 
 /// Whether the job restores a VM that may run from its recovery point already. The VM loses its disks
 /// if the job ends before they are complete.
-pub fn lends_disks(state: &State, job: &Job) -> bool {
+pub fn is_instant_recovery_active(state: &State, job: &Job) -> bool {
     let Work::Restore(restore) = &job.work else { return false };
     let on_host = |vm: &Vm| vm.host.as_ref() == Some(&restore.host) && vm.gone_since_ms.is_none();
     restore.kind == RestoreKind::Instant
@@ -315,17 +330,17 @@ pub fn retry_at(
     state: &State,
     job: &Job,
     wanted: bool,
-    limits: &Limits,
+    limits: &JobLimits,
     now_ms: u64,
 ) -> Option<u64> {
     let again = wanted
         && !matches!(job.work, Work::Cleanup { .. })
-        && (job.failures.saturating_add(1) < limits.runs || lends_disks(state, job));
+        && (job.failures.saturating_add(1) < limits.runs || is_instant_recovery_active(state, job));
     again.then(|| now_ms.saturating_add(back_off(limits, job.failures.saturating_add(1))))
 }
 
 /// Delay after `failed` failures in a row, milliseconds.
-fn back_off(limits: &Limits, failed: u32) -> u64 {
+fn back_off(limits: &JobLimits, failed: u32) -> u64 {
     let doublings = failed.saturating_sub(1).min(32);
     limits.back_off_ms.saturating_mul(1 << doublings).min(limits.back_off_max_ms)
 }

@@ -22,7 +22,7 @@ pub(crate) use per_session::PerSession;
 
 use crate::action::Action;
 use crate::context::Context;
-use crate::events::Event;
+use crate::events::FollowEvent;
 use crate::ids::SessionId;
 use crate::time::Now;
 
@@ -194,7 +194,7 @@ impl SessionController {
             }
             let silent = cx.now.since(liveness.last_seen) > cx.settings.lease.duration;
             if silent != liveness.reported_unreachable {
-                let event = Event::Silent { host: host.clone(), silent };
+                let event = FollowEvent::Silent { host: host.clone(), silent };
                 actions.push(Action::TryReport(Box::new(event)));
             }
         }

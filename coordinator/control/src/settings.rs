@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use outrider_process::config::{ByteSize, time};
 use outrider_proto::ids::FabricId;
-use outrider_state::access::enrolment::Authority;
+use outrider_state::access::enrolment::EnrolmentCa;
 use serde::Deserialize;
 
 /// Settings that do not change while the process runs.
@@ -16,24 +16,24 @@ pub struct Settings {
     pub address: String,
     pub lease: LeaseConfig,
     pub storage: StorageConfig,
-    pub limits: Limits,
+    pub limits: JobLimits,
     pub retention: RetentionConfig,
     /// Interval between two state backups. Zero disables them.
     pub state_backup_interval: Duration,
     /// Interval between two checks of a host for what backups left there.
     pub survey_interval: Duration,
-    pub orphan_bounds: Bounds,
+    pub orphan_bounds: OrphanLimits,
     /// Time between the two checks of all hosts that prove that a VM no longer exists.
     pub absent_after: Duration,
     /// Certificate of the fabric's CA, PEM.
     pub ca_pem: String,
     /// The enrolment CA beside this member's certificate.
-    pub enrolment: Option<Authority>,
+    pub enrolment: Option<EnrolmentCa>,
 }
 
 /// Limits on concurrent jobs, retries, and history.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct JobLimits {
     /// Number of jobs that one host runs at a time.
     pub per_host: usize,
     /// Number of jobs that the fabric runs at a time.
@@ -52,7 +52,7 @@ pub struct Limits {
     pub keep_jobs_ms: u64,
 }
 
-impl Default for Limits {
+impl Default for JobLimits {
     fn default() -> Self {
         Self {
             per_host: 4,
@@ -69,7 +69,7 @@ impl Default for Limits {
 
 /// Limits above which a condition raises an alarm, milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct OrphanLimits {
     /// Age of a backup's checkpoint.
     pub checkpoint_ms: u64,
     /// How long a VM may merge, or write to child files that no checkpoint explains.

@@ -22,13 +22,13 @@ use std::time::Duration;
 pub use objection::Objection;
 use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::state_backup::StateBackupName;
-use outrider_state::access::keys::Keys;
-use outrider_state::coordinators::state_backups::Position;
-use outrider_state::coordinators::takeover::Missed;
+use outrider_state::access::keys::WrappedKeys;
+use outrider_state::coordinators::state_backups::BackupPosition;
+use outrider_state::coordinators::takeover::MissedChanges;
 use outrider_state::{State, levels};
 
 use self::holdings::{Holdings, keys_digest};
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::time::Now;
 
 /// Regular backups take at most one part in this many of the time.
@@ -97,7 +97,7 @@ pub struct StateDigest {
 #[derive(Debug)]
 pub struct BackupRequirements {
     pub digest: StateDigest,
-    pub keys: Keys,
+    pub keys: WrappedKeys,
     pub min_durable: usize,
 }
 
@@ -176,7 +176,7 @@ impl StateBackupController {
         &self,
         holdings: &Holdings,
         state: &State,
-        position: Position,
+        position: BackupPosition,
     ) -> Vec<StateBackupName> {
         let unknown = holdings.backups.iter().filter(|(name, (head, _))| {
             !self.term.included.contains(*name) && !history::includes(state, position, name, head)
@@ -190,7 +190,7 @@ impl StateBackupController {
         holdings: &Holdings,
         damaged: &[StateBackupName],
         state: &State,
-    ) -> Option<Missed> {
+    ) -> Option<MissedChanges> {
         let heads = || damaged.iter().map(|name| &holdings.backups[name].0);
         let domains = holdings.unknown_keys(state);
         let first = state.keys.as_ref().map(|keys| keys.default_domain);
@@ -198,13 +198,13 @@ impl StateBackupController {
             Some(keys.default_domain) != first && domains.contains_key(&keys.default_domain)
         });
         let epoch = heads().map(|head| LayoutEpoch(head.layout)).max().unwrap_or_default();
-        let missed = Missed {
+        let missed = MissedChanges {
             stamps: heads().filter_map(|head| head.stamp).collect(),
-            position: damaged.last().map(Position::of).unwrap_or_default(),
+            position: damaged.last().map(BackupPosition::of).unwrap_or_default(),
             layout: (is_foreign || epoch > state.storage.layout.epoch.next()).then_some(epoch),
             domains,
         };
-        (missed != Missed::default()).then_some(missed)
+        (missed != MissedChanges::default()).then_some(missed)
     }
 
     /// Records backups that the state includes, or has taken over.
@@ -244,7 +244,7 @@ impl StateBackupController {
             self.term.newest = Some(StateBackup { at_ms, nodes, digest, took: Duration::ZERO });
         }
         let is_everywhere = holdings.backups.values().next_back().is_some_and(|(head, holders)| {
-            head.stamp == state.backups.latest && nodes.is_subset(holders)
+            head.stamp == state.state_backups.latest && nodes.is_subset(holders)
         });
         self.is_unpruned = is_unpruned;
         (!is_everywhere || self.is_due(required, now)).then_some(self.requested)
@@ -286,7 +286,7 @@ impl StateBackupController {
     }
 
     /// Whether data that is written with these keys can be read after the loss of all coordinators.
-    pub fn cover_keys(&self, keys: &Keys) -> bool {
+    pub fn cover_keys(&self, keys: &WrappedKeys) -> bool {
         self.is_disabled() || self.newest().is_some_and(|b| b.digest.keys == keys_digest(keys))
     }
 
@@ -328,7 +328,7 @@ impl StateBackupController {
             ),
         };
         Some(Alarm::new(
-            Code::StateCopyOld,
+            AlarmCode::StateCopyOld,
             "fabric",
             what,
             "start the storage nodes that are down",
@@ -349,16 +349,19 @@ impl StateBackupController {
 
 /// The name of the next backup of a state that is at least at `position` in its log.
 pub fn next_name(
-    position: Position,
+    position: BackupPosition,
     holdings: &Holdings,
     state: &State,
     at_ms: u64,
 ) -> StateBackupName {
     // After a takeover, the log is shorter than the names of the backups that it includes.
-    let highest =
-        holdings.backups.keys().map(Position::of).fold(state.backups.floor, Position::max);
-    let Position { generation, term, index } = if highest > position {
-        Position { index: highest.index + 1, ..highest }
+    let highest = holdings
+        .backups
+        .keys()
+        .map(BackupPosition::of)
+        .fold(state.state_backups.floor, BackupPosition::max);
+    let BackupPosition { generation, term, index } = if highest > position {
+        BackupPosition { index: highest.index + 1, ..highest }
     } else {
         position
     };

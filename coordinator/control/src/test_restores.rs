@@ -9,12 +9,12 @@ use outrider_state::jobs::{BootCheck, NewJob, Restore, RestoreKind, RestoreOptio
 use outrider_state::points::test_restores::{TestRestore, test_vm_name};
 use outrider_state::{Change, levels};
 
-use self::due::Due;
+use self::due::DueTestRestore;
 use crate::action::Action;
 use crate::context::Context;
 use crate::ids::IdSource;
-use crate::protection::Overview;
-use crate::schedule::Live;
+use crate::protection::ProtectionOverview;
+use crate::schedule::LeaderFacts;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a VM may take to boot. The result is not urgent, and the host may be busy.
@@ -32,15 +32,19 @@ impl TestRestoreController {
             return Vec::new();
         }
         self.last_check = Some(cx.now.monotonic);
-        let is_enabled = cx.state.members.level >= levels::PROOFS
+        let is_enabled = cx.state.members.level >= levels::TEST_RESTORES
             && cx.state.groups.values().any(|group| group.policy.proof.is_some());
         Vec::from_iter(is_enabled.then_some(Action::JudgeProtection))
     }
 }
 
 /// Creates the jobs of the test restores that are due.
-pub(crate) fn start(overview: &Overview, live: &Live, cx: &Context<'_>) -> Vec<Action> {
-    let start = |Due { vm, group, point, manifest, host, folder, boot }| {
+pub(crate) fn start(
+    overview: &ProtectionOverview,
+    live: &LeaderFacts,
+    cx: &Context<'_>,
+) -> Vec<Action> {
+    let start = |DueTestRestore { vm, group, point, manifest, host, folder, boot }| {
         tracing::info!(%vm, %point, host, "test restore started");
         let request = TestRestoreRequest { point, manifest, host, folder, boot };
         Action::propose(Change::CreateJob(Box::new(request.job(vm, Some(group), cx.ids))))
@@ -62,7 +66,7 @@ pub struct TestRestoreRequest {
 
 impl TestRestoreRequest {
     pub fn job(self, vm: VmKey, group: Option<GroupId>, ids: &dyn IdSource) -> NewJob {
-        let check = BootCheck { patience_ms: BOOT_TIMEOUT_MS, ..BootCheck::default() };
+        let check = BootCheck { timeout_ms: BOOT_TIMEOUT_MS, ..BootCheck::default() };
         ids.new_job(vm, group, |id| {
             Work::Restore(Box::new(Restore {
                 folder: self.folder,

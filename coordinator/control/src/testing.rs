@@ -14,11 +14,13 @@ use outrider_state::jobs::{NewJob, Work};
 use outrider_state::testing::{World, keys};
 use outrider_state::{Change, Outcome, State, levels};
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::ids::{IdSource, SessionId};
-use crate::protection::Overview;
+use crate::protection::ProtectionOverview;
 use crate::sessions::AgentHello;
-use crate::settings::{Bounds, LeaseConfig, Limits, RetentionConfig, Settings, StorageConfig};
+use crate::settings::{
+    JobLimits, LeaseConfig, OrphanLimits, RetentionConfig, Settings, StorageConfig,
+};
 use crate::state_backups::StateBackupController;
 use crate::time::{Now, millis};
 use crate::{Action, Context, Controllers, FabricKeys, Feedback, Round, scan};
@@ -54,11 +56,11 @@ impl TestLeader {
             address: String::new(),
             lease: LeaseConfig::default(),
             storage: StorageConfig::default(),
-            limits: Limits::default(),
+            limits: JobLimits::default(),
             retention: RetentionConfig::default(),
             state_backup_interval: Duration::ZERO,
             survey_interval: 5 * SECOND,
-            orphan_bounds: Bounds { checkpoint_ms: u64::MAX, merge_ms: u64::MAX },
+            orphan_bounds: OrphanLimits { checkpoint_ms: u64::MAX, merge_ms: u64::MAX },
             absent_after: HOUR,
             ca_pem: String::new(),
             enrolment: None,
@@ -145,11 +147,9 @@ impl TestLeader {
                     Some(Feedback::Succeeded(follow_up, Outcome::Done))
                 }
                 Action::Scan(request) => Some(Feedback::Scanned(scan(request, &self.w.state))),
-                Action::JudgeProtection => Some(Feedback::Protection(Arc::new(Overview::new(
-                    &self.w.state,
-                    &[],
-                    self.w.now,
-                )))),
+                Action::JudgeProtection => Some(Feedback::Protection(Arc::new(
+                    ProtectionOverview::new(&self.w.state, &[], self.w.now),
+                ))),
                 Action::Report(event) | Action::TryReport(event) => {
                     self.controllers.event_queued(&event);
                     actions.extend(self.decide(|c, cx| c.follow(vec![*event], cx)));
@@ -223,7 +223,7 @@ impl TestLeader {
         }
     }
 
-    pub(crate) fn alarms(&mut self, code: Code) -> Vec<Alarm> {
+    pub(crate) fn alarms(&mut self, code: AlarmCode) -> Vec<Alarm> {
         let alarms = self.decide(|controllers, cx| controllers.alarms(Vec::new(), cx));
         alarms.into_iter().filter(|alarm| alarm.code == code).collect()
     }

@@ -3,13 +3,13 @@
 use outrider_proto::ids::{DutyId, JobId, LeaseEpoch};
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
-use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
-use outrider_state::inventory::images::{Image, Images};
-use outrider_state::inventory::vms::{Sighting, Traits};
-use outrider_state::jobs::CommandRun;
-use outrider_state::jobs::cleanup::{Duty, DutyState};
+use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
+use outrider_state::inventory::images::{ImageFile, VmImages};
+use outrider_state::inventory::vms::{VmReport, VmTraits};
+use outrider_state::jobs::HookRun;
+use outrider_state::jobs::cleanup::{CleanupState, CleanupTask};
 
-use crate::events::{Hints, Instance};
+use crate::events::{CloneHints, VmInstance};
 
 /// Parses the job and the lease that nearly every call of an agent names.
 pub fn held(
@@ -20,12 +20,12 @@ pub fn held(
     Ok((parse(message, "job_id", job)?, LeaseEpoch(epoch)))
 }
 
-pub fn duty(duty: &Duty) -> rpc::Duty {
+pub fn cleanup_task(duty: &CleanupTask) -> rpc::Duty {
     let state = match duty.state {
-        DutyState::Recorded => rpc::DutyState::Recorded,
-        DutyState::Created => rpc::DutyState::Created,
-        DutyState::Converted => rpc::DutyState::Converted,
-        DutyState::Done => rpc::DutyState::Done,
+        CleanupState::Recorded => rpc::DutyState::Recorded,
+        CleanupState::Created => rpc::DutyState::Created,
+        CleanupState::Converted => rpc::DutyState::Converted,
+        CleanupState::Done => rpc::DutyState::Done,
     };
     rpc::Duty {
         duty_id: duty.id.to_string(),
@@ -42,7 +42,7 @@ pub fn duty(duty: &Duty) -> rpc::Duty {
 }
 
 /// A fulfilled duty.
-pub fn done_duty(id: DutyId, job: JobId) -> rpc::Duty {
+pub fn done_cleanup_task(id: DutyId, job: JobId) -> rpc::Duty {
     rpc::Duty {
         duty_id: id.to_string(),
         job_id: job.to_string(),
@@ -51,13 +51,13 @@ pub fn done_duty(id: DutyId, job: JobId) -> rpc::Duty {
     }
 }
 
-pub fn duty_state(state: rpc::DutyState) -> Option<DutyState> {
+pub fn cleanup_state(state: rpc::DutyState) -> Option<CleanupState> {
     match state {
         rpc::DutyState::Unspecified => None,
-        rpc::DutyState::Recorded => Some(DutyState::Recorded),
-        rpc::DutyState::Created => Some(DutyState::Created),
-        rpc::DutyState::Converted => Some(DutyState::Converted),
-        rpc::DutyState::Done => Some(DutyState::Done),
+        rpc::DutyState::Recorded => Some(CleanupState::Recorded),
+        rpc::DutyState::Created => Some(CleanupState::Created),
+        rpc::DutyState::Converted => Some(CleanupState::Converted),
+        rpc::DutyState::Done => Some(CleanupState::Done),
     }
 }
 
@@ -99,7 +99,7 @@ pub fn to_backup_kind(kind: rpc::BackupKind) -> BackupKind {
     }
 }
 
-pub fn disk(disk: &Disk) -> rpc::DiskIdentity {
+pub fn disk(disk: &DiskInfo) -> rpc::DiskIdentity {
     rpc::DiskIdentity {
         disk_id: disk.id.clone(),
         size_bytes: disk.size_bytes,
@@ -107,36 +107,36 @@ pub fn disk(disk: &Disk) -> rpc::DiskIdentity {
     }
 }
 
-pub fn to_disk(disk: rpc::DiskIdentity) -> Disk {
-    Disk { id: disk.disk_id, size_bytes: disk.size_bytes, slot: disk.slot }
+pub fn to_disk(disk: rpc::DiskIdentity) -> DiskInfo {
+    DiskInfo { id: disk.disk_id, size_bytes: disk.size_bytes, slot: disk.slot }
 }
 
 /// A VM as an agent reported it.
-pub fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
+pub fn to_instance(facts: rpc::VmFacts) -> Result<VmInstance, FieldError> {
     let vm = outrider_proto::model::vm_key("VmFacts", facts.vm.as_ref())?;
     let reported = facts.images.unwrap_or_default();
-    let files = |backing: bool| -> Vec<Image> {
+    let files = |backing: bool| -> Vec<ImageFile> {
         let files = reported.files.iter().filter(|file| file.backing == backing);
         files
-            .map(|f| Image { path: f.path.clone(), inode: f.inode, created_ns: f.created_ns })
+            .map(|f| ImageFile { path: f.path.clone(), inode: f.inode, created_ns: f.created_ns })
             .collect()
     };
-    let images = Images {
+    let images = VmImages {
         top: files(false),
         backing: files(true),
         host: String::new(),
         process: reported.process.clone(),
         clone_of: parse_optional("VmImages", "clone_of", &reported.clone_of)?,
     };
-    Ok(Instance {
-        hints: Hints {
+    Ok(VmInstance {
+        hints: CloneHints {
             arrived: reported.arrived,
             leaving: reported.leaving,
             previous_missing: reported.previous_missing,
         },
         realized: facts.realized,
         owner: (!facts.cluster_owner.is_empty()).then_some(facts.cluster_owner),
-        facts: Sighting {
+        facts: VmReport {
             vm,
             name: facts.name,
             state: facts.state,
@@ -144,7 +144,7 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
             config_version: facts.config_version,
             disks: facts.disks.into_iter().map(to_disk).collect(),
             clustered: facts.clustered,
-            traits: Traits {
+            traits: VmTraits {
                 notes: facts.notes,
                 folders: facts.folders,
                 volumes: facts.volumes,
@@ -159,12 +159,12 @@ pub fn to_instance(facts: rpc::VmFacts) -> Result<Instance, FieldError> {
 
 macro_rules! stats {
     ($($field:ident),* $(,)?) => {
-        pub fn stats(s: &Stats) -> rpc::JobStats {
+        pub fn stats(s: &RunStats) -> rpc::JobStats {
             rpc::JobStats { $($field: s.$field),* }
         }
-        pub fn to_stats(s: Option<rpc::JobStats>) -> Stats {
+        pub fn to_stats(s: Option<rpc::JobStats>) -> RunStats {
             let s = s.unwrap_or_default();
-            Stats { $($field: s.$field),* }
+            RunStats { $($field: s.$field),* }
         }
     };
 }
@@ -191,9 +191,9 @@ stats!(
 /// Longest output of a command that the state keeps, bytes. Agents send less.
 const MAX_OUTPUT: usize = 16 << 10;
 
-pub fn to_command(c: rpc::CommandReport) -> CommandRun {
+pub fn to_command(c: rpc::CommandReport) -> HookRun {
     let bounded = |text: String| text.chars().take(MAX_OUTPUT).collect::<String>();
-    CommandRun {
+    HookRun {
         name: bounded(c.name),
         when: bounded(c.when),
         host: bounded(c.host),
@@ -205,7 +205,7 @@ pub fn to_command(c: rpc::CommandReport) -> CommandRun {
     }
 }
 
-pub fn command(c: &CommandRun) -> rpc::CommandReport {
+pub fn command(c: &HookRun) -> rpc::CommandReport {
     rpc::CommandReport {
         name: c.name.clone(),
         when: c.when.clone(),

@@ -11,7 +11,7 @@ mod starting;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
-use outrider_state::inventory::hosts::Attached;
+use outrider_state::inventory::hosts::HostAttachment;
 use outrider_state::{Change, Command};
 
 use crate::log_store::LogStore;
@@ -36,7 +36,7 @@ fn the_store_keeps_what_openraft_asks_of_it() {
 }
 
 fn entry(index: u64) -> Entry {
-    let attached = Attached {
+    let attached = HostAttachment {
         host: format!("hv{index}"),
         realm: "r".into(),
         version: "1".into(),

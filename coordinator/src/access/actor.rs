@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 
 use outrider_process::identity::peer_of;
 use outrider_state::State;
-use outrider_state::access::audit::Act;
-use outrider_state::access::users::{PeopleChange, PeopleRefusal};
+use outrider_state::access::audit::AuditedChange;
+use outrider_state::access::users::{UserChange, UserRefusal};
 use outrider_state::change::Change;
 use outrider_state::coordinators::recovery::RecoveryChange;
 use outrider_state::groups::change::GroupChange;
@@ -40,9 +40,9 @@ pub struct Actor {
 }
 
 /// Who asks for a change that is outside of their scope.
-pub fn out_of_scope(state: &State, change: &Change) -> Option<PeopleRefusal> {
+pub fn out_of_scope(state: &State, change: &Change) -> Option<UserRefusal> {
     let outside = |actor: &Actor| {
-        (!actor.scope.covers(state, change)).then(|| PeopleRefusal::OutOfScope(actor.name.clone()))
+        (!actor.scope.covers(state, change)).then(|| UserRefusal::OutOfScope(actor.name.clone()))
     };
     ACTOR.try_with(outside).ok().flatten()
 }
@@ -62,25 +62,31 @@ pub fn with_audit_entry(
     change: Change,
     describe: impl FnOnce(&Change) -> (String, String),
 ) -> Change {
-    if matches!(change, Change::Act(_)) || only_looks(&change) {
+    if matches!(change, Change::Audited(_)) || only_looks(&change) {
         return change;
     }
     let Ok(Actor { name, from, .. }) = ACTOR.try_with(Clone::clone) else { return change };
     let (action, object) = describe(&change);
-    Change::Act(Box::new(Act { by: name, from, action, object, change: Some(Box::new(change)) }))
+    Change::Audited(Box::new(AuditedChange {
+        by: name,
+        from,
+        action,
+        object,
+        change: Some(Box::new(change)),
+    }))
 }
 
 /// Whether the change only records what a user has seen, or a part of a login.
 fn only_looks(change: &Change) -> bool {
-    let Change::People(change) = change else { return false };
-    matches!(**change, PeopleChange::SeeFailures { .. } | PeopleChange::UseCode { .. })
+    let Change::Users(change) = change else { return false };
+    matches!(**change, UserChange::SeeFailures { .. } | UserChange::UseCode { .. })
 }
 
 /// An audit entry for an action that does not change the state. `None` without an actor.
 pub fn noted(action: &str, object: &str) -> Option<Change> {
     let Ok(Actor { name, from, .. }) = ACTOR.try_with(Clone::clone) else { return None };
     let (action, object) = (action.to_owned(), object.to_owned());
-    Some(Change::Act(Box::new(Act { by: name, from, action, object, change: None })))
+    Some(Change::Audited(Box::new(AuditedChange { by: name, from, action, object, change: None })))
 }
 
 /// Action and object of a change, for the audit log.
@@ -114,13 +120,13 @@ pub fn describe(state: &State, change: &Change) -> (String, String) {
         Change::Recovery(change) if matches!(**change, RecoveryChange::Confirm { .. }) => {
             ("confirm recovery", String::new())
         }
-        Change::People(change) => return person(change),
+        Change::Users(change) => return person(change),
         Change::Distrust(new) => ("distrust host", new.host.clone()),
         Change::Import(change) => change.describe(),
         Change::Verified { point, level, .. } => {
             ("verify recovery point", format!("{point} ({})", level.name()))
         }
-        Change::Keep(change) => return change.describe(state),
+        Change::Retention(change) => return change.describe(state),
         Change::Layout(change) => return change.describe(),
         Change::Revocation(change) => return change.describe(),
         other => return (words(other), String::new()),
@@ -153,33 +159,31 @@ fn new_job(state: &State, new: &NewJob) -> (String, String) {
     }
 }
 
-fn person(change: &PeopleChange) -> (String, String) {
+fn person(change: &UserChange) -> (String, String) {
     let (action, object) = match change {
-        PeopleChange::AddUser { name, role, .. } => ("add user", format!("{name} ({role})")),
-        PeopleChange::ChangeUser { name, role: Some(role), .. } => {
+        UserChange::AddUser { name, role, .. } => ("add user", format!("{name} ({role})")),
+        UserChange::ChangeUser { name, role: Some(role), .. } => {
             ("change role", format!("{name} ({role})"))
         }
-        PeopleChange::ChangeUser { name, role: None, .. } => ("change password", name.clone()),
-        PeopleChange::RemoveUser { name } => ("remove user", name.clone()),
-        PeopleChange::BeginSession { .. } => ("log in", String::new()),
-        PeopleChange::EndSession { .. } => ("log out", String::new()),
-        PeopleChange::AddToken { name, role, .. } => {
-            ("create API token", format!("{name} ({role})"))
-        }
-        PeopleChange::RemoveToken { name } => ("remove API token", name.clone()),
-        PeopleChange::SeeFailures { .. } => ("see failed runs", String::new()),
-        PeopleChange::SetSecondFactor { user, sealed: Some(_), .. } => {
+        UserChange::ChangeUser { name, role: None, .. } => ("change password", name.clone()),
+        UserChange::RemoveUser { name } => ("remove user", name.clone()),
+        UserChange::BeginSession { .. } => ("log in", String::new()),
+        UserChange::EndSession { .. } => ("log out", String::new()),
+        UserChange::AddToken { name, role, .. } => ("create API token", format!("{name} ({role})")),
+        UserChange::RemoveToken { name } => ("remove API token", name.clone()),
+        UserChange::SeeFailures { .. } => ("see failed runs", String::new()),
+        UserChange::SetSecondFactor { user, sealed: Some(_), .. } => {
             ("set second factor", user.clone())
         }
-        PeopleChange::SetSecondFactor { user, sealed: None, .. } => {
+        UserChange::SetSecondFactor { user, sealed: None, .. } => {
             ("remove second factor", user.clone())
         }
-        PeopleChange::Confine { user, groups } if groups.is_empty() => {
+        UserChange::Confine { user, groups } if groups.is_empty() => {
             ("allow all groups", user.clone())
         }
-        PeopleChange::Confine { user, .. } => ("confine to groups", user.clone()),
-        PeopleChange::UseCode { user, .. } => ("use code", user.clone()),
-        PeopleChange::Arrive { name, role, .. } => {
+        UserChange::Confine { user, .. } => ("confine to groups", user.clone()),
+        UserChange::UseCode { user, .. } => ("use code", user.clone()),
+        UserChange::Arrive { name, role, .. } => {
             ("log in by identity provider", format!("{name} ({role})"))
         }
     };
@@ -255,7 +259,7 @@ mod tests {
         assert_eq!(noted("read keys", "web"), None);
         let ann = Actor { name: "ann".into(), from: "10.0.0.1".into(), ..Actor::default() };
         let asked = acting(ann, async { with_audit_entry(change(), reported) }).await;
-        let Change::Act(act) = asked else { panic!("{asked:?}") };
+        let Change::Audited(act) = asked else { panic!("{asked:?}") };
         assert_eq!((act.by.as_str(), act.action.as_str()), ("ann", "keep host"));
         assert_eq!((act.object.as_str(), act.change), ("hv1", Some(Box::new(change()))));
     }

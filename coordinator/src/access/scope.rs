@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use outrider_proto::ids::{GroupId, PointId, VmKey};
-use outrider_state::groups::change::{Edit, GroupChange};
+use outrider_state::groups::change::{GroupChange, GroupEdit};
 use outrider_state::jobs::Work;
-use outrider_state::retention::KeepingChange;
+use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, State};
 
 /// The groups to which a caller is confined. Empty: there is no limit.
@@ -45,7 +45,7 @@ impl Scope {
         }
         match change {
             Change::Many(all) => all.iter().all(|change| self.covers(state, change)),
-            Change::Act(act) => {
+            Change::Audited(act) => {
                 act.change.as_deref().is_none_or(|change| self.covers(state, change))
             }
             Change::CreateJob(new) => match &new.work {
@@ -65,18 +65,18 @@ impl Scope {
             Change::Cancel { job, .. } => {
                 state.jobs.get(*job).is_some_and(|job| self.holds(state, &job.vm))
             }
-            Change::Keep(change) => {
-                matches!(&**change, KeepingChange::Read { point, .. } if self.covers_point(state, point))
+            Change::Retention(change) => {
+                matches!(&**change, RetentionChange::Read { point, .. } if self.covers_point(state, point))
             }
             Change::Group(change) => match &**change {
                 GroupChange::Edit { id, edit } => {
-                    let pause = Edit { pause: edit.pause.clone(), ..Edit::default() };
+                    let pause = GroupEdit { pause: edit.pause.clone(), ..GroupEdit::default() };
                     self.0.contains(id) && **edit == pause
                 }
                 GroupChange::Create { .. } | GroupChange::Delete { .. } => false,
             },
             // Their own login. Only administrators manage others, and those are never confined.
-            Change::People(_) => true,
+            Change::Users(_) => true,
             _ => false,
         }
     }
@@ -84,10 +84,10 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-    use outrider_control::protection::Overview;
+    use outrider_control::protection::ProtectionOverview;
     use outrider_proto::ids::JobId;
     use outrider_state::facts::BackupKind;
-    use outrider_state::groups::change::Pause;
+    use outrider_state::groups::change::PauseChange;
     use outrider_state::jobs::NewJob;
     use outrider_state::levels;
     use outrider_state::testing::{World, backed_up};
@@ -106,10 +106,10 @@ mod tests {
             let (failed, epoch) = w.leased(vm, "hv2");
             w.finish(failed, epoch, true, None);
             let (running, epoch) = w.leased(vm, "hv2");
-            w.duty(running, epoch, "checkpoint");
+            w.cleanup_task(running, epoch, "checkpoint");
         }
         let excerpt = w.state.excerpt(&[mine].into());
-        let judged = |state| Overview::of(state, w.now).vms.remove(&own);
+        let judged = |state| ProtectionOverview::of(state, w.now).vms.remove(&own);
         assert_eq!(judged(&excerpt), judged(&w.state));
         let jobs = (excerpt.jobs.iter().count(), excerpt.jobs.unfinished().count());
         assert_eq!((jobs, excerpt.points.len(), excerpt.moves.latest().count()), ((3, 1), 1, 1));
@@ -140,7 +140,10 @@ mod tests {
         };
         let edit =
             |id, edit| Change::Group(Box::new(GroupChange::Edit { id, edit: Box::new(edit) }));
-        let pause = || Edit { pause: Some(Pause::End { next_run_ms: None }), ..Edit::default() };
+        let pause = || GroupEdit {
+            pause: Some(PauseChange::End { next_run_ms: None }),
+            ..GroupEdit::default()
+        };
         let scope = Scope(BTreeSet::from([mine]));
         let covers = |change: &Change| scope.covers(&world.state, change);
         for good in [backup(&own), edit(mine, pause())] {
@@ -149,7 +152,7 @@ mod tests {
         for bad in [
             backup(&other),
             edit(theirs, pause()),
-            edit(mine, Edit { take: true, ..pause() }),
+            edit(mine, GroupEdit { take: true, ..pause() }),
             Change::Group(Box::new(GroupChange::Delete { id: mine })),
             Change::Many(vec![backup(&own), backup(&other)]),
             Change::ForgetVm { vm: own.clone() },
@@ -167,7 +170,8 @@ mod tests {
         let (own, own_point) = backed_up(&mut world, 1, "hv1");
         let (_, other_point) = backed_up(&mut world, 2, "hv1");
         let scope = Scope(BTreeSet::from([world.group_with("mine", &own)]));
-        let read = |point| Change::Keep(Box::new(KeepingChange::Read { point, until_ms: 1 }));
+        let read =
+            |point| Change::Retention(Box::new(RetentionChange::Read { point, until_ms: 1 }));
         assert!(scope.covers(&world.state, &read(own_point)));
         assert!(!scope.covers(&world.state, &read(other_point)));
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_control::alarm::{Alarm, Code};
+use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::protection::Condition;
 use outrider_control::test_restores::due;
 
@@ -25,7 +25,7 @@ pub(crate) async fn run(leader: &Leader) {
         }
         leader.board.set("quorum", Vec::from_iter(no_quorum(now.since(last_leader))));
         let active = super::active(leader);
-        for code in Code::ALL {
+        for code in AlarmCode::ALL {
             let count = active.iter().filter(|alarm| alarm.code == *code).count();
             let label = AlarmLabel { code: code.as_str() };
             leader.metrics.alarms.get_or_create(&label).set(gauge(count));
@@ -79,7 +79,7 @@ fn update_protection_gauges(leader: &Leader) {
 
 /// The alarms of the last check. Their wording may change while they last.
 #[derive(Debug, Default)]
-struct AlarmLog(BTreeMap<(Code, String), Alarm>);
+struct AlarmLog(BTreeMap<(AlarmCode, String), Alarm>);
 
 impl AlarmLog {
     /// Returns the alarms that began, and those that ended.
@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn an_alarm_begins_once_and_ends_once_whatever_its_wording() {
         let mut log = AlarmLog::default();
-        let first = Alarm::new(Code::HostDown, "host/a", "down for 1 s", "start it");
-        let later = Alarm::new(Code::HostDown, "host/a", "down for 2 s", "start it");
+        let first = Alarm::new(AlarmCode::HostDown, "host/a", "down for 1 s", "start it");
+        let later = Alarm::new(AlarmCode::HostDown, "host/a", "down for 2 s", "start it");
         assert_eq!(log.update(vec![first.clone()]), (vec![first], vec![]));
         assert_eq!(log.update(vec![later.clone()]), (vec![], vec![]));
         assert_eq!(log.update(vec![]), (vec![], vec![later]));

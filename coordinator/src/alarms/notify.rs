@@ -24,20 +24,20 @@ mod webhook;
 use std::sync::Arc;
 use std::time::Duration;
 
-use news::{Coverage, Message, Standing};
-use outrider_control::alarm::{Alarm, Code};
+use news::{AlarmHistory, Coverage, Message};
+use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_process::runtime::backoff::Backoff;
 use outrider_proto::rpc;
-use outrider_state::coordinators::notifications::Sent;
+use outrider_state::coordinators::notifications::SentNotification;
 use outrider_state::jobs::{Job, Jobs};
 use outrider_state::{Change, State};
 pub use receiver::all as receivers;
-use receiver::{NotSent, Receiver};
+use receiver::{DeliveryError, Receiver};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::pace::Pace;
+use crate::config::pace::NotificationTimes;
 use crate::config::{AlertsConfig, ProxyConfig};
-use crate::leader::{Leader, Outlook};
+use crate::leader::{JobOutlook, Leader};
 
 /// Interval between two checks of the alarms.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -48,15 +48,15 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends notifications while this member leads.
-pub(crate) struct Alerts {
+pub(crate) struct Notifier {
     pub(crate) leader: Arc<Leader>,
     pub(crate) config: AlertsConfig,
     pub(crate) proxy: ProxyConfig,
     /// Describes a job as the API does.
-    pub(crate) describe_job: fn(&State, &Outlook, &Job) -> rpc::Job,
+    pub(crate) describe_job: fn(&State, &JobOutlook, &Job) -> rpc::Job,
 }
 
-struct Line {
+struct ReceiverState {
     receiver: Receiver,
     backoff: Backoff,
     not_before: Duration,
@@ -67,12 +67,12 @@ struct Line {
     jobs: Jobs,
 }
 
-impl Alerts {
+impl Notifier {
     /// Runs until the token is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut lines: Vec<Line> = receivers(&self.config)
+        let mut lines: Vec<ReceiverState> = receivers(&self.config)
             .into_iter()
-            .map(|receiver| Line {
+            .map(|receiver| ReceiverState {
                 receiver,
                 backoff: Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed()),
                 not_before: Duration::ZERO,
@@ -85,8 +85,8 @@ impl Alerts {
             return stop.cancelled().await;
         }
         // The configuration was checked when the coordinator started.
-        let Ok(pace) = Pace::new(&self.config) else { return stop.cancelled().await };
-        let mut standing = Standing::new(self.config.after);
+        let Ok(pace) = NotificationTimes::new(&self.config) else { return stop.cancelled().await };
+        let mut standing = AlarmHistory::new(self.config.after);
         let began_ms = self.leader.member().clock().unix_millis();
         loop {
             tokio::select! {
@@ -94,11 +94,11 @@ impl Alerts {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             if self.leader.member().leads().is_none() {
-                standing = Standing::new(self.config.after);
+                standing = AlarmHistory::new(self.config.after);
                 self.leader.board.set("alerts", Vec::new());
                 continue;
             }
-            standing.look(
+            standing.update(
                 crate::alarms::active(&self.leader),
                 self.leader.member().clock().monotonic(),
             );
@@ -114,14 +114,20 @@ impl Alerts {
         }
     }
 
-    async fn serve(&self, line: &mut Line, standing: &Standing, pace: &Pace, began_ms: u64) {
+    async fn serve(
+        &self,
+        line: &mut ReceiverState,
+        standing: &AlarmHistory,
+        pace: &NotificationTimes,
+        began_ms: u64,
+    ) {
         self.send(line, standing, pace).await;
         self.report(line, pace, began_ms).await;
         self.report_restores(line, began_ms).await;
     }
 
     /// Sends the regular report if it is due. The state records when it was sent last.
-    async fn report(&self, line: &mut Line, pace: &Pace, began_ms: u64) {
+    async fn report(&self, line: &mut ReceiverState, pace: &NotificationTimes, began_ms: u64) {
         let clock = self.leader.member().clock();
         let record = format!("report for {}", line.receiver.name());
         let last = self.sent_until(&record);
@@ -146,7 +152,12 @@ impl Alerts {
     }
 
     /// Sends a message and records `sent` in the state. Returns whether the receiver accepted it.
-    async fn deliver(&self, line: &mut Line, message: &Message, sent: Sent) -> bool {
+    async fn deliver(
+        &self,
+        line: &mut ReceiverState,
+        message: &Message,
+        sent: SentNotification,
+    ) -> bool {
         if let Err(failure) = line.receiver.send(message, &self.proxy).await {
             self.failed(line, &failure);
             return false;
@@ -160,20 +171,25 @@ impl Alerts {
         true
     }
 
-    fn failed(&self, line: &mut Line, failure: &NotSent) {
+    fn failed(&self, line: &mut ReceiverState, failure: &DeliveryError) {
         let (name, reason) = (line.receiver.name(), failure.to_string());
         let pause = failure.retry_after.unwrap_or_else(|| line.backoff.next_wait());
         tracing::warn!(reason, receiver = name, "a message about alarms was not sent");
         line.not_before = self.leader.member().clock().monotonic() + pause;
         line.failure = Some(Alarm::new(
-            Code::AlertsFailing,
+            AlarmCode::AlertsFailing,
             format!("receiver/{name}"),
             format!("messages about alarms do not reach {name}: {reason}"),
             "correct [alerts] in coordinator.toml and try it with `outrider coordinator test-alerts --config FILE`",
         ));
     }
 
-    async fn send(&self, line: &mut Line, standing: &Standing, pace: &Pace) {
+    async fn send(
+        &self,
+        line: &mut ReceiverState,
+        standing: &AlarmHistory,
+        pace: &NotificationTimes,
+    ) {
         let clock = self.leader.member().clock();
         if clock.monotonic() < line.not_before {
             return;
@@ -192,7 +208,7 @@ impl Alerts {
             return;
         }
         let message = Message::about(&news, &self.leader.settings().fabric.to_string());
-        let sent = Sent {
+        let sent = SentNotification {
             receiver: name.to_owned(),
             began: news.began.iter().map(|a| (news::key(a), a.what.clone())).collect(),
             ended: news.ended.keys().cloned().collect(),
@@ -204,8 +220,8 @@ impl Alerts {
 }
 
 /// Records under a name that everything up to a time was sent.
-fn until(record: String, unix_ms: u64) -> Sent {
-    Sent {
+fn until(record: String, unix_ms: u64) -> SentNotification {
+    SentNotification {
         receiver: record,
         began: [("sent".to_owned(), unix_ms.to_string())].into(),
         ended: Vec::new(),

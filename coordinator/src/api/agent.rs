@@ -18,9 +18,9 @@ use outrider_proto::rpc::agent_server::{Agent, AgentServer};
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
-use outrider_state::jobs::cleanup::{DutyStep, NewDuty};
-use outrider_state::jobs::takeover::Offer;
-use outrider_state::jobs::{Job, Report, Work};
+use outrider_state::jobs::cleanup::{CleanupStep, NewCleanupTask};
+use outrider_state::jobs::takeover::TakeoverOffer;
+use outrider_state::jobs::{AttemptReport, Job, Work};
 use outrider_state::{Change, Outcome, State, levels};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -117,15 +117,15 @@ impl Agent for AgentService {
             if r.checkpoint_name.is_empty() {
                 return Err(Status::invalid_argument("checkpoint_name is empty"));
             }
-            let duty = NewDuty {
+            let duty = NewCleanupTask {
                 id: DutyId::random(),
                 job,
                 epoch,
                 attempt: r.attempt,
                 checkpoint_name: r.checkpoint_name,
             };
-            match self.propose(Change::RecordDuty(Box::new(duty))).await? {
-                Outcome::Duty(id) => Ok(self.duty(id, job)),
+            match self.propose(Change::RecordCleanupTask(Box::new(duty))).await? {
+                Outcome::CleanupTask(id) => Ok(self.duty(id, job)),
                 other => Err(unexpected(&other)),
             }
         })
@@ -140,17 +140,17 @@ impl Agent for AgentService {
         traced(request, "update duty", async |r: rpc::UpdateDutyRequest| {
             let (job, epoch) = wire::held("UpdateDutyRequest", &r.job_id, r.lease_epoch)?;
             self.lease_holder(&peer, job, epoch.0)?;
-            let state = wire::duty_state(r.state())
+            let state = wire::cleanup_state(r.state())
                 .ok_or_else(|| Status::invalid_argument("state of UpdateDutyRequest is missing"))?;
             let duty = parse("UpdateDutyRequest", "duty_id", &r.duty_id)?;
-            let step = DutyStep {
+            let step = CleanupStep {
                 state,
                 checkpoint: r.checkpoint_id,
                 reference_point: r.reference_point_id,
                 converting: r.converting.then_some(r.reference_points_before),
             };
-            match self.propose(Change::UpdateDuty { job, epoch, duty, step }).await? {
-                Outcome::Duty(id) => Ok(self.duty(id, job)),
+            match self.propose(Change::UpdateCleanupTask { job, epoch, duty, step }).await? {
+                Outcome::CleanupTask(id) => Ok(self.duty(id, job)),
                 other => Err(unexpected(&other)),
             }
         })
@@ -269,7 +269,8 @@ impl Agent for AgentService {
             }
             let replaces = Some(&r.replaces).filter(|guid| !guid.is_empty());
             let replaces = replaces.map(|guid| parse(MESSAGE, "replaces", guid));
-            let offer = Offer { epoch, replaces: replaces.transpose()?, withdrawn: r.withdraw };
+            let offer =
+                TakeoverOffer { epoch, replaces: replaces.transpose()?, withdrawn: r.withdraw };
             match self.propose(Change::OfferRestore { job, offer }).await? {
                 Outcome::Done => Ok(rpc::OfferRestoreReply {}),
                 other => Err(unexpected(&other)),
@@ -304,7 +305,7 @@ impl Agent for AgentService {
         let mut reply = self.retired(&host);
         if reply.retiring && reply.waits.is_empty() {
             // The host is clean according to the state. Check what is really there.
-            reply.waits = departures::litter(&self.leader, &host).await;
+            reply.waits = departures::describe_orphans(&self.leader, &host).await;
         }
         Ok(Response::new(reply))
     }
@@ -347,7 +348,7 @@ impl Agent for AgentService {
                 // alarms show it.
                 self.leader.verify(&job.to_string(), manifest.0.to_vec(), "");
             }
-            let report = Report {
+            let report = AttemptReport {
                 data_safe: r.data_safe,
                 host_clean: r.host_clean,
                 error_code: r.error_code,
@@ -355,7 +356,7 @@ impl Agent for AgentService {
                 stats: wire::to_stats(r.stats),
                 warnings: r.warnings,
                 restored_vm: r.restored_vm.as_ref().map(VmKey::try_from).transpose()?,
-                commands: r.commands.into_iter().map(wire::to_command).collect(),
+                hooks: r.commands.into_iter().map(wire::to_command).collect(),
             };
             let report = Box::new(report);
             self.propose(Change::Finish { job, epoch, report, retry_at_ms }).await?;
@@ -379,17 +380,17 @@ impl AgentService {
         self.read(|state| {
             let found = state.hosts.get(host);
             rpc::RetireReply {
-                retiring: state.is_leaving(host),
-                waits: state.departure(host).waits(),
-                voided: found.and_then(|h| h.leaving.as_ref()).map_or(0, |l| l.voided),
+                retiring: state.is_draining(host),
+                waits: state.drain_status(host).waits(),
+                voided: found.and_then(|h| h.draining.as_ref()).map_or(0, |l| l.voided),
                 forgotten: found.is_none(),
             }
         })
     }
 
     fn duty(&self, id: DutyId, job: JobId) -> rpc::DutyReply {
-        let duty = self.read(|state| state.duties.get(&id).map(wire::duty));
-        rpc::DutyReply { duty: Some(duty.unwrap_or_else(|| wire::done_duty(id, job))) }
+        let duty = self.read(|state| state.cleanup_tasks.get(&id).map(wire::cleanup_task));
+        rpc::DutyReply { duty: Some(duty.unwrap_or_else(|| wire::done_cleanup_task(id, job))) }
     }
 }
 
@@ -413,7 +414,7 @@ fn answer(
             .map(|point| point.to_string())
             .unwrap_or_default(),
         binding: state.bases.get(key).map(|base| (&base.binding).into()),
-        duties: state.open_duties(key).map(wire::duty).collect(),
+        duties: state.open_cleanup_tasks(key).map(wire::cleanup_task).collect(),
         incarnation: vm.map_or(0, |vm| vm.incarnation.0),
         current_lease_epoch: job.filter(|job| !job.has_ended()).map_or(0, |job| job.lease_epoch.0),
     })

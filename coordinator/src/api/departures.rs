@@ -1,6 +1,6 @@
 //! Draining and removing hosts, for operators and for the hosts themselves.
 
-use outrider_control::orphans::{Known, Owner, orphans};
+use outrider_control::orphans::{OrphanOwner, RecordedArtifacts, orphans};
 use outrider_state::{Change, Outcome};
 use tonic::Status;
 
@@ -27,15 +27,15 @@ pub(super) async fn forget(
 
 /// Finds Outrider's orphans on a host that no recorded duty accounts for, and describes them to
 /// the operator. This changes nothing: the leader acts on what was seen (`schedule`).
-pub(super) async fn litter(leader: &Leader, host: &str) -> Vec<String> {
+pub(super) async fn describe_orphans(leader: &Leader, host: &str) -> Vec<String> {
     let found = match leader.survey(host).await {
         Ok(found) => found,
         Err(error) => return vec![format!("host {host} cannot be looked at: {error}")],
     };
     let waits = found.into_iter().filter_map(|vm| {
-        let known = leader.member().replica().read(|state| Known::of(state, &vm.vm));
+        let known = leader.member().replica().read(|state| RecordedArtifacts::of(state, &vm.vm));
         let (unexplained, _) = orphans(&vm, &known);
-        let first = unexplained.into_iter().find(|orphan| orphan.owner == Owner::Ours)?;
+        let first = unexplained.into_iter().find(|orphan| orphan.owner == OrphanOwner::Ours)?;
         Some(format!(
             "VM {:?}: {} {:?} of Outrider is there, and is being removed",
             vm.name,

@@ -16,13 +16,13 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::certificates_server::{Certificates, CertificatesServer};
 use outrider_proto::rpc::enrolment_server::{Enrolment, EnrolmentServer};
 use outrider_proto::status::status;
-use outrider_state::access::enrolment::{Enrol, member_key};
+use outrider_state::access::enrolment::{JoinRequest, member_key};
 use outrider_state::{Change, Outcome};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tonic::{Request, Response, Status};
 
-use super::guard::Shown;
+use super::guard::CallerCertificate;
 use crate::identity::enrolment::{Enroller, SignError};
 use crate::leader::Leader;
 
@@ -69,7 +69,7 @@ impl Enrolment for EnrolmentService {
         if !ready {
             return Err(not_signed(&SignError::NoAuthority));
         }
-        let enrol = Enrol { token, name: r.name.clone(), key: hex::encode(signing.key_id()) };
+        let enrol = JoinRequest { token, name: r.name.clone(), key: hex::encode(signing.key_id()) };
         let id = token_id(&token);
         match leader.propose(Change::Enrol(Box::new(enrol))).await {
             Ok(Outcome::Refused(refusal)) => {
@@ -126,7 +126,7 @@ impl Certificates for CertificatesService {
         let leader = &self.leader;
         super::leading(leader).await?;
         let key = hex::encode(signing.key_id());
-        let caller = Shown { member: peer.to_string(), key };
+        let caller = CallerCertificate { member: peer.to_string(), key };
         leader.member().replica().read(|state| caller.check(state))?;
         let replaced = leader.member().replica().read(|state| {
             let joined = state.enrolment.members.get(&member_key(peer.role, &peer.name));

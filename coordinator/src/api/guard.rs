@@ -11,14 +11,14 @@ use tonic::{Request, Status};
 
 /// The certificate that a caller uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Shown {
+pub(crate) struct CallerCertificate {
     /// `role/name`
     pub(crate) member: String,
     /// SHA-256 of the public key, hexadecimal.
     pub(crate) key: String,
 }
 
-impl Shown {
+impl CallerCertificate {
     /// `None` for callers inside this process, and for certificates without a member's name, which
     /// no service accepts.
     pub(crate) fn by<T>(request: &Request<T>) -> Option<Self> {
@@ -48,7 +48,7 @@ pub(crate) fn admit<T>(replica: &Replica, request: &Request<T>) -> Result<(), St
     if replica.read(|state| state.enrolment.revoked.is_empty()) {
         return Ok(());
     }
-    match Shown::by(request) {
+    match CallerCertificate::by(request) {
         Some(shown) => replica.read(|state| shown.check(state)),
         None => Ok(()),
     }

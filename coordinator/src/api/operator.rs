@@ -451,7 +451,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<rpc::ForgetHostReply>, Status> {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
-        let left = self.read(|state| state.departure(&r.host).waits());
+        let left = self.read(|state| state.drain_status(&r.host).waits());
         departures::forget(&self.leader, &r.host, peer.name, r.force).await?;
         Ok(Response::new(rpc::ForgetHostReply { left }))
     }

@@ -9,13 +9,13 @@ use outrider_state::groups::calendar::{Calendar, Schedule, ScheduleError};
 use crate::config::AlertsConfig;
 
 /// The hours and times of `[alerts]`.
-pub(crate) struct Pace {
+pub(crate) struct NotificationTimes {
     digest: Duration,
     quiet: Option<Calendar>,
     report: Option<Calendar>,
 }
 
-impl Pace {
+impl NotificationTimes {
     /// Parses the configuration.
     ///
     /// # Errors
@@ -23,7 +23,7 @@ impl Pace {
     pub(crate) fn new(config: &AlertsConfig) -> Result<Self, ScheduleError> {
         let calendar = |rules: Vec<String>, hours: Vec<String>| {
             let zone = config.zone.clone();
-            Calendar::new(&Schedule { rules, hours, zone, ..Schedule::default() })
+            Calendar::new(&Schedule { rules, window: hours, zone, ..Schedule::default() })
         };
         let quiet = (!config.quiet.is_empty()).then(|| calendar(Vec::new(), config.quiet.clone()));
         let report = config.report.clone().map(|rule| calendar(vec![rule], Vec::new()));
@@ -59,25 +59,28 @@ mod tests {
             zone: "Europe/Berlin".into(),
             ..AlertsConfig::default()
         };
-        let pace = Pace::new(&config).expect("understood");
+        let pace = NotificationTimes::new(&config).expect("understood");
         // Berlin is an hour ahead.
         assert!(pace.waits(false, DAY + 4 * HOUR_MS, None));
         assert!(!pace.waits(true, DAY + 4 * HOUR_MS, Some(Duration::ZERO)));
         assert!(!pace.waits(false, DAY + 5 * HOUR_MS, None));
         assert!(pace.waits(false, DAY + 5 * HOUR_MS, Some(Duration::from_secs(3599))));
         assert!(!pace.waits(false, DAY + 5 * HOUR_MS, Some(Duration::from_secs(3600))));
-        let always = Pace::new(&AlertsConfig::default()).expect("nothing set");
+        let always = NotificationTimes::new(&AlertsConfig::default()).expect("nothing set");
         assert!(!always.waits(false, DAY, Some(Duration::ZERO)) && !always.reports(0, DAY));
     }
 
     #[test]
     fn a_report_is_due_once_a_day() {
         let config = AlertsConfig { report: Some("daily at 08:00".into()), ..Default::default() };
-        let pace = Pace::new(&config).expect("understood");
+        let pace = NotificationTimes::new(&config).expect("understood");
         assert!(!pace.reports(DAY, DAY + 7 * HOUR_MS));
         assert!(pace.reports(DAY, DAY + 8 * HOUR_MS));
         assert!(!pace.reports(DAY + 8 * HOUR_MS, DAY + 20 * HOUR_MS));
         let wrong = AlertsConfig { report: Some("sometimes".into()), ..Default::default() };
-        assert!(Pace::new(&wrong).is_err_and(|error| error.to_string().contains("sometimes")));
+        assert!(
+            NotificationTimes::new(&wrong)
+                .is_err_and(|error| error.to_string().contains("sometimes"))
+        );
     }
 }

@@ -15,7 +15,7 @@ use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_proto::ticket::Ticket;
 use outrider_state::State;
-use outrider_state::access::keys::{Domain, Keys};
+use outrider_state::access::keys::{DedupDomain, WrappedKeys};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
 /// Default chunk size, bytes. The knee of the measured curve (design 4.5).
@@ -71,12 +71,12 @@ impl std::fmt::Debug for KeyRing {
 }
 
 /// Creates the first keys of a fabric.
-pub(crate) fn create(fabric: FabricId, kek: &KeyEncryptionKey) -> Result<Keys, KeysError> {
+pub(crate) fn create(fabric: FabricId, kek: &KeyEncryptionKey) -> Result<WrappedKeys, KeysError> {
     let pkcs8 = SigningKey::generate_pkcs8();
     let pair = Ed25519KeyPair::from_pkcs8(pkcs8.expose())
         .map_err(|_| KeysError::NoKey { what: "ticket key" })?;
     let (id, domain) = new_domain(fabric, kek);
-    Ok(Keys {
+    Ok(WrappedKeys {
         fabric,
         ticket_key: kek.wrap(&ticket_aad(fabric), pkcs8.expose()),
         ticket_public: pair.public_key().as_ref().to_vec(),
@@ -85,11 +85,11 @@ pub(crate) fn create(fabric: FabricId, kek: &KeyEncryptionKey) -> Result<Keys, K
     })
 }
 
-fn new_domain(fabric: FabricId, kek: &KeyEncryptionKey) -> (DomainId, Domain) {
+fn new_domain(fabric: FabricId, kek: &KeyEncryptionKey) -> (DomainId, DedupDomain) {
     let (id, epoch) = (DomainId::random(), KeyEpoch(1));
     let (id_key, data_key) = (Secret::<32>::random(), Secret::<32>::random());
     let data_key = kek.wrap(&data_aad(fabric, id, epoch), data_key.expose());
-    let domain = Domain {
+    let domain = DedupDomain {
         id_key: kek.wrap(&id_aad(fabric, id), id_key.expose()),
         data_keys: BTreeMap::from([(epoch, data_key)]),
         current: epoch,
@@ -100,11 +100,12 @@ fn new_domain(fabric: FabricId, kek: &KeyEncryptionKey) -> (DomainId, Domain) {
 
 /// The keys of a domain in a form that may lie anywhere, because they stay wrapped. `None` stands for
 /// the first domain.
-pub(crate) fn wrapped(keys: Option<&Keys>, domain: Option<DomainId>) -> Vec<u8> {
+pub(crate) fn wrapped(keys: Option<&WrappedKeys>, domain: Option<DomainId>) -> Vec<u8> {
     let Some(keys) = keys else { return Vec::new() };
     let id = domain.unwrap_or(keys.default_domain);
     let domains = keys.domains.get(&id).map(|domain| (id, domain.clone()));
-    let alone = Keys { domains: domains.into_iter().collect(), default_domain: id, ..keys.clone() };
+    let alone =
+        WrappedKeys { domains: domains.into_iter().collect(), default_domain: id, ..keys.clone() };
     serde_json::to_vec(&alone).expect("keys have text keys only")
 }
 
@@ -117,7 +118,7 @@ pub fn open_keys(
     fabric: FabricId,
     kek: &KeyEncryptionKey,
 ) -> Result<Arc<DomainKeys>, KeysError> {
-    let keys: Keys = serde_json::from_slice(wrapped)
+    let keys: WrappedKeys = serde_json::from_slice(wrapped)
         .map_err(|_| KeysError::NoKey { what: "list of keys in the copy" })?;
     Ok(KeyRing::open(&keys, fabric, kek)?.first.keys)
 }
@@ -128,7 +129,7 @@ impl KeyRing {
     /// # Errors
     /// [`KeysError`]: this member must not lead.
     pub(crate) fn open(
-        keys: &Keys,
+        keys: &WrappedKeys,
         fabric: FabricId,
         kek: &KeyEncryptionKey,
     ) -> Result<Self, KeysError> {
@@ -148,7 +149,7 @@ impl KeyRing {
     }
 
     /// Creates the keys of a domain.
-    pub(crate) fn new_domain(&self) -> (DomainId, Domain) {
+    pub(crate) fn new_domain(&self) -> (DomainId, DedupDomain) {
         new_domain(self.fabric, &self.kek)
     }
 
@@ -163,7 +164,7 @@ impl KeyRing {
     /// [`KeysError`]: the fabric has no such domain, or its keys are damaged.
     pub(crate) fn domain(
         &self,
-        keys: Option<&Keys>,
+        keys: Option<&WrappedKeys>,
         id: Option<DomainId>,
     ) -> Result<OpenDomain, KeysError> {
         match (id, keys) {
@@ -227,7 +228,11 @@ impl FabricKeys for KeyRing {
     }
 }
 
-fn open_domain(keys: &Keys, id: DomainId, kek: &KeyEncryptionKey) -> Result<OpenDomain, KeysError> {
+fn open_domain(
+    keys: &WrappedKeys,
+    id: DomainId,
+    kek: &KeyEncryptionKey,
+) -> Result<OpenDomain, KeysError> {
     let fabric = keys.fabric;
     let domain = keys.domains.get(&id).ok_or(KeysError::NoKey { what: "dedup domain" })?;
     let open = |what: &'static str, aad: &[u8], wrapped: &[u8]| {

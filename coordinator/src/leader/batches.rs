@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use outrider_control::events::Event;
+use outrider_control::events::FollowEvent;
 use outrider_proto::ids::VmGuid;
 use tokio::sync::mpsc;
 
@@ -12,22 +12,22 @@ const MAX_BATCH: usize = 128;
 
 /// Queued reports, each with the term of the leader that received it.
 pub(super) struct Batches {
-    queue: mpsc::Receiver<(u64, Event)>,
+    queue: mpsc::Receiver<(u64, FollowEvent)>,
     /// Reports taken from the queue that are not decided on yet.
-    waiting: VecDeque<(u64, Event)>,
+    waiting: VecDeque<(u64, FollowEvent)>,
 }
 
 /// The VM that a report is about. `None` unless it is about a single VM.
-fn about(event: &Event) -> Option<VmGuid> {
+fn about(event: &FollowEvent) -> Option<VmGuid> {
     match event {
-        Event::Seen { instance, .. } => Some(instance.facts.vm.guid),
-        Event::Gone { vm, .. } | Event::Owner { vm, .. } => Some(vm.guid),
+        FollowEvent::Seen { instance, .. } => Some(instance.facts.vm.guid),
+        FollowEvent::Gone { vm, .. } | FollowEvent::Owner { vm, .. } => Some(vm.guid),
         _ => None,
     }
 }
 
 impl Batches {
-    pub(super) fn new(queue: mpsc::Receiver<(u64, Event)>) -> Self {
+    pub(super) fn new(queue: mpsc::Receiver<(u64, FollowEvent)>) -> Self {
         Self { queue, waiting: VecDeque::new() }
     }
 
@@ -37,7 +37,7 @@ impl Batches {
     ///
     /// # Cancel safety
     /// No report is lost.
-    pub(super) async fn next(&mut self) -> Option<(u64, Vec<Event>)> {
+    pub(super) async fn next(&mut self) -> Option<(u64, Vec<FollowEvent>)> {
         let (term, first) = match self.waiting.pop_front() {
             Some(first) => first,
             None => self.queue.recv().await?,
@@ -71,8 +71,8 @@ mod tests {
     #[tokio::test]
     async fn reports_about_different_vms_go_together_and_keep_their_order() {
         let (sender, queue) = mpsc::channel(16);
-        let owner = |vm: u8, owner: &str| Event::Owner { vm: key(vm), owner: owner.into() };
-        let silent = || Event::Silent { host: "hv1".into(), silent: true };
+        let owner = |vm: u8, owner: &str| FollowEvent::Owner { vm: key(vm), owner: owner.into() };
+        let silent = || FollowEvent::Silent { host: "hv1".into(), silent: true };
         let all = [
             (1, owner(1, "a")),
             (1, owner(2, "a")),

@@ -21,15 +21,15 @@ impl AlarmBoard {
 
 #[cfg(test)]
 mod tests {
-    use outrider_control::alarm::Code;
+    use outrider_control::alarm::AlarmCode;
 
     use super::*;
 
     #[test]
     fn a_task_replaces_its_own_alarms_only() {
         let board = AlarmBoard::default();
-        let offline = Alarm::new(Code::StorageOffline, "b", "y", "start it");
-        board.set("hosts", vec![Alarm::new(Code::HostDown, "a", "x", "start it")]);
+        let offline = Alarm::new(AlarmCode::StorageOffline, "b", "y", "start it");
+        board.set("hosts", vec![Alarm::new(AlarmCode::HostDown, "a", "x", "start it")]);
         board.set("storage", vec![offline.clone()]);
         board.set("hosts", vec![]);
         assert_eq!(board.active(), [offline]);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::protection::Overview;
+use outrider_control::protection::ProtectionOverview;
 use outrider_state::State;
 use parking_lot::Mutex;
 
@@ -25,7 +25,7 @@ pub(super) struct ProtectionCache(Mutex<Option<CachedOverview>>);
 struct CachedOverview {
     /// End of its validity, by the member's monotonic clock.
     until: Duration,
-    overview: Arc<Overview>,
+    overview: Arc<ProtectionOverview>,
 }
 
 impl CachedOverview {
@@ -36,7 +36,7 @@ impl CachedOverview {
 
 impl Leader {
     /// The protection of all VMs.
-    pub fn protection(&self) -> Arc<Overview> {
+    pub fn protection(&self) -> Arc<ProtectionOverview> {
         let mut cached = self.protection.0.lock();
         let now = self.now().monotonic;
         cached.take_if(|c| {
@@ -46,7 +46,7 @@ impl Leader {
     }
 
     /// Like [`Self::protection`], but refreshes a large result while others still use the old one.
-    pub(crate) fn refreshed_protection(&self) -> Arc<Overview> {
+    pub(crate) fn refreshed_protection(&self) -> Arc<ProtectionOverview> {
         let now = self.now().monotonic;
         let is_due =
             self.protection.0.lock().as_ref().is_some_and(|c| c.is_large() && now >= c.until);
@@ -64,7 +64,7 @@ fn judge_all(leader: &Leader) -> CachedOverview {
     let state = leader.member.replica().read(State::clone);
     let outage =
         leader.ask(|c, cx| if c.is_settled(cx) { c.storage_outage(cx) } else { Vec::new() });
-    let overview = Arc::new(Overview::new(&state, &outage, leader.now().unix_ms));
+    let overview = Arc::new(ProtectionOverview::new(&state, &outage, leader.now().unix_ms));
     let ended = leader.now();
     let factor = if overview.vms.len() < MIN_CACHED_VMS { 0 } else { REUSE_FACTOR };
     CachedOverview { until: ended.monotonic + ended.since(began.monotonic) * factor, overview }

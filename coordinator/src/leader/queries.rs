@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use outrider_control::progress::Progress;
-use outrider_control::schedule::Live;
-use outrider_control::settings::Limits;
+use outrider_control::progress::JobProgress;
+use outrider_control::schedule::LeaderFacts;
+use outrider_control::settings::JobLimits;
 use outrider_control::{Controllers, LOCK_READ_BACK_TIMEOUT, gc};
 use outrider_proto::ids::JobId;
 use outrider_proto::layout::Layout;
@@ -22,10 +22,10 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the leader adds to the state when operators look at jobs.
 #[derive(Debug)]
-pub struct Outlook {
-    pub live: Live,
-    pub progress: BTreeMap<JobId, Progress>,
-    pub limits: Limits,
+pub struct JobOutlook {
+    pub live: LeaderFacts,
+    pub progress: BTreeMap<JobId, JobProgress>,
+    pub limits: JobLimits,
     pub now_ms: u64,
 }
 
@@ -52,15 +52,15 @@ impl Leader {
     }
 
     /// The attached agents, and what else the scheduler needs beside the state.
-    pub fn live(&self) -> Live {
+    pub fn live(&self) -> LeaderFacts {
         self.ask(Controllers::live)
     }
 
     /// What only the leader knows of jobs. Like all of these, it must not be called while the state is
     /// being read.
-    pub fn outlook(&self) -> Outlook {
+    pub fn outlook(&self) -> JobOutlook {
         let (live, progress) = self.ask(|c, cx| (c.live(cx), c.progress().clone()));
-        Outlook { live, progress, limits: self.settings.limits, now_ms: self.now().unix_ms }
+        JobOutlook { live, progress, limits: self.settings.limits, now_ms: self.now().unix_ms }
     }
 
     /// Notifies when the progress of any job changes.

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::events::Event;
+use outrider_control::events::FollowEvent;
 use outrider_control::{Action, Context, Controllers, Counter, Feedback, Round, scan};
 use outrider_process::runtime::tasks::TaskGroup;
 use outrider_raft::ProposeError;
@@ -27,7 +27,7 @@ const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The tasks that drive the controllers whenever this member leads.
 pub(crate) struct Runner {
     pub(super) leader: Arc<Leader>,
-    pub(super) queue: mpsc::Receiver<(u64, Event)>,
+    pub(super) queue: mpsc::Receiver<(u64, FollowEvent)>,
 }
 
 /// The actions of a decision that have to wait for something.
@@ -306,8 +306,9 @@ fn update_gauges(leader: &Leader) {
         m.jobs_pending.set(gauge(state.jobs.pending()));
         m.vms.set(gauge(state.vms.len()));
         m.points.set(gauge(state.points.len()));
-        m.open_duties.set(gauge(state.duties.values().filter(|duty| duty.is_open()).count()));
-        m.resting_duties.set(gauge(state.resting_duties().count()));
+        m.open_cleanup_tasks
+            .set(gauge(state.cleanup_tasks.values().filter(|duty| duty.is_open()).count()));
+        m.suspended_cleanup_tasks.set(gauge(state.suspended_cleanup_tasks().count()));
     });
     let ((agents, storage), orphan_alarms, moves) = leader.ask(|c, cx| {
         (c.sessions.counts(), c.orphan_alarms(cx).len(), cx.state.storage.layout.moves.len())

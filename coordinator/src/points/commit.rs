@@ -5,14 +5,14 @@
 use std::sync::Arc;
 
 use outrider_control::receipts::{
-    Claims, Evidence, Lacking, WindowClaim, fold as fold_claims, verify,
+    CommitEvidence, JobClaims, MissingReceipts, WindowClaim, fold as fold_claims, verify,
 };
 use outrider_control::wire;
 use outrider_proto::ids::{JobId, LeaseEpoch, PgId, PlacementEpoch, PointId, Window};
 use outrider_proto::model::{FieldError, parse, parse_optional};
 use outrider_proto::rpc;
 use outrider_raft::ProposeError;
-use outrider_state::points::Proposal;
+use outrider_state::points::CommitProposal;
 use outrider_state::points::comparisons::{Comparison, Mismatch};
 use outrider_state::{Change, Outcome, Refusal, State, levels};
 use tokio::sync::Semaphore;
@@ -38,7 +38,7 @@ pub(crate) enum CommitError {
     #[error("{0}")]
     Refused(Refusal),
     #[error(transparent)]
-    Lacking(#[from] Lacking),
+    Lacking(#[from] MissingReceipts),
     #[error("the state answered {0:?}")]
     Unexpected(Outcome),
 }
@@ -82,7 +82,7 @@ async fn decide(
         // Members of older releases would ignore it. The job's warning still reports a mismatch.
         proposal.comparison = None;
     }
-    let evidence = Arc::new(Evidence {
+    let evidence = Arc::new(CommitEvidence {
         claims: claims(leader, job, &request.windows)?,
         point: proposal.point,
         manifest: proposal.manifest,
@@ -106,7 +106,7 @@ async fn decide(
         Outcome::ReceiptsVoid => {
             let layout = replica.read(|state| state.storage.layout());
             let judged = judge(move || verify(&evidence, &layout)).await;
-            Ok(receipts_lacking(&judged.err().unwrap_or(Lacking::Pgs(Vec::new()))))
+            Ok(receipts_lacking(&judged.err().unwrap_or(MissingReceipts::Pgs(Vec::new()))))
         }
         Outcome::Refused(refusal) => Err(CommitError::Refused(refusal)),
         other => Err(CommitError::Unexpected(other)),
@@ -168,9 +168,9 @@ pub(crate) fn claims(
     leader: &Leader,
     job: JobId,
     windows: &[rpc::WindowClaim],
-) -> Result<Claims, CommitError> {
+) -> Result<JobClaims, CommitError> {
     let ticket_key = |state: &State| state.keys.as_ref().map(|keys| keys.ticket_public.clone());
-    Ok(Claims {
+    Ok(JobClaims {
         fabric: leader.settings().fabric,
         job,
         ticket_key: leader.member().replica().read(ticket_key).unwrap_or_default(),
@@ -200,10 +200,10 @@ fn proposal(
     job: JobId,
     epoch: LeaseEpoch,
     r: &rpc::CommitRequest,
-) -> Result<Proposal, CommitError> {
+) -> Result<CommitProposal, CommitError> {
     let consistency =
         wire::to_consistency(r.achieved()).ok_or(CommitError::Missing { field: "achieved" })?;
-    Ok(Proposal {
+    Ok(CommitProposal {
         job,
         epoch,
         placement: PlacementEpoch(r.placement_epoch),
@@ -249,10 +249,10 @@ pub(crate) fn superseded(reason: String) -> rpc::CommitReply {
     }
 }
 
-pub(crate) fn receipts_lacking(lacking: &Lacking) -> rpc::CommitReply {
+pub(crate) fn receipts_lacking(lacking: &MissingReceipts) -> rpc::CommitReply {
     let pgs: &[PgId] = match lacking {
-        Lacking::Pgs(pgs) => pgs,
-        Lacking::NoLayout | Lacking::Root { .. } => &[],
+        MissingReceipts::Pgs(pgs) => pgs,
+        MissingReceipts::NoLayout | MissingReceipts::Root { .. } => &[],
     };
     rpc::CommitReply {
         outcome: rpc::CommitOutcome::ReceiptsLacking.into(),

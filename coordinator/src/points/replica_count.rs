@@ -37,7 +37,7 @@ pub(crate) enum CountError {
 
 /// The replicas of a recovery point.
 #[derive(Debug, Default)]
-pub(crate) struct Count {
+pub(crate) struct ReplicaCount {
     /// The number of replicas of the record that has the fewest.
     fewest: Option<u8>,
     /// A record that no reachable node has. The walk ends there.
@@ -82,9 +82,9 @@ pub(crate) async fn count(
     store: &JobStore,
     manifest: ChunkId,
     time_limit: Option<Duration>,
-) -> Result<Count, CountError> {
+) -> Result<ReplicaCount, CountError> {
     let timeout = time_limit.unwrap_or(Limits::default().request);
-    let (mut count, mut walk) = (Count::default(), TreeWalk::new([manifest]));
+    let (mut count, mut walk) = (ReplicaCount::default(), TreeWalk::new([manifest]));
     let mut deadline = None;
     while count.missing.is_none()
         && let Some(ids) = walk.next_pages(MAX_PAGES)
@@ -117,7 +117,7 @@ pub(crate) async fn count(
     Ok(count)
 }
 
-impl Count {
+impl ReplicaCount {
     async fn add(
         &mut self,
         store: &JobStore,

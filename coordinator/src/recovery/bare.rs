@@ -7,13 +7,13 @@ use outrider_control::settings::StorageConfig;
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_proto::layout::StorageNode;
 use outrider_state::State;
-use outrider_state::storage::Slots;
+use outrider_state::storage::StoredLayout;
 
-use crate::state_backups::nodes::Nodes;
+use crate::state_backups::nodes::StorageConnections;
 
 /// A state with the keys and the nodes that answer, and a layout for reading. `None` if there is no
 /// key record.
-pub(super) fn state(nodes: &Nodes, holdings: &Holdings) -> Option<State> {
+pub(super) fn state(nodes: &StorageConnections, holdings: &Holdings) -> Option<State> {
     // The first keys that most nodes hold. The other records are added as further domains.
     let first =
         holdings.keys.values().filter(|(keys, _)| keys.domains.contains_key(&keys.default_domain));
@@ -30,13 +30,13 @@ pub(super) fn state(nodes: &Nodes, holdings: &Holdings) -> Option<State> {
     state.storage.nodes = found.map(|node| (node.name.clone(), node)).collect();
     let epochs = nodes.sessions().iter().map(|session| session.opened().layout_epoch);
     let names: Vec<String> = state.storage.nodes.keys().cloned().collect();
-    state.storage.layout = Slots {
+    state.storage.layout = StoredLayout {
         epoch: epochs.max().unwrap_or_default(),
         replicas: u8::try_from(names.len()).unwrap_or(u8::MAX),
         min_durable: 1,
         pgs: vec![(0u16..).take(names.len()).collect()],
         nodes: names,
-        ..Slots::default()
+        ..StoredLayout::default()
     };
     Some(state)
 }

@@ -12,8 +12,8 @@ use outrider_proto::root::Root;
 use outrider_proto::seal::{SealError, Sealer};
 use outrider_proto::tree::PageError;
 use outrider_proto::wire::DecodeError;
-use outrider_state::access::keys::Keys;
-use outrider_state::facts::{BackupKind, Consistency, Disk, Stats};
+use outrider_state::access::keys::WrappedKeys;
+use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use outrider_state::points::Point;
 use outrider_storage_client::{ClientError, JobStore};
 
@@ -72,12 +72,12 @@ impl From<CountError> for NotAPoint {
 /// Opens root records of any dedup domain.
 pub(crate) struct RootKeys<'a> {
     ring: &'a KeyRing,
-    stored: Option<Keys>,
+    stored: Option<WrappedKeys>,
     writer: WriterId,
 }
 
 impl<'a> RootKeys<'a> {
-    pub(crate) fn new(ring: &'a KeyRing, stored: Option<Keys>, writer: WriterId) -> Self {
+    pub(crate) fn new(ring: &'a KeyRing, stored: Option<WrappedKeys>, writer: WriterId) -> Self {
         Self { ring, stored, writer }
     }
 
@@ -150,7 +150,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         committed_ms: manifest.taken_unix_ms,
         consistency,
         kind: BackupKind::Incremental,
-        stats: Stats { disk_bytes, ..Stats::default() },
+        stats: RunStats { disk_bytes, ..RunStats::default() },
         reasons: manifest.reasons.into(),
         omitted: manifest.omitted,
         disks_only: manifest.disks_only,
@@ -159,7 +159,7 @@ fn point(root: Root, manifest: Manifest) -> Point {
         disks: manifest
             .disks
             .into_iter()
-            .map(|d| Disk { id: d.disk_id.to_string(), size_bytes: d.size, slot: d.slot })
+            .map(|d| DiskInfo { id: d.disk_id.to_string(), size_bytes: d.size, slot: d.slot })
             .collect(),
         hosts: Vec::new().into(),
         parent: None,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use outrider_control::state_backups::history::{Verdict, includes, judge, rank};
+use outrider_control::state_backups::history::{BackupRelation, includes, judge, rank};
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_process::causes::with_causes;
 use outrider_process::identity::Identity;
@@ -16,7 +16,7 @@ use outrider_proto::record::Record;
 use outrider_proto::root::Root;
 use outrider_proto::state_backup::StateBackupName;
 use outrider_state::State;
-use outrider_state::coordinators::state_backups::Position;
+use outrider_state::coordinators::state_backups::BackupPosition;
 use outrider_state::points::Point;
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::transport::ChunkTransport;
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use super::bare;
 use super::points::{NotAPoint, RootKeys, from_root};
 use crate::identity::keys::{KeyRing, KeysError};
-use crate::state_backups::nodes::{Nodes, Roots, nameless};
+use crate::state_backups::nodes::{RootDifferences, StorageConnections, nameless};
 use crate::state_backups::seal::StateBackupSealer;
 
 /// How long connections may take to close.
@@ -91,9 +91,9 @@ pub struct Found {
     pub(crate) fabric: FabricId,
     pub(crate) state: State,
     /// How to read recovery points.
-    access: Access,
+    access: RecoveryAccess,
     /// The same for the points of other histories, which lie under other layouts.
-    others: Vec<(BTreeSet<PointId>, Access)>,
+    others: Vec<(BTreeSet<PointId>, RecoveryAccess)>,
     /// The CA's certificate, in the exact form that members know, PEM.
     pub(super) ca_pem: String,
     /// Log index of the state backup.
@@ -121,7 +121,7 @@ impl std::fmt::Debug for Found {
 }
 
 /// The keys that sign tickets for some storage nodes, and the layout of the data on them.
-pub(crate) struct Access {
+pub(crate) struct RecoveryAccess {
     pub(crate) keys: KeyRing,
     pub(crate) layout: Layout,
 }
@@ -154,7 +154,7 @@ impl Search<'_> {
         );
         let sealer = StateBackupSealer::new(fabric, &self.kit.kek, name);
         let named: Vec<StorageNode> = addresses.iter().map(|address| nameless(address)).collect();
-        let mut nodes = Nodes::connect(&*transport, &named).await;
+        let mut nodes = StorageConnections::connect(&*transport, &named).await;
         if nodes.sessions().is_empty() {
             return Err(RecoveryError::NoNode {
                 addresses: addresses.join(", "),
@@ -173,7 +173,7 @@ impl Search<'_> {
             let others: Vec<StorageNode> =
                 named.filter(|node| tried.insert(node.name.clone())).cloned().collect();
             let answered = nodes.sessions().len();
-            nodes.add(Nodes::connect(&*transport, &others).await);
+            nodes.add(StorageConnections::connect(&*transport, &others).await);
             if nodes.sessions().len() == answered {
                 let found = self.combine(&mut nodes, transport, &holdings, histories, remarks);
                 let found = Box::pin(found).await;
@@ -186,7 +186,7 @@ impl Search<'_> {
     /// Recovers the first history, and merges the others into it.
     async fn combine(
         &self,
-        nodes: &mut Nodes,
+        nodes: &mut StorageConnections,
         transport: Arc<dyn ChunkTransport>,
         holdings: &Holdings,
         mut histories: Vec<History>,
@@ -220,12 +220,15 @@ impl Search<'_> {
             state.add_domains(holdings.unknown_keys(state));
             state.recover(generation, name.at_unix_ms, now_ms);
             let stored = state.keys.as_ref().ok_or(KeysError::NoKey { what: "state backup" })?;
-            accesses.push(Access { keys: KeyRing::open(stored, fabric, &self.kit.kek)?, layout });
+            accesses.push(RecoveryAccess {
+                keys: KeyRing::open(stored, fabric, &self.kit.kek)?,
+                layout,
+            });
         }
         let mut roots = BTreeMap::new();
         let listed = |id: &PointId| histories.iter().any(|one| one.state.points.contains_key(id));
         match nodes.unknown_roots(listed).await {
-            Ok(Roots { unknown, removed, .. }) => {
+            Ok(RootDifferences { unknown, removed, .. }) => {
                 histories.iter_mut().for_each(|one| one.state.forget_removed(&removed));
                 roots = unknown;
             }
@@ -289,7 +292,7 @@ impl Search<'_> {
 
 impl Found {
     /// How to read a recovery point.
-    pub(crate) fn access(&self, point: &PointId) -> &Access {
+    pub(crate) fn access(&self, point: &PointId) -> &RecoveryAccess {
         let other = self.others.iter().find(|(points, _)| points.contains(point));
         other.map_or(&self.access, |(_, access)| access)
     }
@@ -298,7 +301,7 @@ impl Found {
 /// The newest readable state backup of each history; the history that prevails comes first. Each
 /// unreadable backup is added to the remarks.
 async fn histories(
-    nodes: &Nodes,
+    nodes: &StorageConnections,
     holdings: &Holdings,
     sealer: &StateBackupSealer,
     remarks: &mut Vec<String>,
@@ -312,7 +315,8 @@ async fn histories(
     let mut found: Vec<History> = Vec::new();
     let mut placed = BTreeSet::new();
     for (name, (head, holders)) in holdings.backups.iter().rev() {
-        let includes = |one: &History| includes(&one.state, Position::of(&one.name), name, head);
+        let includes =
+            |one: &History| includes(&one.state, BackupPosition::of(&one.name), name, head);
         let mut place = found.iter().position(includes);
         if place.is_none() {
             let state = match nodes.read(sealer, name, head).await {
@@ -326,7 +330,8 @@ async fn histories(
                 }
             };
             let includes = |one: &History| {
-                judge(&one.state, Position::of(&one.name), name, &state) == Verdict::Included
+                judge(&one.state, BackupPosition::of(&one.name), name, &state)
+                    == BackupRelation::Included
             };
             place = found.iter().position(includes);
             if place.is_none() {
@@ -363,7 +368,7 @@ fn readable(history: &History, all: &[History]) -> Layout {
 async fn read_roots(
     transport: &Arc<dyn ChunkTransport>,
     state: &State,
-    access: &Access,
+    access: &RecoveryAccess,
     writer: WriterId,
     roots: &BTreeMap<PointId, Record>,
 ) -> Vec<(PointId, Result<Point, NotAPoint>)> {
@@ -391,7 +396,7 @@ async fn read_roots(
     read
 }
 
-fn list(nodes: &Nodes) -> String {
+fn list(nodes: &StorageConnections) -> String {
     nodes.names().into_iter().collect::<Vec<_>>().join(", ")
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::alarm::{Alarm, Code};
+use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_process::causes::with_causes;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::StorageNode;
@@ -17,9 +17,9 @@ use outrider_proto::root::Root;
 use outrider_proto::seal::Sealer;
 use outrider_raft::ProposeError;
 use outrider_state::Change;
-use outrider_state::access::keys::Keys;
+use outrider_state::access::keys::WrappedKeys;
 use outrider_state::coordinators::recovery::RecoveryChange;
-use outrider_state::retention::{KeepingChange, moment};
+use outrider_state::retention::{RetentionChange, moment};
 use outrider_storage_client::{JobAccess, JobTicket, Limits, StoreClient};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::points::{RootKeys, from_root};
 use crate::identity::keys::KeyRing;
 use crate::leader::Leader;
-use crate::state_backups::nodes::{Nodes, Roots};
+use crate::state_backups::nodes::{RootDifferences, StorageConnections};
 
 /// Interval between two comparisons under one leader.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -39,11 +39,11 @@ const ALARM_SOURCE: &str = "root records";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that compares the catalogue while this member leads.
-pub(crate) struct Returning {
+pub(crate) struct UnlistedPointFinder {
     pub(crate) leader: Arc<Leader>,
 }
 
-impl Returning {
+impl UnlistedPointFinder {
     /// Runs until the token is cancelled.
     pub(crate) async fn run(self, token: CancellationToken) {
         let work = async {
@@ -65,7 +65,12 @@ impl Returning {
                 let view = leads.map(|term| {
                     let attachments = self.leader.state_backups(|backups, _| backups.attachments());
                     member.replica().read(|state| {
-                        (term, attachments, state.storage.layout.epoch, state.backups.taken_over_ms)
+                        (
+                            term,
+                            attachments,
+                            state.storage.layout.epoch,
+                            state.state_backups.taken_over_ms,
+                        )
                     })
                 });
                 if view.is_some() && (view != compared || now >= due) && self.is_ready() {
@@ -103,19 +108,21 @@ impl Returning {
         let Some(keys) = self.leader.keys().cloned() else { return Ok(false) };
         let nodes: Vec<StorageNode> =
             replica.read(|state| state.storage.nodes.values().cloned().collect());
-        let mut nodes = Nodes::connect(&*self.leader.transport, &nodes).await;
+        let mut nodes = StorageConnections::connect(&*self.leader.transport, &nodes).await;
         let mut whole = nodes.silent.is_empty();
         let listed = |id: &PointId| replica.read(|state| state.points.contains_key(id));
         let known = |id: &PointId| {
-            rejected.contains(id) || listed(id) || replica.read(|state| state.keeping.has_ended(id))
+            rejected.contains(id)
+                || listed(id)
+                || replica.read(|state| state.retention.has_ended(id))
         };
         let roots = nodes.unknown_roots(known).await;
         whole &= nodes.silent.is_empty();
         nodes.close();
         let roots = match roots {
-            Ok(Roots { mut unknown, partly_removed, mut removed }) => {
+            Ok(RootDifferences { mut unknown, partly_removed, mut removed }) => {
                 // The nodes that enforce a lock have kept the point.
-                let locked = |id: &PointId| replica.read(|s| s.keeping.locks.contains_key(id));
+                let locked = |id: &PointId| replica.read(|s| s.retention.locks.contains_key(id));
                 unknown.extend(partly_removed.into_iter().filter(|(id, _)| locked(id)));
                 // Only a state that was set back still lists them.
                 removed.retain(listed);
@@ -124,8 +131,8 @@ impl Returning {
                         points = removed.len(),
                         "the catalogue listed recovery points that had been removed"
                     );
-                    let change = KeepingChange::Removed { points: removed };
-                    self.leader.propose(Change::Keep(Box::new(change))).await?;
+                    let change = RetentionChange::Removed { points: removed };
+                    self.leader.propose(Change::Retention(Box::new(change))).await?;
                 }
                 unknown
             }
@@ -189,7 +196,7 @@ impl Returning {
 }
 
 /// Whether the fabric's keys open a root record.
-fn decrypts(ring: &KeyRing, stored: Option<&Keys>, record: &Record) -> bool {
+fn decrypts(ring: &KeyRing, stored: Option<&WrappedKeys>, record: &Record) -> bool {
     let header = record.header();
     let domain = ring.domain(stored, Some(header.domain));
     domain.is_ok_and(|domain| Sealer::new(domain.keys, header.writer).open(record).is_ok())
@@ -207,7 +214,7 @@ fn keys_missing(roots: &BTreeMap<PointId, Record>) -> Option<Alarm> {
         }
     };
     Some(Alarm::new(
-        Code::KeysMissing,
+        AlarmCode::KeysMissing,
         "fabric",
         format!("the storage nodes hold {what} that none of this fabric's keys decrypts"),
         "start the storage nodes that are down, or copy the folder `keys` from a former storage node into the data folder of a \

@@ -5,7 +5,7 @@ use outrider_control::state_backups::Objection;
 use outrider_process::causes::with_causes;
 use outrider_proto::layout::StorageNode;
 
-use super::nodes::Nodes;
+use super::nodes::StorageConnections;
 use super::seal::StateBackupSealer;
 use super::{object, unknown_backups};
 use crate::leader::Leader;
@@ -39,7 +39,8 @@ async fn inspect(
     sealer: &StateBackupSealer,
     node: &StorageNode,
 ) -> Option<Objection> {
-    let mut nodes = Nodes::connect(&*leader.transport, std::slice::from_ref(node)).await;
+    let mut nodes =
+        StorageConnections::connect(&*leader.transport, std::slice::from_ref(node)).await;
     let holdings = nodes.holdings(sealer).await;
     nodes.close();
     if let Some(error) = nodes.silent.last() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join};
-use outrider_control::state_backups::holdings::{Head, Holdings};
+use outrider_control::state_backups::holdings::{Holdings, StateBackupHead};
 use outrider_process::causes::with_causes;
 use outrider_proto::frame::Space;
 use outrider_proto::ids::{LayoutEpoch, NodeIncarnation, PointId, SessionId};
@@ -20,7 +20,7 @@ use outrider_storage_client::transport::{ChunkSession, ChunkTransport, SessionRe
 use super::seal::StateBackupSealer;
 
 /// Open sessions with storage nodes.
-pub(crate) struct Nodes {
+pub(crate) struct StorageConnections {
     sessions: Vec<Arc<dyn ChunkSession>>,
     /// Addresses under which nodes answered, by node name. For nodes that were known by address
     /// only.
@@ -43,7 +43,7 @@ pub(crate) enum ReadError {
 
 /// Differences between the root records on the storage nodes and the catalogue.
 #[derive(Debug, Default)]
-pub(crate) struct Roots {
+pub(crate) struct RootDifferences {
     /// Root records of points that are missing from the catalogue.
     pub(crate) unknown: BTreeMap<PointId, Record>,
     /// The same for points that some nodes have removed.
@@ -53,19 +53,19 @@ pub(crate) struct Roots {
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct RootListing {
     records: BTreeMap<PointId, (u64, Record)>,
     removed: BTreeSet<PointId>,
     there: BTreeSet<PointId>,
 }
 
-impl Found {
+impl RootListing {
     /// Points that only some nodes have removed are neither unknown nor removed: their removal is
     /// still running.
-    fn judged(self, known: impl Fn(&PointId) -> bool) -> Roots {
+    fn judged(self, known: impl Fn(&PointId) -> bool) -> RootDifferences {
         let records = self.records.into_iter().map(|(id, (_, record))| (id, record));
         let (partly_removed, unknown) = records.partition(|(id, _)| self.removed.contains(id));
-        Roots {
+        RootDifferences {
             unknown,
             partly_removed,
             removed: self
@@ -90,7 +90,7 @@ pub(crate) fn nameless(address: &str) -> StorageNode {
     }
 }
 
-impl Nodes {
+impl StorageConnections {
     /// Connects to all nodes that answer.
     pub(crate) async fn connect(transport: &dyn ChunkTransport, nodes: &[StorageNode]) -> Self {
         let opening = || SessionRequest {
@@ -210,7 +210,7 @@ impl Nodes {
         &self,
         sealer: &StateBackupSealer,
         name: &StateBackupName,
-        head: &Head,
+        head: &StateBackupHead,
     ) -> Result<State, ReadError> {
         let mut text = Vec::new();
         for number in 0..head.parts() {
@@ -242,8 +242,8 @@ impl Nodes {
     pub(crate) async fn unknown_roots(
         &mut self,
         known: impl Fn(&PointId) -> bool,
-    ) -> Result<Roots, TransportError> {
-        let mut roots = Found::default();
+    ) -> Result<RootDifferences, TransportError> {
+        let mut roots = RootListing::default();
         let mut listed = 0;
         for session in &self.sessions {
             match roots_of(&**session, &known, &mut roots).await {
@@ -268,7 +268,7 @@ impl Nodes {
 async fn roots_of(
     session: &dyn ChunkSession,
     known: &impl Fn(&PointId) -> bool,
-    roots: &mut Found,
+    roots: &mut RootListing,
 ) -> Result<(), TransportError> {
     let mut after = Vec::new();
     loop {

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use outrider_control::state_backups::history::{Verdict, judge};
+use outrider_control::state_backups::history::{BackupRelation, judge};
 use outrider_control::state_backups::holdings::Holdings;
 use outrider_control::state_backups::{Objection, StateBackupController};
 use outrider_proto::state_backup::StateBackupName;
-use outrider_state::coordinators::state_backups::Position;
-use outrider_state::coordinators::takeover::Takeover;
+use outrider_state::coordinators::state_backups::BackupPosition;
+use outrider_state::coordinators::takeover::TakeoverStep;
 use outrider_state::{Change, Outcome, State};
 
-use super::nodes::{Nodes, ReadError};
+use super::nodes::{ReadError, StorageConnections};
 use super::seal::StateBackupSealer;
 use super::writer::BackupError;
 use super::{object, position, unknown_backups};
@@ -22,7 +22,7 @@ use crate::leader::Leader;
 pub(super) async fn reconcile(
     leader: &Leader,
     sealer: &StateBackupSealer,
-    nodes: &mut Nodes,
+    nodes: &mut StorageConnections,
 ) -> Result<Holdings, BackupError> {
     let mut holdings = nodes.holdings(sealer).await;
     let sealed = holdings.sealed_otherwise().map(|(node, why)| (node.clone(), why.clone()));
@@ -49,15 +49,15 @@ pub(super) async fn reconcile(
         };
         let (position, state) = (position(leader), leader.member().replica().read(State::clone));
         let objection = match judge(&state, position, &name, &backup) {
-            Verdict::Foreign => {
+            BackupRelation::Foreign => {
                 // A recovery kit may name only the nodes that follow this state. Their next backup has
                 // the addresses of the refused ones.
                 leader.request_state_backup();
                 Objection::Foreign
             }
-            Verdict::Recovered => Objection::Recovered,
+            BackupRelation::Recovered => Objection::Recovered,
             verdict => {
-                if verdict != Verdict::Included {
+                if verdict != BackupRelation::Included {
                     take_over(leader, &name, backup, verdict).await?;
                 }
                 leader.state_backups(|backups, _| backups.include([name]));
@@ -77,7 +77,7 @@ fn refuse(
     leader: &Leader,
     names: &BTreeSet<String>,
     objection: &Objection,
-    nodes: &mut Nodes,
+    nodes: &mut StorageConnections,
     holdings: &mut Holdings,
 ) {
     for name in names {
@@ -91,25 +91,25 @@ async fn take_over(
     leader: &Leader,
     name: &StateBackupName,
     mut backup: State,
-    verdict: Verdict,
+    verdict: BackupRelation,
 ) -> Result<(), BackupError> {
     tracing::warn!(
         ?verdict,
         backup_unix_ms = name.at_unix_ms,
         "taking over a state backup that the state lacks"
     );
-    let last = if verdict == Verdict::Newer {
+    let last = if verdict == BackupRelation::Newer {
         backup.recover(position(leader).generation, name.at_unix_ms, leader.now().unix_ms);
-        Takeover::Replace { position: Position::of(name) }
+        TakeoverStep::Replace { position: BackupPosition::of(name) }
     } else {
-        Takeover::Merge { position: Position::of(name) }
+        TakeoverStep::Merge { position: BackupPosition::of(name) }
     };
-    let parts = tokio::task::spawn_blocking(move || Takeover::parts(&backup)).await?;
+    let parts = tokio::task::spawn_blocking(move || TakeoverStep::parts(&backup)).await?;
     for part in parts {
         propose(leader, part).await?;
     }
     let outcome = propose(leader, last).await;
-    if verdict == Verdict::Newer {
+    if verdict == BackupRelation::Newer {
         // Sessions and leases refer to the former state. Agents and nodes attach again.
         leader.step_down();
     }
@@ -126,12 +126,12 @@ async fn take_over_remains(leader: &Leader, holdings: &Holdings) -> Result<(), B
         damaged_backups = damaged.len(),
         "the state missed changes that no readable state backup contains"
     );
-    propose(leader, Takeover::Missed(missed)).await?;
+    propose(leader, TakeoverStep::Missed(missed)).await?;
     leader.state_backups(|backups, _| backups.include(damaged));
     Ok(())
 }
 
-async fn propose(leader: &Leader, step: Takeover) -> Result<(), BackupError> {
+async fn propose(leader: &Leader, step: TakeoverStep) -> Result<(), BackupError> {
     match leader.member().propose(Change::Takeover(Box::new(step))).await? {
         Outcome::Done => Ok(()),
         _ => Err(BackupError::Interrupted),

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use outrider_control::state_backups::holdings::{Head, keys_digest};
+use outrider_control::state_backups::holdings::{StateBackupHead, keys_digest};
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::{Kind, Record};
 use outrider_proto::seal::{DomainKeys, Key32, SealError, Sealer};
 use outrider_proto::state_backup::{StateBackupName, StateBackupPiece, key_record_name};
 use outrider_state::State;
-use outrider_state::access::keys::{Domain, Keys};
+use outrider_state::access::keys::{DedupDomain, WrappedKeys};
 
 /// Plain bytes of a part: small compared to the largest record, large compared to the cost of an
 /// fsync.
@@ -72,9 +72,9 @@ impl StateBackupSealer {
         &self,
         name: &StateBackupName,
         record: &Record,
-    ) -> Result<Head, OpenError> {
+    ) -> Result<StateBackupHead, OpenError> {
         let plain = self.open(&name.key(StateBackupPiece::Head), record)?;
-        let head: Head = serde_json::from_slice(&plain).map_err(OpenError::Content)?;
+        let head: StateBackupHead = serde_json::from_slice(&plain).map_err(OpenError::Content)?;
         if head.fabric != self.fabric {
             return Err(OpenError::Fabric(head.fabric));
         }
@@ -88,7 +88,7 @@ impl StateBackupSealer {
     pub(crate) fn open_part(
         &self,
         name: &StateBackupName,
-        head: &Head,
+        head: &StateBackupHead,
         number: u32,
         record: &Record,
     ) -> Result<Vec<u8>, OpenError> {
@@ -99,9 +99,12 @@ impl StateBackupSealer {
     }
 
     /// Seals one key record for each dedup domain, and returns the records by name.
-    pub(crate) fn key_records(&self, keys: &Keys) -> Result<BTreeMap<Vec<u8>, Record>, SealError> {
-        let record = |(id, domain): (&DomainId, &Domain)| {
-            let alone = Keys {
+    pub(crate) fn key_records(
+        &self,
+        keys: &WrappedKeys,
+    ) -> Result<BTreeMap<Vec<u8>, Record>, SealError> {
+        let record = |(id, domain): (&DomainId, &DedupDomain)| {
+            let alone = WrappedKeys {
                 fabric: keys.fabric,
                 ticket_key: keys.ticket_key.clone(),
                 ticket_public: keys.ticket_public.clone(),
@@ -116,7 +119,11 @@ impl StateBackupSealer {
     }
 
     /// Opens a key record.
-    pub(crate) fn open_key_record(&self, name: &[u8], record: &Record) -> Result<Keys, OpenError> {
+    pub(crate) fn open_key_record(
+        &self,
+        name: &[u8],
+        record: &Record,
+    ) -> Result<WrappedKeys, OpenError> {
         serde_json::from_slice(&self.open(name, record)?).map_err(OpenError::Content)
     }
 
@@ -138,7 +145,7 @@ impl StateBackupSealer {
         };
         serde_json::to_writer(&mut cutter, state)?;
         cutter.close()?;
-        let head = Head {
+        let head = StateBackupHead {
             format: HEAD_FORMAT,
             fabric: self.fabric,
             generation: name.generation,
@@ -150,7 +157,7 @@ impl StateBackupSealer {
             layout: state.storage.layout.epoch.0,
             ca_pem: ca_pem.to_owned(),
             points: state.points.len() as u64,
-            stamp: state.backups.latest,
+            stamp: state.state_backups.latest,
         };
         let (key, plain) = (name.key(StateBackupPiece::Head), serde_json::to_vec(&head)?);
         let record = self.seal(&key, &plain).map_err(io::Error::other)?;
@@ -209,7 +216,7 @@ mod tests {
 
     #[test]
     fn golden_heads_of_state_backups_keep_every_field() {
-        outrider_state::golden::check::<Head>("state-backup-head");
+        outrider_state::golden::check::<StateBackupHead>("state-backup-head");
     }
 
     #[test]

@@ -16,12 +16,12 @@ use outrider_proto::frame::{Refusal, Space};
 use outrider_proto::layout::StorageNode;
 use outrider_proto::seal::SealError;
 use outrider_raft::ProposeError;
-use outrider_state::access::keys::Keys;
+use outrider_state::access::keys::WrappedKeys;
 use outrider_state::{Change, State};
 use outrider_storage_client::TransportError;
 use tokio::sync::mpsc;
 
-use super::nodes::{Nodes, ReadError};
+use super::nodes::{ReadError, StorageConnections};
 use super::position;
 use super::reconcile::reconcile;
 use super::seal::StateBackupSealer;
@@ -115,7 +115,7 @@ impl StateBackupWriter {
                 .cloned()
                 .collect()
         });
-        let mut nodes = Nodes::connect(&*leader.transport, &wanted).await;
+        let mut nodes = StorageConnections::connect(&*leader.transport, &wanted).await;
         let failure = self.update(&mut nodes, round).await.err().map(|error| with_causes(&error));
         nodes.close();
         let is_done = leader.state_backups(|backups, _| backups.end_round(round, failure));
@@ -124,7 +124,11 @@ impl StateBackupWriter {
     }
 
     /// Reads the nodes, then writes what they lack. Disconnects from each node that fails.
-    async fn update(&self, nodes: &mut Nodes, round: BackupRound) -> Result<(), BackupError> {
+    async fn update(
+        &self,
+        nodes: &mut StorageConnections,
+        round: BackupRound,
+    ) -> Result<(), BackupError> {
         let leader = &self.leader;
         let holdings = reconcile(leader, &self.sealer, nodes).await?;
         let required = leader.member().replica().read(BackupRequirements::of);
@@ -155,8 +159,8 @@ impl StateBackupWriter {
 
     async fn write_key_records(
         &self,
-        keys: &Keys,
-        nodes: &mut Nodes,
+        keys: &WrappedKeys,
+        nodes: &mut StorageConnections,
         holdings: &Holdings,
     ) -> Result<(), BackupError> {
         for (name, record) in self.sealer.key_records(keys)? {
@@ -186,7 +190,7 @@ impl StateBackupWriter {
     async fn write_backup(
         &self,
         required: BackupRequirements,
-        nodes: &mut Nodes,
+        nodes: &mut StorageConnections,
         holdings: &Holdings,
     ) -> Result<StateBackup, BackupError> {
         // Read this before the state, so that the state is at least as recent as the name says.
@@ -227,7 +231,10 @@ impl StateBackupWriter {
     }
 }
 
-fn check_enough(nodes: &Nodes, required: &BackupRequirements) -> Result<(), BackupError> {
+fn check_enough(
+    nodes: &StorageConnections,
+    required: &BackupRequirements,
+) -> Result<(), BackupError> {
     let (got, needed) = (nodes.sessions().len(), required.min_durable);
     if got < needed {
         return Err(BackupError::TooFewNodes { got, needed, last: nodes.silent.last().cloned() });
@@ -236,7 +243,7 @@ fn check_enough(nodes: &Nodes, required: &BackupRequirements) -> Result<(), Back
 }
 
 /// Disconnects from the nodes whose answers, in the order of the sessions, are errors.
-fn drop_failed<T>(nodes: &mut Nodes, answers: Vec<Result<T, TransportError>>) {
+fn drop_failed<T>(nodes: &mut StorageConnections, answers: Vec<Result<T, TransportError>>) {
     let names: Vec<String> = nodes.sessions().iter().map(|s| s.opened().node.clone()).collect();
     let mut failed = BTreeSet::new();
     for (name, answer) in names.into_iter().zip(answers) {

@@ -12,27 +12,27 @@ use outrider_proto::role::Role;
 use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
-use crate::access::audit::Act;
-use crate::access::distrust::Distrust;
-use crate::access::enrolment::{Authority, Enrol, NewToken};
-use crate::access::keys::Keys;
-use crate::access::revocation::Revocation;
-use crate::access::users::{PeopleChange, PeopleRefusal};
-use crate::coordinators::notifications::Sent;
+use crate::access::audit::AuditedChange;
+use crate::access::distrust::DistrustRequest;
+use crate::access::enrolment::{EnrolmentCa, JoinRequest, NewToken};
+use crate::access::keys::WrappedKeys;
+use crate::access::revocation::RevocationChange;
+use crate::access::users::{UserChange, UserRefusal};
+use crate::coordinators::notifications::SentNotification;
 use crate::coordinators::recovery::RecoveryChange;
 use crate::groups::change::GroupChange;
-use crate::groups::{NewGroup, Policy};
-use crate::inventory::hosts::Attached;
-use crate::inventory::stuck::Lasting;
-use crate::inventory::vms::Sighting;
-use crate::jobs::cleanup::{DutyStep, NewDuty};
-use crate::jobs::takeover::Offer;
-use crate::jobs::{NewJob, Report};
-use crate::points::Proposal;
+use crate::groups::{BackupPolicy, NewGroup};
+use crate::inventory::hosts::HostAttachment;
+use crate::inventory::stuck::StuckConditions;
+use crate::inventory::vms::VmReport;
+use crate::jobs::cleanup::{CleanupStep, NewCleanupTask};
+use crate::jobs::takeover::TakeoverOffer;
+use crate::jobs::{AttemptReport, NewJob};
+use crate::points::CommitProposal;
 use crate::points::imports::ImportChange;
-use crate::points::verification::{Check, Level};
-use crate::pruning::Prune;
-use crate::retention::KeepingChange;
+use crate::points::verification::{VerificationLevel, VerificationResult};
+use crate::pruning::PruneBatch;
+use crate::retention::RetentionChange;
 use crate::storage::NewLayout;
 use crate::storage::desired_layout::{LayoutChange, LayoutRefusal};
 
@@ -50,19 +50,19 @@ pub enum Change {
     /// Several changes, each applied or refused on its own.
     Many(Vec<Change>),
     /// Sets the fabric's keys. The first ones stay; later ones are ignored.
-    CreateKeys(Box<Keys>),
+    CreateKeys(Box<WrappedKeys>),
     /// Records where agents and operators reach the leader.
     Advertise { member: u64, address: String },
     /// Sets the authority that signs certificates of joining machines. The first one stays.
-    SetEnrolmentAuthority(Box<Authority>),
+    SetEnrolmentAuthority(Box<EnrolmentCa>),
     /// Creates a join token.
     CreateToken(Box<NewToken>),
     /// Revokes a join token.
     RevokeToken { public_key: [u8; 32], by: String },
     /// Adds a machine that joins with a token.
-    Enrol(Box<Enrol>),
+    Enrol(Box<JoinRequest>),
     /// An agent attached.
-    HostAttached(Attached),
+    HostAttached(HostAttachment),
     /// The cluster reports a host as up.
     HostUp { host: String },
     /// The cluster reports a host as down, so the change tracking of its VMs is unproven.
@@ -80,7 +80,7 @@ pub enum Change {
     /// left there.
     ForgetHost { host: String, by: String, force: bool },
     /// Facts about a VM, as an agent reported them.
-    VmSeen(Box<Sighting>),
+    VmSeen(Box<VmReport>),
     /// Follow decided that the VM runs on this host.
     VmPlaced { vm: VmKey, host: String },
     /// Follow decided whether this VM is a duplicate.
@@ -92,7 +92,8 @@ pub enum Change {
     /// The VM is proven absent: its waiting jobs end, and its duties rest until it returns.
     VmAbsent { vm: VmKey },
     /// Conditions that a check of a host found and that should be temporary.
-    Lasting { host: String, vms: Vec<(VmKey, Lasting)> },
+    #[serde(rename = "Lasting")]
+    Stuck { host: String, vms: Vec<(VmKey, StuckConditions)> },
     /// An operator has dealt with what a deleted VM left, so its resting duties end.
     SettleVm { vm: VmKey },
     /// The VM has another role in its realm now.
@@ -102,7 +103,7 @@ pub enum Change {
     /// Creates a protection group.
     CreateGroup(Box<NewGroup>),
     /// Replaces the policy of a group.
-    EditGroup { group: GroupId, policy: Box<Policy> },
+    EditGroup { group: GroupId, policy: Box<BackupPolicy> },
     /// All other changes of groups.
     Group(Box<GroupChange>),
     /// An operator removes a VM that is gone from the list.
@@ -125,20 +126,21 @@ pub enum Change {
     /// The leader cancels a job for a reason that has an error code.
     CancelWithCode { job: JobId, by: String, error_code: String },
     /// The holder ends its attempt. Without `retry_at_ms` a failure is final.
-    Finish { job: JobId, epoch: LeaseEpoch, report: Box<Report>, retry_at_ms: Option<u64> },
+    Finish { job: JobId, epoch: LeaseEpoch, report: Box<AttemptReport>, retry_at_ms: Option<u64> },
     /// Records a duty before its checkpoint is created.
-    RecordDuty(Box<NewDuty>),
+    #[serde(rename = "RecordDuty")]
+    RecordCleanupTask(Box<NewCleanupTask>),
     /// Updates a duty.
-    UpdateDuty { job: JobId, epoch: LeaseEpoch, duty: DutyId, step: DutyStep },
+    UpdateCleanupTask { job: JobId, epoch: LeaseEpoch, duty: DutyId, step: CleanupStep },
     /// Commits a recovery point whose receipts were verified.
-    Commit(Box<Proposal>),
+    Commit(Box<CommitProposal>),
     /// Binds a reference point to a committed recovery point, as the base of the next incremental
     /// backup.
     Bind { job: JobId, epoch: LeaseEpoch, binding: Box<Binding> },
     /// Announces that disks are about to change behind change tracking.
     RaiseIncarnation { job: JobId, epoch: LeaseEpoch, vm: VmKey, why: String },
     /// The host of a restore says whether another one may continue it.
-    OfferRestore { job: JobId, offer: Offer },
+    OfferRestore { job: JobId, offer: TakeoverOffer },
     /// Another host continues a restore whose host is down.
     TakeOverRestore { job: JobId, host: String },
     /// A storage node registered or restarted.
@@ -148,35 +150,36 @@ pub enum Change {
     /// Changes the desired layout, or takes the next step towards it.
     Layout(Box<LayoutChange>),
     /// Removes old entries.
-    Prune(Box<Prune>),
+    Prune(Box<PruneBatch>),
     /// Returns lost points, or confirms a recovery.
     Recovery(Box<RecoveryChange>),
     /// Numbers the state backup that this leader is about to write.
     BeginStateBackup { writer: u64 },
     /// A step in taking over what the storage nodes hold and this state lacks.
-    Takeover(Box<crate::coordinators::takeover::Takeover>),
+    Takeover(Box<crate::coordinators::takeover::TakeoverStep>),
     /// A step in the import of a recovery point from a folder.
     Import(Box<ImportChange>),
     /// Removes a compromised host, and replaces the encryption keys.
-    Distrust(Box<Distrust>),
+    Distrust(Box<DistrustRequest>),
     /// Records a verification that an operator's machine has run.
-    Verified { point: PointId, level: Level, check: Check },
+    Verified { point: PointId, level: VerificationLevel, check: VerificationResult },
     /// All members understand commands up to this level (`raft::levels`).
     RaiseLevel { level: u32 },
     /// Records numbers of coordinators. They are never given to another one.
     KnowMembers { ids: Vec<u64> },
     /// Holds, locks, deletes or removes recovery points, or changes a group's retention rule.
-    Keep(Box<KeepingChange>),
+    #[serde(rename = "Keep")]
+    Retention(Box<RetentionChange>),
     /// Changes users, sessions or API tokens.
-    People(Box<PeopleChange>),
+    Users(Box<UserChange>),
     /// A change that an operator asked for, with its entry in the audit log.
-    Act(Box<Act>),
+    Audited(Box<AuditedChange>),
     /// A storage node reports which recovery points lack data, and at how many places.
     Damage { node: String, points: Vec<(PointId, u64)> },
     /// A receiver accepted a notification about alarms.
-    AlertSent(Box<Sent>),
+    AlertSent(Box<SentNotification>),
     /// Revokes certificates, or accepts them again.
-    Revocation(Box<Revocation>),
+    Revocation(Box<RevocationChange>),
 }
 
 /// The result of [`crate::State::apply`].
@@ -199,7 +202,8 @@ pub enum Outcome {
     /// The receipts name a layout or an incarnation that is no longer current.
     ReceiptsVoid,
     /// The duty is recorded.
-    Duty(DutyId),
+    #[serde(rename = "Duty")]
+    CleanupTask(DutyId),
     /// The binding is recorded.
     Bound,
     /// The VM's current incarnation.
@@ -220,7 +224,8 @@ pub enum Refusal {
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
     #[error("no duty {0} is known for this VM")]
-    UnknownDuty(DutyId),
+    #[serde(rename = "UnknownDuty")]
+    UnknownCleanupTask(DutyId),
     #[error("a protection group named {0:?} exists already; choose another name")]
     NameTaken(String),
     #[error("VM {vm} is in the protection group {group:?} already; a VM has one policy only")]
@@ -303,7 +308,8 @@ pub enum Refusal {
     )]
     Recovered { current: u64, found: u64 },
     #[error(transparent)]
-    People(PeopleRefusal),
+    #[serde(rename = "People")]
+    Users(UserRefusal),
     #[error("recovery point {point} stays: {why}")]
     PointKept { point: PointId, why: String },
     #[error(
@@ -349,8 +355,8 @@ impl Refusal {
             | Self::TokenName { .. }
             | Self::TooManyTokens(_) => &error_code::TOKEN_REFUSED,
             Self::NameHeld { .. } => &error_code::NAME_IN_USE,
-            Self::People(PeopleRefusal::OutOfScope(_)) => &error_code::ROLE_TOO_LOW,
-            Self::People(_) => &error_code::USER_REFUSED,
+            Self::Users(UserRefusal::OutOfScope(_)) => &error_code::ROLE_TOO_LOW,
+            Self::Users(_) => &error_code::USER_REFUSED,
             Self::Revoked { .. } | Self::CertificateRevoked { .. } => &error_code::REVOKED,
             Self::NotRevoked(_) | Self::TooManyRevocations(_) | Self::KeysChanged => {
                 &error_code::NOT_REVOKED
@@ -362,7 +368,7 @@ impl Refusal {
             | Self::TooLate(_)
             | Self::Unconfirmed => &error_code::POINT_RETAINED,
             Self::Layout(_) => &error_code::LAYOUT_REFUSED,
-            Self::UnknownDuty(_)
+            Self::UnknownCleanupTask(_)
             | Self::StorageRemoved(_)
             | Self::NotHeir { .. }
             | Self::WrongKind { .. }

@@ -23,7 +23,7 @@ pub enum BackupKind {
 /// A disk, as the hypervisor identifies it. An id that is not a UUID is kept as it came, for
 /// display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disk {
+pub struct DiskInfo {
     pub id: String,
     pub size_bytes: u64,
     pub slot: String,
@@ -32,7 +32,7 @@ pub struct Disk {
 /// Statistics of a run. `types.proto` explains each field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stats {
+pub struct RunStats {
     pub disk_bytes: u64,
     pub changed_bytes: u64,
     pub read_bytes: u64,

@@ -8,18 +8,18 @@ pub mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use change::{Only, Paused};
+use change::{MemberFilters, PauseRecord};
 use outrider_proto::ids::{DomainId, GroupId, VmKey};
 use outrider_settings::policy::BackupOptions;
-use patterns::Looks;
-use roster::Roster;
+use patterns::VmProperties;
+use roster::MembershipIndex;
 use serde::{Deserialize, Serialize};
 
 use crate::facts::Consistency;
 use crate::groups::calendar::Schedule;
 use crate::inventory::vms::is_primary;
 use crate::jobs::NewJob;
-use crate::points::test_restores::ProofRule;
+use crate::points::test_restores::TestRestorePolicy;
 use crate::{Outcome, Refusal, State};
 
 /// VMs that share one policy.
@@ -31,14 +31,14 @@ pub struct Group {
     /// Name patterns of further members, including VMs that appear later. `*` matches any text, `?`
     /// one character.
     pub patterns: Vec<String>,
-    pub policy: Policy,
+    pub policy: BackupPolicy,
     pub created_ms: u64,
     /// Time of the next scheduled run. `None` if the group runs only on request.
     pub next_run_ms: Option<u64>,
     /// Number of skipped VM runs because the VM's previous run had not finished.
     pub skipped_runs: u64,
     #[serde(default)]
-    pub only: Only,
+    pub only: MemberFilters,
     /// `None` if runs follow the policy's interval. With a schedule, the policy's `every_ms` is the
     /// longest time between two runs.
     #[serde(default)]
@@ -51,7 +51,7 @@ pub struct Group {
     pub rank: u32,
     /// While set, the group runs only on request.
     #[serde(default)]
-    pub paused: Option<Paused>,
+    pub paused: Option<PauseRecord>,
     /// IANA name of the time zone in which days begin, for a group without a schedule of its own.
     /// Empty: UTC.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -61,7 +61,7 @@ pub struct Group {
     pub lock_for_ms: u64,
     /// Policies of members that differ from the group's. Interval and test restores are the group's.
     #[serde(default, with = "crate::pairs", skip_serializing_if = "BTreeMap::is_empty")]
-    pub own_policies: BTreeMap<VmKey, Policy>,
+    pub own_policies: BTreeMap<VmKey, BackupPolicy>,
     /// The dedup domain with the encryption keys of its backups. `None`: the shared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain: Option<DomainId>,
@@ -73,7 +73,7 @@ pub struct Group {
 
 impl Group {
     /// A group without VMs that runs only on request.
-    pub fn new(name: String, policy: Policy, created_ms: u64) -> Self {
+    pub fn new(name: String, policy: BackupPolicy, created_ms: u64) -> Self {
         Self {
             name,
             vms: BTreeSet::new(),
@@ -82,7 +82,7 @@ impl Group {
             created_ms,
             next_run_ms: None,
             skipped_runs: 0,
-            only: Only::default(),
+            only: MemberFilters::default(),
             schedule: None,
             remarks: String::new(),
             rank: 0,
@@ -115,7 +115,7 @@ pub const NO_MORE_RUNS: u64 = u64::MAX;
 
 /// How the VMs of a group are backed up.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Policy {
+pub struct BackupPolicy {
     /// Interval between runs, milliseconds; 0: only on request.
     pub every_ms: u64,
     pub wanted: Consistency,
@@ -133,14 +133,14 @@ pub struct Policy {
     pub check_within_ms: u64,
     /// How test restores prove that the VMs can be restored. `None`: there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<ProofRule>,
+    pub proof: Option<TestRestorePolicy>,
 }
 
 fn week() -> u64 {
     7 * 24 * 60 * 60 * 1000
 }
 
-impl Default for Policy {
+impl Default for BackupPolicy {
     /// The policy of VMs without a group that are backed up at an operator's request.
     fn default() -> Self {
         Self {
@@ -162,7 +162,7 @@ pub struct NewGroup {
     pub name: String,
     pub vms: BTreeSet<VmKey>,
     pub patterns: Vec<String>,
-    pub policy: Policy,
+    pub policy: BackupPolicy,
     pub created_ms: u64,
 }
 
@@ -170,7 +170,7 @@ impl State {
     /// The group of a VM: the one that lists it, otherwise the first one whose patterns match.
     pub fn group_of(&self, key: &VmKey) -> Option<(GroupId, &Group)> {
         let vm = self.vms.get(key)?;
-        let looks = Looks::of(key, vm);
+        let looks = VmProperties::of(key, vm);
         let holds = |g: &Group| g.vms.contains(key) || is_primary(key) && g.rule().takes(&looks);
         self.groups
             .iter()
@@ -180,14 +180,14 @@ impl State {
     }
 
     /// How a VM is backed up. `None` if it is in no group.
-    pub fn policy_of(&self, key: &VmKey) -> Option<&Policy> {
+    pub fn policy_of(&self, key: &VmKey) -> Option<&BackupPolicy> {
         let (_, group) = self.group_of(key)?;
         Some(group.own_policies.get(key).unwrap_or(&group.policy))
     }
 
     /// The current VMs of a group.
     pub fn members(&self, id: GroupId) -> Vec<VmKey> {
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         let held = self
             .vms
             .iter()
@@ -208,7 +208,7 @@ impl State {
     }
 
     /// Replaces the policy. A changed interval replaces the schedule and starts now.
-    pub(crate) fn edit_group(&mut self, id: GroupId, policy: Policy, now: u64) -> Outcome {
+    pub(crate) fn edit_group(&mut self, id: GroupId, policy: BackupPolicy, now: u64) -> Outcome {
         let Some(group) = self.groups.get_mut(&id) else {
             return Refusal::UnknownGroup(id).into();
         };

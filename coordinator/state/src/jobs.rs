@@ -20,21 +20,21 @@ use imbl::OrdMap;
 use outrider_proto::ids::{
     DomainId, GroupId, JobId, LeaseEpoch, PlacementEpoch, PointId, VmIncarnation, VmKey,
 };
-use queue::Lineup;
-use register::Register;
-pub use restore::{BootCheck, Files, Restore, RestoreKind, RestoreOptions, Turn};
+use queue::JobQueue;
+use register::JobRegister;
+pub use restore::{BootCheck, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder};
 use serde::{Deserialize, Serialize};
 pub use work::{JobKind, Work};
 
 use crate::access::users::is_zero;
-use crate::facts::Stats;
-use crate::pruning::{ATTEMPTS, Pruned};
+use crate::facts::RunStats;
+use crate::pruning::{MIN_KEPT_ATTEMPTS, PruneSummary};
 
 /// All jobs.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Jobs {
-    all: Register,
+    all: JobRegister,
     /// The unfinished job that occupies each VM.
     #[serde(with = "crate::pairs")]
     active: BTreeMap<VmKey, JobId>,
@@ -45,8 +45,8 @@ pub struct Jobs {
     /// What removed jobs committed.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     outcomes: OrdMap<JobId, PointId>,
-    #[serde(skip_serializing_if = "Pruned::is_nothing")]
-    pruned: Pruned,
+    #[serde(skip_serializing_if = "PruneSummary::is_nothing")]
+    pruned: PruneSummary,
     /// Number of the job that was created last.
     #[serde(skip_serializing_if = "is_zero")]
     created: u64,
@@ -71,7 +71,7 @@ pub struct Job {
     /// Time of the VM's newest recovery point when the job was created; 0: none or unknown.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub newest_point_ms: u64,
-    pub stage: Stage,
+    pub stage: JobStage,
     /// The last epoch that was given; 0: never leased.
     pub lease_epoch: LeaseEpoch,
     pub attempts: Vec<Attempt>,
@@ -84,7 +84,7 @@ pub struct Job {
     pub error_code: String,
     pub message: String,
     pub warnings: Vec<String>,
-    pub stats: Stats,
+    pub stats: RunStats,
     pub restored_vm: Option<VmKey>,
     /// The VM's host crashed during the job, so the base that the job binds has change tracking
     /// that was not flushed.
@@ -95,7 +95,8 @@ pub struct Job {
     pub in_place: bool,
     /// The latest commands that hosts ran for the job.
     #[serde(default)]
-    pub commands: Vec<CommandRun>,
+    #[serde(rename = "commands")]
+    pub hooks: Vec<HookRun>,
     /// Whether the job keeps to the hours of its group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
@@ -106,7 +107,7 @@ pub struct Job {
 
 /// A command that a host ran for a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct CommandRun {
+pub struct HookRun {
     pub name: String,
     /// `before` or `after`.
     pub when: String,
@@ -130,17 +131,17 @@ pub struct NewJob {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum JobStage {
     /// Waits to be leased to a host.
     Pending { not_before_ms: u64 },
     /// A host works on the job.
     Leased(Lease),
     /// The job is over; its stage no longer changes.
-    Ended { at_ms: u64, end: End },
+    Ended { at_ms: u64, end: JobEnd },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum End {
+pub enum JobEnd {
     Completed,
     Failed,
     Cancelled,
@@ -179,16 +180,17 @@ pub struct Attempt {
 
 /// What the holder reports at the end of an attempt.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct AttemptReport {
     pub data_safe: bool,
     pub host_clean: bool,
     pub error_code: String,
     pub message: String,
-    pub stats: Stats,
+    pub stats: RunStats,
     pub warnings: Vec<String>,
     pub restored_vm: Option<VmKey>,
     #[serde(default)]
-    pub commands: Vec<CommandRun>,
+    #[serde(rename = "commands")]
+    pub hooks: Vec<HookRun>,
 }
 
 impl Job {
@@ -199,24 +201,24 @@ impl Job {
 
     pub fn lease(&self) -> Option<&Lease> {
         match &self.stage {
-            Stage::Leased(lease) => Some(lease),
+            JobStage::Leased(lease) => Some(lease),
             _ => None,
         }
     }
 
     pub(crate) fn lease_mut(&mut self) -> Option<&mut Lease> {
         match &mut self.stage {
-            Stage::Leased(lease) => Some(lease),
+            JobStage::Leased(lease) => Some(lease),
             _ => None,
         }
     }
 
     pub fn has_ended(&self) -> bool {
-        matches!(self.stage, Stage::Ended { .. })
+        matches!(self.stage, JobStage::Ended { .. })
     }
 
     pub fn is_cancelled(&self) -> bool {
-        matches!(self.stage, Stage::Ended { end: End::Cancelled, .. })
+        matches!(self.stage, JobStage::Ended { end: JobEnd::Cancelled, .. })
     }
 
     /// Hosts that worked on the job, in order and without repetition.
@@ -239,9 +241,11 @@ impl Job {
     pub fn superseded(&self, epoch: LeaseEpoch) -> String {
         let held = self.attempts.iter().find(|a| a.epoch == epoch);
         match (&self.stage, held) {
-            (Stage::Ended { end: End::Cancelled, .. }, _) => "the job was cancelled".to_owned(),
-            (Stage::Ended { .. }, _) => "the job has ended".to_owned(),
-            (Stage::Leased(l), _) if l.epoch != epoch => {
+            (JobStage::Ended { end: JobEnd::Cancelled, .. }, _) => {
+                "the job was cancelled".to_owned()
+            }
+            (JobStage::Ended { .. }, _) => "the job has ended".to_owned(),
+            (JobStage::Leased(l), _) if l.epoch != epoch => {
                 format!("the job was leased to {} (lease {})", l.host, l.epoch)
             }
             (_, Some(attempt)) => attempt.end.clone(),
@@ -297,7 +301,7 @@ impl Jobs {
     }
 
     /// What was removed so far.
-    pub fn pruned(&self) -> Pruned {
+    pub fn pruned(&self) -> PruneSummary {
         self.pruned
     }
 
@@ -318,10 +322,10 @@ impl Jobs {
 
     /// The restores that are pending or leased. Waiting backups cost nothing here.
     pub fn restores(&self) -> impl Iterator<Item = &Job> {
-        self.lineup().restores.iter().filter_map(|id| self.get(*id))
+        self.queue().restores.iter().filter_map(|id| self.get(*id))
     }
 
-    pub fn lineup(&self) -> &Lineup {
+    pub fn queue(&self) -> &JobQueue {
         &self.all.lineup
     }
 
@@ -393,7 +397,7 @@ impl Jobs {
             end: String::new(),
         });
         let epoch = lease.epoch;
-        job.stage = Stage::Leased(lease);
+        job.stage = JobStage::Leased(lease);
         self.open.insert((id, epoch));
         self.all.advanced(id);
     }
@@ -402,14 +406,14 @@ impl Jobs {
     pub(crate) fn release(&mut self, id: JobId, end: &str, not_before_ms: u64, now: u64) {
         if let Some(job) = self.get_mut(id) {
             job.end_attempt(end, now);
-            job.stage = Stage::Pending { not_before_ms };
+            job.stage = JobStage::Pending { not_before_ms };
         }
     }
 
-    pub(crate) fn end(&mut self, id: JobId, end: End, word: &str, now: u64) {
+    pub(crate) fn end(&mut self, id: JobId, end: JobEnd, word: &str, now: u64) {
         let Some(job) = self.get_mut(id) else { return };
         job.end_attempt(word, now);
-        job.stage = Stage::Ended { at_ms: now, end };
+        job.stage = JobStage::Ended { at_ms: now, end };
         let vm = job.vm.clone();
         if self.active.get(&vm) == Some(&id) {
             self.active.remove(&vm);
@@ -443,7 +447,7 @@ impl Jobs {
 
     /// Removes an ended job, except for what it committed.
     pub(crate) fn forget(&mut self, id: JobId) {
-        let Some(Stage::Ended { at_ms, .. }) = self.get(id).map(|job| job.stage.clone()) else {
+        let Some(JobStage::Ended { at_ms, .. }) = self.get(id).map(|job| job.stage.clone()) else {
             return;
         };
         if let Some(point) = self.all.remove(id).and_then(|job| job.committed) {
@@ -459,7 +463,7 @@ impl Jobs {
         let open: BTreeSet<LeaseEpoch> =
             self.open.iter().filter(|(job, _)| *job == id).map(|(_, epoch)| *epoch).collect();
         let Some(job) = self.get_mut(id) else { return };
-        let latest = job.attempts.len().saturating_sub(ATTEMPTS);
+        let latest = job.attempts.len().saturating_sub(MIN_KEPT_ATTEMPTS);
         let mut place = 0;
         job.attempts.retain(|attempt| {
             place += 1;

@@ -14,10 +14,10 @@
 use outrider_settings::role::UserRole;
 
 use crate::Change;
-use crate::access::users::PeopleChange;
-use crate::groups::Policy;
+use crate::access::users::UserChange;
+use crate::groups::BackupPolicy;
 use crate::jobs::{Restore, RestoreKind, Work};
-use crate::retention::KeepingChange;
+use crate::retention::RetentionChange;
 
 /// The highest level that this release understands. Raise it with the first new command after a release.
 pub const LEVEL: u32 = 9;
@@ -29,7 +29,7 @@ pub const AUDITED: u32 = 2;
 /// Since this level, VMs can be forgotten.
 pub const FORGETTING: u32 = 2;
 /// Since this level, recovery points can be held, locked, deleted and removed.
-pub const KEEPING: u32 = 3;
+pub const HOLDS: u32 = 3;
 /// Since this level, the layout can change.
 pub const LAYOUT: u32 = 4;
 /// Since this level, the state records damaged recovery points.
@@ -37,7 +37,7 @@ pub const DAMAGE: u32 = 4;
 /// Since this level, the state records sent notifications about alarms.
 pub const ALERTS: u32 = 5;
 /// Since this level, test restores prove that VMs can be restored.
-pub const PROOFS: u32 = 6;
+pub const TEST_RESTORES: u32 = 6;
 /// Since this level, groups choose VMs by labels and folders, and have hours, locks, and policies for
 /// single VMs.
 pub const GROUPS: u32 = 7;
@@ -53,7 +53,7 @@ pub const REVOCATION: u32 = 7;
 /// release a VM's change tracking.
 pub const PLACES: u32 = 7;
 /// Since this level, a restore that is given up ends only when its host has removed what it wrote.
-pub const UNDONE: u32 = 7;
+pub const ROLLBACKS: u32 = 7;
 /// Since this level, recovery points can be imported from folders.
 pub const IMPORTS: u32 = 7;
 /// Since this level, the state records verifications of recovery points and restore times.
@@ -61,14 +61,14 @@ pub const VERIFIED: u32 = 7;
 /// Since this level, the state records moves of VMs, and which failed runs a user has seen.
 pub const MOVES: u32 = 7;
 /// Since this level, backups stay in the statistics when their jobs are removed.
-pub const TALLIES: u32 = 7;
+pub const STATISTICS: u32 = 7;
 /// Since this level, users have second factors, come from an identity provider, and can be auditors
 /// or confined to groups.
 pub const LOGINS: u32 = 7;
 /// Since this level, a VM can continue the history of another one.
 pub const INHERITING: u32 = 7;
 /// Since this level, the state knows copies of VMs that run on other hosts.
-pub const COPIES: u32 = 7;
+pub const CLONES: u32 = 7;
 /// Since this level, the state records comparisons of recovery points with their source disks.
 pub const COMPARISONS: u32 = 8;
 /// Since this level, the state knows QEMU VMs by their images.
@@ -114,7 +114,7 @@ pub fn level_of(change: &Change) -> u32 {
         | Change::VmDuplicate { .. }
         | Change::VmGone { .. }
         | Change::VmAbsent { .. }
-        | Change::Lasting { .. }
+        | Change::Stuck { .. }
         | Change::SettleVm { .. }
         | Change::RoleLeft { .. }
         | Change::TrackingUnproven { .. }
@@ -124,8 +124,8 @@ pub fn level_of(change: &Change) -> u32 {
         | Change::SourcesClosed { .. }
         | Change::Cancel { .. }
         | Change::Finish { .. }
-        | Change::RecordDuty(_)
-        | Change::UpdateDuty { .. }
+        | Change::RecordCleanupTask(_)
+        | Change::UpdateCleanupTask { .. }
         | Change::Commit(_)
         | Change::Bind { .. }
         | Change::RaiseIncarnation { .. }
@@ -143,29 +143,31 @@ pub fn level_of(change: &Change) -> u32 {
         // The log may hold a level only if all members understand it.
         Change::RaiseLevel { level } => (*level).max(1),
         Change::Prune(_) | Change::KnowMembers { .. } | Change::Recovery(_) => 1,
-        Change::People(change) => match **change {
-            PeopleChange::SeeFailures { .. } => MOVES,
-            PeopleChange::SetSecondFactor { .. }
-            | PeopleChange::UseCode { .. }
-            | PeopleChange::Arrive { .. }
-            | PeopleChange::AddUser { role: UserRole::Auditor, .. }
-            | PeopleChange::ChangeUser { role: Some(UserRole::Auditor), .. }
-            | PeopleChange::AddToken { role: UserRole::Auditor, .. }
-            | PeopleChange::Confine { .. } => LOGINS,
-            PeopleChange::AddToken { ref groups, .. } if !groups.is_empty() => LOGINS,
+        Change::Users(change) => match **change {
+            UserChange::SeeFailures { .. } => MOVES,
+            UserChange::SetSecondFactor { .. }
+            | UserChange::UseCode { .. }
+            | UserChange::Arrive { .. }
+            | UserChange::AddUser { role: UserRole::Auditor, .. }
+            | UserChange::ChangeUser { role: Some(UserRole::Auditor), .. }
+            | UserChange::AddToken { role: UserRole::Auditor, .. }
+            | UserChange::Confine { .. } => LOGINS,
+            UserChange::AddToken { ref groups, .. } if !groups.is_empty() => LOGINS,
             _ => 2,
         },
-        Change::Act(act) => act.change.as_deref().map_or(AUDITED, level_of).max(AUDITED),
+        Change::Audited(act) => act.change.as_deref().map_or(AUDITED, level_of).max(AUDITED),
         Change::Group(_) => GROUPS,
         Change::ForgetVm { .. } => FORGETTING,
-        Change::Keep(change) => match &**change {
-            KeepingChange::Ask { .. } | KeepingChange::Settle { .. } => APPROVALS,
-            KeepingChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => GROUPS,
-            KeepingChange::AdoptLocks { .. }
-            | KeepingChange::EndLocks { .. }
-            | KeepingChange::AcceptPolicy { .. }
-            | KeepingChange::Undelete { hold_by: Some(_), .. } => RETENTION,
-            _ => KEEPING,
+        Change::Retention(change) => match &**change {
+            RetentionChange::Ask { .. } | RetentionChange::Settle { .. } => APPROVALS,
+            RetentionChange::SetRule { rule, .. } if rule.quarterly > 0 || rule.cycles > 0 => {
+                GROUPS
+            }
+            RetentionChange::AdoptLocks { .. }
+            | RetentionChange::EndLocks { .. }
+            | RetentionChange::AcceptPolicy { .. }
+            | RetentionChange::Undelete { hold_by: Some(_), .. } => RETENTION,
+            _ => HOLDS,
         },
         Change::BeginStateBackup { .. } | Change::Takeover(_) => STATE_BACKUPS,
         Change::Import(_) => IMPORTS,
@@ -177,7 +179,7 @@ pub fn level_of(change: &Change) -> u32 {
         Change::Revocation(_) | Change::Distrust(_) => REVOCATION,
         Change::ReleaseTracking { .. } => PLACES,
         Change::InheritVm { .. } => INHERITING,
-        Change::VmCopied { .. } => COPIES,
+        Change::VmCopied { .. } => CLONES,
         Change::OfferRestore { .. } | Change::TakeOverRestore { .. } => TAKEOVERS,
     }
 }
@@ -188,20 +190,20 @@ fn of_restore(restore: &Restore) -> u32 {
         restore.options.boot_check.as_ref().is_some_and(|check| !check.port.is_empty());
     match restore.kind {
         RestoreKind::Files(_) => FILES,
-        RestoreKind::Test(_) => PROOFS,
+        RestoreKind::Test(_) => TEST_RESTORES,
         RestoreKind::Vm | RestoreKind::Instant if waits_for_port => PORTS,
         RestoreKind::Vm | RestoreKind::Instant => 0,
     }
 }
 
 /// The level of a command that sets this policy.
-fn of_policy(policy: &Policy) -> u32 {
+fn of_policy(policy: &BackupPolicy) -> u32 {
     if policy.options.compare_within_ms.is_some() {
         COMPARISONS
     } else if policy.options.checkpoint_space > 0 {
         GROUPS
     } else if policy.proof.is_some() {
-        PROOFS
+        TEST_RESTORES
     } else {
         0
     }

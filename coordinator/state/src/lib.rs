@@ -49,33 +49,33 @@ use imbl::OrdMap;
 use outrider_proto::ids::{DomainId, DutyId, GroupId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::access::audit::{Act, Audit, Entry};
-use crate::access::distrust::Incident;
+use crate::access::audit::{AuditEntry, AuditLog, AuditedChange};
+use crate::access::distrust::SecurityIncident;
 use crate::access::enrolment::Enrolment;
-use crate::access::keys::Keys;
-use crate::access::users::People;
+use crate::access::keys::WrappedKeys;
+use crate::access::users::UserDirectory;
 pub use crate::change::{Change, Command, Outcome, Refusal};
 use crate::coordinators::members::Members;
 use crate::coordinators::notifications::Known;
 use crate::coordinators::recovery::Recovery;
-use crate::coordinators::state_backups::Backups;
+use crate::coordinators::state_backups::StateBackups;
 use crate::groups::Group;
 use crate::inventory::hosts::Host;
-use crate::inventory::moves::Moves;
-use crate::inventory::stuck::Lasting;
+use crate::inventory::moves::MoveHistory;
+use crate::inventory::stuck::StuckConditions;
 use crate::inventory::vms::Vm;
 use crate::jobs::Jobs;
-use crate::jobs::cleanup::{Cleanups, Duty};
-use crate::jobs::statistics::Tallies;
-use crate::points::bindings::Base;
-use crate::points::catalogue::Points;
+use crate::jobs::cleanup::{CleanupTask, FailedCleanups};
+use crate::jobs::statistics::VmStatistics;
+use crate::points::bindings::IncrementalBase;
+use crate::points::catalogue::PointCatalogue;
 use crate::points::comparisons::Comparisons;
-use crate::points::damage::Damage;
-use crate::points::imports::Import;
-use crate::points::test_restores::Proof;
-use crate::points::verification::Verified;
-use crate::retention::Keeping;
-use crate::storage::Storage;
+use crate::points::damage::DamageReports;
+use crate::points::imports::OpenImport;
+use crate::points::test_restores::TestRestoreRecord;
+use crate::points::verification::Verifications;
+use crate::retention::RetentionState;
+use crate::storage::StorageState;
 
 /// The whole replicated state.
 ///
@@ -88,16 +88,17 @@ pub struct State {
     /// The last recovery.
     pub recovery: Option<Recovery>,
     /// The state backups that this state descends from.
-    #[serde(skip_serializing_if = "Backups::is_empty")]
-    pub backups: Backups,
+    #[serde(skip_serializing_if = "StateBackups::is_empty")]
+    #[serde(rename = "backups")]
+    pub state_backups: StateBackups,
     /// Wrapped keys. `None` until the first leader creates them.
-    pub keys: Option<Keys>,
+    pub keys: Option<WrappedKeys>,
     /// The domain of groups without keys of their own. `None`: the fabric's first one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared_domain: Option<DomainId>,
     /// Hosts that were compromised.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub incidents: Vec<Incident>,
+    pub incidents: Vec<SecurityIncident>,
     /// Addresses where agents and operators reach members, by member number. Each member records
     /// its own when it leads.
     pub advertised: BTreeMap<u64, String>,
@@ -111,59 +112,65 @@ pub struct State {
     #[serde(with = "crate::pairs")]
     pub vms: OrdMap<VmKey, Vm>,
     /// The latest moves of VMs between hosts.
-    #[serde(skip_serializing_if = "Moves::is_empty")]
-    pub moves: Moves,
+    #[serde(skip_serializing_if = "MoveHistory::is_empty")]
+    pub moves: MoveHistory,
     /// Protection groups.
     pub groups: BTreeMap<GroupId, Group>,
     /// Jobs with their attempts and leases.
     pub jobs: Jobs,
     /// Sums of the backups whose jobs were removed.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
-    pub tallies: OrdMap<VmKey, Tallies>,
+    #[serde(rename = "tallies")]
+    pub statistics: OrdMap<VmKey, VmStatistics>,
     /// Duties that are not fulfilled yet.
-    pub duties: BTreeMap<DutyId, Duty>,
+    pub cleanup_tasks: BTreeMap<DutyId, CleanupTask>,
     /// Failed cleanups, per VM with open duties.
     #[serde(with = "crate::pairs")]
-    pub cleanups: BTreeMap<VmKey, Cleanups>,
+    pub failed_cleanups: BTreeMap<VmKey, FailedCleanups>,
     /// Bases of the next incremental backups.
     #[serde(with = "crate::pairs")]
-    pub bases: OrdMap<VmKey, Base>,
+    pub bases: OrdMap<VmKey, IncrementalBase>,
     /// Why a VM has no base, if a specific reason is known.
     #[serde(with = "crate::pairs")]
-    pub unbased: BTreeMap<VmKey, String>,
+    #[serde(rename = "unbased")]
+    pub missing_base_reasons: BTreeMap<VmKey, String>,
     /// VMs that have not been read in full since the coordinators were recovered.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unread_since_recovery: BTreeSet<VmKey>,
     /// Conditions on hosts that should be temporary but persist, such as long merges.
     #[serde(with = "crate::pairs")]
-    pub lasting: BTreeMap<VmKey, Lasting>,
+    #[serde(rename = "lasting")]
+    pub stuck: BTreeMap<VmKey, StuckConditions>,
     /// Recovery points.
-    pub points: Points,
+    pub points: PointCatalogue,
     /// Recovery points with missing data.
-    pub damage: Damage,
+    pub damage: DamageReports,
     /// Results of comparisons with the source disks.
     #[serde(skip_serializing_if = "Comparisons::is_empty")]
     pub comparisons: Comparisons,
     /// Results of the last test restores.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
-    pub proofs: OrdMap<VmKey, Proof>,
+    #[serde(rename = "proofs")]
+    pub test_restores: OrdMap<VmKey, TestRestoreRecord>,
     /// Results of verifications, and measured restore times.
-    #[serde(skip_serializing_if = "Verified::is_empty")]
-    pub verified: Verified,
+    #[serde(skip_serializing_if = "Verifications::is_empty")]
+    pub verifications: Verifications,
     /// Open imports, by the id that the point has in its folder.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub imports: BTreeMap<PointId, Import>,
+    pub imports: BTreeMap<PointId, OpenImport>,
     /// Retention rules, holds, locks, and deleted points.
-    pub keeping: Keeping,
+    #[serde(rename = "keeping")]
+    pub retention: RetentionState,
     /// Storage nodes and the layout.
-    pub storage: Storage,
+    pub storage: StorageState,
     /// Users of the console and the HTTP API.
-    pub people: People,
+    #[serde(rename = "people")]
+    pub access: UserDirectory,
     /// Alarms that were sent, by receiver.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub alerts: BTreeMap<String, Known>,
     /// The audit log.
-    pub audit: Audit,
+    pub audit: AuditLog,
 }
 
 impl State {
@@ -207,10 +214,10 @@ impl State {
                 self.noting_dropout(&vm, now, |state| state.vm_placed(&vm, &host, now))
             }
             Change::VmDuplicate { vm, duplicate } => self.vm_duplicate(&vm, duplicate),
-            Change::VmCopied { vm, host, runs } => self.vm_copied(&vm, host, runs),
+            Change::VmCopied { vm, host, runs } => self.vm_cloned(&vm, host, runs),
             Change::VmGone { vm } => self.vm_gone(&vm, now),
             Change::VmAbsent { vm } => self.vm_absent(&vm, now),
-            Change::Lasting { host, vms } => self.lasts(&host, vms),
+            Change::Stuck { host, vms } => self.record_stuck(&host, vms),
             Change::SettleVm { vm } => self.settle_vm(&vm),
             Change::RoleLeft { vm } => self.role_left(&vm, now),
             Change::TrackingUnproven { vm } => self.tracking_unproven(&vm, now),
@@ -237,9 +244,9 @@ impl State {
             Change::Finish { job, epoch, report, retry_at_ms } => {
                 self.finish(job, epoch, *report, retry_at_ms, now)
             }
-            Change::RecordDuty(duty) => self.record_duty(*duty),
-            Change::UpdateDuty { job, epoch, duty, step } => {
-                self.update_duty(job, epoch, duty, &step)
+            Change::RecordCleanupTask(duty) => self.record_cleanup_task(*duty),
+            Change::UpdateCleanupTask { job, epoch, duty, step } => {
+                self.update_cleanup_task(job, epoch, duty, &step)
             }
             Change::Commit(proposal) => self.commit(*proposal, now),
             Change::Bind { job, epoch, binding } => self.bind(job, epoch, *binding, now),
@@ -253,16 +260,16 @@ impl State {
             Change::Layout(change) => self.change_layout(*change),
             Change::Prune(prune) => self.prune(*prune),
             Change::Recovery(change) => self.change_recovery(*change),
-            Change::BeginStateBackup { writer } => self.backups.begin(writer, now),
+            Change::BeginStateBackup { writer } => self.state_backups.begin(writer, now),
             Change::Takeover(step) => self.take_over(*step, now),
             Change::Import(change) => self.change_import(*change, now),
             Change::Verified { point, level, check } => self.note_check(point, level, check),
             Change::RaiseLevel { level } => self.raise_level(level),
             Change::KnowMembers { ids } => self.know_members(ids),
-            Change::Keep(change) => self.keep(*change, now),
+            Change::Retention(change) => self.change_retention(*change, now),
             Change::Damage { node, points } => self.note_damage(node, points),
-            Change::People(change) => self.change_people(*change, now),
-            Change::Act(act) => self.act(*act, now),
+            Change::Users(change) => self.change_users(*change, now),
+            Change::Audited(act) => self.act(*act, now),
             Change::AlertSent(sent) => self.alert_sent(*sent),
             Change::Revocation(change) => self.change_revocation(*change, now),
         }
@@ -274,14 +281,15 @@ impl State {
     }
 
     /// Applies the change and adds its entry to the audit log.
-    fn act(&mut self, act: Act, now: u64) -> Outcome {
-        let Act { by, from, action, object, change } = act;
+    fn act(&mut self, act: AuditedChange, now: u64) -> Outcome {
+        let AuditedChange { by, from, action, object, change } = act;
         let outcome = change.map_or(Outcome::Done, |change| self.change(*change, now));
         let refused = match &outcome {
             Outcome::Refused(refusal) => refusal.to_string(),
             _ => String::new(),
         };
-        let entry = Entry { at_ms: now, by, from, action, object, refused, chain: String::new() };
+        let entry =
+            AuditEntry { at_ms: now, by, from, action, object, refused, chain: String::new() };
         self.audit.add(entry, self.members.level >= levels::LOGINS);
         outcome
     }

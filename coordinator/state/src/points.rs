@@ -18,9 +18,9 @@ use outrider_proto::ids::{
 use outrider_proto::model::{self, OmittedDisk};
 use serde::{Deserialize, Serialize};
 
-use crate::facts::{BackupKind, Consistency, Disk, Stats};
+use crate::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use crate::jobs::Work;
-use crate::points::verification::Level;
+use crate::points::verification::VerificationLevel;
 use crate::{Outcome, Refusal, State};
 
 /// A complete, restorable state of a VM.
@@ -36,11 +36,11 @@ pub struct Point {
     pub committed_ms: u64,
     pub consistency: Consistency,
     pub kind: BackupKind,
-    pub stats: Stats,
+    pub stats: RunStats,
     pub reasons: Arc<[String]>,
     pub checkpoint: String,
     pub tracking_unproven: bool,
-    pub disks: Arc<[Disk]>,
+    pub disks: Arc<[DiskInfo]>,
     pub hosts: Arc<[String]>,
     pub parent: Option<PointId>,
     /// Position in the order of commits; 0: unknown.
@@ -89,7 +89,7 @@ impl Point {
 
 /// A commit whose receipts the leader has verified against the layout and the incarnations named here.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Proposal {
+pub struct CommitProposal {
     pub job: JobId,
     pub epoch: LeaseEpoch,
     pub placement: PlacementEpoch,
@@ -98,7 +98,7 @@ pub struct Proposal {
     pub taken_ms: u64,
     pub consistency: Consistency,
     pub kind: BackupKind,
-    pub stats: Stats,
+    pub stats: RunStats,
     pub reasons: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedDisk>,
@@ -106,7 +106,7 @@ pub struct Proposal {
     pub disks_only: String,
     pub checkpoint: String,
     pub tracking_unproven: bool,
-    pub disks: Vec<Disk>,
+    pub disks: Vec<DiskInfo>,
     pub parent: Option<PointId>,
     /// The layout that the receipts were checked against.
     pub layout: LayoutEpoch,
@@ -119,10 +119,10 @@ pub struct Proposal {
 impl State {
     /// All recovery points, including deleted ones that can be brought back.
     pub fn stored_points(&self) -> impl Iterator<Item = &Point> {
-        self.points.values().chain(self.keeping.deleted.values().map(|deleted| &deleted.point))
+        self.points.values().chain(self.retention.deleted.values().map(|deleted| &deleted.point))
     }
 
-    pub(crate) fn commit(&mut self, p: Proposal, now: u64) -> Outcome {
+    pub(crate) fn commit(&mut self, p: CommitProposal, now: u64) -> Outcome {
         // This answer is kept forever: a caller that repeats the request, however late, gets the
         // point that this job committed.
         if let Some(point) = self.jobs.committed(p.job) {
@@ -155,7 +155,7 @@ impl State {
         let hosts = job.hosts().into();
         // The duration covers all attempts, not only that of the host that committed.
         let began = job.attempts.first().map_or(now, |a| a.started_ms);
-        let stats = Stats { duration_ms: now.saturating_sub(began), ..p.stats };
+        let stats = RunStats { duration_ms: now.saturating_sub(began), ..p.stats };
         let mut point = Point {
             number: 0,
             id: p.point,
@@ -196,7 +196,7 @@ impl State {
             job.stats = stats;
         }
         if compared {
-            self.note_job_check(p.job, p.point, Level::Source, String::new(), now);
+            self.note_job_check(p.job, p.point, VerificationLevel::Source, String::new(), now);
         }
         Outcome::Committed(p.point)
     }

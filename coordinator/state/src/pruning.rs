@@ -10,17 +10,17 @@ use std::collections::BTreeSet;
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::Stage;
+use crate::jobs::JobStage;
 use crate::{Outcome, State};
 
 /// Number of attempts that an unfinished job keeps at least: the first one, and the latest.
-pub const ATTEMPTS: usize = 64;
+pub const MIN_KEPT_ATTEMPTS: usize = 64;
 /// Maximum number of entries in one change, so that applying it does not delay others.
-const BATCH: usize = 2_000;
+const MAX_BATCH: usize = 2_000;
 
 /// Entries to remove.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Prune {
+pub struct PruneBatch {
     /// Ended jobs.
     pub jobs: Vec<JobId>,
     /// Unfinished jobs with too many attempts.
@@ -29,26 +29,26 @@ pub struct Prune {
     pub vms: Vec<VmKey>,
 }
 
-impl Prune {
+impl PruneBatch {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Whether more entries may remain than fit into one change.
     pub fn is_full(&self) -> bool {
-        self.jobs.len() + self.vms.len() >= BATCH
+        self.jobs.len() + self.vms.len() >= MAX_BATCH
     }
 }
 
 /// Summary of the removed jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Pruned {
+pub struct PruneSummary {
     pub jobs: u64,
     /// The latest end of a removed job, Unix milliseconds.
     pub ended_until_ms: u64,
 }
 
-impl Pruned {
+impl PruneSummary {
     pub(crate) fn is_nothing(&self) -> bool {
         *self == Self::default()
     }
@@ -56,24 +56,24 @@ impl Pruned {
 
 /// Entries that ended before `before_ms` and may be removed. Scans the whole state, so call it on a
 /// copy.
-pub fn outdated(state: &State, before_ms: u64) -> Prune {
+pub fn outdated(state: &State, before_ms: u64) -> PruneBatch {
     let referred = state.referred_jobs();
     let ended = state.jobs.iter().filter(|job| match job.stage {
-        Stage::Ended { at_ms, .. } => at_ms < before_ms && !referred.contains(&job.id),
+        JobStage::Ended { at_ms, .. } => at_ms < before_ms && !referred.contains(&job.id),
         _ => false,
     });
-    let jobs: Vec<JobId> = ended.map(|job| job.id).take(BATCH).collect();
-    let attempts = state.jobs.unfinished().filter(|job| job.attempts.len() > 2 * ATTEMPTS);
-    let attempts = attempts.map(|job| job.id).take(BATCH).collect();
+    let jobs: Vec<JobId> = ended.map(|job| job.id).take(MAX_BATCH).collect();
+    let attempts = state.jobs.unfinished().filter(|job| job.attempts.len() > 2 * MIN_KEPT_ATTEMPTS);
+    let attempts = attempts.map(|job| job.id).take(MAX_BATCH).collect();
     let gone = state.vms.iter().filter(|(key, vm)| {
         vm.gone_since_ms.is_some_and(|at| at < before_ms) && state.left_nothing(key)
     });
-    let vms = gone.map(|(key, _)| key.clone()).take(BATCH - jobs.len()).collect();
-    Prune { jobs, attempts, vms }
+    let vms = gone.map(|(key, _)| key.clone()).take(MAX_BATCH - jobs.len()).collect();
+    PruneBatch { jobs, attempts, vms }
 }
 
 impl State {
-    pub(crate) fn prune(&mut self, prune: Prune) -> Outcome {
+    pub(crate) fn prune(&mut self, prune: PruneBatch) -> Outcome {
         let referred = self.referred_jobs();
         for id in prune.jobs.into_iter().filter(|id| !referred.contains(id)) {
             self.tally(id);
@@ -89,13 +89,13 @@ impl State {
                 self.remove_vm(&vm);
             }
         }
-        self.drop_unused_tallies();
+        self.drop_unused_statistics();
         Outcome::Done
     }
 
     /// Jobs that duties or open attempts still refer to.
     fn referred_jobs(&self) -> BTreeSet<JobId> {
-        let owed = self.duties.values().map(|duty| duty.job);
+        let owed = self.cleanup_tasks.values().map(|duty| duty.job);
         owed.chain(self.jobs.open().map(|(job, _)| job.id)).collect()
     }
 
@@ -104,7 +104,7 @@ impl State {
             && !self.bases.contains_key(vm)
             && self.jobs.active(vm).is_none()
             && !self.jobs.open().any(|(job, _)| job.vm == *vm)
-            && !self.duties.values().any(|duty| duty.vm == *vm)
+            && !self.cleanup_tasks.values().any(|duty| duty.vm == *vm)
             && !self.groups.values().any(|group| group.vms.contains(vm))
     }
 }

@@ -18,11 +18,11 @@ use outrider_proto::ids::{DutyId, GroupId, JobId, PointId, VmKey};
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::{End, Job, Stage, Work};
+use crate::jobs::{Job, JobEnd, JobStage, Work};
 use crate::points::{Point, order};
 use crate::retention::approvals::Approvals;
-use crate::retention::locks::{FoundLock, Lock};
-use crate::retention::policy::{Candidate, LEAST};
+use crate::retention::locks::{PointLock, ReportedLock};
+use crate::retention::policy::{MIN_POINTS, RetentionCandidate};
 use crate::{Outcome, Refusal, State, levels};
 
 /// Who deletes points that have expired.
@@ -33,21 +33,21 @@ pub const UNDELETED: &str = "it was undeleted; `outrider point release` ends the
 /// What the state keeps besides the catalogue.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Keeping {
+pub struct RetentionState {
     /// Number of the last commit. It orders points independently of clocks.
     pub commits: u64,
     /// Retention rules. A group without a rule keeps everything.
     pub rules: BTreeMap<GroupId, RetentionRule>,
     pub holds: BTreeMap<PointId, Hold>,
-    pub locks: OrdMap<PointId, Lock>,
+    pub locks: OrdMap<PointId, PointLock>,
     /// Grows with each lock that is set.
     pub locks_revision: u64,
     /// Points that operators' machines may read, and until when, Unix milliseconds.
     pub readers: BTreeMap<PointId, u64>,
     /// Deleted points that can be undeleted.
-    pub deleted: OrdMap<PointId, Deleted>,
+    pub deleted: OrdMap<PointId, DeletedPoint>,
     /// Points whose root records the storage nodes are removing.
-    pub removing: OrdMap<PointId, Removing>,
+    pub removing: OrdMap<PointId, PendingRemoval>,
     #[serde(skip_serializing_if = "Approvals::is_empty")]
     pub approvals: Approvals,
 }
@@ -62,7 +62,7 @@ pub struct Hold {
 
 /// A deleted point. It is no longer in the catalogue.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Deleted {
+pub struct DeletedPoint {
     pub point: Point,
     pub by: String,
     pub why: String,
@@ -71,7 +71,7 @@ pub struct Deleted {
 
 /// What is recorded of a point until all storage nodes have removed it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Removing {
+pub struct PendingRemoval {
     pub vm: VmKey,
     pub vm_name: String,
     pub at_ms: u64,
@@ -82,14 +82,14 @@ pub struct Removing {
 
 /// Changes of what is kept.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum KeepingChange {
+pub enum RetentionChange {
     /// Deletes points. Each comes with an id for the duty to remove its reference point, if it has
     /// one.
     Delete {
         points: Vec<(PointId, DutyId)>,
         by: String,
         why: String,
-        mode: Mode,
+        mode: DeleteMode,
     },
     Undelete {
         points: Vec<PointId>,
@@ -113,7 +113,7 @@ pub enum KeepingChange {
     /// Records locks that storage nodes enforce. Their points return to the catalogue if they were
     /// deleted.
     AdoptLocks {
-        locks: Vec<FoundLock>,
+        locks: Vec<ReportedLock>,
     },
     /// Ends locks that have expired on all storage nodes. Each point comes with the expiry time that
     /// was checked, so that an extension in the meantime stays.
@@ -156,7 +156,7 @@ pub enum KeepingChange {
 
 /// How a deletion treats points that are protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
+pub enum DeleteMode {
     /// Requested by an operator. One protected point refuses the whole request.
     Asked,
     /// Requested by an operator who agrees to delete even the last good point of a VM.
@@ -167,7 +167,7 @@ pub enum Mode {
 
 /// What protects a point from retention.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Protection {
+pub enum PointProtection {
     Locked {
         by: String,
         until_ms: u64,
@@ -186,7 +186,7 @@ pub enum Protection {
     Base,
 }
 
-impl std::fmt::Display for Protection {
+impl std::fmt::Display for PointProtection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Locked { by, until_ms, overdue: false } => {
@@ -207,7 +207,7 @@ impl std::fmt::Display for Protection {
     }
 }
 
-impl KeepingChange {
+impl RetentionChange {
     /// Action and object for the audit log.
     pub fn describe(&self, state: &State) -> (String, String) {
         let named = |id: &GroupId| state.groups.get(id).map(|g| g.name.clone()).unwrap_or_default();
@@ -242,7 +242,7 @@ impl KeepingChange {
             Self::Settle { what } => return ("approve".to_owned(), what.clone()),
         };
         let name = |id: &PointId| {
-            let deleted = || state.keeping.deleted.get(id).map(|deleted| &deleted.point);
+            let deleted = || state.retention.deleted.get(id).map(|deleted| &deleted.point);
             let point = state.points.get(id).or_else(deleted);
             point.map_or_else(|| id.to_string(), |point| format!("{id} of {}", point.vm_name))
         };
@@ -251,7 +251,7 @@ impl KeepingChange {
     }
 }
 
-impl Keeping {
+impl RetentionState {
     /// Whether the point was deleted and must not return from a root record.
     pub fn has_ended(&self, point: &PointId) -> bool {
         self.deleted.contains_key(point) || self.removing.contains_key(point)
@@ -260,13 +260,13 @@ impl Keeping {
 
 impl State {
     /// The points of a VM as retention sees them, oldest first.
-    pub fn candidates(&self, vm: &VmKey, now: u64) -> Vec<Candidate> {
+    pub fn candidates(&self, vm: &VmKey, now: u64) -> Vec<RetentionCandidate> {
         let history = self.history(vm);
         // A point that a wrong clock dated ahead must not take the place of another day or month. All
         // others keep their times: otherwise, one point from a clock that was behind would move all
         // earlier ones into its day, where all but one expire.
         let times = order::taken_by(&history);
-        let candidate = |(point, latest_ms): (&Point, u64)| Candidate {
+        let candidate = |(point, latest_ms): (&Point, u64)| RetentionCandidate {
             id: point.id,
             taken_ms: if point.taken_ms > now { latest_ms } else { point.taken_ms },
             good: self.is_good(point),
@@ -279,41 +279,41 @@ impl State {
     /// The number of the next commit. Members of older releases do not number commits, so numbering
     /// starts only when all members support it.
     pub(crate) fn next_number(&mut self) -> u64 {
-        if self.members.level < levels::KEEPING {
+        if self.members.level < levels::HOLDS {
             return 0;
         }
-        self.keeping.commits += 1;
-        self.keeping.commits
+        self.retention.commits += 1;
+        self.retention.commits
     }
 
     /// Drops points whose root records were removed after this state was copied.
     pub fn forget_removed(&mut self, points: &[PointId]) {
-        self.keep(KeepingChange::Removed { points: points.to_vec() }, 0);
+        self.change_retention(RetentionChange::Removed { points: points.to_vec() }, 0);
     }
 
     /// VMs whose last backup failed.
     pub fn last_run_failed(&self) -> std::collections::BTreeSet<VmKey> {
-        let failed = |job: &&Job| matches!(job.stage, Stage::Ended { end: End::Failed, .. });
+        let failed = |job: &&Job| matches!(job.stage, JobStage::Ended { end: JobEnd::Failed, .. });
         self.jobs.last_backups().filter(failed).map(|job| job.vm.clone()).collect()
     }
 
     /// What protects a point from removal, apart from retention rules.
-    pub fn protection(&self, point: &Point, now: u64) -> Option<Protection> {
+    pub fn protection(&self, point: &Point, now: u64) -> Option<PointProtection> {
         let id = &point.id;
         if let Some(lock) = self.lock_of(id, now) {
             let (by, until_ms) = (lock.by.clone(), lock.until_ms);
-            return Some(Protection::Locked { by, until_ms, overdue: until_ms <= now });
+            return Some(PointProtection::Locked { by, until_ms, overdue: until_ms <= now });
         }
-        if let Some(hold) = self.keeping.holds.get(id) {
-            return Some(Protection::Held { by: hold.by.clone(), why: hold.why.clone() });
+        if let Some(hold) = self.retention.holds.get(id) {
+            return Some(PointProtection::Held { by: hold.by.clone(), why: hold.why.clone() });
         }
         if let Some(job) = self.restored_by(id) {
-            return Some(Protection::Restored(job));
+            return Some(PointProtection::Restored(job));
         }
-        if self.keeping.readers.get(id).is_some_and(|until| *until > now) {
-            return Some(Protection::Read);
+        if self.retention.readers.get(id).is_some_and(|until| *until > now) {
+            return Some(PointProtection::Read);
         }
-        self.is_base(point).then_some(Protection::Base)
+        self.is_base(point).then_some(PointProtection::Base)
     }
 
     fn is_base(&self, point: &Point) -> bool {
@@ -328,84 +328,84 @@ impl State {
         self.jobs.restores().find(|job| reads(&job.work)).map(|job| job.id)
     }
 
-    pub(crate) fn keep(&mut self, change: KeepingChange, now: u64) -> Outcome {
+    pub(crate) fn change_retention(&mut self, change: RetentionChange, now: u64) -> Outcome {
         match change {
-            KeepingChange::Delete { points, by, why, mode } => {
+            RetentionChange::Delete { points, by, why, mode } => {
                 self.delete_points(points, &by, &why, mode, now)
             }
-            KeepingChange::Undelete { points, hold_by } => {
+            RetentionChange::Undelete { points, hold_by } => {
                 self.undelete_points(&points, hold_by.as_deref(), now)
             }
-            KeepingChange::Hold { points, by, why } => {
+            RetentionChange::Hold { points, by, why } => {
                 if let Some(refusal) = self.not_listed(&points) {
                     return refusal.into();
                 }
                 let hold = Hold { by, why, at_ms: now };
                 for point in points {
-                    self.keeping.holds.insert(point, hold.clone());
+                    self.retention.holds.insert(point, hold.clone());
                 }
                 Outcome::Done
             }
-            KeepingChange::Release { points } => {
+            RetentionChange::Release { points } => {
                 if let Some(refusal) = self.not_listed(&points) {
                     return refusal.into();
                 }
                 for point in points {
-                    self.keeping.holds.remove(&point);
+                    self.retention.holds.remove(&point);
                 }
                 Outcome::Done
             }
-            KeepingChange::Lock { points, by, until_ms } => {
+            RetentionChange::Lock { points, by, until_ms } => {
                 self.lock_points(&points, &by, until_ms, now)
             }
-            KeepingChange::AdoptLocks { locks } => self.adopt_locks(locks),
-            KeepingChange::EndLocks { locks } => self.end_locks(&locks),
-            KeepingChange::AcceptPolicy { group, vms } => self.accept_policy(group, &vms),
-            KeepingChange::Read { point, until_ms } => {
+            RetentionChange::AdoptLocks { locks } => self.adopt_locks(locks),
+            RetentionChange::EndLocks { locks } => self.end_locks(&locks),
+            RetentionChange::AcceptPolicy { group, vms } => self.accept_policy(group, &vms),
+            RetentionChange::Read { point, until_ms } => {
                 if !self.points.contains_key(&point) {
                     return Refusal::UnknownPoint(point).into();
                 }
-                self.keeping.readers.retain(|_, until| *until > now);
-                let until = self.keeping.readers.get(&point).copied().unwrap_or(0);
-                self.keeping.readers.insert(point, until.max(until_ms));
+                self.retention.readers.retain(|_, until| *until > now);
+                let until = self.retention.readers.get(&point).copied().unwrap_or(0);
+                self.retention.readers.insert(point, until.max(until_ms));
                 Outcome::Done
             }
-            KeepingChange::Remove { points } => {
+            RetentionChange::Remove { points } => {
                 for point in points {
                     self.remove_point(point, now);
                 }
                 Outcome::Done
             }
-            KeepingChange::Removed { points } => {
+            RetentionChange::Removed { points } => {
                 for id in points {
                     if let Some(point) = self.points.remove(&id) {
                         self.lose_base(&point, None);
                     }
-                    self.keeping.removing.remove(&id);
-                    self.keeping.deleted.remove(&id);
-                    self.keeping.holds.remove(&id);
-                    self.verified.points.remove(&id);
-                    self.keeping.locks.remove(&id);
+                    self.retention.removing.remove(&id);
+                    self.retention.deleted.remove(&id);
+                    self.retention.holds.remove(&id);
+                    self.verifications.points.remove(&id);
+                    self.retention.locks.remove(&id);
                 }
                 Outcome::Done
             }
-            KeepingChange::Ask { what, by } => {
-                self.keeping.approvals.ask(what, by, now);
+            RetentionChange::Ask { what, by } => {
+                self.retention.approvals.ask(what, by, now);
                 Outcome::Done
             }
-            KeepingChange::Settle { what } => {
-                self.keeping.approvals.settle(&what);
+            RetentionChange::Settle { what } => {
+                self.retention.approvals.settle(&what);
                 Outcome::Done
             }
-            KeepingChange::SetRule { group, rule } => {
+            RetentionChange::SetRule { group, rule } => {
                 if !self.groups.contains_key(&group) {
                     return Refusal::UnknownGroup(group).into();
                 }
                 self.spare_former_members(group, rule);
                 if rule.keeps_all() {
-                    self.keeping.rules.remove(&group);
+                    self.retention.rules.remove(&group);
                 } else {
-                    self.keeping.rules.insert(group, rule);
+                    self.retention.rules.insert(group, rule);
                 }
                 Outcome::Done
             }
@@ -414,7 +414,7 @@ impl State {
 
     pub(crate) fn not_listed(&self, points: &[PointId]) -> Option<Refusal> {
         let missing = points.iter().find(|point| !self.points.contains_key(point))?;
-        Some(match self.keeping.deleted.contains_key(missing) {
+        Some(match self.retention.deleted.contains_key(missing) {
             true => Refusal::PointDeleted(*missing),
             false => Refusal::UnknownPoint(*missing),
         })
@@ -425,7 +425,7 @@ impl State {
         points: Vec<(PointId, DutyId)>,
         by: &str,
         why: &str,
-        mode: Mode,
+        mode: DeleteMode,
         now: u64,
     ) -> Outcome {
         if self.is_unconfirmed() {
@@ -434,12 +434,12 @@ impl State {
         let mut going: BTreeMap<PointId, DutyId> = BTreeMap::new();
         for (id, duty) in points {
             // The point is deleted already: the request was repeated.
-            if self.keeping.has_ended(&id) || going.contains_key(&id) {
+            if self.retention.has_ended(&id) || going.contains_key(&id) {
                 continue;
             }
             match self.may_delete(&id, &going, mode, now) {
                 Ok(()) => drop(going.insert(id, duty)),
-                Err(_) if mode == Mode::Expired => {}
+                Err(_) if mode == DeleteMode::Expired => {}
                 Err(refusal) => return refusal.into(),
             }
         }
@@ -447,7 +447,7 @@ impl State {
             let Some(point) = self.points.remove(&id) else { continue };
             self.lose_base(&point, Some(duty));
             let (by, why) = (by.to_owned(), why.to_owned());
-            self.keeping.deleted.insert(id, Deleted { point, by, why, at_ms: now });
+            self.retention.deleted.insert(id, DeletedPoint { point, by, why, at_ms: now });
         }
         Outcome::Done
     }
@@ -457,7 +457,7 @@ impl State {
         &self,
         id: &PointId,
         going: &BTreeMap<PointId, DutyId>,
-        mode: Mode,
+        mode: DeleteMode,
         now: u64,
     ) -> Result<(), Refusal> {
         let point = self.points.get(id).ok_or(Refusal::UnknownPoint(*id))?;
@@ -465,7 +465,7 @@ impl State {
         match self.protection(point, now) {
             // An operator may delete these. A point that is being read is removed later; after the
             // loss of a base, the next backup reads everything.
-            Some(Protection::Read | Protection::Base) if mode != Mode::Expired => {}
+            Some(PointProtection::Read | PointProtection::Base) if mode != DeleteMode::Expired => {}
             Some(protection) => return Err(kept(protection.to_string())),
             None => {}
         }
@@ -477,10 +477,14 @@ impl State {
         let left =
             || self.points.of(&point.vm).filter(|p| p.id != *id && !going.contains_key(&p.id));
         match mode {
-            Mode::Expired if left().count() < LEAST || !left().any(|point| self.is_good(point)) => {
+            DeleteMode::Expired
+                if left().count() < MIN_POINTS || !left().any(|point| self.is_good(point)) =>
+            {
                 Err(kept("it is among the VM's last points".to_owned()))
             }
-            Mode::Asked if self.exists(&point.vm) && !left().any(|point| self.is_good(point)) => {
+            DeleteMode::Asked
+                if self.exists(&point.vm) && !left().any(|point| self.is_good(point)) =>
+            {
                 Err(Refusal::LastPoint { point: *id, vm: point.vm_name.clone() })
             }
             _ => Ok(()),
@@ -500,19 +504,19 @@ impl State {
 
     fn undelete_points(&mut self, points: &[PointId], hold_by: Option<&str>, now: u64) -> Outcome {
         for id in points {
-            if self.keeping.removing.contains_key(id) {
+            if self.retention.removing.contains_key(id) {
                 return Refusal::TooLate(*id).into();
             }
-            if !self.keeping.deleted.contains_key(id) && !self.points.contains_key(id) {
+            if !self.retention.deleted.contains_key(id) && !self.points.contains_key(id) {
                 return Refusal::UnknownPoint(*id).into();
             }
         }
         for id in points {
-            if let Some(deleted) = self.keeping.deleted.remove(id) {
+            if let Some(deleted) = self.retention.deleted.remove(id) {
                 self.points.insert(*id, deleted.point);
                 if let Some(by) = hold_by {
                     let hold = Hold { by: by.to_owned(), why: UNDELETED.to_owned(), at_ms: now };
-                    self.keeping.holds.insert(*id, hold);
+                    self.retention.holds.insert(*id, hold);
                 }
             }
         }
@@ -524,10 +528,10 @@ impl State {
         if self.is_unconfirmed() || !self.may_remove(&id, now) {
             return;
         }
-        if let Some(deleted) = self.keeping.deleted.remove(&id) {
+        if let Some(deleted) = self.retention.deleted.remove(&id) {
             let expired = deleted.by == RETENTION;
             let Point { vm, vm_name, .. } = deleted.point;
-            self.keeping.removing.insert(id, Removing { vm, vm_name, at_ms: now, expired });
+            self.retention.removing.insert(id, PendingRemoval { vm, vm_name, at_ms: now, expired });
         }
     }
 
@@ -535,7 +539,7 @@ impl State {
     pub fn may_remove(&self, id: &PointId, now: u64) -> bool {
         self.restored_by(id).is_none()
             && self.lock_of(id, now).is_none()
-            && self.keeping.readers.get(id).is_none_or(|until| *until <= now)
+            && self.retention.readers.get(id).is_none_or(|until| *until <= now)
     }
 }
 

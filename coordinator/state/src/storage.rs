@@ -9,24 +9,24 @@ use outrider_proto::ids::LayoutEpoch;
 use outrider_proto::layout::{Layout, Move, StorageNode};
 use serde::{Deserialize, Serialize};
 
-use crate::storage::desired_layout::Wishes;
+use crate::storage::desired_layout::DesiredLayout;
 use crate::{Outcome, Refusal, State};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Storage {
+pub struct StorageState {
     /// Storage nodes by name. `online` has no meaning here; only the leader knows it.
     pub nodes: BTreeMap<String, StorageNode>,
     /// The current layout: which nodes keep which data.
-    pub layout: Slots,
+    pub layout: StoredLayout,
     /// The desired layout.
-    pub wishes: Wishes,
+    pub wishes: DesiredLayout,
 }
 
 /// The layout, by node names. Facts about nodes can change without a new epoch.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Slots {
+pub struct StoredLayout {
     pub epoch: LayoutEpoch,
     pub replicas: u8,
     pub min_durable: u8,
@@ -42,7 +42,7 @@ pub struct Slots {
     pub planned_at: LayoutEpoch,
 }
 
-impl Slots {
+impl StoredLayout {
     pub fn place(&self, name: &str) -> Option<u16> {
         self.nodes.iter().zip(0u16..).find(|(node, _)| *node == name).map(|(_, place)| place)
     }
@@ -58,9 +58,9 @@ impl Slots {
 
 /// A layout that is to take effect.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct NewLayout(pub Slots);
+pub struct NewLayout(pub StoredLayout);
 
-impl Storage {
+impl StorageState {
     /// The nodes that were drained and have left the layout, but are not removed.
     pub fn drained(&self) -> Vec<StorageNode> {
         let is_drained = |name: &&String| {

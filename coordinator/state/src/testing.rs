@@ -7,17 +7,17 @@ use outrider_proto::ids::{
 use outrider_proto::layout::StorageNode;
 use outrider_proto::model::Binding;
 
-use crate::access::keys::{Domain, Keys};
-use crate::facts::{BackupKind, Consistency, Stats};
-use crate::groups::{NewGroup, Policy};
-use crate::inventory::hosts::Attached;
-use crate::inventory::vms::Sighting;
-use crate::jobs::cleanup::{DutyState, DutyStep, NewDuty};
-use crate::jobs::{BootCheck, NewJob, Report, Restore, RestoreKind, RestoreOptions, Work};
-use crate::points::Proposal;
+use crate::access::keys::{DedupDomain, WrappedKeys};
+use crate::facts::{BackupKind, Consistency, RunStats};
+use crate::groups::{BackupPolicy, NewGroup};
+use crate::inventory::hosts::HostAttachment;
+use crate::inventory::vms::VmReport;
+use crate::jobs::cleanup::{CleanupState, CleanupStep, NewCleanupTask};
+use crate::jobs::{AttemptReport, BootCheck, NewJob, Restore, RestoreKind, RestoreOptions, Work};
+use crate::points::CommitProposal;
 use crate::points::comparisons::{Comparison, Mismatch};
 use crate::points::test_restores::TestRestore;
-use crate::storage::{NewLayout, Slots};
+use crate::storage::{NewLayout, StoredLayout};
 use crate::{Change, Command, Outcome, Refusal, State};
 
 /// A state with hosts, VMs and a layout, and a clock.
@@ -30,8 +30,8 @@ pub fn key(n: u8) -> VmKey {
     VmKey { realm: "cluster".into(), guid: VmGuid::from_bytes([n; 16]), role: VmRole::Primary }
 }
 
-pub fn sighting(vm: &VmKey, name: &str) -> Sighting {
-    Sighting {
+pub fn sighting(vm: &VmKey, name: &str) -> VmReport {
+    VmReport {
         vm: vm.clone(),
         name: name.to_owned(),
         state: "running".into(),
@@ -39,7 +39,7 @@ pub fn sighting(vm: &VmKey, name: &str) -> Sighting {
         config_version: "9.0".into(),
         disks: Vec::new(),
         clustered: true,
-        traits: crate::inventory::vms::Traits::default(),
+        traits: crate::inventory::vms::VmTraits::default(),
         held_back: String::new(),
         is_copy: false,
     }
@@ -55,13 +55,13 @@ impl World {
             world.storage(name, 1);
         }
         let nodes = ["s1", "s2", "s3"].map(str::to_owned).to_vec();
-        world.apply(Change::SetLayout(Box::new(NewLayout(Slots {
+        world.apply(Change::SetLayout(Box::new(NewLayout(StoredLayout {
             epoch: LayoutEpoch(1),
             replicas: 3,
             min_durable: 2,
             nodes,
             pgs: vec![vec![0, 1, 2]; 4],
-            ..Slots::default()
+            ..StoredLayout::default()
         }))));
         world
     }
@@ -75,7 +75,7 @@ impl World {
     }
 
     pub fn attach_in(&mut self, host: &str, realm: &str, started_ms: u64) {
-        self.apply(Change::HostAttached(Attached {
+        self.apply(Change::HostAttached(HostAttachment {
             host: host.to_owned(),
             realm: realm.to_owned(),
             version: "1".into(),
@@ -119,7 +119,7 @@ impl World {
             name: name.into(),
             vms: [vm.clone()].into(),
             patterns: Vec::new(),
-            policy: Policy::default(),
+            policy: BackupPolicy::default(),
             created_ms: 1,
         })));
         id
@@ -161,13 +161,13 @@ impl World {
         (job, epoch)
     }
 
-    pub fn proposal(&self, job: JobId, epoch: LeaseEpoch) -> Proposal {
+    pub fn proposal(&self, job: JobId, epoch: LeaseEpoch) -> CommitProposal {
         let found = self.state.jobs.get(job).expect("there");
         let point = match &found.work {
             Work::Backup { point, .. } => *point,
             _ => PointId::random(),
         };
-        Proposal {
+        CommitProposal {
             comparison: None,
             job,
             epoch,
@@ -177,7 +177,7 @@ impl World {
             taken_ms: self.now,
             consistency: Consistency::Application,
             kind: BackupKind::Full,
-            stats: Stats::default(),
+            stats: RunStats::default(),
             reasons: Vec::new(),
             omitted: Vec::new(),
             disks_only: String::new(),
@@ -206,8 +206,8 @@ impl World {
         self.apply(Change::Bind { job, epoch, binding })
     }
 
-    pub fn duty(&mut self, job: JobId, epoch: LeaseEpoch, name: &str) -> Outcome {
-        self.apply(Change::RecordDuty(Box::new(NewDuty {
+    pub fn cleanup_task(&mut self, job: JobId, epoch: LeaseEpoch, name: &str) -> Outcome {
+        self.apply(Change::RecordCleanupTask(Box::new(NewCleanupTask {
             id: DutyId::random(),
             job,
             epoch,
@@ -220,15 +220,15 @@ impl World {
         &mut self,
         (job, epoch): (JobId, LeaseEpoch),
         duty: DutyId,
-        state: DutyState,
+        state: CleanupState,
     ) -> Outcome {
-        let step = DutyStep {
+        let step = CleanupStep {
             state,
             checkpoint: String::new(),
             reference_point: String::new(),
             converting: None,
         };
-        self.apply(Change::UpdateDuty { job, epoch, duty, step })
+        self.apply(Change::UpdateCleanupTask { job, epoch, duty, step })
     }
 
     pub fn finish(
@@ -238,8 +238,12 @@ impl World {
         clean: bool,
         retry_at_ms: Option<u64>,
     ) -> Outcome {
-        let report =
-            Report { data_safe: true, host_clean: clean, message: "m".into(), ..Report::default() };
+        let report = AttemptReport {
+            data_safe: true,
+            host_clean: clean,
+            message: "m".into(),
+            ..AttemptReport::default()
+        };
         self.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms })
     }
 }
@@ -257,9 +261,9 @@ pub fn new_job(vm: VmKey, work: Work) -> NewJob {
 }
 
 /// Wrapped keys of a new fabric. The state never opens them, so any bytes will do.
-pub fn keys() -> Keys {
+pub fn keys() -> WrappedKeys {
     let (default_domain, first) = domain();
-    Keys {
+    WrappedKeys {
         fabric: FabricId::random(),
         ticket_key: vec![1],
         ticket_public: vec![2],
@@ -269,10 +273,10 @@ pub fn keys() -> Keys {
 }
 
 /// Wrapped keys of a new deduplication domain.
-pub fn domain() -> (DomainId, Domain) {
+pub fn domain() -> (DomainId, DedupDomain) {
     let current = KeyEpoch(1);
     let data_keys = [(current, vec![4])].into();
-    (DomainId::random(), Domain { id_key: vec![3], data_keys, current, chunk_size: 1 << 18 })
+    (DomainId::random(), DedupDomain { id_key: vec![3], data_keys, current, chunk_size: 1 << 18 })
 }
 
 /// A VM with a recovery point.
@@ -292,7 +296,7 @@ pub fn test_restore(point: PointId, host: &str) -> Work {
         options: RestoreOptions {
             disconnect: true,
             discard_saved_state: true,
-            boot_check: Some(BootCheck { patience_ms: 1, ..BootCheck::default() }),
+            boot_check: Some(BootCheck { timeout_ms: 1, ..BootCheck::default() }),
             ..RestoreOptions::default()
         },
         ..Restore::copy(
@@ -305,7 +309,7 @@ pub fn test_restore(point: PointId, host: &str) -> Work {
 }
 
 /// Leases the job and reports the end of the attempt.
-pub fn attempt(w: &mut World, job: JobId, report: Report, retry_at_ms: Option<u64>) {
+pub fn attempt(w: &mut World, job: JobId, report: AttemptReport, retry_at_ms: Option<u64>) {
     let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
     w.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms });
 }
@@ -322,7 +326,7 @@ pub fn back_up_compared(
     let mismatch =
         matched_ms.map(|matched_ms| Mismatch { slot: "d".into(), offset: 7, matched_ms });
     let comparison = Some(Comparison { in_full_ms, mismatch });
-    let proposal = Proposal { taken_ms, parent, comparison, ..w.proposal(job, epoch) };
+    let proposal = CommitProposal { taken_ms, parent, comparison, ..w.proposal(job, epoch) };
     let Outcome::Committed(point) = w.apply(Change::Commit(Box::new(proposal))) else {
         panic!("it commits")
     };

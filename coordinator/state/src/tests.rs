@@ -17,10 +17,10 @@ use outrider_proto::ids::{
 };
 
 use crate::facts::Consistency;
-use crate::groups::{NewGroup, Policy};
-use crate::jobs::cleanup::DutyState;
-use crate::jobs::{End, Restore, Stage, Work};
-use crate::points::Proposal;
+use crate::groups::{BackupPolicy, NewGroup};
+use crate::jobs::cleanup::CleanupState;
+use crate::jobs::{JobEnd, JobStage, Restore, Work};
+use crate::points::CommitProposal;
 use crate::testing::{World, key, new_job, sighting};
 use crate::{Change, Outcome, Refusal, State};
 
@@ -33,7 +33,7 @@ fn the_state_comes_back_from_json_as_it_was() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
-    w.duty(job, epoch, "cp");
+    w.cleanup_task(job, epoch, "cp");
     let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
     w.bind(job, epoch, point);
     w.finish(job, epoch, false, None);

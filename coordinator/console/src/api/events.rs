@@ -11,14 +11,14 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use outrider_api::general::ChangeEvent;
 use outrider_api::jobs::Job;
-use outrider_control::alarm::Code;
+use outrider_control::alarm::AlarmCode;
 use outrider_control::protection::Condition;
 use outrider_coordinator::api::operator::job_view;
 use outrider_proto::ids::{GroupId, JobId};
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole;
 use outrider_state::State;
-use outrider_state::jobs::{End, Stage};
+use outrider_state::jobs::{JobEnd, JobStage};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
@@ -54,7 +54,7 @@ pub(super) fn routes() -> Vec<Route> {
 struct LastCheck {
     state: State,
     jobs: BTreeMap<JobId, rpc::Job>,
-    alarms: Vec<(Code, String)>,
+    alarms: Vec<(AlarmCode, String)>,
     conditions: BTreeMap<Condition, usize>,
     /// Changes that are not announced yet.
     topics: BTreeSet<&'static str>,
@@ -97,8 +97,9 @@ impl Console {
         let conditions = self.leader.protection().counts();
         let new = &seen.state;
         let ended = new.jobs.ended_since(&old.jobs);
-        let failed =
-            ended.iter().any(|job| matches!(job.stage, Stage::Ended { end: End::Failed, .. }));
+        let failed = ended
+            .iter()
+            .any(|job| matches!(job.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
         let topics = [
             ("jobs", !ended.is_empty()),
             ("failures", failed),
@@ -106,7 +107,7 @@ impl Console {
             ("points", old.points.len() != new.points.len()),
             ("groups", old.groups != new.groups),
             ("hosts", old.hosts != new.hosts),
-            ("people", old.people != new.people),
+            ("people", old.access != new.access),
             ("alarms", alarms != seen.alarms),
         ];
         (seen.alarms, seen.conditions) = (alarms, conditions);

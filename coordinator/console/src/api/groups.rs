@@ -19,7 +19,7 @@ use outrider_settings::retention::RetentionRule;
 use outrider_settings::role::UserRole;
 use outrider_state::State;
 use outrider_state::retention::assignment::RetentionPolicy;
-use outrider_state::retention::policy::Verdict;
+use outrider_state::retention::policy::RetentionVerdict;
 
 use super::retention;
 use crate::error::{ApiError, ApiResult};
@@ -288,6 +288,6 @@ fn count_expiring(
     let verdicts = vms.iter().flat_map(|vm| state.verdicts(vm, &policy, failed.contains(vm), now));
     ExpiryCount {
         points,
-        expire: verdicts.filter(|(_, verdict)| *verdict == Verdict::Expire).count(),
+        expire: verdicts.filter(|(_, verdict)| *verdict == RetentionVerdict::Expire).count(),
     }
 }

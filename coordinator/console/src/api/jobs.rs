@@ -12,8 +12,8 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::operator_server::Operator;
 use outrider_settings::role::UserRole;
 use outrider_state::State;
-use outrider_state::access::users::PeopleChange;
-use outrider_state::jobs::{End, Job, Stage};
+use outrider_state::access::users::UserChange;
+use outrider_state::jobs::{Job, JobEnd, JobStage};
 
 use crate::auth::caller::Caller;
 use crate::console::Console;
@@ -130,7 +130,7 @@ async fn end_job(call: &Call, discard: bool) -> ApiResult<JobAnswer> {
 async fn unseen_failures(call: Call) -> ApiResult<UnseenFailures> {
     let since_unix_ms = seen_until(&call);
     let state = call.visible().await?.state;
-    let is_unseen = |job: &&Job| matches!(job.stage, Stage::Ended { at_ms, end: End::Failed } if at_ms > since_unix_ms);
+    let is_unseen = |job: &&Job| matches!(job.stage, JobStage::Ended { at_ms, end: JobEnd::Failed } if at_ms > since_unix_ms);
     Ok(UnseenFailures { failures: state.jobs.iter().filter(is_unseen).count(), since_unix_ms })
 }
 
@@ -140,7 +140,7 @@ async fn mark_failures_seen(call: Call, _: Empty) -> ApiResult<Empty> {
             "an API token cannot mark failures as seen; log in as a user",
         ));
     };
-    users::propose(&call.console.leader, PeopleChange::SeeFailures { user: name }).await?;
+    users::propose(&call.console.leader, UserChange::SeeFailures { user: name }).await?;
     Ok(Empty {})
 }
 
@@ -168,11 +168,11 @@ pub(super) fn newest_first<'j>(
 fn may_be_in_state(job: &Job, state: &str) -> bool {
     state.is_empty()
         || match job.stage {
-            Stage::Pending { .. } => state == "pending",
-            Stage::Leased(_) => true,
-            Stage::Ended { end: End::Completed, .. } => state.starts_with("completed"),
-            Stage::Ended { end: End::Failed, .. } => state == "failed",
-            Stage::Ended { end: End::Cancelled, .. } => state == "cancelled",
+            JobStage::Pending { .. } => state == "pending",
+            JobStage::Leased(_) => true,
+            JobStage::Ended { end: JobEnd::Completed, .. } => state.starts_with("completed"),
+            JobStage::Ended { end: JobEnd::Failed, .. } => state == "failed",
+            JobStage::Ended { end: JobEnd::Cancelled, .. } => state == "cancelled",
         }
 }
 
@@ -182,7 +182,7 @@ fn seen_until(call: &Call) -> u64 {
         return 0;
     };
     let user = |state: &State| {
-        let user = state.people.users.get(&caller.name)?;
+        let user = state.access.users.get(&caller.name)?;
         // What failed before there was the user is for others.
         Some(user.failures_seen_ms.max(user.created_ms))
     };

@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Without a rule, a group keeps everything.
 pub(super) fn rule_of(state: &State, group: Option<GroupId>) -> RetentionRule {
-    group.and_then(|id| state.keeping.rules.get(&id).copied()).unwrap_or_default()
+    group.and_then(|id| state.retention.rules.get(&id).copied()).unwrap_or_default()
 }
 
 async fn list(call: Call) -> ApiResult<GroupRetentionList> {

@@ -5,8 +5,8 @@ use outrider_api::list;
 use outrider_api::status::{
     AlarmList, AlertDelivery, AlertReceiver, AlertReceivers, AlertTest, Overview, StatusAnswer,
 };
-use outrider_control::alarm::Code;
-use outrider_control::protection::{Condition, Summary};
+use outrider_control::alarm::AlarmCode;
+use outrider_control::protection::{Condition, ProtectionSummary};
 use outrider_coordinator::access::actor::scope;
 use outrider_coordinator::alarms::notify;
 use outrider_coordinator::api::operator::VisibleState;
@@ -51,7 +51,7 @@ async fn overview(call: Call) -> ApiResult<Overview> {
     let (state, counts) = (&visible.state, visible.counts());
     let count = |condition| counts.get(&condition).copied().unwrap_or_default();
     let protections = || visible.vms().filter_map(|(_, _, protection)| protection);
-    let summary = Summary::of(protections());
+    let summary = ProtectionSummary::of(protections());
     let running = jobs::newest_first(&call.console, state.jobs.running().map(|(job, _)| job));
     Ok(Overview {
         now_unix_ms: call.console.now_ms(),
@@ -85,7 +85,7 @@ async fn overview(call: Call) -> ApiResult<Overview> {
         storage_unreadable: status
             .alarm_list
             .iter()
-            .any(|alarm| alarm.code == Code::StorageUnreadable.as_str()),
+            .any(|alarm| alarm.code == AlarmCode::StorageUnreadable.as_str()),
         moves: latest_migrations(state, MAX_MIGRATIONS),
     })
 }
@@ -153,7 +153,7 @@ fn scoped_status(mut whole: rpc::StatusReply, visible: &VisibleState) -> rpc::St
         unprotected: visible.worst(Condition::is_at_risk, MAX_AT_RISK),
         jobs_running: count(state.jobs.running().count()),
         points: state.points.len() as u64,
-        open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
+        open_duties: count(state.cleanup_tasks.values().filter(|duty| duty.is_open()).count()),
         ..whole
     }
 }

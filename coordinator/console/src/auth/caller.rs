@@ -38,7 +38,7 @@ impl Caller {
         if let Some(sent) = headers.get(header::AUTHORIZATION) {
             let secret = sent.to_str().ok()?.strip_prefix("Bearer ")?.trim();
             let token = state
-                .people
+                .access
                 .token(&digest(secret.strip_prefix(TOKEN_PREFIX).map(|_| secret)?), now_ms)?;
             return Some(Self::new(
                 format!("token/{}", token.name),
@@ -48,7 +48,7 @@ impl Caller {
             ));
         }
         let session = OpenSession::new(cookie_value(headers, SESSION_COOKIE)?);
-        let (name, user) = state.people.session(&session.digest, now_ms)?;
+        let (name, user) = state.access.session(&session.digest, now_ms)?;
         Some(Self::new(name.to_owned(), user.role, &user.groups, Some(session)))
     }
 

@@ -6,26 +6,26 @@ use outrider_proto::ids::GroupId;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 
-use crate::alarm::{Alarm, Code};
-use crate::protection::{Condition, Overview};
+use crate::alarm::{Alarm, AlarmCode};
+use crate::protection::{Condition, ProtectionOverview};
 
 /// If more VMs than this have an alarm of one code, there is one alarm per group instead.
 const MAX_SEPARATE_ALARMS: usize = 50;
 /// Number of VMs that such an alarm names.
 const MAX_NAMED: usize = 5;
 
-pub fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
-    let mut counts: BTreeMap<Code, usize> = BTreeMap::new();
+pub fn alarms(state: &State, overview: &ProtectionOverview) -> Vec<Alarm> {
+    let mut counts: BTreeMap<AlarmCode, usize> = BTreeMap::new();
     for (code, ..) in overview.vms.values().flat_map(crate::protection::Protection::alarms) {
         *counts.entry(code).or_default() += 1;
     }
     let mut alarms = Vec::new();
-    let mut groups: BTreeMap<(Code, Option<GroupId>), Vec<&str>> = BTreeMap::new();
+    let mut groups: BTreeMap<(AlarmCode, Option<GroupId>), Vec<&str>> = BTreeMap::new();
     for (key, vm) in &overview.vms {
         for (code, why, next) in vm.alarms() {
             let name = state.vms.get(key).map_or("", |vm| vm.name.as_str());
             // A pause has one cause and one remedy for all members.
-            let is_pause = code == Code::BackupStopped && vm.condition == Condition::Paused;
+            let is_pause = code == AlarmCode::BackupStopped && vm.condition == Condition::Paused;
             if is_pause || counts[&code] > MAX_SEPARATE_ALARMS {
                 groups.entry((code, vm.group)).or_default().push(name);
             } else {
@@ -42,7 +42,7 @@ pub fn seen(state: &State, overview: &Overview) -> Vec<Alarm> {
     alarms
 }
 
-fn of_group(state: &State, code: Code, id: Option<GroupId>, names: &[&str]) -> Alarm {
+fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str]) -> Alarm {
     let group = id.and_then(|id| state.groups.get(&id));
     let name = group.map_or("", |group| group.name.as_str());
     let first: Vec<_> = names.iter().take(MAX_NAMED).map(|name| format!("{name:?}")).collect();
@@ -50,7 +50,7 @@ fn of_group(state: &State, code: Code, id: Option<GroupId>, names: &[&str]) -> A
         format!("{}{}", first.join(", "), if names.len() > MAX_NAMED { ", ..." } else { "" });
     let object = format!("group/{name}");
     let paused = group.and_then(|group| group.paused.as_ref());
-    if let Some(paused) = paused.filter(|_| code == Code::BackupStopped) {
+    if let Some(paused) = paused.filter(|_| code == AlarmCode::BackupStopped) {
         let what = format!(
             "protection group {name:?} is still paused by {}, and {} of its VMs are long overdue for a backup: {listed}",
             paused.by,
@@ -60,11 +60,13 @@ fn of_group(state: &State, code: Code, id: Option<GroupId>, names: &[&str]) -> A
         return Alarm::new(code, object, what, next);
     }
     let what = match code {
-        Code::BackupFailing => "failed to be backed up",
-        Code::BackupLate => "have recovery points that are older than their schedule allows",
-        Code::BackupStopped => "are off or gone, and long overdue for a backup",
-        Code::BackupIncomplete => "have recovery points that lack a disk or restore as disks only",
-        Code::ProofFailed => "failed their last test restore or verification",
+        AlarmCode::BackupFailing => "failed to be backed up",
+        AlarmCode::BackupLate => "have recovery points that are older than their schedule allows",
+        AlarmCode::BackupStopped => "are off or gone, and long overdue for a backup",
+        AlarmCode::BackupIncomplete => {
+            "have recovery points that lack a disk or restore as disks only"
+        }
+        AlarmCode::ProofFailed => "failed their last test restore or verification",
         _ if group.is_none_or(|group| group.policy.every_ms == 0) => {
             "have left the group that backed them up"
         }

@@ -3,9 +3,9 @@
 use outrider_proto::shell::quote;
 use outrider_state::State;
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 
-pub fn seen(state: &State) -> Vec<Alarm> {
+pub fn alarms(state: &State) -> Vec<Alarm> {
     let alarms = state.comparisons.findings.iter().filter_map(|(key, finding)| {
         let name = &state.vms.get(key)?.name;
         let marked = state.points.of(key).filter(|p| state.comparisons.marked.contains_key(&p.id));
@@ -21,7 +21,7 @@ pub fn seen(state: &State) -> Vec<Alarm> {
              when a full comparison finds no difference",
             quote(name)
         );
-        Some(Alarm::new(Code::TrackingMismatch, format!("vm/{key}"), what, next))
+        Some(Alarm::new(AlarmCode::TrackingMismatch, format!("vm/{key}"), what, next))
     });
     alarms.collect()
 }
@@ -40,10 +40,10 @@ mod tests {
         let wrong = back_up_compared(&mut w, &vm, Some(full), (20, 10), None);
         let found = back_up_compared(&mut w, &vm, None, (30, 30), Some(10));
         let next = back_up_compared(&mut w, &vm, Some(found), (40, 30), None);
-        let alarms = seen(&w.state);
-        assert!(alarms.len() == 1 && alarms[0].what.contains("1 earlier"), "{alarms:?}");
+        let active = alarms(&w.state);
+        assert!(active.len() == 1 && active[0].what.contains("1 earlier"), "{active:?}");
         back_up_compared(&mut w, &vm, Some(next), (50, 40), None);
-        assert_eq!(seen(&w.state), []);
+        assert_eq!(alarms(&w.state), []);
         assert_eq!(w.state.comparisons.marked.keys().collect::<Vec<_>>(), [&wrong]);
     }
 }

@@ -2,12 +2,12 @@
 
 use outrider_state::State;
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 
 /// If more VMs than this are affected, there is a single alarm.
 const MAX_SEPARATE_ALARMS: usize = 50;
 
-pub fn seen(state: &State) -> Vec<Alarm> {
+pub fn alarms(state: &State) -> Vec<Alarm> {
     let damaged = state.damaged_vms();
     if damaged.len() > MAX_SEPARATE_ALARMS {
         let points: usize = damaged.values().sum();
@@ -17,7 +17,7 @@ pub fn seen(state: &State) -> Vec<Alarm> {
         );
         let next = "back the VMs up: their next backups store again what is lost and still on their disks; `outrider point list` shows \
                     the points";
-        return vec![Alarm::new(Code::PointDamaged, "fabric", what, next)];
+        return vec![Alarm::new(AlarmCode::PointDamaged, "fabric", what, next)];
     }
     let alarm = damaged.into_iter().map(|(vm, points)| {
         let all: Vec<_> = state.points.of(vm).collect();
@@ -26,7 +26,7 @@ pub fn seen(state: &State) -> Vec<Alarm> {
             "{points} of {} recovery points of VM {name:?} cannot be restored completely: a part of their data is lost on all storage nodes",
             all.len()
         );
-        Alarm::new(Code::PointDamaged, format!("vm/{vm}"), what, state.remedy(vm, None))
+        Alarm::new(AlarmCode::PointDamaged, format!("vm/{vm}"), what, state.remedy(vm, None))
     });
     alarm.collect()
 }

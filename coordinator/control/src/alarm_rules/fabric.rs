@@ -7,25 +7,25 @@ use outrider_proto::rpc::StorageStatus;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::protection::flaws::storage_outage;
-use crate::schedule::Live;
+use crate::schedule::LeaderFacts;
 
 /// A storage node that will be full within this many days is an alarm.
 const MIN_DAYS_UNTIL_FULL: u32 = 7;
 
 /// `storage` contains the attached storage nodes with their last status. A new leader (`settled` is
 /// false) does not report missing members yet, because they are still attaching.
-pub fn seen(
+pub fn alarms(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     storage: &BTreeMap<String, Option<StorageStatus>>,
     settled: bool,
 ) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     if state.storage.layout.pgs.is_empty() {
         alarms.push(Alarm::new(
-            Code::NoLayout,
+            AlarmCode::NoLayout,
             "fabric",
             "too few storage nodes have joined: nothing can be backed up",
             "start more",
@@ -38,7 +38,7 @@ pub fn seen(
             state.storage.wishes.of(name).leaving && state.storage.layout.place(name).is_none();
         if status.is_none() && settled && !is_drained {
             alarms.push(Alarm::new(
-                Code::StorageOffline,
+                AlarmCode::StorageOffline,
                 object(),
                 format!("storage node {name} is not connected"),
                 format!(
@@ -48,7 +48,7 @@ pub fn seen(
         }
         if status.is_some() && state.storage.waits_for_layout(name) {
             alarms.push(Alarm::new(
-                Code::StorageUnused,
+                AlarmCode::StorageUnused,
                 object(),
                 format!("storage node {name} has joined and keeps no data yet"),
                 "run `outrider storage layout apply` to give it its share; `outrider storage layout plan` shows what would move",
@@ -56,13 +56,13 @@ pub fn seen(
         }
         match status.and_then(Option::as_ref).map(|status| status.state.as_str()) {
             Some("full") => alarms.push(Alarm::new(
-                Code::StorageFull,
+                AlarmCode::StorageFull,
                 object(),
                 format!("storage node {name} is full and takes no new data"),
                 "free or add space on its disk, raise its `quota`, or delete recovery points; the node and the jobs that wait for it continue by themselves",
             )),
             Some("read-only") => alarms.push(Alarm::new(
-                Code::StorageReadOnly,
+                AlarmCode::StorageReadOnly,
                 object(),
                 format!("storage node {name} cannot write and serves reads only"),
                 "remove `read_only` from its configuration if it is set, or else look into its log and at its disk; then restart it",
@@ -74,7 +74,7 @@ pub fn seen(
     for (name, host) in &state.hosts {
         if !host.up {
             alarms.push(Alarm::new(
-                Code::HostDown,
+                AlarmCode::HostDown,
                 format!("host/{name}"),
                 format!("host {name} is down"),
                 format!(
@@ -84,16 +84,16 @@ pub fn seen(
             ));
         } else if settled && !live.attached.contains_key(name) {
             alarms.push(Alarm::new(
-                Code::HostSilent,
+                AlarmCode::HostSilent,
                 format!("host/{name}"),
                 format!("the agent on host {name} is not connected"),
                 "start it, and check its network",
             ));
         }
     }
-    for (vm, tries) in state.cleanups.iter().filter(|(_, tries)| tries.failed > 0) {
+    for (vm, tries) in state.failed_cleanups.iter().filter(|(_, tries)| tries.failed > 0) {
         alarms.push(Alarm::new(
-            Code::HostNotClean,
+            AlarmCode::HostNotClean,
             format!("vm/{vm}"),
             format!("the host of VM {vm} is not clean after {} tries", tries.failed),
             "look for a stuck merge there",
@@ -103,7 +103,7 @@ pub fn seen(
         let (name, vm) = (left.name, left.vm);
         let what =
             format!("VM {name:?} ({vm}) was deleted in the middle of a backup: {}", left.why());
-        Alarm::new(Code::VmDeleted, format!("vm/{vm}"), what, left.next())
+        Alarm::new(AlarmCode::VmDeleted, format!("vm/{vm}"), what, left.next())
     }));
     alarms
 }
@@ -112,7 +112,7 @@ fn unreadable(state: &State, storage: &BTreeMap<String, Option<StorageStatus>>) 
     let nodes = storage_outage(state, |node| storage.contains_key(node));
     (!nodes.is_empty()).then(|| {
         Alarm::new(
-            Code::StorageUnreadable,
+            AlarmCode::StorageUnreadable,
             "fabric",
             "no VM can be restored or backed up now, because all replicas of some data are on storage nodes that are not connected",
             format!("start {}, and check the network", nodes.join(", ")),
@@ -126,7 +126,7 @@ fn fills(name: &str, status: Option<&StorageStatus>) -> Option<Alarm> {
     let growth = ByteSize(u64::try_from(status.growth_bytes_per_day()).unwrap_or_default());
     let free = ByteSize(status.free_bytes);
     Some(Alarm::new(
-        Code::StorageFills,
+        AlarmCode::StorageFills,
         format!("storage/{name}"),
         format!(
             "storage node {name} will be full in {days} days: it has {free} free, and its data grows by {growth} a day"
@@ -163,8 +163,8 @@ mod tests {
         };
         let unused = |state: &State, attached: &[&str]| -> Vec<String> {
             let storage = attached.iter().map(|name| ((*name).to_owned(), None)).collect();
-            let alarms = seen(state, &Live::default(), &storage, false);
-            let unused = alarms.into_iter().filter(|alarm| alarm.code == Code::StorageUnused);
+            let alarms = alarms(state, &LeaderFacts::default(), &storage, false);
+            let unused = alarms.into_iter().filter(|alarm| alarm.code == AlarmCode::StorageUnused);
             unused.map(|alarm| alarm.object).collect()
         };
         let wanted =
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(fills("s1", Some(&status(Some(8)))), None);
         assert_eq!(fills("s1", Some(&status(None))), None);
         let alarm = fills("s1", Some(&status(Some(6)))).expect("it fills");
-        assert_eq!((alarm.code, alarm.object.as_str()), (Code::StorageFills, "storage/s1"));
+        assert_eq!((alarm.code, alarm.object.as_str()), (AlarmCode::StorageFills, "storage/s1"));
         assert!(alarm.what.contains("in 6 days: it has 60"), "{alarm}");
     }
 }

@@ -4,13 +4,13 @@ use outrider_proto::ids::GroupId;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 
 /// Number of VMs that an alarm names.
 const MAX_NAMED: usize = 5;
 
 /// One alarm for each group whose policy would expire points that its VMs brought along.
-pub fn seen(state: &State, now_ms: u64) -> Vec<Alarm> {
+pub fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
     let alarm = |(id, (points, mut names)): (GroupId, (usize, Vec<String>))| {
         let group = &state.groups.get(&id)?.name;
         names.sort();
@@ -27,7 +27,7 @@ pub fn seen(state: &State, now_ms: u64) -> Vec<Alarm> {
             "to let them expire, run `outrider group retention accept {}`; to keep them, move the VMs back or hold the points first",
             quote(group)
         );
-        Some(Alarm::new(Code::RetentionUnconfirmed, format!("group/{group}"), what, next))
+        Some(Alarm::new(AlarmCode::RetentionUnconfirmed, format!("group/{group}"), what, next))
     };
     state.points_under_former_policy(now_ms).into_iter().filter_map(alarm).collect()
 }

@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::GroupId;
 use outrider_state::State;
-use outrider_state::points::test_restores::ProofResult;
+use outrider_state::points::test_restores::TestRestoreResult;
 
-use crate::alarm::{Alarm, Code};
-use crate::protection::Overview;
+use crate::alarm::{Alarm, AlarmCode};
+use crate::protection::ProtectionOverview;
 use crate::schedule::timing::span;
 use crate::test_restores::due;
-use crate::test_restores::due::Wanted;
+use crate::test_restores::due::TestCandidate;
 
 /// If more VMs than this are affected, there is one alarm per group.
 const MAX_SEPARATE_ALARMS: usize = 50;
 
-pub fn seen(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm> {
-    let alarms: Vec<(GroupId, Alarm)> = due::wanted(state, overview)
+pub fn alarms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<Alarm> {
+    let alarms: Vec<(GroupId, Alarm)> = due::candidates(state, overview)
         .filter_map(|wanted| Some((wanted.group, alarm(&wanted, now_ms)?)))
         .collect();
     if alarms.len() <= MAX_SEPARATE_ALARMS {
         return alarms.into_iter().map(|(_, alarm)| alarm).collect();
     }
-    let mut groups: BTreeMap<(Code, GroupId), usize> = BTreeMap::new();
+    let mut groups: BTreeMap<(AlarmCode, GroupId), usize> = BTreeMap::new();
     for (group, alarm) in alarms {
         *groups.entry((alarm.code, group)).or_default() += 1;
     }
@@ -37,9 +37,9 @@ pub fn seen(state: &State, overview: &Overview, now_ms: u64) -> Vec<Alarm> {
     alarm.collect()
 }
 
-fn alarm(wanted: &Wanted<'_>, now_ms: u64) -> Option<Alarm> {
+fn alarm(wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm> {
     let (name, object) = (&wanted.vm.name, format!("vm/{}", wanted.key));
-    if wanted.last.is_some_and(|last| matches!(last.result, ProofResult::Failed(_))) {
+    if wanted.last.is_some_and(|last| matches!(last.result, TestRestoreResult::Failed(_))) {
         return None;
     }
     let age = now_ms.saturating_sub(wanted.proven_ms());
@@ -53,7 +53,7 @@ fn alarm(wanted: &Wanted<'_>, now_ms: u64) -> Option<Alarm> {
     );
     let next = "test restores wait while a host of the cluster is missing: see `outrider host list`, and `outrider job list` for those \
                 that run; if there are too many VMs, choose a longer `--prove-every`";
-    Some(Alarm::new(Code::ProofLate, object, what, next))
+    Some(Alarm::new(AlarmCode::ProofLate, object, what, next))
 }
 
 #[cfg(test)]
@@ -61,9 +61,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     use outrider_state::Change;
-    use outrider_state::groups::{NewGroup, Policy};
-    use outrider_state::jobs::Report;
-    use outrider_state::points::test_restores::ProofRule;
+    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::jobs::AttemptReport;
+    use outrider_state::points::test_restores::TestRestorePolicy;
     use outrider_state::testing::{World, attempt, backed_up, test_restore};
 
     use super::*;
@@ -73,7 +73,7 @@ mod tests {
         const HOUR: u64 = 3_600_000;
         let mut w = World::new();
         let (vm, point) = backed_up(&mut w, 1, "hv1");
-        let proof = ProofRule {
+        let proof = TestRestorePolicy {
             every_ms: HOUR,
             host: String::new(),
             folder: String::new(),
@@ -85,27 +85,34 @@ mod tests {
             name: "nightly".into(),
             vms: BTreeSet::from([vm.clone()]),
             patterns: Vec::new(),
-            policy: Policy { proof: Some(proof), ..Policy::default() },
+            policy: BackupPolicy { proof: Some(proof), ..BackupPolicy::default() },
             created_ms: 1,
         })));
         let alarms = |w: &World, now: u64| {
-            let overview = Overview::of(&w.state, now);
-            [crate::alarm_rules::backups::seen(&w.state, &overview), seen(&w.state, &overview, now)]
-                .concat()
+            let overview = ProtectionOverview::of(&w.state, now);
+            [
+                crate::alarm_rules::backups::alarms(&w.state, &overview),
+                alarms(&w.state, &overview, now),
+            ]
+            .concat()
         };
-        let codes = |w: &World, now: u64| -> Vec<Code> {
+        let codes = |w: &World, now: u64| -> Vec<AlarmCode> {
             alarms(w, now).into_iter().map(|alarm| alarm.code).collect()
         };
         assert_eq!(codes(&w, 3 * HOUR), []);
-        assert_eq!(codes(&w, 3 * HOUR + 1), [Code::ProofLate]);
+        assert_eq!(codes(&w, 3 * HOUR + 1), [AlarmCode::ProofLate]);
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
-        let failed = Report { host_clean: true, message: "no memory".into(), ..Report::default() };
+        let failed = AttemptReport {
+            host_clean: true,
+            message: "no memory".into(),
+            ..AttemptReport::default()
+        };
         attempt(&mut w, job, failed, None);
-        assert_eq!(codes(&w, 3 * HOUR + 1), [Code::ProofFailed]);
+        assert_eq!(codes(&w, 3 * HOUR + 1), [AlarmCode::ProofFailed]);
         let text = alarms(&w, HOUR)[0].to_string();
         assert!(text.contains("no memory") && text.contains(&job.to_string()), "{text}");
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
-        let good = Report { data_safe: true, host_clean: true, ..Report::default() };
+        let good = AttemptReport { data_safe: true, host_clean: true, ..AttemptReport::default() };
         attempt(&mut w, job, good, None);
         assert_eq!(codes(&w, HOUR), []);
     }

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use outrider_proto::ids::{LayoutEpoch, PointId};
 use outrider_proto::rpc;
-use outrider_state::pruning::{Prune, outdated};
-use outrider_state::retention::locks::Lock;
+use outrider_state::pruning::{PruneBatch, outdated};
+use outrider_state::retention::locks::PointLock;
 use outrider_state::{Outcome, State};
 
 use super::{Controllers, only_if};
 use crate::action::{Action, Counter, FollowUp, Scan};
 use crate::alarm::Alarm;
 use crate::context::Context;
-use crate::events::Event;
+use crate::events::FollowEvent;
 use crate::gc::payload::{GcPayload, payload};
 use crate::layout::controller::was_applied;
-use crate::protection::Overview;
+use crate::protection::ProtectionOverview;
 use crate::{alarm_rules, leases, pruning, retention, test_restores, verification};
 
 /// The result of an action.
@@ -27,7 +27,7 @@ pub enum Feedback {
     /// A proposal failed. It may take effect later, or never.
     Failed(FollowUp),
     Scanned(ScanResult),
-    Protection(Arc<Overview>),
+    Protection(Arc<ProtectionOverview>),
 }
 
 /// What [`scan`] has found.
@@ -38,11 +38,11 @@ pub struct ScanResult(Findings);
 enum Findings {
     Catalogue(rpc::Catalogue),
     FormerPolicies(Vec<Alarm>, Duration),
-    ExpiredLocks(Vec<(PointId, Lock)>, Duration),
+    ExpiredLocks(Vec<(PointId, PointLock)>, Duration),
     ExpiredPoints(Vec<PointId>),
     GcMark(Box<GcPayload>, LayoutEpoch),
     GcSweep(Box<GcPayload>),
-    Outdated(Box<Prune>),
+    Outdated(Box<PruneBatch>),
 }
 
 /// Carries out [`Action::Scan`]. It takes long in a large fabric.
@@ -50,7 +50,7 @@ pub fn scan(scan: Scan, state: &State) -> ScanResult {
     ScanResult(match scan {
         Scan::Catalogue => Findings::Catalogue(verification::catalogue(state)),
         Scan::FormerPolicies { began, now_ms } => {
-            Findings::FormerPolicies(alarm_rules::retention::seen(state, now_ms), began)
+            Findings::FormerPolicies(alarm_rules::retention::alarms(state, now_ms), began)
         }
         Scan::ExpiredLocks { began, now_ms } => {
             Findings::ExpiredLocks(retention::locks::expired(state, now_ms), began)
@@ -82,14 +82,14 @@ impl Controllers {
     }
 
     /// Records that the event of an [`Action::TryReport`] was queued.
-    pub fn event_queued(&mut self, event: &Event) {
-        if let Event::Silent { host, silent } = event {
+    pub fn event_queued(&mut self, event: &FollowEvent) {
+        if let FollowEvent::Silent { host, silent } = event {
             self.sessions.liveness_reported(host, *silent);
         }
     }
 
     /// Decides on a batch of queued events, which holds at most one about each VM.
-    pub fn follow(&mut self, events: Vec<Event>, cx: &Context<'_>) -> Vec<Action> {
+    pub fn follow(&mut self, events: Vec<FollowEvent>, cx: &Context<'_>) -> Vec<Action> {
         self.follow.apply(events, cx.state)
     }
 

@@ -8,10 +8,10 @@ use outrider_proto::rpc::{self, agent_up, storage_up};
 use super::Controllers;
 use crate::action::{Action, FollowUp};
 use crate::context::Context;
-use crate::events::Event;
+use crate::events::FollowEvent;
 use crate::follow::messages::Reporter;
 use crate::ids::SessionId;
-use crate::progress::Progress;
+use crate::progress::JobProgress;
 use crate::sessions::AgentHello;
 use crate::{leases, wire};
 
@@ -46,7 +46,7 @@ impl Controllers {
             What::Change(change) => Vec::from_iter(reporter.change(change)?.map(report)),
             What::Progress(p) => {
                 let lease = wire::held("JobProgress", &p.job_id, p.lease_epoch)?;
-                let progress = Progress {
+                let progress = JobProgress {
                     runs_from_point: p.is_running_from_point(),
                     phase: p.phase,
                     stats: wire::to_stats(p.stats),
@@ -104,7 +104,7 @@ impl Controllers {
     pub fn forget_host(&mut self, host: &str) -> Vec<Action> {
         self.sessions.forget_host(host);
         self.orphans.surveys.forget(host);
-        vec![Action::Report(Box::new(Event::Forgotten { host: host.to_owned() }))]
+        vec![Action::Report(Box::new(FollowEvent::Forgotten { host: host.to_owned() }))]
     }
 
     /// Surveys a host now, after starting the VM in `start`. Returns the number that the answer will

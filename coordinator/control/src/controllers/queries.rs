@@ -12,9 +12,9 @@ use crate::alarm::Alarm;
 use crate::clocks::ClockComparison;
 use crate::context::Context;
 use crate::layout::repair;
-use crate::progress::Progress;
+use crate::progress::JobProgress;
 use crate::protection::flaws;
-use crate::schedule::Live;
+use crate::schedule::LeaderFacts;
 use crate::{admission, alarm_rules};
 
 /// Time in which agents and storage nodes find a new leader.
@@ -42,15 +42,15 @@ impl Controllers {
     }
 
     /// The attached agents, and what else the scheduler needs beside the state.
-    pub fn live(&self, cx: &Context<'_>) -> Live {
+    pub fn live(&self, cx: &Context<'_>) -> LeaderFacts {
         let nodes = cx.state.storage.layout.nodes.iter();
-        Live {
+        LeaderFacts {
             attached: self
                 .sessions
                 .agents()
                 .map(|a| (a.id.name.clone(), a.hello.boot_id))
                 .collect(),
-            litter: self.orphans.surveys.litter(cx.state),
+            litter: self.orphans.surveys.own_orphans(cx.state),
             storage_nodes: nodes.filter(|node| self.sessions.is_online(node)).count(),
             storage_outage: self.storage_outage(cx),
             lent: self.progress.instant_recoveries(),
@@ -62,7 +62,7 @@ impl Controllers {
         flaws::storage_outage(cx.state, |node| self.sessions.is_online(node))
     }
 
-    pub fn progress(&self) -> &BTreeMap<JobId, Progress> {
+    pub fn progress(&self) -> &BTreeMap<JobId, JobProgress> {
         &self.progress.jobs
     }
 
@@ -132,7 +132,8 @@ impl Controllers {
     /// derive and need no controller.
     pub fn alarms(&self, of_vms: Vec<Alarm>, cx: &Context<'_>) -> Vec<Alarm> {
         let (live, storage) = (self.live(cx), self.sessions.storage_statuses());
-        let mut alarms = alarm_rules::fabric::seen(cx.state, &live, &storage, self.is_settled(cx));
+        let mut alarms =
+            alarm_rules::fabric::alarms(cx.state, &live, &storage, self.is_settled(cx));
         alarms.extend(of_vms);
         alarms.extend(self.sessions.certificate_alarms(cx.now));
         alarms.extend(self.sessions.identity_alarms(cx.now));

@@ -2,16 +2,16 @@
 
 use outrider_proto::rpc::{self, agent_down, agent_up, storage_down};
 use outrider_state::Change;
-use outrider_state::groups::{NewGroup, Policy};
-use outrider_state::points::test_restores::ProofRule;
+use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::testing::backed_up;
 
 use super::*;
-use crate::events::Event;
+use crate::events::FollowEvent;
 use crate::testing::{HOUR, SECOND, TestLeader, proposals, to_agent, to_storage};
 use crate::time::millis;
 
-fn group(leader: &mut TestLeader, policy: Policy) {
+fn group(leader: &mut TestLeader, policy: BackupPolicy) {
     leader.w.apply(Change::CreateGroup(Box::new(NewGroup {
         id: outrider_proto::ids::GroupId::random(),
         name: "all".into(),
@@ -29,7 +29,7 @@ fn a_due_group_gets_its_jobs_and_each_is_leased_to_the_host_of_its_vm() {
         leader.w.vm(number, host);
         leader.attach_agent(host);
     }
-    group(&mut leader, Policy { every_ms: millis(HOUR), ..Policy::default() });
+    group(&mut leader, BackupPolicy { every_ms: millis(HOUR), ..BackupPolicy::default() });
     leader.pass(2 * HOUR);
     let run = leader.dispatch();
     assert!(
@@ -57,8 +57,9 @@ fn a_group_with_test_restores_gets_one_for_a_vm_with_a_recovery_point() {
     backed_up(&mut leader.w, 1, "hv1");
     assert!(!leader.dispatch().contains(&Action::JudgeProtection));
     let (host, folder, since_ms) = Default::default();
-    let proof = Some(ProofRule { every_ms: millis(HOUR), host, folder, boot: true, since_ms });
-    group(&mut leader, Policy { proof, ..Policy::default() });
+    let proof =
+        Some(TestRestorePolicy { every_ms: millis(HOUR), host, folder, boot: true, since_ms });
+    group(&mut leader, BackupPolicy { proof, ..BackupPolicy::default() });
     leader.pass(2 * SECOND);
     leader.dispatch();
     assert_eq!(
@@ -98,7 +99,7 @@ fn only_the_answer_to_the_last_survey_counts_as_a_search() {
         let survey = agent_up::What::Survey(rpc::Survey { number, search, ..Default::default() });
         match &leader.agent_sends(&id, survey)[..] {
             [Action::Report(event)] => match &**event {
-                Event::Searched(result) => Some(result.found.clone()),
+                FollowEvent::Searched(result) => Some(result.found.clone()),
                 other => panic!("{other:?}"),
             },
             _ => None,

@@ -12,28 +12,28 @@ use std::time::Duration;
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_state::State;
 
-use crate::events::Searched;
+use crate::events::SearchResult;
 
 /// Maximum number of VMs in one search.
 pub(super) const MAX_SOUGHT_VMS: usize = 64;
 
 /// The answers that this leader received.
 #[derive(Debug, Default)]
-pub(super) struct Absence {
+pub(super) struct AbsenceTracker {
     /// By realm and GUID, then by host. A realm shows a GUID in one role at a time.
-    missed: BTreeMap<(String, VmGuid), BTreeMap<String, Missed>>,
+    missed: BTreeMap<(String, VmGuid), BTreeMap<String, MissTimes>>,
     /// The cluster members that each host last reported, by realm.
     clusters: BTreeMap<String, BTreeMap<String, Vec<String>>>,
 }
 
 /// When a host first and last reported that it does not know a VM.
 #[derive(Debug, Clone, Copy)]
-struct Missed {
+struct MissTimes {
     first: Duration,
     last: Duration,
 }
 
-impl Absence {
+impl AbsenceTracker {
     /// A host shows the VM, so the proof starts again.
     pub(super) fn shown(&mut self, vm: &VmKey) {
         self.missed.remove(&(vm.realm.clone(), vm.guid));
@@ -49,7 +49,7 @@ impl Absence {
         }
     }
 
-    pub(super) fn heard(&mut self, answer: &Searched) {
+    pub(super) fn heard(&mut self, answer: &SearchResult) {
         let reported = self.clusters.entry(answer.realm.clone()).or_default();
         reported.insert(answer.host.clone(), answer.cluster.clone());
         for guid in &answer.sought {
@@ -59,7 +59,7 @@ impl Absence {
                 continue;
             }
             let hosts = self.missed.entry(place).or_default();
-            let fresh = Missed { first: answer.asked, last: answer.asked };
+            let fresh = MissTimes { first: answer.asked, last: answer.asked };
             let missed = hosts.entry(answer.host.clone()).or_insert(fresh);
             missed.last = missed.last.max(answer.asked);
         }
@@ -89,7 +89,7 @@ impl Absence {
             return false;
         }
         let hosts = state.hosts.iter().filter(|(_, h)| h.realm == vm.realm).map(|(name, _)| name);
-        let answers: Option<Vec<&Missed>> = hosts
+        let answers: Option<Vec<&MissTimes>> = hosts
             .map(String::as_str)
             .chain(members)
             .map(|host| {

@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use outrider_proto::ids::{VmGuid, VmKey};
 use outrider_proto::shell::quote;
 use outrider_state::State;
-use outrider_state::inventory::images::{Image, Images};
+use outrider_state::inventory::images::{ImageFile, VmImages};
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
 
-use crate::events::{Event, Instance};
+use crate::events::{FollowEvent, VmInstance};
 
 /// The realized instances with images, as their agents reported them to this leader.
 #[derive(Debug, Default)]
-pub(super) struct Clones {
+pub(super) struct CloneFilter {
     /// By reported key and host.
-    reports: BTreeMap<VmKey, BTreeMap<String, Report>>,
+    reports: BTreeMap<VmKey, BTreeMap<String, ImageReport>>,
     /// VMs that are being migrated, with the hosts that ran clones when the migration began.
     departures: BTreeMap<VmKey, BTreeSet<String>>,
     /// The fabric's level at the last review. Images are recorded only from a certain level on.
@@ -28,44 +28,44 @@ pub(super) struct Clones {
 }
 
 #[derive(Debug)]
-struct Report {
-    instance: Instance,
+struct ImageReport {
+    instance: VmInstance,
     /// The key under which it is shown, if it is a clone.
     stand_in: Option<VmKey>,
     /// The original's images, as this host knows them.
     announced: Vec<String>,
 }
 
-impl Clones {
+impl CloneFilter {
     /// The events that the other rules see instead of this one.
     pub(super) fn filter(
         &mut self,
-        event: Event,
+        event: FollowEvent,
         state: &State,
         silent: &BTreeSet<String>,
-    ) -> Vec<Event> {
+    ) -> Vec<FollowEvent> {
         let mut events = Vec::new();
         match event {
-            Event::Review => {
+            FollowEvent::Review => {
                 let all =
                     std::mem::replace(&mut self.level, state.members.level) != state.members.level;
                 for key in self.reports.keys().cloned().collect::<Vec<_>>() {
                     self.review(&key, all, state, silent, &mut events);
                 }
             }
-            Event::Seen { host, instance } => {
+            FollowEvent::Seen { host, instance } => {
                 let instance = self.classify(&host, instance, state, silent, &mut events);
-                events.push(Event::Seen { host, instance });
+                events.push(FollowEvent::Seen { host, instance });
             }
-            Event::Gone { host, vm } => {
+            FollowEvent::Gone { host, vm } => {
                 self.remove(&vm, &host, &mut events);
                 // A clone that was reported before the VM's images were known must not get its place.
                 self.review(&vm, false, state, silent, &mut events);
-                events.push(Event::Gone { host, vm });
+                events.push(FollowEvent::Gone { host, vm });
             }
-            Event::Inventory { host, realm, vms, up, down } => {
+            FollowEvent::Inventory { host, realm, vms, up, down } => {
                 self.forget(&host);
-                let vms: Vec<Instance> = vms
+                let vms: Vec<VmInstance> = vms
                     .into_iter()
                     .map(|vm| self.classify(&host, vm, state, silent, &mut events))
                     .collect();
@@ -77,13 +77,13 @@ impl Clones {
                     is_here && vms.iter().all(|listed| listed.facts.vm != **key)
                 });
                 events.extend(
-                    ended.map(|(vm, _)| Event::Gone { host: host.clone(), vm: vm.clone() }),
+                    ended.map(|(vm, _)| FollowEvent::Gone { host: host.clone(), vm: vm.clone() }),
                 );
-                events.insert(0, Event::Inventory { host, realm, vms, up, down });
+                events.insert(0, FollowEvent::Inventory { host, realm, vms, up, down });
             }
-            Event::Forgotten { host } => {
+            FollowEvent::Forgotten { host } => {
                 self.forget(&host);
-                events.push(Event::Forgotten { host });
+                events.push(FollowEvent::Forgotten { host });
             }
             other => events.push(other),
         }
@@ -131,7 +131,7 @@ impl Clones {
         all: bool,
         state: &State,
         silent: &BTreeSet<String>,
-        events: &mut Vec<Event>,
+        events: &mut Vec<FollowEvent>,
     ) {
         let reports = self.reports.get(key).into_iter().flatten();
         let outdated =
@@ -140,14 +140,14 @@ impl Clones {
             outdated.map(|(host, r)| (host.clone(), r.instance.clone())).collect();
         for (host, instance) in outdated {
             let instance = self.classify(&host, instance, state, silent, events);
-            events.push(Event::Seen { host, instance });
+            events.push(FollowEvent::Seen { host, instance });
         }
     }
 
     fn is_outdated(
         &self,
         host: &str,
-        report: &Report,
+        report: &ImageReport,
         state: &State,
         silent: &BTreeSet<String>,
     ) -> bool {
@@ -159,11 +159,11 @@ impl Clones {
     fn classify(
         &mut self,
         host: &str,
-        instance: Instance,
+        instance: VmInstance,
         state: &State,
         silent: &BTreeSet<String>,
-        events: &mut Vec<Event>,
-    ) -> Instance {
+        events: &mut Vec<FollowEvent>,
+    ) -> VmInstance {
         let key = instance.facts.vm.clone();
         self.note_departure(host, &instance, state);
         if !instance.realized || instance.facts.traits.images.is_empty() {
@@ -174,7 +174,7 @@ impl Clones {
             .original_of(host, &instance, state, silent)
             .map(|vm| as_clone(host, &instance, vm));
         let stand_in = clone.as_ref().map(|clone| clone.facts.vm.clone());
-        let report = Report {
+        let report = ImageReport {
             instance: instance.clone(),
             stand_in: stand_in.clone(),
             announced: Vec::new(),
@@ -183,13 +183,13 @@ impl Clones {
         let before = before.and_then(|report| report.stand_in);
         if before != stand_in {
             // Whatever the instance was shown as until now is not on this host any more.
-            events.push(Event::Gone { host: host.to_owned(), vm: before.unwrap_or(key) });
+            events.push(FollowEvent::Gone { host: host.to_owned(), vm: before.unwrap_or(key) });
         }
         clone.unwrap_or(instance)
     }
 
     /// Notes whether the VM's own process is migrating it away.
-    fn note_departure(&mut self, host: &str, instance: &Instance, state: &State) {
+    fn note_departure(&mut self, host: &str, instance: &VmInstance, state: &State) {
         let (key, images) = (&instance.facts.vm, &instance.facts.traits.images);
         if !state.vms.get(key).is_some_and(|vm| is_same_process(host, images, &vm.traits.images)) {
             return;
@@ -209,7 +209,7 @@ impl Clones {
     fn original_of<'s>(
         &self,
         host: &str,
-        instance: &Instance,
+        instance: &VmInstance,
         state: &'s State,
         silent: &BTreeSet<String>,
     ) -> Option<&'s Vm> {
@@ -217,7 +217,7 @@ impl Clones {
         let vm = state.vms.get(key).filter(|vm| !vm.traits.images.is_empty())?;
         let known = &vm.traits.images;
         let on_same_host = known.host == host;
-        let has_same_path = |image: &Image| known.top.iter().any(|own| own.path == image.path);
+        let has_same_path = |image: &ImageFile| known.top.iter().any(|own| own.path == image.path);
         if overlap(&now.top, &known.top)
             || is_same_process(host, now, known)
             || on_same_host && now.top.iter().any(has_same_path)
@@ -245,10 +245,10 @@ impl Clones {
         (runs_elsewhere || !explained()).then_some(vm)
     }
 
-    fn remove(&mut self, key: &VmKey, host: &str, events: &mut Vec<Event>) {
+    fn remove(&mut self, key: &VmKey, host: &str, events: &mut Vec<FollowEvent>) {
         let Some(by_host) = self.reports.get_mut(key) else { return };
         let stand_in = by_host.remove(host).and_then(|report| report.stand_in);
-        events.extend(stand_in.map(|vm| Event::Gone { host: host.to_owned(), vm }));
+        events.extend(stand_in.map(|vm| FollowEvent::Gone { host: host.to_owned(), vm }));
         if by_host.is_empty() {
             self.reports.remove(key);
         }
@@ -262,17 +262,17 @@ impl Clones {
     }
 }
 
-fn overlap(these: &[Image], those: &[Image]) -> bool {
+fn overlap(these: &[ImageFile], those: &[ImageFile]) -> bool {
     these.iter().any(|image| those.iter().any(|other| image.is(other)))
 }
 
-fn is_same_process(host: &str, now: &Images, known: &Images) -> bool {
+fn is_same_process(host: &str, now: &VmImages, known: &VmImages) -> bool {
     known.host == host && !known.process.is_empty() && known.process == now.process
 }
 
 /// Whether the VM was restored with its UUID on this host, and has not been backed up since. A clone
 /// that ran there before the restore is not its result.
-fn was_restored(host: &str, instance: &Instance, state: &State) -> bool {
+fn was_restored(host: &str, instance: &VmInstance, state: &State) -> bool {
     let key = &instance.facts.vm;
     let backed_up_ms = state.points.of(key).map(|point| point.committed_ms).max().unwrap_or(0);
     let seen_ms = state.vms.get(&stand_in(host, instance)).map_or(u64::MAX, |vm| vm.first_seen_ms);
@@ -287,14 +287,14 @@ fn was_restored(host: &str, instance: &Instance, state: &State) -> bool {
 }
 
 /// The key under which an instance is shown if it is a clone.
-fn stand_in(host: &str, instance: &Instance) -> VmKey {
+fn stand_in(host: &str, instance: &VmInstance) -> VmKey {
     let (key, paths) = (&instance.facts.vm, instance.facts.traits.images.paths());
     let hash = blake3::hash(format!("{key}\0{host}\0{}", paths.join("\0")).as_bytes());
     VmKey { guid: VmGuid::from_bytes(std::array::from_fn(|i| hash.as_bytes()[i])), ..key.clone() }
 }
 
 /// The instance under an id of its own, as a VM that cannot be backed up.
-fn as_clone(host: &str, instance: &Instance, original: &Vm) -> Instance {
+fn as_clone(host: &str, instance: &VmInstance, original: &Vm) -> VmInstance {
     let (key, paths) = (&instance.facts.vm, instance.facts.traits.images.paths());
     let mut clone = instance.clone();
     clone.facts.vm = stand_in(host, instance);

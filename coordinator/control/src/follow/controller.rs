@@ -8,11 +8,11 @@ use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::{Change, State, levels};
 
-use super::{Follow, MAX_SOUGHT_VMS};
+use super::{MAX_SOUGHT_VMS, PlacementTracker};
 use crate::action::{Action, FollowUp};
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
-use crate::events::Event;
+use crate::events::FollowEvent;
 use crate::sessions::SessionController;
 use crate::time::Now;
 
@@ -24,19 +24,19 @@ const CLONE_DELAY: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct FollowController {
-    placements: Follow,
+    placements: PlacementTracker,
     /// Since when each VM runs on several hosts, and on which.
     conflicts: BTreeMap<VmKey, (Duration, Vec<String>)>,
 }
 
 impl FollowController {
     pub(crate) fn new(absent_after: Duration) -> Self {
-        Self { placements: Follow::new(absent_after), conflicts: BTreeMap::new() }
+        Self { placements: PlacementTracker::new(absent_after), conflicts: BTreeMap::new() }
     }
 
     /// Turns a batch of events into one change. The whole batch is judged on one state, so it must
     /// hold at most one event about each VM.
-    pub(crate) fn apply(&mut self, events: Vec<Event>, state: &State) -> Vec<Action> {
+    pub(crate) fn apply(&mut self, events: Vec<FollowEvent>, state: &State) -> Vec<Action> {
         let changes = events.into_iter().flat_map(|event| self.placements.apply(event, state));
         let changes: Vec<Change> = changes.collect();
         if changes.is_empty() {
@@ -49,11 +49,11 @@ impl FollowController {
     /// Records which hosts run clones.
     pub(crate) fn record_clones(&mut self, cx: &Context<'_>) -> Vec<Action> {
         let before = std::mem::take(&mut self.conflicts);
-        for (vm, hosts) in self.placements.twice() {
+        for (vm, hosts) in self.placements.conflicts() {
             let since = before.get(&vm).map_or(cx.now.monotonic, |(since, _)| *since);
             self.conflicts.insert(vm, (since, hosts));
         }
-        if cx.state.members.level < levels::COPIES {
+        if cx.state.members.level < levels::CLONES {
             return Vec::new();
         }
         let lasting = self.conflicts_older_than(CLONE_DELAY, cx.now);
@@ -68,7 +68,7 @@ impl FollowController {
         sessions: &SessionController,
         state: &State,
     ) -> Vec<Action> {
-        let review = || Action::TryReport(Box::new(Event::Review));
+        let review = || Action::TryReport(Box::new(FollowEvent::Review));
         let mut actions = Vec::from_iter(self.placements.needs_review(state).then(review));
         self.placements.announce_originals(state, |host, guid, paths| {
             let is_attached = sessions.agent_of(host).is_some();
@@ -120,13 +120,13 @@ fn is_migration(change: &Change, state: &State) -> bool {
 }
 
 fn alarm(vm: &VmKey, what: String, next: &str) -> Alarm {
-    Alarm::new(Code::VmTwice, format!("vm/{vm}"), what, next)
+    Alarm::new(AlarmCode::VmTwice, format!("vm/{vm}"), what, next)
 }
 
 fn new_clones(state: &State, vm: &VmKey, hosts: &[String]) -> Vec<Change> {
     let Some(known) = state.vms.get(vm) else { return Vec::new() };
     let is_new =
-        |host: &&String| known.host.as_ref() != Some(*host) && !known.copies.contains(*host);
+        |host: &&String| known.host.as_ref() != Some(*host) && !known.clones.contains(*host);
     let cloned = |host: &String| {
         tracing::warn!(%vm, host, "identity conflict: this host runs a clone of another host's VM");
         Change::VmCopied { vm: vm.clone(), host: host.clone(), runs: true }
@@ -137,9 +137,9 @@ fn new_clones(state: &State, vm: &VmKey, hosts: &[String]) -> Vec<Change> {
 /// Clones that run while their original is off. Nothing that they write is backed up.
 fn clones_without_original(state: &State) -> impl Iterator<Item = Alarm> {
     let off =
-        state.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_some() && !vm.copies.is_empty());
+        state.vms.iter().filter(|(_, vm)| vm.gone_since_ms.is_some() && !vm.clones.is_empty());
     off.map(|(key, vm)| {
-        let hosts: Vec<&str> = vm.copies.iter().map(String::as_str).collect();
+        let hosts: Vec<&str> = vm.clones.iter().map(String::as_str).collect();
         let what = format!(
             "VM {:?} ({key}) is off on {}, and a clone with its UUID runs on {}, which is not backed up",
             vm.name,
@@ -174,6 +174,6 @@ mod tests {
         let reported: Vec<_> = clones_without_original(&w.state).map(|alarm| alarm.what).collect();
         assert!(reported.len() == 1 && reported[0].contains("off on hv1"), "{reported:?}");
         w.place(&vm, "hv2");
-        assert!(w.state.vms[&vm].copies.is_empty(), "it is the VM now");
+        assert!(w.state.vms[&vm].clones.is_empty(), "it is the VM now");
     }
 }

@@ -5,7 +5,7 @@ use outrider_proto::model::{self, FieldError, required};
 use outrider_proto::rpc::{self, vm_change};
 use outrider_state::points::test_restores::is_test_vm;
 
-use crate::events::{Event, Instance};
+use crate::events::{FollowEvent, VmInstance};
 use crate::wire;
 
 /// The agent that sent a message. It may report only on its own realm.
@@ -16,11 +16,11 @@ pub(crate) struct Reporter<'a> {
 }
 
 impl Reporter<'_> {
-    pub(crate) fn inventory(self, inventory: rpc::Inventory) -> Result<Event, FieldError> {
+    pub(crate) fn inventory(self, inventory: rpc::Inventory) -> Result<FollowEvent, FieldError> {
         let vms = inventory.vms.into_iter().map(wire::to_instance);
         let mut vms = vms.collect::<Result<Vec<_>, _>>()?;
         vms.retain(|instance| self.counts(instance));
-        Ok(Event::Inventory {
+        Ok(FollowEvent::Inventory {
             host: self.host.to_owned(),
             realm: self.realm.to_owned(),
             vms,
@@ -30,29 +30,31 @@ impl Reporter<'_> {
     }
 
     /// `None` if the change is ignored.
-    pub(crate) fn change(self, change: rpc::VmChange) -> Result<Option<Event>, FieldError> {
+    pub(crate) fn change(self, change: rpc::VmChange) -> Result<Option<FollowEvent>, FieldError> {
         let host = self.host.to_owned();
         let event = match required("VmChange", "what", change.what)? {
             vm_change::What::Seen(facts) => {
                 let instance = wire::to_instance(facts)?;
-                self.counts(&instance).then_some(Event::Seen { host, instance })
+                self.counts(&instance).then_some(FollowEvent::Seen { host, instance })
             }
             vm_change::What::Gone(vm) => {
                 let vm = VmKey::try_from(&vm)?;
-                self.is_own(&vm).then_some(Event::Gone { host, vm })
+                self.is_own(&vm).then_some(FollowEvent::Gone { host, vm })
             }
             vm_change::What::Owner(change) => {
                 let vm = model::vm_key("OwnerChange", change.vm.as_ref())?;
-                self.is_own(&vm).then_some(Event::Owner { vm, owner: change.owner })
+                self.is_own(&vm).then_some(FollowEvent::Owner { vm, owner: change.owner })
             }
-            vm_change::What::Host(state) => {
-                Some(Event::Host { realm: self.realm.to_owned(), host: state.host, up: state.up })
-            }
+            vm_change::What::Host(state) => Some(FollowEvent::Host {
+                realm: self.realm.to_owned(),
+                host: state.host,
+                up: state.up,
+            }),
         };
         Ok(event)
     }
 
-    fn counts(self, instance: &Instance) -> bool {
+    fn counts(self, instance: &VmInstance) -> bool {
         self.is_own(&instance.facts.vm) && !is_test_vm(&instance.facts.name)
     }
 

@@ -4,11 +4,11 @@ use outrider_proto::ids::VmKey;
 use outrider_state::inventory::vms::{is_placed, is_primary};
 use outrider_state::{Change, State};
 
-use super::{Follow, Report, is_copy};
+use super::{HostReport, PlacementTracker, is_copy};
 
-impl Follow {
+impl PlacementTracker {
     /// VMs outside of clusters that run on several hosts, with these hosts.
-    pub fn twice(&self) -> Vec<(VmKey, Vec<String>)> {
+    pub fn conflicts(&self) -> Vec<(VmKey, Vec<String>)> {
         // Nearly all VMs run once, and the leader asks at each of its steps.
         let all = self.vms.iter().filter(|(key, reports)| reports.by.len() > 1 && is_placed(key));
         let twice = all.filter_map(|(key, _)| {
@@ -22,7 +22,7 @@ impl Follow {
         twice.collect()
     }
 
-    pub(super) fn claims(&self, key: &VmKey) -> impl Iterator<Item = (&str, &Report)> {
+    pub(super) fn claims(&self, key: &VmKey) -> impl Iterator<Item = (&str, &HostReport)> {
         self.vms
             .get(key)
             .into_iter()

@@ -4,7 +4,7 @@ use outrider_proto::ids::VmRole;
 use outrider_state::testing::{World, key, sighting};
 
 use super::*;
-use crate::events::Hints;
+use crate::events::CloneHints;
 
 mod absence;
 mod clones;
@@ -14,21 +14,21 @@ mod standalone;
 /// A world whose VMs are followed as by a leader.
 struct Lead {
     w: World,
-    follow: Follow,
+    follow: PlacementTracker,
 }
 
 impl Lead {
     fn new() -> Self {
-        Self { w: World::new(), follow: Follow::default() }
+        Self { w: World::new(), follow: PlacementTracker::default() }
     }
 
-    fn hear(&mut self, event: Event) {
+    fn hear(&mut self, event: FollowEvent) {
         let changes = self.follow.apply(event, &self.w.state);
         self.w.apply(Change::Many(changes));
     }
 
-    fn inventory(&mut self, host: &str, vms: Vec<Instance>) {
-        self.hear(Event::Inventory {
+    fn inventory(&mut self, host: &str, vms: Vec<VmInstance>) {
+        self.hear(FollowEvent::Inventory {
             host: host.into(),
             realm: "cluster".into(),
             vms,
@@ -37,24 +37,24 @@ impl Lead {
         });
     }
 
-    fn seen(&mut self, host: &str, instance: Instance) {
-        self.hear(Event::Seen { host: host.into(), instance });
+    fn seen(&mut self, host: &str, instance: VmInstance) {
+        self.hear(FollowEvent::Seen { host: host.into(), instance });
     }
 
     fn gone(&mut self, host: &str, vm: &VmKey) {
-        self.hear(Event::Gone { host: host.into(), vm: vm.clone() });
+        self.hear(FollowEvent::Gone { host: host.into(), vm: vm.clone() });
     }
 
     fn owner(&mut self, vm: &VmKey, owner: &str) {
-        self.hear(Event::Owner { vm: vm.clone(), owner: owner.into() });
+        self.hear(FollowEvent::Owner { vm: vm.clone(), owner: owner.into() });
     }
 
     fn node(&mut self, host: &str, up: bool) {
-        self.hear(Event::Host { realm: "cluster".into(), host: host.into(), up });
+        self.hear(FollowEvent::Host { realm: "cluster".into(), host: host.into(), up });
     }
 
     fn silent(&mut self, host: &str, silent: bool) {
-        self.hear(Event::Silent { host: host.into(), silent });
+        self.hear(FollowEvent::Silent { host: host.into(), silent });
     }
 
     fn at(&self, vm: &VmKey) -> Option<(&str, u64)> {
@@ -63,25 +63,25 @@ impl Lead {
     }
 }
 
-fn clustered(vm: &VmKey, owner: &str) -> Instance {
-    Instance {
+fn clustered(vm: &VmKey, owner: &str) -> VmInstance {
+    VmInstance {
         facts: sighting(vm, "vm"),
         realized: true,
         owner: Some(owner.into()),
-        hints: Hints::default(),
+        hints: CloneHints::default(),
     }
 }
 
-fn planned(vm: &VmKey, owner: &str) -> Instance {
-    Instance { realized: false, ..clustered(vm, owner) }
+fn planned(vm: &VmKey, owner: &str) -> VmInstance {
+    VmInstance { realized: false, ..clustered(vm, owner) }
 }
 
-fn alone(vm: &VmKey) -> Instance {
-    let mut instance = Instance {
+fn alone(vm: &VmKey) -> VmInstance {
+    let mut instance = VmInstance {
         facts: sighting(vm, "vm"),
         realized: true,
         owner: None,
-        hints: Hints::default(),
+        hints: CloneHints::default(),
     };
     instance.facts.clustered = false;
     instance
@@ -118,7 +118,7 @@ fn f1_a_vm_that_is_defined_on_a_qemu_host_is_shown_as_off_until_it_runs() {
     let mut l = Lead::new();
     l.w.state.hosts.get_mut("hv1").expect("a host").hypervisor = "qemu".into();
     let vm = key(1);
-    let mut defined = Instance { realized: false, ..alone(&vm) };
+    let mut defined = VmInstance { realized: false, ..alone(&vm) };
     defined.facts.state = "off".into();
     l.seen("hv2", defined.clone());
     assert_eq!(l.at(&vm), None, "a planned VM of Hyper-V");
@@ -308,11 +308,11 @@ fn f9_a_host_that_said_good_bye_before_it_went_down_leaves_tracking_proven() {
 fn f10_a_cluster_speaks_of_its_own_hosts_only() {
     let mut l = Lead::new();
     l.w.attach("far", "other");
-    l.hear(Event::Host { realm: "cluster".into(), host: "far".into(), up: false });
+    l.hear(FollowEvent::Host { realm: "cluster".into(), host: "far".into(), up: false });
     assert!(l.w.state.hosts["far"].up);
-    l.hear(Event::Host { realm: "other".into(), host: "far".into(), up: false });
+    l.hear(FollowEvent::Host { realm: "other".into(), host: "far".into(), up: false });
     assert!(!l.w.state.hosts["far"].up);
-    l.hear(Event::Host { realm: "other".into(), host: "far".into(), up: true });
+    l.hear(FollowEvent::Host { realm: "other".into(), host: "far".into(), up: true });
     assert!(l.w.state.hosts["far"].up);
 }
 
@@ -328,6 +328,6 @@ fn f11_facts_come_from_the_host_that_has_the_vm() {
     late.facts.name = "new name".into();
     l.seen("hv1", late.clone());
     assert_eq!(l.w.state.vms[&vm].name, "new name");
-    let same = Event::Seen { host: "hv1".into(), instance: late };
+    let same = FollowEvent::Seen { host: "hv1".into(), instance: late };
     assert!(l.follow.apply(same, &l.w.state).is_empty(), "nothing new is not replicated");
 }

@@ -9,7 +9,7 @@ use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::imports::job_of;
 
-use crate::capacity::Groups;
+use crate::capacity::GroupLookup;
 
 /// Maximum number of damaged points in an order, which has to fit into one message. Storage nodes
 /// that know neither this entry nor the root record of a damaged point remove nothing.
@@ -31,7 +31,7 @@ pub(crate) struct GcPayload {
 
 pub(crate) fn payload(state: &State, now_ms: u64) -> GcPayload {
     let points = || state.stored_points();
-    let mut found = Groups::of(state);
+    let mut found = GroupLookup::of(state);
     let mut numbers: BTreeMap<Option<GroupId>, u32> = BTreeMap::new();
     let groups = points().map(|point| {
         let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);

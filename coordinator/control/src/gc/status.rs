@@ -9,7 +9,7 @@ use outrider_proto::rpc;
 use outrider_state::State;
 
 use super::{GcController, GcNode, GcObstacle, GcStage, nodes, obstacle};
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::capacity::added_per_day;
 use crate::context::Context;
 use crate::layout::repair;
@@ -87,13 +87,13 @@ impl GcController {
             ),
             _ => return None,
         };
-        Some(Alarm::new(Code::SpaceNotCollected, "fabric", what, next))
+        Some(Alarm::new(AlarmCode::SpaceNotCollected, "fabric", what, next))
     }
 }
 
 /// The part of the status that the state alone determines.
 pub fn point_counts(state: &State, now_ms: u64) -> rpc::CollectionReply {
-    let retention = &state.keeping;
+    let retention = &state.retention;
     let locked = retention.locks.keys().filter_map(|id| state.lock_of(id, now_ms));
     rpc::CollectionReply {
         deleted_points: (retention.deleted.len() + retention.removing.len()) as u64,

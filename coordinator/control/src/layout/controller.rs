@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::rpc::{CollectionProgress, CollectionStep, StorageStatus};
-use outrider_state::coordinators::takeover::{Missed, Takeover};
+use outrider_state::coordinators::takeover::{MissedChanges, TakeoverStep};
 use outrider_state::storage::desired_layout::LayoutChange;
 use outrider_state::{Change, Outcome, levels};
 
-use super::steps::{Report, Reports, next};
+use super::steps::{LayoutProgress, ProgressByNode, next};
 use crate::action::{Action, FollowUp};
 use crate::admission;
 use crate::context::Context;
@@ -67,7 +67,7 @@ impl LayoutController {
         let members = storage.members();
         // With fewer nodes there is no place for its replicas, so the layout waits for its return.
         if members.iter().filter(|name| is_reachable(name)).count()
-            < usize::from(storage.copies().0)
+            < usize::from(storage.replicas().0)
         {
             return Vec::new();
         }
@@ -154,20 +154,20 @@ fn overtake(latest: LayoutEpoch, cx: &Context<'_>) -> Vec<Action> {
     // One step beyond a state backup leaves all data on the replicas that it names. After more steps,
     // any node may hold the only replica.
     if latest > current.next() && cx.state.members.level >= levels::STATE_BACKUPS {
-        let missed = Missed { layout: Some(latest), ..Missed::default() };
-        return vec![Action::propose(Change::Takeover(Box::new(Takeover::Missed(missed))))];
+        let missed = MissedChanges { layout: Some(latest), ..MissedChanges::default() };
+        return vec![Action::propose(Change::Takeover(Box::new(TakeoverStep::Missed(missed))))];
     }
     change(LayoutChange::Overtake { epoch: latest })
 }
 
-fn reports(sessions: &SessionController) -> Reports {
+fn reports(sessions: &SessionController) -> ProgressByNode {
     let reports = sessions.storage_nodes().filter_map(|node| {
         let seen = node.status.as_ref()?.layout.as_ref()?;
         let looked =
             seen.pg.iter().zip(&seen.pg_epoch).filter_map(|(pg, epoch)| {
                 Some((PgId(u16::try_from(*pg).ok()?), LayoutEpoch(*epoch)))
             });
-        let report = Report {
+        let report = LayoutProgress {
             epoch: LayoutEpoch(seen.epoch),
             looked: looked.collect(),
             names: LayoutEpoch(seen.names_epoch),

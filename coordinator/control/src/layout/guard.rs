@@ -8,15 +8,15 @@ use outrider_proto::ids::PgId;
 use outrider_proto::layout::Source;
 use outrider_proto::rpc::{ReplicaAudit, StorageStatus};
 use outrider_proto::shell::quote;
-use outrider_state::storage::Storage;
-use outrider_state::storage::desired_layout::{LayoutChange, Wish};
+use outrider_state::storage::StorageState;
+use outrider_state::storage::desired_layout::{DesiredNode, LayoutChange};
 
 /// The last status of each attached storage node, by name. `None` until it has sent one.
-pub type Statuses = BTreeMap<String, Option<StorageStatus>>;
+pub type StorageStatuses = BTreeMap<String, Option<StorageStatus>>;
 
 /// Why a layout command is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unsafe {
+pub enum UnsafeLayoutChange {
     #[error(
         "{locked} recovery points are locked, and keep their copies until their locks expire: ask for at least {least} copies"
     )]
@@ -39,7 +39,7 @@ pub enum Unsafe {
 
 /// What the audits of the attached replicas leave open.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Shortfall {
+pub struct ReplicaShortfall {
     /// Number of PGs that a replica has not confirmed, apart from the lost ones.
     pub unconfirmed: usize,
     /// Number of PGs that lack records which no node of the layout has.
@@ -48,8 +48,8 @@ pub struct Shortfall {
     pub lacking: BTreeSet<String>,
 }
 
-pub fn shortfall(storage: &Storage, statuses: &Statuses) -> Shortfall {
-    let mut found = Shortfall::default();
+pub fn shortfall(storage: &StorageState, statuses: &StorageStatuses) -> ReplicaShortfall {
+    let mut found = ReplicaShortfall::default();
     for (pg, replicas) in replicas(storage) {
         let open =
             |name: &&String| statuses.contains_key(*name) && !is_complete(statuses, name, pg);
@@ -67,10 +67,10 @@ pub fn shortfall(storage: &Storage, statuses: &Statuses) -> Shortfall {
 }
 
 /// The name of the request, if a change gives up copies and so needs a second operator.
-pub fn approval(storage: &Storage, change: &LayoutChange) -> Option<String> {
+pub fn approval(storage: &StorageState, change: &LayoutChange) -> Option<String> {
     match change {
         LayoutChange::Apply { copies: Some((copies, durable)) } => {
-            let now = storage.copies();
+            let now = storage.replicas();
             (*copies < now.0 || *durable < now.1)
                 .then(|| format!("layout apply --copies {copies} --min-durable {durable}"))
         }
@@ -86,26 +86,30 @@ pub fn approval(storage: &Storage, change: &LayoutChange) -> Option<String> {
 
 /// Refuses a change that takes replicas of `locked` points away from nodes that are `alive`.
 pub fn check_locks(
-    storage: &Storage,
-    statuses: &Statuses,
+    storage: &StorageState,
+    statuses: &StorageStatuses,
     change: &LayoutChange,
     locked: usize,
     alive: &BTreeSet<String>,
-) -> Result<(), Unsafe> {
+) -> Result<(), UnsafeLayoutChange> {
     match change {
         _ if locked == 0 => Ok(()),
         LayoutChange::Apply { copies: Some((copies, _)) } => {
             // A fabric that has lost a machine may shrink to the nodes that are left.
             let left = alive.iter().filter(|name| !storage.wishes.of(name).removing).count();
-            let least = storage.copies().0.min(u8::try_from(left).unwrap_or(u8::MAX));
-            if *copies < least { Err(Unsafe::FewerLockedCopies { locked, least }) } else { Ok(()) }
+            let least = storage.replicas().0.min(u8::try_from(left).unwrap_or(u8::MAX));
+            if *copies < least {
+                Err(UnsafeLayoutChange::FewerLockedCopies { locked, least })
+            } else {
+                Ok(())
+            }
         }
         LayoutChange::Remove { node, force: true, .. } if alive.contains(node) => {
             if storage.groups_of(node) > 0 {
-                return Err(Unsafe::RunningWithLocks { node: node.clone(), locked });
+                return Err(UnsafeLayoutChange::RunningWithLocks { node: node.clone(), locked });
             }
             check_copies(storage, statuses, node, false)
-                .map_err(|_| Unsafe::RunningWithLocks { node: node.clone(), locked })
+                .map_err(|_| UnsafeLayoutChange::RunningWithLocks { node: node.clone(), locked })
         }
         _ => Ok(()),
     }
@@ -114,16 +118,16 @@ pub fn check_locks(
 /// Refuses the removal of a node unless the other replicas have confirmed what it may hold. With
 /// `force`, it suffices that they hold everything between them; otherwise it must be durable there.
 pub fn check_copies(
-    storage: &Storage,
-    statuses: &Statuses,
+    storage: &StorageState,
+    statuses: &StorageStatuses,
     node: &str,
     force: bool,
-) -> Result<(), Unsafe> {
+) -> Result<(), UnsafeLayoutChange> {
     let layout = &storage.layout;
     let place = layout.place(node);
     // A state from before a layout change calls a node new although it holds data.
     let holds_data = statuses.get(node).and_then(Option::as_ref).is_some_and(|s| s.chunks > 0);
-    let Wish { joined, leaving, away, .. } = storage.wishes.of(node);
+    let DesiredNode { joined, leaving, away, .. } = storage.wishes.of(node);
     if place.is_none() && !(joined || leaving || away || holds_data) {
         return Ok(());
     }
@@ -151,22 +155,22 @@ pub fn check_copies(
     if replicas.is_empty() {
         replicas.push("the other storage nodes".to_owned());
     }
-    Err(Unsafe::Unconfirmed { node: node.to_owned(), groups, replicas, drained })
+    Err(UnsafeLayoutChange::Unconfirmed { node: node.to_owned(), groups, replicas, drained })
 }
 
 /// Whether the last audit of an attached node failed for a PG.
-pub fn is_unconfirmed(statuses: &Statuses, node: &str, pg: PgId) -> bool {
+pub fn is_unconfirmed(statuses: &StorageStatuses, node: &str, pg: PgId) -> bool {
     audit(statuses, node).is_some_and(|audit| lists(&audit.unconfirmed_pg, pg))
 }
 
 /// Whether a node is attached and has found a PG complete. Releases without audits are trusted while
 /// they are attached, so that storage can be managed during an upgrade.
-fn is_complete(statuses: &Statuses, node: &str, pg: PgId) -> bool {
+fn is_complete(statuses: &StorageStatuses, node: &str, pg: PgId) -> bool {
     matches!(statuses.get(node), Some(Some(_)))
         && audit(statuses, node).is_none_or(|audit| lists(&audit.complete_pg, pg))
 }
 
-fn audit<'a>(statuses: &'a Statuses, node: &str) -> Option<&'a ReplicaAudit> {
+fn audit<'a>(statuses: &'a StorageStatuses, node: &str) -> Option<&'a ReplicaAudit> {
     statuses.get(node)?.as_ref()?.layout.as_ref()?.audit.as_ref()
 }
 
@@ -176,7 +180,7 @@ fn lists(pgs: &[u32], pg: PgId) -> bool {
 }
 
 /// Each PG with the names of its current replicas.
-fn replicas(storage: &Storage) -> impl Iterator<Item = (PgId, Vec<&String>)> {
+fn replicas(storage: &StorageState) -> impl Iterator<Item = (PgId, Vec<&String>)> {
     let layout = &storage.layout;
     layout.pgs.iter().zip(0..=u16::MAX).map(|(row, pg)| {
         (PgId(pg), row.iter().map(|place| &layout.nodes[usize::from(*place)]).collect())

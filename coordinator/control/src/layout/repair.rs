@@ -13,7 +13,7 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::retention::moment;
 
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
 use crate::layout::steps::blocked;
 use crate::sessions::SessionController;
@@ -41,10 +41,10 @@ pub(crate) fn alarm(sessions: &SessionController, cx: &Context<'_>) -> Option<Al
 
 /// When the removal of a deleted point is due, Unix milliseconds. `None` if it is not deleted.
 fn due_ms(state: &State, id: &PointId, delay: Duration) -> Option<u64> {
-    if let Some(removing) = state.keeping.removing.get(id) {
+    if let Some(removing) = state.retention.removing.get(id) {
         return Some(removing.at_ms);
     }
-    state.keeping.deleted.get(id).map(|deleted| deleted.at_ms.saturating_add(millis(delay)))
+    state.retention.deleted.get(id).map(|deleted| deleted.at_ms.saturating_add(millis(delay)))
 }
 
 fn describe(state: &State, groups: usize, absent: &[String], delay: Duration) -> Alarm {
@@ -90,5 +90,5 @@ fn describe(state: &State, groups: usize, absent: &[String], delay: Duration) ->
     let what = format!(
         "{groups} placement groups cannot be copied, and garbage collection waits for them: {why}"
     );
-    Alarm::new(Code::CopiesMissing, "fabric", what, next)
+    Alarm::new(AlarmCode::CopiesMissing, "fabric", what, next)
 }

@@ -14,17 +14,17 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::layout::{Move, Source};
-use outrider_state::storage::{Slots, Storage};
+use outrider_state::storage::{StorageState, StoredLayout};
 
-use super::guard::{Statuses, is_unconfirmed};
+use super::guard::{StorageStatuses, is_unconfirmed};
 use super::placement::{Site, place};
 
 /// The latest reports of the storage nodes, by name.
-pub type Reports = BTreeMap<String, Report>;
+pub type ProgressByNode = BTreeMap<String, LayoutProgress>;
 
 /// How far a storage node has followed the layout.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct LayoutProgress {
     /// The epoch that the node works under.
     pub epoch: LayoutEpoch,
     /// For each PG, the epoch in which the last complete comparison with its sources began.
@@ -36,7 +36,7 @@ pub struct Report {
 }
 
 /// The next layout, if a step is possible. `due`: PGs that are ready no longer wait for the others.
-pub fn next(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
+pub fn next(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Option<StoredLayout> {
     if storage.layout.pgs.is_empty() {
         return None;
     }
@@ -47,7 +47,7 @@ pub fn next(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
 }
 
 /// Starts the moves that the desired layout requires.
-pub fn plan(storage: &Storage) -> Slots {
+pub fn plan(storage: &StorageState) -> StoredLayout {
     let mut next = storage.layout.clone();
     next.since.resize(next.pgs.len(), next.epoch);
     next.epoch = next.epoch.next();
@@ -59,7 +59,7 @@ pub fn plan(storage: &Storage) -> Slots {
             next.nodes.push(name.clone());
         }
     }
-    let (copies, durable) = storage.copies();
+    let (copies, durable) = storage.replicas();
     next.replicas = copies;
     // A lower number applies at once. A higher one applies only when enough replicas exist.
     if durable < next.min_durable {
@@ -105,7 +105,7 @@ pub fn plan(storage: &Storage) -> Slots {
 }
 
 /// Moves a PG to the replicas `to`, from any stage of an earlier move.
-fn redirect(next: &Slots, pg: usize, to: Vec<u16>, old: Option<&Move>) -> Option<Move> {
+fn redirect(next: &StoredLayout, pg: usize, to: Vec<u16>, old: Option<&Move>) -> Option<Move> {
     let now = &next.pgs[pg];
     let stays = to.len() == now.len() && to.iter().all(|node| now.contains(node));
     let id = PgId(u16::try_from(pg).unwrap_or(u16::MAX));
@@ -138,7 +138,7 @@ fn redirect(next: &Slots, pg: usize, to: Vec<u16>, old: Option<&Move>) -> Option
 }
 
 /// Switches and ends the moves whose nodes are ready.
-fn advance(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
+fn advance(storage: &StorageState, reports: &ProgressByNode, due: bool) -> Option<StoredLayout> {
     let now = &storage.layout;
     let is_ready = |m: &Move| {
         let waits_for = |node: &&u16| m.switched || !now.pgs[usize::from(m.pg.0)].contains(node);
@@ -161,7 +161,7 @@ fn advance(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
         next.since[pg] = next.epoch;
         (m.switched, m.since) = (true, next.epoch);
     }
-    let durable = storage.copies().1;
+    let durable = storage.replicas().1;
     if durable > next.min_durable && next.moves.iter().all(|m| m.switched) {
         raise(&mut next, durable);
     }
@@ -170,7 +170,7 @@ fn advance(storage: &Storage, reports: &Reports, due: bool) -> Option<Slots> {
 
 /// Raises the number of replicas that make a chunk durable. Chunks that were committed with fewer are
 /// copied before any replica may be removed.
-fn raise(next: &mut Slots, durable: u8) {
+fn raise(next: &mut StoredLayout, durable: u8) {
     let before = next.min_durable;
     let mut moves = std::mem::take(&mut next.moves);
     for pg in 0..next.pgs.len() {
@@ -198,14 +198,14 @@ fn raise(next: &mut Slots, durable: u8) {
 }
 
 /// Removes nodes that keep no data from the layout, once all others have their named records.
-fn let_go(storage: &Storage, reports: &Reports) -> Option<Slots> {
+fn let_go(storage: &StorageState, reports: &ProgressByNode) -> Option<StoredLayout> {
     let now = &storage.layout;
     let stays = |name: &String| storage.takes_part(name);
     if !now.moves.is_empty() || now.nodes.iter().all(stays) {
         return None;
     }
     let kept = |node: &u16| now.pgs.iter().any(|row| row.contains(node));
-    let all_compared = |epoch: fn(&Report) -> LayoutEpoch| {
+    let all_compared = |epoch: fn(&LayoutProgress) -> LayoutEpoch| {
         let compared =
             |name: &String| reports.get(name).is_some_and(|r| epoch(r) >= now.planned_at);
         now.nodes.iter().filter(|name| stays(name)).all(compared)
@@ -234,7 +234,7 @@ fn let_go(storage: &Storage, reports: &Reports) -> Option<Slots> {
 
 /// The number of PGs whose move waits for nodes that are not attached, and the names of these nodes:
 /// too few of a source remain, or a new replica lacks records that they may have.
-pub fn blocked(storage: &Storage, statuses: &Statuses) -> (usize, Vec<String>) {
+pub fn blocked(storage: &StorageState, statuses: &StorageStatuses) -> (usize, Vec<String>) {
     let attached = |name: &str| statuses.contains_key(name);
     let now = &storage.layout;
     let name = |node: &u16| &now.nodes[usize::from(*node)];

@@ -2,11 +2,11 @@
 
 use outrider_proto::rpc;
 use outrider_proto::rpc::job_lease::Work as WireWork;
-use outrider_state::groups::Policy;
+use outrider_state::groups::BackupPolicy;
 use outrider_state::jobs::{Job, Lease, Restore, RestoreKind, Work};
 
 use crate::context::Context;
-use crate::schedule::backup_window::Gates;
+use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::churn;
 use crate::wire;
 
@@ -43,19 +43,19 @@ pub(super) fn describe(
         traceparent: job.traceparent.clone(),
         chunk_size: if policy.chunk_size == 0 { default_chunk_size } else { policy.chunk_size },
         predecessor_open: state.jobs.has_open_predecessor(job),
-        duties: state.open_duties(&job.vm).map(wire::duty).collect(),
+        duties: state.open_cleanup_tasks(&job.vm).map(wire::cleanup_task).collect(),
         binding: state.bases.get(&job.vm).map(|base| (&base.binding).into()),
-        no_base: state.unbased.get(&job.vm).cloned().unwrap_or_default(),
+        no_base: state.missing_base_reasons.get(&job.vm).cloned().unwrap_or_default(),
         expected_change: churn::expected(state, &job.vm),
         work: Some(work),
-        stop_after_ms: Gates::new(state).time_left(job, cx.now.unix_ms),
+        stop_after_ms: BackupWindows::new(state).time_left(job, cx.now.unix_ms),
         ticket: Vec::new(),
         layout: None,
         beat: 0,
     }
 }
 
-fn work(work: &Work, policy: &Policy) -> WireWork {
+fn work(work: &Work, policy: &BackupPolicy) -> WireWork {
     match work {
         Work::Backup { kind, why, point } => WireWork::Backup(rpc::BackupWork {
             kind: wire::backup_kind(*kind).into(),
@@ -109,7 +109,7 @@ fn restore(r: &Restore) -> rpc::RestoreWork {
         checkpoint: r.options.checkpoint.clone(),
         keep_replaced: r.options.keep_replaced,
         boot_check: r.options.boot_check.as_ref().map(|check| rpc::BootCheck {
-            patience_ms: check.patience_ms,
+            patience_ms: check.timeout_ms,
             text: check.text.clone(),
             screen: check.screen,
             port: check.port.clone(),

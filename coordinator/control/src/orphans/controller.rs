@@ -8,10 +8,10 @@ use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::{self};
 use outrider_state::Change;
 
-use super::{VmSurvey, Watch, from_message};
+use super::{SurveyLog, VmSurvey, from_message};
 use crate::action::Action;
 use crate::context::Context;
-use crate::events::{Event, Searched};
+use crate::events::{FollowEvent, SearchResult};
 use crate::ids::SessionId;
 use crate::sessions::{AgentSession, PerSession, SessionController};
 use crate::time::Now;
@@ -24,7 +24,7 @@ const DRAIN_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct OrphanController {
     /// The latest survey of each host.
-    pub(crate) surveys: Watch,
+    pub(crate) surveys: SurveyLog,
     requests: PerSession<LastRequest>,
 }
 
@@ -49,7 +49,7 @@ impl OrphanController {
         let mut actions = Vec::new();
         for AgentSession { id, .. } in sessions.agents().filter(|agent| agent.is_welcomed) {
             let mut interval = cx.settings.survey_interval;
-            if cx.state.is_leaving(&id.name) {
+            if cx.state.is_draining(&id.name) {
                 interval = interval.min(DRAIN_SURVEY_INTERVAL);
             }
             if self.requests.entry(id).is_due(cx.now, interval) {
@@ -90,13 +90,13 @@ impl OrphanController {
         // Queued with the agents' other reports, so that a VM that appears meanwhile is not declared
         // absent.
         let searched = search.and_then(|search| last.result(agent, search));
-        let report = |searched| Action::Report(Box::new(Event::Searched(searched)));
+        let report = |searched| Action::Report(Box::new(FollowEvent::Searched(searched)));
         let mut actions = Vec::from_iter(searched.map(report));
         if survey.error.is_empty() {
             let mut found = parse_survey(survey);
             found.retain(|vm| vm.vm.realm == agent.hello.realm);
             if let Some(vms) = self.surveys.surveyed(host, found, cx.state, cx.now.unix_ms) {
-                actions.push(Action::propose(Change::Lasting { host: host.clone(), vms }));
+                actions.push(Action::propose(Change::Stuck { host: host.clone(), vms }));
             }
         }
         actions
@@ -111,12 +111,12 @@ impl LastRequest {
         self.at.is_none_or(|at| now.since(at) >= pause)
     }
 
-    fn result(&self, agent: &AgentSession, search: rpc::Search) -> Option<Searched> {
+    fn result(&self, agent: &AgentSession, search: rpc::Search) -> Option<SearchResult> {
         let asked = self.at.filter(|_| !self.sought.is_empty())?;
         // If an id cannot be read, all VMs in the search count as found, so that none is declared
         // absent by mistake.
         let found: Option<Vec<VmGuid>> = search.found.iter().map(|vm| vm.parse().ok()).collect();
-        Some(Searched {
+        Some(SearchResult {
             host: agent.id.name.clone(),
             realm: agent.hello.realm.clone(),
             asked,

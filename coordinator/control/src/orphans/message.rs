@@ -3,7 +3,7 @@
 use outrider_proto::model::{FieldError, vm_key};
 use outrider_proto::rpc;
 
-use super::{Chain, Checkpoint, Kind, ReferencePoint, VmSurvey};
+use super::{Checkpoint, CheckpointKind, DiskChain, ReferencePoint, VmSurvey};
 
 /// Parses one VM of a survey.
 ///
@@ -13,17 +13,19 @@ pub fn from_message(m: rpc::VmTraces) -> Result<VmSurvey, FieldError> {
     let vm = vm_key("VmTraces", m.vm.as_ref())?;
     let checkpoint = |c: rpc::FoundCheckpoint| {
         let kind = match c.kind() {
-            rpc::CheckpointKind::User => Kind::User,
-            rpc::CheckpointKind::Replica => Kind::Replica,
+            rpc::CheckpointKind::User => CheckpointKind::User,
+            rpc::CheckpointKind::Replica => CheckpointKind::Replica,
             // A newer agent may report kinds that this release does not know. They count as backup
             // checkpoints until an operator has checked them.
-            rpc::CheckpointKind::Recovery | rpc::CheckpointKind::Unspecified => Kind::Recovery,
+            rpc::CheckpointKind::Recovery | rpc::CheckpointKind::Unspecified => {
+                CheckpointKind::Recovery
+            }
         };
         Checkpoint { id: c.id, name: c.name, kind, created_ms: c.created_unix_ms, ours: c.ours }
     };
     let point =
         |p: rpc::FoundReferencePoint| ReferencePoint { id: p.id, name: p.name, ours: p.ours };
-    let chain = |c: rpc::FoundChain| Chain { slot: c.slot, files: c.files, broken: c.broken };
+    let chain = |c: rpc::FoundChain| DiskChain { slot: c.slot, files: c.files, broken: c.broken };
     Ok(VmSurvey {
         vm,
         name: m.vm_name,

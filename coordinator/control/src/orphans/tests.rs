@@ -18,7 +18,7 @@ pub(super) fn found() -> VmSurvey {
     }
 }
 
-fn checkpoint(id: &str, kind: Kind, ours: bool) -> Checkpoint {
+fn checkpoint(id: &str, kind: CheckpointKind, ours: bool) -> Checkpoint {
     let name = if ours { format!("Outrider {id}") } else { String::new() };
     Checkpoint { id: id.into(), name, kind, created_ms: 7, ours }
 }
@@ -27,32 +27,38 @@ fn point(id: &str, ours: Option<bool>) -> ReferencePoint {
     ReferencePoint { id: id.into(), name: String::new(), ours }
 }
 
-fn chain(files: &[&str]) -> Chain {
+fn chain(files: &[&str]) -> DiskChain {
     let files = files.iter().map(|f| (*f).to_owned()).collect();
-    Chain { slot: "0".into(), files, broken: String::new() }
+    DiskChain { slot: "0".into(), files, broken: String::new() }
 }
 
-fn duty(checkpoint: &str, name: &str, point: &str) -> KnownDuty {
-    KnownDuty {
+fn duty(checkpoint: &str, name: &str, point: &str) -> RecordedCleanup {
+    RecordedCleanup {
         checkpoint: checkpoint.into(),
         checkpoint_name: name.into(),
         reference_point: point.into(),
-        ..KnownDuty::default()
+        ..RecordedCleanup::default()
     }
 }
 
 #[test]
 fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
-    use Kind::{Recovery, Replica, User};
-    let unnamed = KnownDuty { unnamed: true, ..KnownDuty::default() };
-    let converting = KnownDuty { converting: true, ..KnownDuty::default() };
+    use CheckpointKind::{Recovery, Replica, User};
+    let unnamed = RecordedCleanup { unnamed: true, ..RecordedCleanup::default() };
+    let converting = RecordedCleanup { converting: true, ..RecordedCleanup::default() };
     let bound = Some("RP1".to_owned());
-    type Case = (&'static str, VmSurvey, Known, Vec<(What, &'static str, Owner)>, u32);
+    type Case = (
+        &'static str,
+        VmSurvey,
+        RecordedArtifacts,
+        Vec<(OrphanKind, &'static str, OrphanOwner)>,
+        u32,
+    );
     let checkpoints = |list: Vec<Checkpoint>| VmSurvey { checkpoints: list, ..found() };
     let points = |list: Vec<ReferencePoint>| VmSurvey { points: list, ..found() };
-    let duties = |list: Vec<KnownDuty>| Known { duties: list, bound: None };
+    let duties = |list: Vec<RecordedCleanup>| RecordedArtifacts { duties: list, bound: None };
     let table: Vec<Case> = vec![
-        ("nothing", found(), Known::default(), vec![], 0),
+        ("nothing", found(), RecordedArtifacts::default(), vec![], 0),
         (
             "named by a duty's id, whatever the case",
             checkpoints(vec![checkpoint("ab", Recovery, true)]),
@@ -71,7 +77,7 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
             "ours without a duty",
             checkpoints(vec![checkpoint("ab", Recovery, true)]),
             duties(vec![duty("cd", "Outrider cd", "")]),
-            vec![(What::Checkpoint, "ab", Owner::Ours)],
+            vec![(OrphanKind::Checkpoint, "ab", OrphanOwner::Ours)],
             0,
         ),
         (
@@ -86,8 +92,8 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
             checkpoints(vec![checkpoint("ab", Recovery, false), checkpoint("cd", Recovery, false)]),
             duties(vec![unnamed]),
             vec![
-                (What::Checkpoint, "ab", Owner::AnotherProduct),
-                (What::Checkpoint, "cd", Owner::AnotherProduct),
+                (OrphanKind::Checkpoint, "ab", OrphanOwner::AnotherProduct),
+                (OrphanKind::Checkpoint, "cd", OrphanOwner::AnotherProduct),
             ],
             0,
         ),
@@ -98,28 +104,28 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
                 checkpoint("cd", User, false),
                 checkpoint("ef", Replica, false),
             ]),
-            Known::default(),
+            RecordedArtifacts::default(),
             vec![
-                (What::Checkpoint, "ab", Owner::AnotherProduct),
-                (What::Checkpoint, "cd", Owner::User),
-                (What::Checkpoint, "ef", Owner::Replica),
+                (OrphanKind::Checkpoint, "ab", OrphanOwner::AnotherProduct),
+                (OrphanKind::Checkpoint, "cd", OrphanOwner::User),
+                (OrphanKind::Checkpoint, "ef", OrphanOwner::Replica),
             ],
             0,
         ),
         (
             "bound, named by a duty, and neither",
             points(vec![point("rp1", None), point("rp2", None), point("rp3", None)]),
-            Known { duties: vec![duty("", "", "RP2")], bound: bound.clone() },
-            vec![(What::ReferencePoint, "rp3", Owner::Unknown)],
+            RecordedArtifacts { duties: vec![duty("", "", "RP2")], bound: bound.clone() },
+            vec![(OrphanKind::ReferencePoint, "rp3", OrphanOwner::Unknown)],
             2,
         ),
         (
             "recognised by its name",
             points(vec![point("x", Some(true)), point("libvirt-1", Some(false))]),
-            Known { duties: vec![converting], bound },
+            RecordedArtifacts { duties: vec![converting], bound },
             vec![
-                (What::ReferencePoint, "x", Owner::Ours),
-                (What::ReferencePoint, "libvirt-1", Owner::AnotherProduct),
+                (OrphanKind::ReferencePoint, "x", OrphanOwner::Ours),
+                (OrphanKind::ReferencePoint, "libvirt-1", OrphanOwner::AnotherProduct),
             ],
             0,
         ),
@@ -130,21 +136,21 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
                 chains: vec![chain(&["a.avhdx", "a.vhdx"])],
                 ..found()
             },
-            Known::default(),
-            vec![(What::Checkpoint, "cd", Owner::User)],
+            RecordedArtifacts::default(),
+            vec![(OrphanKind::Checkpoint, "cd", OrphanOwner::User)],
             0,
         ),
         (
             "a chain without a checkpoint",
             VmSurvey { chains: vec![chain(&["a.avhdx", "a.vhdx"])], ..found() },
-            Known::default(),
-            vec![(What::Chain, "0", Owner::Unknown)],
+            RecordedArtifacts::default(),
+            vec![(OrphanKind::Chain, "0", OrphanOwner::Unknown)],
             0,
         ),
         (
             "the same while it is merged",
             VmSurvey { chains: vec![chain(&["a.avhdx", "a.vhdx"])], merging: true, ..found() },
-            Known::default(),
+            RecordedArtifacts::default(),
             vec![],
             0,
         ),
@@ -162,10 +168,10 @@ fn what_duties_and_bases_explain_is_no_orphan_and_the_rest_has_an_owner() {
 
 #[test]
 fn a_chain_whose_parent_is_missing_is_reported_whatever_checkpoints_there_are() {
-    let broken = Chain { broken: "no such file".into(), ..chain(&["a.avhdx"]) };
-    let checkpoints = vec![checkpoint("cd", Kind::User, false)];
+    let broken = DiskChain { broken: "no such file".into(), ..chain(&["a.avhdx"]) };
+    let checkpoints = vec![checkpoint("cd", CheckpointKind::User, false)];
     let found = VmSurvey { chains: vec![broken], checkpoints, ..found() };
-    let (orphans, _) = orphans(&found, &Known::default());
-    let chain = orphans.iter().find(|o| o.what == What::Chain).expect("an answer");
+    let (orphans, _) = orphans(&found, &RecordedArtifacts::default());
+    let chain = orphans.iter().find(|o| o.what == OrphanKind::Chain).expect("an answer");
     assert!(chain.why.contains("no such file"), "{chain:?}");
 }

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
-use outrider_state::inventory::stuck::Lasting;
+use outrider_state::inventory::stuck::StuckConditions;
 
-use super::since::{children, looked_at};
-use super::{Kind, Known, Owner, VmSurvey, orphans};
-use crate::alarm::{Alarm, Code};
-use crate::settings::Bounds;
+use super::since::{children, persisting};
+use super::{CheckpointKind, OrphanOwner, RecordedArtifacts, VmSurvey, orphans};
+use crate::alarm::{Alarm, AlarmCode};
+use crate::settings::OrphanLimits;
 
 /// The last report about one VM.
 #[derive(Debug, Clone)]
-struct Seen {
+struct LastSurvey {
     host: String,
     at_ms: u64,
     found: VmSurvey,
@@ -23,11 +23,11 @@ struct Seen {
 
 /// The last reports of all hosts.
 #[derive(Debug, Default)]
-pub struct Watch {
-    vms: BTreeMap<VmKey, Seen>,
+pub struct SurveyLog {
+    vms: BTreeMap<VmKey, LastSurvey>,
 }
 
-impl Watch {
+impl SurveyLog {
     /// Records a survey of a host. Returns the conditions that persist there, if they differ from
     /// those in the state.
     pub fn surveyed(
@@ -36,21 +36,21 @@ impl Watch {
         found: Vec<VmSurvey>,
         state: &State,
         now_ms: u64,
-    ) -> Option<Vec<(VmKey, Lasting)>> {
-        let lasting: BTreeMap<VmKey, Lasting> = found
+    ) -> Option<Vec<(VmKey, StuckConditions)>> {
+        let lasting: BTreeMap<VmKey, StuckConditions> = found
             .iter()
             .filter_map(|vm| {
-                let lasting = looked_at(host, vm, state.lasting.get(&vm.vm), now_ms)?;
+                let lasting = persisting(host, vm, state.stuck.get(&vm.vm), now_ms)?;
                 Some((vm.vm.clone(), lasting))
             })
             .collect();
         // VMs that the host no longer reports are clean, or have moved.
         self.vms.retain(|_, seen| seen.host != host);
         for found in found {
-            let seen = Seen { host: host.to_owned(), at_ms: now_ms, found };
+            let seen = LastSurvey { host: host.to_owned(), at_ms: now_ms, found };
             self.vms.insert(seen.found.vm.clone(), seen);
         }
-        let known = state.lasting.iter().filter(|(_, lasting)| lasting.host == host);
+        let known = state.stuck.iter().filter(|(_, lasting)| lasting.host == host);
         let same = known.eq(lasting.iter());
         (!same).then(|| lasting.into_iter().collect())
     }
@@ -62,28 +62,30 @@ impl Watch {
 
     /// VMs on draining hosts with Outrider orphans that no duty and no base explains, and when
     /// they were seen.
-    pub fn litter(&self, state: &State) -> BTreeMap<VmKey, u64> {
-        let leaving = self.vms.iter().filter(|(_, seen)| state.is_leaving(&seen.host));
+    pub fn own_orphans(&self, state: &State) -> BTreeMap<VmKey, u64> {
+        let leaving = self.vms.iter().filter(|(_, seen)| state.is_draining(&seen.host));
         let littered = leaving.filter(|(vm, seen)| {
-            let (unexplained, _) = orphans(&seen.found, &Known::of(state, vm));
-            unexplained.iter().any(|orphan| orphan.owner == Owner::Ours)
+            let (unexplained, _) = orphans(&seen.found, &RecordedArtifacts::of(state, vm));
+            unexplained.iter().any(|orphan| orphan.owner == OrphanOwner::Ours)
         });
         littered.map(|(vm, seen)| (vm.clone(), seen.at_ms)).collect()
     }
 
     /// Alarms about conditions that last too long. Each names the VM's longest chain.
-    pub fn alarms(&self, state: &State, bounds: &Bounds, now_ms: u64) -> Vec<Alarm> {
-        let nothing = Lasting::default();
+    pub fn alarms(&self, state: &State, bounds: &OrphanLimits, now_ms: u64) -> Vec<Alarm> {
+        let nothing = StuckConditions::default();
         let mut alarms = Vec::new();
-        for Seen { host, found, .. } in self.vms.values() {
-            let lasting = state.lasting.get(&found.vm).unwrap_or(&nothing);
+        for LastSurvey { host, found, .. } in self.vms.values() {
+            let lasting = state.stuck.get(&found.vm).unwrap_or(&nothing);
             // Computed only for an alarm, because the leader counts alarms at every check.
             let of = || format!("VM {:?} ({}) on {host}", found.name, found.vm);
             let chain = || longest(found);
             let mut alarm = |code, what: String, next: &str| {
                 alarms.push(Alarm::new(code, format!("vm/{}", found.vm), what + &chain(), next));
             };
-            for checkpoint in found.checkpoints.iter().filter(|c| c.kind == Kind::Recovery) {
+            for checkpoint in
+                found.checkpoints.iter().filter(|c| c.kind == CheckpointKind::Recovery)
+            {
                 let made = match checkpoint.created_ms {
                     0 => lasting.undated_ms.get(&checkpoint.id).copied().unwrap_or(now_ms),
                     reported => reported,
@@ -93,7 +95,7 @@ impl Watch {
                     let name = Some(&checkpoint.name).filter(|n| !n.is_empty());
                     let name = name.unwrap_or(&checkpoint.id);
                     alarm(
-                        Code::CheckpointOld,
+                        AlarmCode::CheckpointOld,
                         format!(
                             "{} has had the backup checkpoint {name:?} for {}",
                             of(),
@@ -109,19 +111,19 @@ impl Watch {
             let (now, before) = (children(found), lasting.began_with);
             if let Some(age) = too_long(lasting.merging_ms) {
                 alarm(
-                    Code::MergeStuck,
+                    AlarmCode::MergeStuck,
                     format!("{} has been merging for {}", of(), time(age)),
                     "look at the load and free space of its volume",
                 );
             } else if lasting.unexplained_ms.is_some() && now > before {
                 alarm(
-                    Code::ChainGrows,
+                    AlarmCode::ChainGrows,
                     format!("the chain of {} grows: {now} child files, {before} before", of()),
                     "stop what makes checkpoints there",
                 );
             } else if let Some(age) = too_long(lasting.unexplained_ms) {
                 alarm(
-                    Code::ChainGrows,
+                    AlarmCode::ChainGrows,
                     format!(
                         "{} has been writing to child files that no checkpoint explains for {}",
                         of(),
@@ -153,11 +155,11 @@ mod tests {
     use outrider_state::{Change, Command};
 
     use super::super::tests::found;
-    use super::super::{Chain, Checkpoint};
+    use super::super::{Checkpoint, DiskChain};
     use super::*;
 
     const HOUR: u64 = 3_600_000;
-    const BOUNDS: Bounds = Bounds { checkpoint_ms: 24 * HOUR, merge_ms: 4 * HOUR };
+    const BOUNDS: OrphanLimits = OrphanLimits { checkpoint_ms: 24 * HOUR, merge_ms: 4 * HOUR };
 
     fn vm(children: usize, checkpoints: &[(&str, u64)], merging: bool) -> VmSurvey {
         let files = (0..=children).rev().map(|n| format!("d{n}.avhdx")).collect();
@@ -167,12 +169,12 @@ mod tests {
                 .map(|(id, made)| Checkpoint {
                     id: (*id).into(),
                     name: String::new(),
-                    kind: Kind::Recovery,
+                    kind: CheckpointKind::Recovery,
                     created_ms: *made,
                     ours: false,
                 })
                 .collect(),
-            chains: vec![Chain { slot: "0".into(), files, broken: String::new() }],
+            chains: vec![DiskChain { slot: "0".into(), files, broken: String::new() }],
             merging,
             ..found()
         }
@@ -181,7 +183,7 @@ mod tests {
     /// A leader with its replicated state.
     #[derive(Default)]
     struct Led {
-        watch: Watch,
+        watch: SurveyLog,
         state: State,
         /// Number of replicated changes.
         changes: u32,
@@ -191,7 +193,7 @@ mod tests {
         fn surveyed(&mut self, host: &str, found: Vec<VmSurvey>, hour: u64) {
             let at_ms = hour * HOUR;
             if let Some(vms) = self.watch.surveyed(host, found, &self.state, at_ms) {
-                let change = Change::Lasting { host: host.into(), vms };
+                let change = Change::Stuck { host: host.into(), vms };
                 self.state.apply(Command { at_ms, change });
                 self.changes += 1;
             }
@@ -211,7 +213,7 @@ mod tests {
         for (hour, found) in surveys {
             last = *hour;
             if elections {
-                led.watch = Watch::default();
+                led.watch = SurveyLog::default();
             }
             led.surveyed("alpha", vec![found.clone()], *hour);
         }
@@ -285,7 +287,7 @@ mod tests {
         assert_eq!(led.alarms(9).len(), 1);
         led.surveyed("alpha", vec![], 1);
         assert_eq!(led.alarms(9), Vec::<String>::new());
-        assert!(led.state.lasting.is_empty());
+        assert!(led.state.stuck.is_empty());
         led.surveyed("alpha", vec![vm(2, &[], false)], 1);
         led.watch.forget("alpha");
         assert_eq!(led.alarms(9), Vec::<String>::new());
@@ -300,11 +302,11 @@ mod tests {
         assert_eq!(led.changes, 1, "the same look again tells nothing new");
         led.surveyed("beta", vec![vm(1, &[], true)], 5);
         led.surveyed("alpha", vec![], 6);
-        assert_eq!(led.state.lasting.values().map(|l| l.merging_ms).collect::<Vec<_>>(), [Some(0)]);
+        assert_eq!(led.state.stuck.values().map(|l| l.merging_ms).collect::<Vec<_>>(), [Some(0)]);
         let alarms = led.alarms(7);
         assert!(alarms.len() == 1 && alarms[0].contains("7h") && alarms[0].contains("beta"));
         // Only what hosts do not report is replicated. Checkpoints have their own creation times.
         led.surveyed("beta", vec![vm(1, &[("a", 5 * HOUR)], false)], 8);
-        assert!(led.state.lasting.is_empty());
+        assert!(led.state.stuck.is_empty());
     }
 }

@@ -8,11 +8,11 @@ use outrider_proto::model::OmittedDisk;
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::points::Point;
-use outrider_state::points::test_restores::ProofResult;
-use outrider_state::points::verification::{Check, Level};
+use outrider_state::points::test_restores::TestRestoreResult;
+use outrider_state::points::verification::{VerificationLevel, VerificationResult};
 
 use super::{Condition, Finding};
-use crate::alarm::Code;
+use crate::alarm::AlarmCode;
 use crate::schedule::timing::span;
 
 /// Agents of version 0.1.0 report firmware flash as an omitted disk, with this cause.
@@ -98,7 +98,7 @@ pub(super) fn incomplete(point: &Point, accept: Option<impl Fn() -> String>) -> 
     if let Some(accept) = &accept {
         next = format!("{next}, then end the alarm with `{}`", accept());
     }
-    Some(Finding::new(condition, why, next).alarm_if(accept.is_some(), Code::BackupIncomplete))
+    Some(Finding::new(condition, why, next).alarm_if(accept.is_some(), AlarmCode::BackupIncomplete))
 }
 
 /// A newest point that a comparison with the source has marked. `alarms::comparisons` raises the
@@ -124,36 +124,41 @@ pub(super) fn failed_test(
     let (level, at_ms, failure) = failed_test_restore(state, key).or_else(|| {
         failed_check(state, newest).map(|(level, check)| (level, check.at_ms, &*check.failure))
     })?;
-    let test = if level >= Level::Restore { "test restore" } else { "verification" };
+    let test = if level >= VerificationLevel::Restore { "test restore" } else { "verification" };
     let why = format!("failed its {test} {} ago: {failure}", span(now_ms.saturating_sub(at_ms)));
-    let job = state.proofs.get(key).filter(|proof| proof.ended_ms == at_ms);
+    let job = state.test_restores.get(key).filter(|proof| proof.ended_ms == at_ms);
     let details = job.map(|proof| format!("`outrider job show {}` has the details; ", proof.job));
     let vm = quote(key);
     let repeat = match level {
-        Level::Presence => format!("`outrider verify presence --vm {vm}`"),
-        Level::Content => format!("`outrider verify content --vm {vm}`"),
-        Level::Source => format!("`outrider verify source --vm {vm}`"),
-        Level::Restore => format!("`outrider verify restore --vm {vm}`"),
-        Level::Boot => format!("`outrider verify boot --vm {vm}`"),
+        VerificationLevel::Presence => format!("`outrider verify presence --vm {vm}`"),
+        VerificationLevel::Content => format!("`outrider verify content --vm {vm}`"),
+        VerificationLevel::Source => format!("`outrider verify source --vm {vm}`"),
+        VerificationLevel::Restore => format!("`outrider verify restore --vm {vm}`"),
+        VerificationLevel::Boot => format!("`outrider verify boot --vm {vm}`"),
     };
     let next =
         format!("{}remove the cause, then repeat it with {repeat}", details.unwrap_or_default());
-    Some(Finding::new(Condition::TestFailed, why, next).alarm(Code::ProofFailed))
+    Some(Finding::new(Condition::TestFailed, why, next).alarm(AlarmCode::ProofFailed))
 }
 
 /// The level, time and cause of the VM's last test restore with a result, if it failed.
-fn failed_test_restore<'s>(state: &'s State, key: &'s VmKey) -> Option<(Level, u64, &'s str)> {
-    let proof = state.proofs.get(key)?;
+fn failed_test_restore<'s>(
+    state: &'s State,
+    key: &'s VmKey,
+) -> Option<(VerificationLevel, u64, &'s str)> {
+    let proof = state.test_restores.get(key)?;
     let all = || state.points.of(key).flat_map(|point| checks(state, point));
     let (level, at_ms, failure) = match &proof.result {
-        ProofResult::Proven => return None,
-        ProofResult::Failed(why) => {
-            (if proof.boot { Level::Boot } else { Level::Restore }, proof.ended_ms, why.as_str())
-        }
+        TestRestoreResult::Proven => return None,
+        TestRestoreResult::Failed(why) => (
+            if proof.boot { VerificationLevel::Boot } else { VerificationLevel::Restore },
+            proof.ended_ms,
+            why.as_str(),
+        ),
         // A cancelled test replaces the record of a failed one, which its point still has.
-        ProofResult::Cancelled(_) => {
-            let failed =
-                all().filter(|(level, c)| *level >= Level::Restore && !c.failure.is_empty());
+        TestRestoreResult::Cancelled(_) => {
+            let failed = all()
+                .filter(|(level, c)| *level >= VerificationLevel::Restore && !c.failure.is_empty());
             let failed = failed.filter(|(_, check)| Some(check.at_ms) > proof.proven_ms);
             let (level, check) = failed.max_by_key(|(_, check)| check.at_ms)?;
             (level, check.at_ms, check.failure.as_str())
@@ -163,7 +168,10 @@ fn failed_test_restore<'s>(state: &'s State, key: &'s VmKey) -> Option<(Level, u
 }
 
 /// The failed check of a point that no later one has refuted.
-fn failed_check<'s>(state: &'s State, point: &Point) -> Option<(Level, &'s Check)> {
+fn failed_check<'s>(
+    state: &'s State,
+    point: &Point,
+) -> Option<(VerificationLevel, &'s VerificationResult)> {
     checks(state, point).find(|(level, check)| {
         !check.failure.is_empty()
             && !checks(state, point).any(|later| refutes(later, *level, check.at_ms))
@@ -173,12 +181,16 @@ fn failed_check<'s>(state: &'s State, point: &Point) -> Option<(Level, &'s Check
 fn checks<'s>(
     state: &'s State,
     point: &Point,
-) -> impl Iterator<Item = (Level, &'s Check)> + use<'s> {
-    let all = state.verified.points.get(&point.id).into_iter().flatten();
+) -> impl Iterator<Item = (VerificationLevel, &'s VerificationResult)> + use<'s> {
+    let all = state.verifications.points.get(&point.id).into_iter().flatten();
     all.map(|(level, check)| (*level, check))
 }
 
 /// Whether a check passed after a failure, and looked at least as deep.
-fn refutes((level, check): (Level, &Check), failed_level: Level, failed_ms: u64) -> bool {
+fn refutes(
+    (level, check): (VerificationLevel, &VerificationResult),
+    failed_level: VerificationLevel,
+    failed_ms: u64,
+) -> bool {
     check.failure.is_empty() && level >= failed_level && check.at_ms > failed_ms
 }

@@ -8,14 +8,14 @@ use outrider_proto::ids::{GroupId, VmKey, VmRole};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::groups::Group;
-use outrider_state::groups::roster::Roster;
+use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{End, Job, Stage, Work};
+use outrider_state::jobs::{Job, JobEnd, JobStage, Work};
 use outrider_state::points::{Point, order};
 
 use super::{Condition, Finding, MAX_GRACE_MS, Protection, flaws, grace_ms};
-use crate::alarm::Code;
-use crate::schedule::backup_window::Gates;
+use crate::alarm::AlarmCode;
+use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::timing::{self, span};
 
 /// A recovery point that is farther in the future than this was taken by a wrong clock, so its age
@@ -31,8 +31,8 @@ pub(super) struct Judge<'s> {
     state: &'s State,
     outage: &'s [String],
     now_ms: u64,
-    roster: Roster<'s>,
-    gates: Gates<'s>,
+    roster: MembershipIndex<'s>,
+    gates: BackupWindows<'s>,
     /// The former group of each VM that dropped out, and when it did.
     dropouts: BTreeMap<&'s VmKey, (&'s Group, u64)>,
     /// Groups and names of the VMs that hosts have.
@@ -81,8 +81,8 @@ impl<'s> Judge<'s> {
             state,
             outage,
             now_ms,
-            roster: Roster::of(state),
-            gates: Gates::new(state),
+            roster: MembershipIndex::of(state),
+            gates: BackupWindows::new(state),
             dropouts: dropouts.map(|(key, (_, group), at_ms)| (key, (group, at_ms))).collect(),
             present: OnceCell::new(),
         }
@@ -167,7 +167,7 @@ impl<'s> Judge<'s> {
             let text = vm.held_back.as_str();
             let (why, next) = text.split_once("; ").unwrap_or((text, ""));
             return Finding::new(Condition::Failing, format!("cannot be backed up: {why}"), next)
-                .alarm_if(vm.is_copy || subject.group.is_some(), Code::BackupFailing);
+                .alarm_if(vm.is_clone || subject.group.is_some(), AlarmCode::BackupFailing);
         }
         if let Some(why) = copy(key, vm, subject.group.is_some()) {
             return Finding::new(Condition::Copy, why, "");
@@ -186,7 +186,7 @@ impl<'s> Judge<'s> {
             );
             let next = format!("resume it: `outrider group resume {}`", quote(&group.name));
             return Finding::new(Condition::Paused, why, next)
-                .alarm_if(self.has_skipped_too_many(subject), Code::BackupStopped);
+                .alarm_if(self.has_skipped_too_many(subject), AlarmCode::BackupStopped);
         }
         if let Some((failed, ended_ms)) = self.failure(key) {
             let why = format!(
@@ -196,7 +196,7 @@ impl<'s> Judge<'s> {
                 failed.message
             );
             let next = format!("`outrider job show {}` has the details", failed.id);
-            return Finding::new(Condition::Failing, why, next).alarm(Code::BackupFailing);
+            return Finding::new(Condition::Failing, why, next).alarm(AlarmCode::BackupFailing);
         }
         self.by_age(subject, group)
     }
@@ -222,7 +222,7 @@ impl<'s> Judge<'s> {
                 )
             });
             return Finding::new(Condition::Off, why, next)
-                .alarm_if(is_missed, Code::BackupStopped);
+                .alarm_if(is_missed, AlarmCode::BackupStopped);
         }
         let forget = format!("run `outrider vm forget {id}` to take it off the list");
         let next = match (moved, subject.newest) {
@@ -231,7 +231,7 @@ impl<'s> Judge<'s> {
             (None, None) => forget,
         };
         Finding::new(Condition::Gone, format!("has been on no host for {passed}; {newest}"), next)
-            .alarm_if(is_missed && subject.newest.is_some(), Code::BackupStopped)
+            .alarm_if(is_missed && subject.newest.is_some(), AlarmCode::BackupStopped)
     }
 
     fn dropped_out(&self, subject: &Subject<'_>) -> Option<Finding> {
@@ -253,7 +253,7 @@ impl<'s> Judge<'s> {
         let next = format!(
             "add it again with `{edit} --vm {vm}`, or confirm that it has left with `{edit} --remove-vm {vm}`"
         );
-        Some(Finding::new(condition, why, next).alarm(Code::BackupMissing))
+        Some(Finding::new(condition, why, next).alarm(AlarmCode::BackupMissing))
     }
 
     fn ungrouped(&self, subject: &Subject<'_>) -> Finding {
@@ -276,7 +276,7 @@ impl<'s> Judge<'s> {
             quote(subject.key),
             quote(&former)
         );
-        Finding::new(Condition::Ungrouped, why, next).alarm(Code::BackupMissing)
+        Finding::new(Condition::Ungrouped, why, next).alarm(AlarmCode::BackupMissing)
     }
 
     /// Judges a VM of a running group by the age of its newest usable point.
@@ -300,13 +300,13 @@ impl<'s> Judge<'s> {
             let why =
                 format!("has no recent recovery point that is safe from distrusted host {host}");
             return Finding::new(Condition::Late, why, self.look_at(subject))
-                .alarm(Code::BackupLate);
+                .alarm(AlarmCode::BackupLate);
         }
         if subject.undated {
             let why =
                 "has only recovery points of unknown age: a clock was ahead when they were taken";
             return Finding::new(Condition::Late, why, subject.back_up())
-                .alarm_if(missed.is_some(), Code::BackupLate);
+                .alarm_if(missed.is_some(), AlarmCode::BackupLate);
         }
         match (newest_ms, missed) {
             (None, _) => self.never(
@@ -319,7 +319,8 @@ impl<'s> Judge<'s> {
                 let (newest, age) = (self.newest(subject), span(self.now_ms.saturating_sub(due)));
                 let why =
                     format!("is late: {newest}, and its schedule asks for one of the last {age}");
-                Finding::new(Condition::Late, why, self.look_at(subject)).alarm(Code::BackupLate)
+                Finding::new(Condition::Late, why, self.look_at(subject))
+                    .alarm(AlarmCode::BackupLate)
             }
             (Some(_), None) if group.policy.every_ms == 0 => {
                 let why = format!("is backed up only when asked; {}", self.newest(subject));
@@ -350,7 +351,7 @@ impl<'s> Judge<'s> {
             let waited = new.is_some_and(|job| self.gates.outside(job, earlier_ms).is_some());
             let why = format!("was never backed up, though a run was due {}", self.ago(due));
             return Finding::new(Condition::Never, why, self.look_at(subject))
-                .alarm_if(!waited, Code::BackupMissing);
+                .alarm_if(!waited, AlarmCode::BackupMissing);
         }
         let cause = match (active, group.next_run_ms) {
             (Some(job), _) if job.message.is_empty() => "its first backup is under way".to_owned(),
@@ -429,7 +430,7 @@ impl<'s> Judge<'s> {
     fn failure(&self, key: &VmKey) -> Option<(&Job, u64)> {
         let last = self.state.jobs.last_backup(key)?;
         match last.stage {
-            Stage::Ended { end: End::Failed, at_ms } => Some((last, at_ms)),
+            JobStage::Ended { end: JobEnd::Failed, at_ms } => Some((last, at_ms)),
             _ => None,
         }
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use outrider_proto::model::OmittedDisk;
 use outrider_state::groups::calendar::Schedule;
-use outrider_state::groups::change::{Edit, GroupChange, Only, Pause};
-use outrider_state::groups::{NewGroup, Policy};
-use outrider_state::inventory::vms::Sighting;
-use outrider_state::jobs::Report;
+use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
+use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::inventory::vms::VmReport;
+use outrider_state::jobs::AttemptReport;
 use outrider_state::points::Point;
-use outrider_state::points::verification::{Check, Level};
+use outrider_state::points::verification::{VerificationLevel, VerificationResult};
 use outrider_state::testing::{World, attempt, sighting, test_restore};
 use outrider_state::{Change, Command, Outcome};
 
@@ -26,7 +26,7 @@ fn group(w: &mut World, name: &str, vms: &[&VmKey], every_ms: u64) -> GroupId {
         name: name.to_owned(),
         vms: vms.iter().map(|vm| (*vm).clone()).collect::<BTreeSet<_>>(),
         patterns: Vec::new(),
-        policy: Policy { every_ms, ..Policy::default() },
+        policy: BackupPolicy { every_ms, ..BackupPolicy::default() },
         created_ms: w.now,
     };
     w.apply(Change::CreateGroup(Box::new(new)));
@@ -45,19 +45,19 @@ fn fail(w: &mut World, vm: &VmKey) {
 }
 
 fn seen(w: &World, vm: &VmKey) -> Protection {
-    Overview::of(&w.state, w.now).vms.remove(vm).expect("it is known")
+    ProtectionOverview::of(&w.state, w.now).vms.remove(vm).expect("it is known")
 }
 
 fn conditions(w: &World, vms: &[&VmKey]) -> Vec<Condition> {
     vms.iter().map(|vm| seen(w, vm).condition).collect()
 }
 
-fn verdict(w: &World, vm: &VmKey) -> (Condition, Vec<Code>) {
+fn verdict(w: &World, vm: &VmKey) -> (Condition, Vec<AlarmCode>) {
     let found = seen(w, vm);
     (found.condition, found.alarms().map(|(code, ..)| code).collect())
 }
 
-fn edit(w: &mut World, id: GroupId, edit: Edit) {
+fn edit(w: &mut World, id: GroupId, edit: GroupEdit) {
     let change = GroupChange::Edit { id, edit: Box::new(edit) };
     assert_eq!(w.apply(Change::Group(Box::new(change))), Outcome::Group(id));
 }
@@ -69,7 +69,7 @@ fn protected() -> (World, VmKey, GroupId) {
     w.apply(Change::RaiseLevel { level: outrider_state::levels::LEVEL });
     let vm = w.vm(1, "hv1");
     let id = group(&mut w, "daily", &[], DAY);
-    edit(&mut w, id, Edit { patterns: Some(vec!["vm*".into()]), ..Edit::default() });
+    edit(&mut w, id, GroupEdit { patterns: Some(vec!["vm*".into()]), ..GroupEdit::default() });
     back_up(&mut w, &vm);
     assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
     (w, vm, id)
@@ -92,17 +92,21 @@ fn a_point_that_lacks_a_disk_or_the_vm_does_not_protect_even_if_the_group_accept
 
     let shared = OmittedDisk::new("0/1", "q.vhdx", "it is shared");
     let point = change_point(&mut w, &vm, |point| point.omitted.push(shared));
-    assert_eq!(verdict(&w, &vm), (Condition::Incomplete, vec![Code::BackupIncomplete]));
+    assert_eq!(verdict(&w, &vm), (Condition::Incomplete, vec![AlarmCode::BackupIncomplete]));
     assert_eq!(seen(&w, &vm).why, "is backed up without 1 of its disks");
     assert_eq!(flaws::obstacles(&w.state, &point, &[]), [""; 0]);
     assert_eq!(flaws::warnings(&w.state, &point).len(), 1);
 
     let point = change_point(&mut w, &vm, |point| point.disks_only = "libvirt".into());
-    assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![Code::BackupIncomplete]));
+    assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![AlarmCode::BackupIncomplete]));
     assert!(flaws::obstacles(&w.state, &point, &[])[0].contains("outrider export --point"));
 
-    let policy = Policy { every_ms: DAY, accept_incomplete: true, ..Policy::default() };
-    edit(&mut w, id, Edit { own_policy: Some((vm.clone(), Some(policy))), ..Edit::default() });
+    let policy = BackupPolicy { every_ms: DAY, accept_incomplete: true, ..BackupPolicy::default() };
+    edit(
+        &mut w,
+        id,
+        GroupEdit { own_policy: Some((vm.clone(), Some(policy))), ..GroupEdit::default() },
+    );
     assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![]));
 }
 
@@ -111,10 +115,11 @@ fn no_vm_is_protected_while_all_replicas_of_some_data_are_offline() {
     let (w, vm, _) = protected();
     assert_eq!(flaws::storage_outage(&w.state, |node| node == "s2"), [""; 0]);
     let outage = flaws::storage_outage(&w.state, |_| false);
-    let overview = Overview::new(&w.state, &outage, w.now);
+    let overview = ProtectionOverview::new(&w.state, &outage, w.now);
     assert_eq!(overview.vms[&vm].condition, Condition::Unavailable);
-    let summary = Summary { vms: 1, protected: 0, without_point: 0, severity: Severity::Critical };
-    assert_eq!(Summary::of(overview.vms.values()), summary);
+    let summary =
+        ProtectionSummary { vms: 1, protected: 0, without_point: 0, severity: Severity::Critical };
+    assert_eq!(ProtectionSummary::of(overview.vms.values()), summary);
     let obstacles = flaws::obstacles(&w.state, w.state.history(&vm)[0], &outage);
     assert!(obstacles[0].contains("start s1, s2, s3"), "{obstacles:?}");
 }
@@ -125,9 +130,14 @@ fn a_failed_test_counts_until_one_passes_whatever_else_happens() {
     let point = w.state.history(&vm)[0].id;
     let test = |w: &mut World, data_safe| {
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
-        attempt(w, job, Report { data_safe, host_clean: true, ..Report::default() }, None);
+        attempt(
+            w,
+            job,
+            AttemptReport { data_safe, host_clean: true, ..AttemptReport::default() },
+            None,
+        );
     };
-    let failed = (Condition::TestFailed, vec![Code::ProofFailed]);
+    let failed = (Condition::TestFailed, vec![AlarmCode::ProofFailed]);
     test(&mut w, false);
     assert_eq!(verdict(&w, &vm), failed, "the group schedules no tests");
     back_up(&mut w, &vm);
@@ -138,7 +148,7 @@ fn a_failed_test_counts_until_one_passes_whatever_else_happens() {
     fail(&mut w, &vm);
     assert_eq!(
         verdict(&w, &vm),
-        (Condition::Failing, vec![Code::BackupFailing, Code::ProofFailed])
+        (Condition::Failing, vec![AlarmCode::BackupFailing, AlarmCode::ProofFailed])
     );
     back_up(&mut w, &vm);
     test(&mut w, true);
@@ -146,12 +156,17 @@ fn a_failed_test_counts_until_one_passes_whatever_else_happens() {
 
     let point = w.state.latest(&vm).expect("a point").id;
     let checks = [
-        (Level::Content, "a chunk is missing", Condition::TestFailed),
-        (Level::Presence, "", Condition::TestFailed),
-        (Level::Content, "", Condition::Protected),
+        (VerificationLevel::Content, "a chunk is missing", Condition::TestFailed),
+        (VerificationLevel::Presence, "", Condition::TestFailed),
+        (VerificationLevel::Content, "", Condition::Protected),
     ];
     for (level, failure, condition) in checks {
-        let check = Check { at_ms: w.now, took_ms: 1, by: "op".into(), failure: failure.into() };
+        let check = VerificationResult {
+            at_ms: w.now,
+            took_ms: 1,
+            by: "op".into(),
+            failure: failure.into(),
+        };
         w.apply(Change::Verified { point, level, check });
         assert_eq!(seen(&w, &vm).condition, condition, "{level:?} {failure}");
     }
@@ -162,7 +177,14 @@ fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
     type Stop = fn(&mut World, &VmKey, GroupId);
     let stops: [(Condition, Stop); 3] = [
         (Condition::Paused, |w, _, id| {
-            edit(w, id, Edit { pause: Some(Pause::Begin { by: "ann".into() }), ..Edit::default() });
+            edit(
+                w,
+                id,
+                GroupEdit {
+                    pause: Some(PauseChange::Begin { by: "ann".into() }),
+                    ..GroupEdit::default()
+                },
+            );
         }),
         (Condition::Gone, |w, vm, _| {
             assert_eq!(w.apply(Change::VmGone { vm: vm.clone() }), Outcome::Done);
@@ -178,7 +200,7 @@ fn a_pause_or_an_absence_becomes_an_alarm_after_three_runs() {
         w.now += 3 * DAY;
         assert_eq!(verdict(&w, &vm), (condition, vec![]));
         w.now += 7 * HOUR;
-        assert_eq!(verdict(&w, &vm), (condition, vec![Code::BackupStopped]));
+        assert_eq!(verdict(&w, &vm), (condition, vec![AlarmCode::BackupStopped]));
         let successor = w.vm(2, "hv2");
         w.apply(Change::VmSeen(Box::new(sighting(&successor, "vm1"))));
         assert_eq!(seen(&w, &vm).alarm.is_some(), condition == Condition::Paused, "{condition:?}");
@@ -190,7 +212,7 @@ fn a_vm_that_drops_out_by_itself_is_an_alarm_and_one_that_an_edit_excludes_is_no
     let (mut w, vm, id) = protected();
     let rename = |w: &mut World, name| w.apply(Change::VmSeen(Box::new(sighting(&vm, name))));
     let (dropped, excluded) =
-        ((Condition::Ungrouped, vec![Code::BackupMissing]), (Condition::Ungrouped, vec![]));
+        ((Condition::Ungrouped, vec![AlarmCode::BackupMissing]), (Condition::Ungrouped, vec![]));
     rename(&mut w, "erp");
     w.state = serde_json::from_slice(&serde_json::to_vec(&w.state).expect("JSON")).expect("read");
     assert_eq!(verdict(&w, &vm), dropped);
@@ -198,8 +220,8 @@ fn a_vm_that_drops_out_by_itself_is_an_alarm_and_one_that_an_edit_excludes_is_no
     assert_eq!(verdict(&w, &vm), (Condition::Protected, vec![]));
 
     let on = |host: &str| {
-        let only = Only { hosts: vec![host.to_owned()], ..Only::default() };
-        Edit { only: Some(only), ..Edit::default() }
+        let only = MemberFilters { hosts: vec![host.to_owned()], ..MemberFilters::default() };
+        GroupEdit { only: Some(only), ..GroupEdit::default() }
     };
     edit(&mut w, id, on("hv2"));
     assert_eq!(verdict(&w, &vm), excluded);
@@ -208,9 +230,9 @@ fn a_vm_that_drops_out_by_itself_is_an_alarm_and_one_that_an_edit_excludes_is_no
     assert_eq!(verdict(&w, &vm), dropped, "it migrated");
 
     let rest = group(&mut w, "rest", &[], 0);
-    edit(&mut w, rest, Edit { patterns: Some(vec!["*".into()]), ..Edit::default() });
-    assert_eq!(verdict(&w, &vm), (Condition::OnDemand, vec![Code::BackupMissing]));
-    edit(&mut w, id, Edit { remove: [vm.clone()].into(), ..Edit::default() });
+    edit(&mut w, rest, GroupEdit { patterns: Some(vec!["*".into()]), ..GroupEdit::default() });
+    assert_eq!(verdict(&w, &vm), (Condition::OnDemand, vec![AlarmCode::BackupMissing]));
+    edit(&mut w, id, GroupEdit { remove: [vm.clone()].into(), ..GroupEdit::default() });
     assert_eq!(verdict(&w, &vm), (Condition::OnDemand, vec![]), "an operator has confirmed it");
 }
 
@@ -250,15 +272,15 @@ fn only_a_point_that_is_young_enough_protects_a_vm() {
     assert!(found.why.ends_with("its first run is due in 23h 50m"), "{}", found.why);
     w.now = begun + DAY + 7 * HOUR;
     let found = seen(&w, &vm);
-    assert_eq!((found.condition, found.alarm), (Condition::Never, Some(Code::BackupMissing)));
+    assert_eq!((found.condition, found.alarm), (Condition::Never, Some(AlarmCode::BackupMissing)));
     back_up(&mut w, &vm);
     let taken = w.now;
     let table = [
         (0, Condition::Protected, None),
         // Due 17 hours after the point. The run has six hours to create a new one.
         (17 * HOUR + 5 * HOUR, Condition::Protected, None),
-        (17 * HOUR + 7 * HOUR, Condition::Late, Some(Code::BackupLate)),
-        (30 * DAY, Condition::Late, Some(Code::BackupLate)),
+        (17 * HOUR + 7 * HOUR, Condition::Late, Some(AlarmCode::BackupLate)),
+        (30 * DAY, Condition::Late, Some(AlarmCode::BackupLate)),
     ];
     for (passed, condition, alarm) in table {
         w.now = taken + passed;
@@ -284,7 +306,10 @@ fn a_vm_whose_last_run_failed_is_failing_until_one_succeeds_also_after_a_restart
     back_up(&mut w, &vm);
     fail(&mut w, &vm);
     let found = seen(&w, &vm);
-    assert_eq!((found.condition, found.alarm), (Condition::Failing, Some(Code::BackupFailing)));
+    assert_eq!(
+        (found.condition, found.alarm),
+        (Condition::Failing, Some(AlarmCode::BackupFailing))
+    );
     assert!(found.why.ends_with("ago: m"), "the reason is reported: {}", found.why);
     // The next run has started but not ended.
     let (job, epoch) = w.leased(&vm, "hv1");
@@ -331,7 +356,7 @@ fn vms_that_cannot_be_backed_up_are_never_called_protected() {
     w.apply(Change::VmDuplicate { vm: copy.clone(), duplicate: true });
     let expected = [Condition::Gone, Condition::Off, Condition::OnDemand, Condition::Copy];
     assert_eq!(conditions(&w, &[&gone, &off, &asked, &copy]), expected);
-    let overview = Overview::of(&w.state, w.now);
+    let overview = ProtectionOverview::of(&w.state, w.now);
     assert_eq!(overview.counts().values().sum::<usize>(), 4);
     assert!(overview.vms.values().all(|vm| !vm.why.is_empty() && vm.alarm.is_none()));
 }
@@ -342,10 +367,13 @@ fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
     w.apply(Change::RaiseLevel { level: outrider_state::levels::PLACES });
     let vm = w.vm(1, "hv1");
     let held_back = "it was started with the UUID of another VM; start it with its own".to_owned();
-    let seen_now = Sighting { held_back, is_copy: true, ..sighting(&vm, "copy") };
+    let seen_now = VmReport { held_back, is_copy: true, ..sighting(&vm, "copy") };
     w.apply(Change::VmSeen(Box::new(seen_now)));
     let found = seen(&w, &vm);
-    assert_eq!((found.condition, found.alarm), (Condition::Failing, Some(Code::BackupFailing)));
+    assert_eq!(
+        (found.condition, found.alarm),
+        (Condition::Failing, Some(AlarmCode::BackupFailing))
+    );
     assert!(found.why.ends_with("UUID of another VM") && found.next.starts_with("start it"));
     assert!(!w.state.vms[&vm].is_workable());
     w.apply(Change::VmGone { vm: vm.clone() });
@@ -367,7 +395,10 @@ fn a_vm_that_left_its_group_behind_in_another_cluster_is_an_alarm_until_it_has_i
     w.place(&new, "far");
     let command = format!("`outrider vm inherit {new} --from {old}`");
     let found = seen(&w, &new);
-    assert_eq!((found.condition, found.alarm), (Condition::Ungrouped, Some(Code::BackupMissing)));
+    assert_eq!(
+        (found.condition, found.alarm),
+        (Condition::Ungrouped, Some(AlarmCode::BackupMissing))
+    );
     assert!(found.why.contains("group \"daily\"") && found.next.contains(&command), "{found:?}");
     assert!(seen(&w, &old).next.contains(&command), "{:?}", seen(&w, &old));
     w.apply(Change::InheritVm { vm: new.clone(), from: old });
@@ -386,14 +417,14 @@ fn a_look_at_all_vms_finds_the_groups_that_single_looks_find() {
             name: name.to_owned(),
             vms: BTreeSet::new(),
             patterns: vec![pattern.to_owned()],
-            policy: Policy::default(),
+            policy: BackupPolicy::default(),
             created_ms: w.now,
         };
         let command = Command { at_ms: w.now, change: Change::CreateGroup(Box::new(new)) };
         w.state.apply(command);
         w.now += 1;
     }
-    let overview = Overview::of(&w.state, w.now);
+    let overview = ProtectionOverview::of(&w.state, w.now);
     for vm in &vms {
         assert_eq!(overview.vms[vm].group, w.state.group_of(vm).map(|(id, _)| id));
     }

@@ -115,7 +115,7 @@ impl Case {
         case
     }
 
-    fn verify(&self) -> Result<Witnesses, Lacking> {
+    fn verify(&self) -> Result<Witnesses, MissingReceipts> {
         self.verify_with(&layout())
     }
 
@@ -128,10 +128,10 @@ impl Case {
         }
     }
 
-    fn verify_with(&self, layout: &Layout) -> Result<Witnesses, Lacking> {
+    fn verify_with(&self, layout: &Layout) -> Result<Witnesses, MissingReceipts> {
         let windows = vec![self.window()];
-        let evidence = Evidence {
-            claims: Claims {
+        let evidence = CommitEvidence {
+            claims: JobClaims {
                 fabric: self.fabric,
                 job: self.job,
                 ticket_key: pair(TICKET).public_key().as_ref().to_vec(),
@@ -145,8 +145,8 @@ impl Case {
     }
 }
 
-fn pgs(numbers: &[u16]) -> Result<Witnesses, Lacking> {
-    Err(Lacking::Pgs(numbers.iter().map(|n| PgId(*n)).collect()))
+fn pgs(numbers: &[u16]) -> Result<Witnesses, MissingReceipts> {
+    Err(MissingReceipts::Pgs(numbers.iter().map(|n| PgId(*n)).collect()))
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_layout_that_moved_on_voids_all() {
     let mut now = layout();
     now.epoch = LayoutEpoch(3);
     assert_eq!(Case::good().verify_with(&now), pgs(&[0, 1]));
-    assert_eq!(Case::good().verify_with(&Layout::default()), Err(Lacking::NoLayout));
+    assert_eq!(Case::good().verify_with(&Layout::default()), Err(MissingReceipts::NoLayout));
 }
 
 #[test]
@@ -264,13 +264,13 @@ fn the_root_needs_enough_current_nodes() {
     ];
     for (what, change) in table {
         let lacking = Case::changed_root(change).verify();
-        assert_eq!(lacking, Err(Lacking::Root { found: 1, needed: 2 }), "{what}");
+        assert_eq!(lacking, Err(MissingReceipts::Root { found: 1, needed: 2 }), "{what}");
     }
     let mut case = Case::good();
     case.roots[1] = case.root(4).sign(&pair(3));
-    assert_eq!(case.verify(), Err(Lacking::Root { found: 1, needed: 2 }), "forged");
+    assert_eq!(case.verify(), Err(MissingReceipts::Root { found: 1, needed: 2 }), "forged");
     case.roots[1] = case.roots[0].clone();
-    assert_eq!(case.verify(), Err(Lacking::Root { found: 1, needed: 2 }), "twice the same");
+    assert_eq!(case.verify(), Err(MissingReceipts::Root { found: 1, needed: 2 }), "twice the same");
     case.roots.clear();
-    assert_eq!(case.verify(), Err(Lacking::Root { found: 0, needed: 2 }), "none");
+    assert_eq!(case.verify(), Err(MissingReceipts::Root { found: 0, needed: 2 }), "none");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
-use outrider_state::retention::locks::{FoundLock, Lock};
+use outrider_state::retention::locks::{PointLock, ReportedLock};
 
 /// What the nodes have reported about the lock of one point. `node` was the first of them.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl LockLedger {
     pub(super) fn remaining_ms(
         &self,
         point: &PointId,
-        lock: &Lock,
+        lock: &PointLock,
         now: Duration,
         now_ms: u64,
     ) -> u64 {
@@ -67,12 +67,12 @@ impl LockLedger {
 
     /// Takes the reported locks that must be compared with the state. Until [`Self::checked`], the
     /// ledger is not settled.
-    pub(super) fn check(&mut self, now: Duration) -> Vec<FoundLock> {
+    pub(super) fn check(&mut self, now: Duration) -> Vec<ReportedLock> {
         self.checking = true;
         let found = |point: PointId| {
             let lock = self.enforced.get(&point).filter(|lock| lock.ends > now)?;
             let (node, until_ms) = (lock.node.clone(), lock.until_ms);
-            Some(FoundLock { point, node, until_ms, left_ms: lock.left_ms(now) })
+            Some(ReportedLock { point, node, until_ms, left_ms: lock.left_ms(now) })
         };
         std::mem::take(&mut self.unchecked).into_iter().filter_map(found).collect()
     }
@@ -111,8 +111,8 @@ mod tests {
         Duration::from_millis(days * DAY)
     }
 
-    fn lock(from: u64, until: u64) -> Lock {
-        Lock { by: "ann".to_owned(), at_ms: from * DAY, until_ms: until * DAY, revision: 1 }
+    fn lock(from: u64, until: u64) -> PointLock {
+        PointLock { by: "ann".to_owned(), at_ms: from * DAY, until_ms: until * DAY, revision: 1 }
     }
 
     fn report(point: PointId, until: u64, left: u64) -> rpc::PointLock {
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_new_node_gets_the_remaining_time_whatever_the_clock_says() {
         let (point, mut ledger) = (PointId::random(), LockLedger::default());
-        let remaining = |ledger: &LockLedger, lock: &Lock, wall: u64| {
+        let remaining = |ledger: &LockLedger, lock: &PointLock, wall: u64| {
             ledger.remaining_ms(&point, lock, day(5), wall * DAY) / DAY
         };
         let month = lock(100, 130);
@@ -145,7 +145,7 @@ mod tests {
         let (point, mut ledger) = (PointId::random(), LockLedger::default());
         ledger.record("s1", &report(point, 130, 12), day(2));
         let node = "s1".to_owned();
-        let found = [FoundLock { point, node, until_ms: 130 * DAY, left_ms: 11 * DAY }];
+        let found = [ReportedLock { point, node, until_ms: 130 * DAY, left_ms: 11 * DAY }];
         assert_eq!(ledger.check(day(3)), found);
         assert!(!ledger.is_settled());
         ledger.checked([point].into_iter());

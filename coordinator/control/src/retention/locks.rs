@@ -10,8 +10,8 @@ use std::time::Duration;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
-use outrider_state::retention::KeepingChange;
-use outrider_state::retention::locks::Lock;
+use outrider_state::retention::RetentionChange;
+use outrider_state::retention::locks::PointLock;
 use outrider_state::{State, levels};
 
 use super::ledger::LockLedger;
@@ -64,7 +64,7 @@ impl LockController {
         cx: &Context<'_>,
     ) -> Vec<Action> {
         // A state that was taken over from storage has other locks and revisions.
-        let takeover_ms = cx.state.backups.taken_over_ms;
+        let takeover_ms = cx.state.state_backups.taken_over_ms;
         if std::mem::replace(&mut self.takeover_ms, takeover_ms) != takeover_ms {
             self.exchanges = PerSession::default();
         }
@@ -86,7 +86,7 @@ impl LockController {
         clocks: &ClockComparison,
         cx: &Context<'_>,
     ) -> Vec<Action> {
-        let (locks, revision) = (&cx.state.keeping.locks, cx.state.keeping.locks_revision);
+        let (locks, revision) = (&cx.state.retention.locks, cx.state.retention.locks_revision);
         if revision == 0 {
             return Vec::new();
         }
@@ -160,9 +160,9 @@ impl LockController {
         }
         let batches = locks.len().div_ceil(MAX_BATCH);
         let adopt = locks.chunks(MAX_BATCH).zip(1..).map(|(batch, number)| {
-            let undeleted = batch.iter().filter(|l| cx.state.keeping.has_ended(&l.point)).count();
+            let undeleted = batch.iter().filter(|l| cx.state.retention.has_ended(&l.point)).count();
             Action::propose_then(
-                keep(KeepingChange::AdoptLocks { locks: batch.to_vec() }),
+                keep(RetentionChange::AdoptLocks { locks: batch.to_vec() }),
                 FollowUp::LocksAdopted {
                     locks: batch.len(),
                     undeleted,
@@ -189,7 +189,7 @@ impl LockController {
     /// nodes.
     pub(crate) fn end(
         &mut self,
-        mut expired: Vec<(PointId, Lock)>,
+        mut expired: Vec<(PointId, PointLock)>,
         began: Duration,
         sessions: &SessionController,
         cx: &Context<'_>,
@@ -203,12 +203,12 @@ impl LockController {
             answered.is_some_and(|answered| lock.revision <= answered)
                 && self.ledger.left_ms(point, cx.now.monotonic) == 0
         });
-        self.ledger.prune(cx.now.monotonic, |point| cx.state.keeping.locks.contains_key(point));
+        self.ledger.prune(cx.now.monotonic, |point| cx.state.retention.locks.contains_key(point));
         self.next_scan = next_scan(began, cx.now);
         let end = expired.chunks(MAX_BATCH).map(|batch| {
             let locks = batch.iter().map(|(point, lock)| (*point, lock.until_ms)).collect();
             let follow_up = FollowUp::LocksEnded { locks: batch.len() };
-            Action::propose_then(keep(KeepingChange::EndLocks { locks }), follow_up)
+            Action::propose_then(keep(RetentionChange::EndLocks { locks }), follow_up)
         });
         end.collect()
     }
@@ -265,7 +265,7 @@ impl LockController {
 }
 
 /// The locks whose expiry time has passed by the wall clock.
-pub(crate) fn expired(state: &State, now_ms: u64) -> Vec<(PointId, Lock)> {
-    let expired = state.keeping.locks.iter().filter(|(_, lock)| lock.until_ms <= now_ms);
+pub(crate) fn expired(state: &State, now_ms: u64) -> Vec<(PointId, PointLock)> {
+    let expired = state.retention.locks.iter().filter(|(_, lock)| lock.until_ms <= now_ms);
     expired.map(|(point, lock)| (*point, lock.clone())).collect()
 }

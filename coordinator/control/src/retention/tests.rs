@@ -11,7 +11,7 @@ use crate::testing::{HOUR, NODES, SECOND, TestLeader, proposals, to_storage};
 fn deleted(leader: &mut TestLeader) -> PointId {
     let (_, point) = backed_up(&mut leader.w, 1, "hv1");
     let (points, by, why) = (vec![(point, DutyId::random())], "ann".into(), String::new());
-    leader.w.apply(keep(KeepingChange::Delete { points, by, why, mode: Mode::EvenLast }));
+    leader.w.apply(keep(RetentionChange::Delete { points, by, why, mode: DeleteMode::EvenLast }));
     leader.pass(leader.settings.retention.delete_delay);
     point
 }
@@ -47,10 +47,10 @@ fn a_point_leaves_the_state_only_after_every_node_has_removed_it() {
     leader.pass(REMOVAL_RETRY_INTERVAL);
     let actions = leader.round(Round::Retention);
     assert_eq!(NODES.map(|node| removals(&actions, node)), [0, 0, 1]);
-    assert!(leader.w.state.keeping.removing.contains_key(&point));
+    assert!(leader.w.state.retention.removing.contains_key(&point));
     leader.storage_sends("s3", removed());
     leader.round(Round::Retention);
-    assert!(leader.w.state.keeping.removing.is_empty());
+    assert!(leader.w.state.retention.removing.is_empty());
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn each_guard_alone_prevents_a_removal() {
         fault(&mut leader);
         let actions = leader.round(Round::Retention);
         assert_eq!((removals(&actions, "s1"), proposals(&actions)), (0, vec![]), "{name}");
-        assert!(leader.w.state.keeping.deleted.contains_key(&point), "{name}");
+        assert!(leader.w.state.retention.deleted.contains_key(&point), "{name}");
     }
 }
 
@@ -82,7 +82,7 @@ fn no_root_record_is_removed_during_a_garbage_collection() {
     leader.round(Round::Retention);
     let point = deleted(&mut leader);
     assert_eq!(removals(&leader.round(Round::Retention), "s1"), 0);
-    assert!(leader.w.state.keeping.removing.contains_key(&point));
+    assert!(leader.w.state.retention.removing.contains_key(&point));
 }
 
 #[test]
@@ -104,16 +104,16 @@ fn a_lock_ends_only_when_every_node_has_answered_and_counted_it_down() {
     let mut leader = TestLeader::with_storage();
     let (_, point) = backed_up(&mut leader.w, 1, "hv1");
     let until_ms = leader.w.now + millis(HOUR);
-    leader.w.apply(keep(KeepingChange::Lock { points: vec![point], by: "ann".into(), until_ms }));
+    leader.w.apply(keep(RetentionChange::Lock { points: vec![point], by: "ann".into(), until_ms }));
     let actions = leader.round(Round::Retention);
     let pushed = |message: &&What| matches!(message, What::Locks(all) if all.locks.len() == 1);
     assert!(NODES.iter().all(|node| to_storage(&actions, node).iter().any(pushed)));
-    let ends_revision = Some(leader.w.state.keeping.locks_revision);
+    let ends_revision = Some(leader.w.state.retention.locks_revision);
     let answer = |left| rpc::LockReport { ends_revision, ..lock_report(point, until_ms, left) };
     let is_locked_after = |leader: &mut TestLeader, time| {
         leader.pass(time);
         leader.round(Round::Retention);
-        leader.w.state.keeping.locks.contains_key(&point)
+        leader.w.state.retention.locks.contains_key(&point)
     };
     leader.report_locks("s1", answer(HOUR));
     leader.report_locks("s2", answer(HOUR));
@@ -132,7 +132,7 @@ fn a_takeover_has_the_nodes_list_their_locks_again() {
     };
     assert_eq!([is_asked(&mut leader), is_asked(&mut leader)], [true, false]);
     assert!(!leader.decide(|controllers, cx| controllers.is_reading_locks(cx)));
-    leader.w.state.backups.taken_over_ms = Some(leader.w.now);
+    leader.w.state.state_backups.taken_over_ms = Some(leader.w.now);
     assert!(is_asked(&mut leader));
     assert!(leader.decide(|controllers, cx| controllers.is_reading_locks(cx)));
 }

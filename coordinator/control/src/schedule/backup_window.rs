@@ -15,7 +15,7 @@ use outrider_state::jobs::Job;
 use outrider_state::retention::moment;
 
 /// The backup windows of all groups, parsed when they are first needed.
-pub struct Gates<'s> {
+pub struct BackupWindows<'s> {
     state: &'s State,
     calendars: RefCell<BTreeMap<GroupId, Option<Calendar>>>,
     /// Answers of [`Calendar::opens`], which all waiting jobs of a group share.
@@ -27,14 +27,14 @@ type Question = (GroupId, u64, bool);
 
 /// A backup window that has not opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Closed {
+pub struct ClosedWindow {
     /// Whether this is the window for first full backups.
     pub first: bool,
     /// When they begin, Unix milliseconds.
     pub opens_ms: u64,
 }
 
-impl fmt::Display for Closed {
+impl fmt::Display for ClosedWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let window =
             if self.first { "the window for first full backups" } else { "the backup window" };
@@ -42,24 +42,24 @@ impl fmt::Display for Closed {
     }
 }
 
-impl<'s> Gates<'s> {
+impl<'s> BackupWindows<'s> {
     pub fn new(state: &'s State) -> Self {
         Self { state, calendars: RefCell::default(), openings: RefCell::default() }
     }
 
     /// The backup window that a job has to wait for.
-    pub fn holds(&self, job: &Job, at_ms: u64) -> Option<Closed> {
+    pub fn holds(&self, job: &Job, at_ms: u64) -> Option<ClosedWindow> {
         let schedule = self.schedule(job)?;
         let goes_on = match schedule.stops {
             // An attempt outside the backup window only removes what an earlier one left on the host.
-            true => self.state.open_duties(&job.vm).next().is_some(),
+            true => self.state.open_cleanup_tasks(&job.vm).next().is_some(),
             false => !job.attempts.is_empty(),
         };
         if goes_on { None } else { self.outside(job, at_ms) }
     }
 
     /// The next backup window of a job, if the time is outside of it.
-    pub fn outside(&self, job: &Job, at_ms: u64) -> Option<Closed> {
+    pub fn outside(&self, job: &Job, at_ms: u64) -> Option<ClosedWindow> {
         let schedule = self.schedule(job)?;
         let first = self.is_first(schedule, &job.vm);
         if !first && !schedule.stops {
@@ -69,7 +69,7 @@ impl<'s> Gates<'s> {
         let ask = || self.with(group, schedule, |calendar| calendar.opens(at_ms, first));
         let opens_ms =
             (*self.openings.borrow_mut().entry((group, at_ms, first)).or_insert_with(ask))?;
-        (opens_ms > at_ms).then_some(Closed { first, opens_ms })
+        (opens_ms > at_ms).then_some(ClosedWindow { first, opens_ms })
     }
 
     /// Whether the first full backup of a member would have to wait now.
@@ -98,7 +98,7 @@ impl<'s> Gates<'s> {
     }
 
     fn is_first(&self, schedule: &Schedule, vm: &VmKey) -> bool {
-        !schedule.first_full_hours.is_empty() && self.state.points.of(vm).next().is_none()
+        !schedule.first_full_window.is_empty() && self.state.points.of(vm).next().is_none()
     }
 
     fn with<T>(
@@ -117,16 +117,16 @@ impl<'s> Gates<'s> {
 mod tests {
     use outrider_proto::ids::JobId;
     use outrider_state::facts::BackupKind;
-    use outrider_state::groups::change::{GroupChange, Paused};
-    use outrider_state::groups::{Group, Policy};
-    use outrider_state::jobs::{NewJob, Stage};
+    use outrider_state::groups::change::{GroupChange, PauseRecord};
+    use outrider_state::groups::{BackupPolicy, Group};
+    use outrider_state::jobs::{JobStage, NewJob};
     use outrider_state::testing::World;
     use outrider_state::{Change, Outcome};
 
     use super::*;
     use crate::schedule::tests::decide;
-    use crate::schedule::{Decision, Live, Waits, waits};
-    use crate::settings::Limits;
+    use crate::schedule::{LeaderFacts, ScheduleDecision, WaitReason, waits};
+    use crate::settings::JobLimits;
     use crate::testing::backup;
 
     const HOUR: u64 = 3_600_000;
@@ -140,14 +140,18 @@ mod tests {
         let id = GroupId::random();
         let schedule = Schedule {
             rules: vec!["daily at 21:00".into()],
-            hours: vec!["20:00-06:00".into()],
+            window: vec!["20:00-06:00".into()],
             ..schedule
         };
         let group = Group {
             vms: [vm.clone()].into(),
             schedule: Some(schedule),
             next_run_ms: Some(MONDAY + 21 * HOUR),
-            ..Group::new("g".into(), Policy { every_ms: 24 * HOUR, ..Policy::default() }, w.now)
+            ..Group::new(
+                "g".into(),
+                BackupPolicy { every_ms: 24 * HOUR, ..BackupPolicy::default() },
+                w.now,
+            )
         };
         let create = GroupChange::Create { id, group: Box::new(group), take: false, keys: None };
         w.apply(Change::Group(Box::new(create)));
@@ -160,53 +164,58 @@ mod tests {
         (id, vm, jobs[0])
     }
 
-    fn waits_for(w: &World, job: JobId, now_ms: u64) -> Option<Waits> {
-        let live = Live { attached: [("hv1".to_owned(), 1)].into(), ..Live::default() };
+    fn waits_for(w: &World, job: JobId, now_ms: u64) -> Option<WaitReason> {
+        let live =
+            LeaderFacts { attached: [("hv1".to_owned(), 1)].into(), ..LeaderFacts::default() };
         let job = w.state.jobs.get(job).expect("there");
-        waits(&w.state, &live, &Limits::default(), job, now_ms)
+        waits(&w.state, &live, &JobLimits::default(), job, now_ms)
     }
 
     #[test]
     fn a_first_full_backup_waits_for_its_hours_and_later_ones_do_not() {
         let mut w = World::new();
-        let first = Schedule { first_full_hours: vec!["sat,sun".into()], ..Schedule::default() };
+        let first = Schedule { first_full_window: vec!["sat,sun".into()], ..Schedule::default() };
         let (group, vm, job) = scheduled(&mut w, first);
         let saturday = MONDAY + 5 * 24 * HOUR;
-        let closed = Closed { first: true, opens_ms: saturday };
-        assert_eq!(waits_for(&w, job, w.now), Some(Waits::Hours(closed)));
+        let closed = ClosedWindow { first: true, opens_ms: saturday };
+        assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::Hours(closed)));
         assert_eq!(waits_for(&w, job, saturday), None);
         // The runs until then leave the VM out, and do not count it as skipped.
-        let run = decide(&w.state, &Live::default(), &Limits::default(), MONDAY + 45 * HOUR);
-        let Some(Decision::RunGroup { vms, skipped, .. }) = run.first() else { panic!("{run:?}") };
+        let run =
+            decide(&w.state, &LeaderFacts::default(), &JobLimits::default(), MONDAY + 45 * HOUR);
+        let Some(ScheduleDecision::RunGroup { vms, skipped, .. }) = run.first() else {
+            panic!("{run:?}")
+        };
         assert_eq!((vms.len(), *skipped), (0, 0));
-        assert!(Gates::new(&w.state).defers(group, &vm, w.now));
+        assert!(BackupWindows::new(&w.state).defers(group, &vm, w.now));
 
         w.now = saturday;
         let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
         let begun = w.state.jobs.get(job).expect("there");
-        let gates = Gates::new(&w.state);
+        let gates = BackupWindows::new(&w.state);
         assert_eq!(gates.time_left(begun, saturday), None, "it runs to its end");
         assert_eq!(gates.holds(begun, saturday + 3 * 24 * HOUR), None);
         w.commit(job, epoch);
         w.finish(job, epoch, true, None);
-        assert!(!Gates::new(&w.state).defers(group, &vm, MONDAY + 8 * 24 * HOUR));
+        assert!(!BackupWindows::new(&w.state).defers(group, &vm, MONDAY + 8 * 24 * HOUR));
     }
 
     #[test]
     fn a_backup_that_waits_for_its_hours_ends_when_its_group_is_paused_deleted_or_without_it() {
         let mut w = World::new();
-        let first = Schedule { first_full_hours: vec!["sat,sun".into()], ..Schedule::default() };
+        let first = Schedule { first_full_window: vec!["sat,sun".into()], ..Schedule::default() };
         let (group, vm, job) = scheduled(&mut w, first);
         let ends = |w: &World| {
-            let all = decide(&w.state, &Live::default(), &Limits::default(), w.now);
-            all.iter().any(|one| matches!(one, Decision::Skip { job: id, .. } if *id == job))
+            let all = decide(&w.state, &LeaderFacts::default(), &JobLimits::default(), w.now);
+            all.iter()
+                .any(|one| matches!(one, ScheduleDecision::Skip { job: id, .. } if *id == job))
         };
         assert!(!ends(&w));
         w.state.groups.get_mut(&group).expect("there").vms.clear();
         assert!(ends(&w), "its VM is in no group");
         w.state.groups.get_mut(&group).expect("there").vms.insert(vm);
         assert!(!ends(&w));
-        let paused = Paused { by: "ann".into(), since_ms: w.now };
+        let paused = PauseRecord { by: "ann".into(), since_ms: w.now };
         w.state.groups.get_mut(&group).expect("there").paused = Some(paused);
         assert!(ends(&w));
         w.state.groups.remove(&group);
@@ -220,15 +229,15 @@ mod tests {
         let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
         let (morning, evening) = (MONDAY + 30 * HOUR, MONDAY + 44 * HOUR);
         let found = w.state.jobs.get(job).expect("there");
-        let left = Gates::new(&w.state).time_left(found, w.now);
+        let left = BackupWindows::new(&w.state).time_left(found, w.now);
         assert_eq!(left, Some(morning - w.now));
         w.now = morning;
         let why = "its backup window closed".to_owned();
         w.apply(Change::LeaseLost { job, epoch, why, not_before_ms: 0 });
         let found = w.state.jobs.get(job).expect("there");
-        assert!(matches!(found.stage, Stage::Pending { .. }) && found.failures == 0);
-        let closed = Closed { first: false, opens_ms: evening };
-        assert_eq!(waits_for(&w, job, w.now), Some(Waits::Hours(closed)));
+        assert!(matches!(found.stage, JobStage::Pending { .. }) && found.failures == 0);
+        let closed = ClosedWindow { first: false, opens_ms: evening };
+        assert_eq!(waits_for(&w, job, w.now), Some(WaitReason::Hours(closed)));
         assert_eq!(waits_for(&w, job, evening), None);
     }
 }

@@ -37,7 +37,7 @@ pub fn expected(state: &State, vm: &VmKey) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use outrider_state::facts::Stats;
+    use outrider_state::facts::RunStats;
     use outrider_state::testing::World;
     use outrider_state::{Change, Outcome};
 
@@ -48,14 +48,14 @@ mod tests {
         const HOUR: u64 = 3_600_000;
         const GIB: u64 = 1 << 30;
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: outrider_state::levels::KEEPING });
+        w.apply(Change::RaiseLevel { level: outrider_state::levels::HOLDS });
         let vm = w.vm(1, "hv1");
         let mut back_up = |at: u64, kind, changed_bytes| {
             w.now = at;
             let (job, epoch) = w.leased(&vm, "hv1");
-            let stats = Stats { changed_bytes, ..Stats::default() };
+            let stats = RunStats { changed_bytes, ..RunStats::default() };
             let proposal =
-                outrider_state::points::Proposal { kind, stats, ..w.proposal(job, epoch) };
+                outrider_state::points::CommitProposal { kind, stats, ..w.proposal(job, epoch) };
             let done = w.apply(Change::Commit(Box::new(proposal)));
             assert!(matches!(done, Outcome::Committed(_)));
             w.finish(job, epoch, true, None);

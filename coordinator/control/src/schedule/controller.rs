@@ -9,20 +9,20 @@ use outrider_state::groups::calendar::Schedule;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::{Change, Outcome, levels};
 
-use super::{Decision, Live, Planner, crash_check};
+use super::{JobPlanner, LeaderFacts, ScheduleDecision, crash_check};
 use crate::action::{Action, Counter, FollowUp};
 use crate::context::Context;
 
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleController {
-    planner: Planner,
+    planner: JobPlanner,
     /// The decisions of the last tick that were not proposed yet.
-    pending: VecDeque<Decision>,
+    pending: VecDeque<ScheduleDecision>,
 }
 
 impl ScheduleController {
     /// Plans what is due, and proposes the first decision.
-    pub(crate) fn tick(&mut self, live: &Live, cx: &Context<'_>) -> Vec<Action> {
+    pub(crate) fn tick(&mut self, live: &LeaderFacts, cx: &Context<'_>) -> Vec<Action> {
         self.pending =
             self.planner.tick(cx.state, live, &cx.settings.limits, cx.now.unix_ms).into();
         self.propose_next(cx)
@@ -58,10 +58,10 @@ impl ScheduleController {
 }
 
 /// `None` if the decision has to wait.
-fn change(decision: Decision, cx: &Context<'_>) -> Option<Change> {
+fn change(decision: ScheduleDecision, cx: &Context<'_>) -> Option<Change> {
     let Context { state, ids, .. } = *cx;
     Some(match decision {
-        Decision::RunGroup { group, kind, vms, checks, skipped, next_run_ms } => {
+        ScheduleDecision::RunGroup { group, kind, vms, checks, skipped, next_run_ms } => {
             let schedule = state.groups.get(&group).and_then(|group| group.schedule.as_ref());
             let scheduled = schedule.is_some_and(Schedule::bounds_jobs);
             let job = |vm: VmKey| {
@@ -75,28 +75,28 @@ fn change(decision: Decision, cx: &Context<'_>) -> Option<Change> {
             let jobs = vms.into_iter().map(job).collect();
             Change::RunGroup { group, jobs, skipped, next_run_ms }
         }
-        Decision::Cleanup { vm, why } => {
+        ScheduleDecision::Cleanup { vm, why } => {
             Change::CreateJob(Box::new(ids.new_job(vm, None, |_| Work::Cleanup { why })))
         }
-        Decision::Release { vm } => {
+        ScheduleDecision::Release { vm } => {
             tracing::info!(%vm, "releasing the base of a VM whose host is being retired");
             Change::ReleaseBase { vm, duty: ids.cleanup_task() }
         }
-        Decision::Drop { job, host } => {
+        ScheduleDecision::Drop { job, host } => {
             Change::Cancel { job, by: format!("the fabric: host {host} is leaving it") }
         }
-        Decision::Skip { job, why: by, code } => {
+        ScheduleDecision::Skip { job, why: by, code } => {
             match code.filter(|_| state.members.level >= levels::TYPED_FACTS) {
                 Some(code) => Change::CancelWithCode { job, by, error_code: code.to_owned() },
                 None => Change::Cancel { job, by },
             }
         }
-        Decision::TakeOver { job, host } => {
+        ScheduleDecision::TakeOver { job, host } => {
             tracing::info!(job_id = %job, host, "the host of a restore is down; this one continues");
             Change::TakeOverRestore { job, host }
         }
-        Decision::Lease { job, .. } if !may_lease(job, cx) => return None,
-        Decision::Lease { job, host, boot_id, placement } => {
+        ScheduleDecision::Lease { job, .. } if !may_lease(job, cx) => return None,
+        ScheduleDecision::Lease { job, host, boot_id, placement } => {
             Change::Lease { job, host, boot_id, placement }
         }
     })

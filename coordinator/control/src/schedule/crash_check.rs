@@ -10,8 +10,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::coordinators::recovery;
-use outrider_state::groups::Policy;
-use outrider_state::points::bindings::Base;
+use outrider_state::groups::BackupPolicy;
+use outrider_state::points::bindings::IncrementalBase;
 
 /// Why such a run reads everything.
 const CHECK_REASON: &str =
@@ -19,7 +19,7 @@ const CHECK_REASON: &str =
 
 /// Why the VM's next run reads everything, if [`is_due`] returns true.
 pub fn why(state: &State, vm: &VmKey) -> &'static str {
-    if state.must_check(vm) { recovery::UNBASED } else { CHECK_REASON }
+    if state.must_check(vm) { recovery::NO_BASE_REASON } else { CHECK_REASON }
 }
 
 /// Whether the VM's next run must read everything.
@@ -31,14 +31,20 @@ pub fn is_due(state: &State, vm: &VmKey, now_ms: u64) -> bool {
         return false;
     };
     let policy = state.policy_of(vm);
-    let fallback = Policy::default();
+    let fallback = BackupPolicy::default();
     let taken_ms = state.points.get(&base.binding.point).map_or(0, |point| point.taken_ms);
     due(base, policy.unwrap_or(&fallback), taken_ms, spread(vm), now_ms)
 }
 
 /// `taken_ms`: time of the bound recovery point. `spread`: position of the VM within the allowed
 /// time, from 0 to 255.
-fn due(base: &Base, policy: &Policy, taken_ms: u64, spread: u8, now_ms: u64) -> bool {
+fn due(
+    base: &IncrementalBase,
+    policy: &BackupPolicy,
+    taken_ms: u64,
+    spread: u8,
+    now_ms: u64,
+) -> bool {
     // Bases that an earlier release marked have no time, so their check is due now.
     let Some(since) = base.unproven_since_ms else { return true };
     let within = policy.check_within_ms;
@@ -70,23 +76,23 @@ mod tests {
     const DAY: u64 = 24 * 60 * 60 * 1000;
     const HOUR: u64 = DAY / 24;
 
-    fn crashed() -> Base {
+    fn crashed() -> IncrementalBase {
         let mut w = World::new();
         let vm = w.vm(1, "hv1");
         let (job, epoch) = w.leased(&vm, "hv1");
         let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
         w.bind(job, epoch, point);
         w.apply(Change::TrackingUnproven { vm: vm.clone() });
-        Base { unproven_since_ms: Some(10 * DAY), ..w.state.bases[&vm].clone() }
+        IncrementalBase { unproven_since_ms: Some(10 * DAY), ..w.state.bases[&vm].clone() }
     }
 
     #[test]
     fn the_check_comes_at_the_vms_share_of_the_time_and_never_too_late() {
         let base = crashed();
-        let hourly = Policy { every_ms: HOUR, ..Policy::default() };
-        let weekly = Policy { every_ms: 7 * DAY, ..Policy::default() };
-        let at_once = Policy { check_within_ms: 0, ..hourly.clone() };
-        let asked = Policy::default();
+        let hourly = BackupPolicy { every_ms: HOUR, ..BackupPolicy::default() };
+        let weekly = BackupPolicy { every_ms: 7 * DAY, ..BackupPolicy::default() };
+        let at_once = BackupPolicy { check_within_ms: 0, ..hourly.clone() };
+        let asked = BackupPolicy::default();
         // Policy, time of the bound point, spread, now, due?
         let table = [
             (&hourly, 9 * DAY, 0, 10 * DAY + HOUR, false, "first the quick one"),
@@ -103,7 +109,7 @@ mod tests {
         for (policy, taken, share, now, expected, why) in table {
             assert_eq!(due(&base, policy, taken, share, now), expected, "{why} ({share})");
         }
-        let old = Base { unproven_since_ms: None, ..base };
+        let old = IncrementalBase { unproven_since_ms: None, ..base };
         assert!(due(&old, &hourly, 11 * DAY, 255, 11 * DAY), "marked by an earlier release");
     }
 }

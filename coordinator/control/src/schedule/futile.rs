@@ -5,22 +5,22 @@ use std::cell::OnceCell;
 use outrider_proto::error_code::VM_UNAVAILABLE;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
-use outrider_state::groups::roster::Roster;
+use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::jobs::{Job, Work};
 
 use super::MAX_MIGRATION_GAP_MS;
-use super::backup_window::Gates;
+use super::backup_window::BackupWindows;
 
-pub(super) struct Futile<'s> {
+pub(super) struct SkipRules<'s> {
     state: &'s State,
     now_ms: u64,
-    gates: Gates<'s>,
-    roster: OnceCell<Roster<'s>>,
+    gates: BackupWindows<'s>,
+    roster: OnceCell<MembershipIndex<'s>>,
 }
 
-impl<'s> Futile<'s> {
+impl<'s> SkipRules<'s> {
     pub(super) fn new(state: &'s State, now_ms: u64) -> Self {
-        Self { state, now_ms, gates: Gates::new(state), roster: OnceCell::new() }
+        Self { state, now_ms, gates: BackupWindows::new(state), roster: OnceCell::new() }
     }
 
     /// Why an unfinished job is to be cancelled, with the error code if the reason has one.
@@ -54,11 +54,11 @@ impl<'s> Futile<'s> {
             Some((id, _)) if self.has_left(id, &job.vm) => "the fabric: its VM has left the group",
             Some(_) => return None,
         };
-        self.state.open_duties(&job.vm).next().is_none().then_some(why)
+        self.state.open_cleanup_tasks(&job.vm).next().is_none().then_some(why)
     }
 
     fn has_left(&self, group: GroupId, key: &VmKey) -> bool {
-        let roster = self.roster.get_or_init(|| Roster::of(self.state));
+        let roster = self.roster.get_or_init(|| MembershipIndex::of(self.state));
         // A VM that is on no host now may be moving, and its host may decide on its group.
         let vm =
             self.state.vms.get(key).filter(|vm| vm.host.is_some() && vm.gone_since_ms.is_none());

@@ -7,8 +7,8 @@ use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
 
-use super::{Live, Waits};
-use crate::settings::Limits;
+use super::{LeaderFacts, WaitReason};
+use crate::settings::JobLimits;
 
 /// A volume and the cluster or host that it belongs to. Hosts may use the same name for different
 /// volumes.
@@ -67,7 +67,7 @@ impl<'s> Load<'s> {
     }
 
     /// Whether no further job can start anywhere.
-    pub(super) fn is_full(&self, limits: &Limits) -> bool {
+    pub(super) fn is_full(&self, limits: &JobLimits) -> bool {
         self.fabric >= limits.fabric
     }
 
@@ -79,26 +79,26 @@ impl<'s> Load<'s> {
         &self,
         job: &Job,
         host: &str,
-        live: &Live,
-        limits: &Limits,
-    ) -> Result<(), Waits> {
+        live: &LeaderFacts,
+        limits: &JobLimits,
+    ) -> Result<(), WaitReason> {
         if !job.work.kind().is_limited() {
             return Ok(());
         }
         if self.is_full(limits) {
-            return Err(Waits::FabricBusy);
+            return Err(WaitReason::FabricBusy);
         }
         if self.hosts.get(host).is_some_and(|jobs| *jobs >= limits.per_host) {
-            return Err(Waits::HostBusy(host.to_owned()));
+            return Err(WaitReason::HostBusy(host.to_owned()));
         }
         if is_test(job) && self.tests.contains(host) {
-            return Err(Waits::TestRuns(host.to_owned()));
+            return Err(WaitReason::TestRuns(host.to_owned()));
         }
         if let Some(most) = limits.per_volume
             && let Some((_, volume)) = volumes(self.state, job)
                 .find(|volume| self.volumes.get(volume).is_some_and(|jobs| *jobs >= most))
         {
-            return Err(Waits::VolumeBusy(volume.to_owned()));
+            return Err(WaitReason::VolumeBusy(volume.to_owned()));
         }
         if let Some(most) = limits.per_storage_node
             && uses_storage(job)
@@ -107,7 +107,7 @@ impl<'s> Load<'s> {
             let copies = usize::from(self.state.storage.layout.replicas).max(1);
             let room = most.saturating_mul(live.storage_nodes) / copies;
             if self.storage >= room.max(1) {
-                return Err(Waits::StorageBusy);
+                return Err(WaitReason::StorageBusy);
             }
         }
         Ok(())

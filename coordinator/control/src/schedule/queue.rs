@@ -7,30 +7,30 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use outrider_proto::ids::GroupId;
-use outrider_state::jobs::queue::Place;
+use outrider_state::jobs::queue::QueuePosition;
 use outrider_state::jobs::{Job, Jobs};
 
 use super::load::Load;
 
 /// The last job of each group that has had its turn.
-pub(super) type Passed = BTreeMap<Option<GroupId>, Place>;
+pub(super) type QueueCursors = BTreeMap<Option<GroupId>, QueuePosition>;
 
 /// Pending jobs.
 pub(super) struct Queue<'s> {
     jobs: &'s Jobs,
     begun: VecDeque<&'s Job>,
     /// Groups with pending jobs, by their number of running ones and their next one.
-    turns: BTreeSet<(usize, Place, Option<GroupId>)>,
-    pub(super) passed: Passed,
+    turns: BTreeSet<(usize, QueuePosition, Option<GroupId>)>,
+    pub(super) passed: QueueCursors,
 }
 
 impl<'s> Queue<'s> {
     /// The jobs that have begun, and the others behind `passed`.
-    pub(super) fn of(jobs: &'s Jobs, load: &Load<'_>, passed: Passed) -> Self {
-        let begun = jobs.lineup().begun().filter_map(|id| jobs.get(id));
+    pub(super) fn of(jobs: &'s Jobs, load: &Load<'_>, passed: QueueCursors) -> Self {
+        let begun = jobs.queue().begun().filter_map(|id| jobs.get(id));
         let begun = begun.filter(|job| job.lease().is_none()).collect();
         let mut queue = Self { jobs, begun, turns: BTreeSet::new(), passed };
-        jobs.lineup().groups().for_each(|group| queue.line_up(group, load));
+        jobs.queue().groups().for_each(|group| queue.line_up(group, load));
         queue
     }
 
@@ -54,7 +54,7 @@ impl<'s> Queue<'s> {
     }
 
     fn line_up(&mut self, group: Option<GroupId>, load: &Load<'_>) {
-        if let Some(next) = self.jobs.lineup().next(group, self.passed.get(&group).copied()) {
+        if let Some(next) = self.jobs.queue().next(group, self.passed.get(&group).copied()) {
             self.turns.insert((load.of_group(group), next, group));
         }
     }

@@ -8,13 +8,13 @@ use std::ops::Bound;
 
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
-use outrider_state::groups::roster::Roster;
+use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Stage, Work};
+use outrider_state::jobs::{JobStage, Work};
 
-use super::backup_window::Gates;
-use super::timing::{self, Due};
-use super::{Decision, MAX_JOBS_PER_TICK, crash_check};
+use super::backup_window::BackupWindows;
+use super::timing::{self, DueRun};
+use super::{MAX_JOBS_PER_TICK, ScheduleDecision, crash_check};
 
 /// Finding the group of a VM costs this many times less than starting its job.
 const JOB_COST_FACTOR: usize = 4;
@@ -36,11 +36,11 @@ impl Runs {
     }
 
     /// The runs that start now.
-    pub(super) fn tick(&mut self, state: &State, now_ms: u64) -> Vec<Decision> {
+    pub(super) fn tick(&mut self, state: &State, now_ms: u64) -> Vec<ScheduleDecision> {
         self.tick_within(state, now_ms, MAX_JOBS_PER_TICK)
     }
 
-    fn tick_within(&mut self, state: &State, now_ms: u64, room: usize) -> Vec<Decision> {
+    fn tick_within(&mut self, state: &State, now_ms: u64, room: usize) -> Vec<ScheduleDecision> {
         if !self.is_under_way() {
             let due = state.groups.iter().filter(|(_, group)| timing::due(group, now_ms).is_some());
             self.due = due.map(|(id, group)| (group.next_run_ms, *id)).collect();
@@ -51,7 +51,7 @@ impl Runs {
         if !self.is_under_way() {
             return Vec::new();
         }
-        let roster = Roster::of(state);
+        let roster = MembershipIndex::of(state);
         if let Some(from) = self.next.take() {
             let mut vms = state.vms.range((from, Bound::Unbounded));
             for (key, vm) in vms.by_ref().take(room * JOB_COST_FACTOR) {
@@ -72,21 +72,21 @@ impl Runs {
     fn start(
         &mut self,
         state: &State,
-        roster: &Roster<'_>,
+        roster: &MembershipIndex<'_>,
         now_ms: u64,
         mut room: usize,
-    ) -> Vec<Decision> {
-        let gates = Gates::new(state);
+    ) -> Vec<ScheduleDecision> {
+        let gates = BackupWindows::new(state);
         // A host that is being drained would only cancel the VM's new job again.
         let leaving: Vec<&String> =
-            state.hosts.keys().filter(|host| state.is_leaving(host)).collect();
+            state.hosts.keys().filter(|host| state.is_draining(host)).collect();
         let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
         let workable_in = |key: &VmKey| {
             let vm = state.vms.get(key).filter(|vm| vm.is_workable() && stays(vm))?;
             roster.group_of(key, vm).map(|(group, _)| group)
         };
         // A job that waits for its backup window would keep a cleanup from its VM.
-        let open = state.duties.values().filter(|duty| duty.is_open());
+        let open = state.cleanup_tasks.values().filter(|duty| duty.is_open());
         let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
         let waits = |vm: &VmKey| {
             state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some())
@@ -97,7 +97,8 @@ impl Runs {
         {
             let members = self.members.remove(&group).unwrap_or_default();
             let same_run = state.groups.get(&group).filter(|it| it.next_run_ms == run_ms);
-            let Some(Due { kind, next_run_ms }) = same_run.and_then(|it| timing::due(it, now_ms))
+            let Some(DueRun { kind, next_run_ms }) =
+                same_run.and_then(|it| timing::due(it, now_ms))
             else {
                 continue;
             };
@@ -110,7 +111,14 @@ impl Runs {
             let checks =
                 vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
             let skipped = busy.len() as u64;
-            runs.push(Decision::RunGroup { group, kind, vms, checks, skipped, next_run_ms });
+            runs.push(ScheduleDecision::RunGroup {
+                group,
+                kind,
+                vms,
+                checks,
+                skipped,
+                next_run_ms,
+            });
         }
         runs
     }
@@ -119,14 +127,14 @@ impl Runs {
 /// Whether an unfinished job blocks a new one for the VM. A pending cleanup does not.
 fn is_busy(state: &State, vm: &VmKey) -> bool {
     state.jobs.active(vm).is_some_and(|job| {
-        !matches!((&job.work, &job.stage), (Work::Cleanup { .. }, Stage::Pending { .. }))
+        !matches!((&job.work, &job.stage), (Work::Cleanup { .. }, JobStage::Pending { .. }))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use outrider_state::Change;
-    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::groups::{BackupPolicy, NewGroup};
     use outrider_state::testing::World;
 
     use super::*;
@@ -144,7 +152,7 @@ mod tests {
                 name: format!("group-{n}"),
                 vms: [w.vm(2 * n + 1, "hv1"), w.vm(2 * n + 2, "hv1")].into(),
                 patterns: Vec::new(),
-                policy: Policy { every_ms: HOUR, ..Policy::default() },
+                policy: BackupPolicy { every_ms: HOUR, ..BackupPolicy::default() },
                 created_ms: w.now,
             };
             groups.push(group.id);
@@ -154,7 +162,8 @@ mod tests {
         let mut runs = Runs::default();
         let mut tick = |w: &mut World| {
             let started = runs.tick_within(&w.state, w.now, 1).into_iter().map(|run| {
-                let Decision::RunGroup { group, vms, skipped, next_run_ms, .. } = run else {
+                let ScheduleDecision::RunGroup { group, vms, skipped, next_run_ms, .. } = run
+                else {
                     panic!("{run:?}")
                 };
                 w.apply(Change::RunGroup { group, jobs: Vec::new(), skipped, next_run_ms });

@@ -6,10 +6,10 @@ use outrider_proto::ids::{VmGuid, VmKey, VmRole};
 use outrider_state::State;
 use outrider_state::jobs::{Restore, Work};
 
-use super::{Decision, Live};
+use super::{LeaderFacts, ScheduleDecision};
 
 /// Each restore goes to the host with the fewest restores among those that can continue it.
-pub(super) fn due(state: &State, live: &Live) -> Vec<Decision> {
+pub(super) fn due(state: &State, live: &LeaderFacts) -> Vec<ScheduleDecision> {
     let all = state.jobs.restores();
     let stranded: Vec<_> = all.filter_map(|job| Some((job.id, state.stranded(job)?))).collect();
     if stranded.is_empty() {
@@ -26,7 +26,7 @@ pub(super) fn due(state: &State, live: &Live) -> Vec<Decision> {
         let hosts = hosts.filter(|host| live.attached.contains_key(*host));
         let host = hosts.min_by_key(|host| restores.get(host).copied().unwrap_or_default())?;
         *restores.entry(host).or_default() += 1;
-        Some(Decision::TakeOver { job, host: host.clone() })
+        Some(ScheduleDecision::TakeOver { job, host: host.clone() })
     });
     decisions.collect()
 }
@@ -42,7 +42,7 @@ fn candidates<'s>(
     };
     let works = |host: &&String| {
         state.hosts.get(*host).is_some_and(|it| it.up && it.realm == *realm)
-            && !state.is_leaving(host)
+            && !state.is_draining(host)
     };
     if let Some(guid) = replaces {
         let old = state.vms.get(&VmKey { realm: realm.clone(), guid, role: VmRole::Primary });
@@ -56,7 +56,7 @@ fn candidates<'s>(
 #[cfg(test)]
 mod tests {
     use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
-    use outrider_state::jobs::takeover::Offer;
+    use outrider_state::jobs::takeover::TakeoverOffer;
     use outrider_state::testing::World;
     use outrider_state::{Change, Outcome};
 
@@ -76,7 +76,7 @@ mod tests {
     }
 
     fn offer(job: JobId, epoch: LeaseEpoch, replaces: Option<VmGuid>, withdrawn: bool) -> Change {
-        Change::OfferRestore { job, offer: Offer { epoch, replaces, withdrawn } }
+        Change::OfferRestore { job, offer: TakeoverOffer { epoch, replaces, withdrawn } }
     }
 
     fn lose_hv1(w: &mut World, attempts: &[(JobId, LeaseEpoch)]) {
@@ -88,10 +88,12 @@ mod tests {
 
     fn chosen(w: &World) -> Vec<String> {
         let attached = w.state.hosts.keys().map(|host| (host.clone(), 1)).collect();
-        let hosts = due(&w.state, &Live { attached, ..Live::default() }).into_iter().map(|one| {
-            let Decision::TakeOver { host, .. } = one else { panic!("{one:?}") };
-            host
-        });
+        let hosts = due(&w.state, &LeaderFacts { attached, ..LeaderFacts::default() })
+            .into_iter()
+            .map(|one| {
+                let ScheduleDecision::TakeOver { host, .. } = one else { panic!("{one:?}") };
+                host
+            });
         hosts.collect()
     }
 

@@ -2,24 +2,32 @@
 
 use std::collections::BTreeSet;
 
-use outrider_state::groups::{NewGroup, Policy, calendar};
+use outrider_state::groups::{BackupPolicy, NewGroup, calendar};
 use outrider_state::jobs::RestoreKind;
-use outrider_state::jobs::cleanup::DutyState;
+use outrider_state::jobs::cleanup::CleanupState;
 use outrider_state::testing::{World, test_restore};
 use outrider_state::{Change, Command};
 
 use super::*;
 
 /// The first tick of a leader.
-pub(super) fn decide(state: &State, live: &Live, limits: &Limits, now_ms: u64) -> Vec<Decision> {
-    Planner::default().tick(state, live, limits, now_ms)
+pub(super) fn decide(
+    state: &State,
+    live: &LeaderFacts,
+    limits: &JobLimits,
+    now_ms: u64,
+) -> Vec<ScheduleDecision> {
+    JobPlanner::default().tick(state, live, limits, now_ms)
 }
 
-fn live(hosts: &[&str]) -> Live {
-    Live { attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(), ..Live::default() }
+fn live(hosts: &[&str]) -> LeaderFacts {
+    LeaderFacts {
+        attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(),
+        ..LeaderFacts::default()
+    }
 }
 
-fn all() -> Live {
+fn all() -> LeaderFacts {
     live(&["hv1", "hv2", "hv3"])
 }
 
@@ -30,18 +38,18 @@ fn group(w: &mut World, vms: &[&VmKey], every_ms: u64) -> GroupId {
         name: id.to_string(),
         vms: vms.iter().map(|v| (*v).clone()).collect::<BTreeSet<_>>(),
         patterns: Vec::new(),
-        policy: Policy { every_ms, ..Policy::default() },
+        policy: BackupPolicy { every_ms, ..BackupPolicy::default() },
         created_ms: 10_000,
     };
     w.apply(Change::CreateGroup(Box::new(new)));
     id
 }
 
-fn leased(decisions: &[Decision]) -> Vec<(JobId, String)> {
+fn leased(decisions: &[ScheduleDecision]) -> Vec<(JobId, String)> {
     decisions
         .iter()
         .filter_map(|d| match d {
-            Decision::Lease { job, host, .. } => Some((*job, host.clone())),
+            ScheduleDecision::Lease { job, host, .. } => Some((*job, host.clone())),
             _ => None,
         })
         .collect()
@@ -60,7 +68,7 @@ fn a_group_runs_at_its_interval_and_missed_runs_are_one() {
         (55_500, Some(56_000)),
     ];
     for (now, next) in table {
-        let expected = next.map(|next_run_ms| Decision::RunGroup {
+        let expected = next.map(|next_run_ms| ScheduleDecision::RunGroup {
             group: id,
             kind: BackupKind::Incremental,
             vms: vec![vm.clone()],
@@ -68,7 +76,7 @@ fn a_group_runs_at_its_interval_and_missed_runs_are_one() {
             skipped: 0,
             next_run_ms,
         });
-        let decided = decide(&w.state, &all(), &Limits::default(), now);
+        let decided = decide(&w.state, &all(), &JobLimits::default(), now);
         assert_eq!(decided.first(), expected.as_ref(), "at {now}");
     }
 }
@@ -81,8 +89,10 @@ fn a_run_that_a_wrong_clock_put_off_for_a_year_is_due_and_an_hour_between_clocks
     let id = group(&mut w, &[&vm], HOUR);
     let next = |w: &World| w.state.groups[&id].next_run_ms;
     let run = |w: &mut World, now: u64| {
-        let decided = decide(&w.state, &all(), &Limits::default(), now);
-        let Some(Decision::RunGroup { next_run_ms, .. }) = decided.first() else { return false };
+        let decided = decide(&w.state, &all(), &JobLimits::default(), now);
+        let Some(ScheduleDecision::RunGroup { next_run_ms, .. }) = decided.first() else {
+            return false;
+        };
         let run =
             Change::RunGroup { group: id, jobs: vec![], skipped: 0, next_run_ms: *next_run_ms };
         w.state.apply(Command { at_ms: now, change: run });
@@ -102,7 +112,7 @@ fn a_group_without_interval_runs_only_when_asked() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     group(&mut w, &[&vm], 0);
-    assert!(decide(&w.state, &all(), &Limits::default(), u64::MAX).is_empty());
+    assert!(decide(&w.state, &all(), &JobLimits::default(), u64::MAX).is_empty());
 }
 
 #[test]
@@ -111,8 +121,8 @@ fn a_vm_whose_last_run_still_runs_is_skipped_and_counted() {
     let (a, b) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
     let id = group(&mut w, &[&a, &b], 1_000);
     w.leased(&a, "hv1");
-    let decided = decide(&w.state, &all(), &Limits::default(), 11_000);
-    let run = Decision::RunGroup {
+    let decided = decide(&w.state, &all(), &JobLimits::default(), 11_000);
+    let run = ScheduleDecision::RunGroup {
         group: id,
         kind: BackupKind::Incremental,
         vms: vec![b.clone()],
@@ -136,8 +146,8 @@ fn vms_that_nobody_can_reach_for_good_are_left_out() {
     let (a, b) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
     group(&mut w, &[&a, &b], 1_000);
     w.apply(Change::VmGone { vm: a });
-    let decided = decide(&w.state, &all(), &Limits::default(), 11_000);
-    assert!(matches!(&decided[0], Decision::RunGroup { vms, .. } if *vms == vec![b]));
+    let decided = decide(&w.state, &all(), &JobLimits::default(), 11_000);
+    assert!(matches!(&decided[0], ScheduleDecision::RunGroup { vms, .. } if *vms == vec![b]));
 }
 
 #[test]
@@ -151,9 +161,9 @@ fn a_backup_that_has_not_begun_ends_when_its_vm_is_off_or_gone_and_others_go_on_
         w.apply(Change::VmGone { vm });
     }
     let skipped = |now: u64| {
-        let decided = decide(&w.state, &all(), &Limits::default(), now).into_iter();
+        let decided = decide(&w.state, &all(), &JobLimits::default(), now).into_iter();
         let skipped = decided.filter_map(|d| match d {
-            Decision::Skip { job, why, .. } => Some((job, why)),
+            ScheduleDecision::Skip { job, why, .. } => Some((job, why)),
             _ => None,
         });
         skipped.collect::<Vec<_>>()
@@ -174,18 +184,18 @@ fn limits_per_host_and_fabric_hold() {
         let vm = w.vm(n, host);
         w.backup(&vm).expect("created");
     }
-    let decided = leased(&decide(&w.state, &all(), &Limits::default(), w.now));
+    let decided = leased(&decide(&w.state, &all(), &JobLimits::default(), w.now));
     assert_eq!(decided.len(), 8);
     assert_eq!(decided.iter().filter(|(_, host)| host == "hv1").count(), 4);
-    let tight = Limits { fabric: 3, ..Limits::default() };
+    let tight = JobLimits { fabric: 3, ..JobLimits::default() };
     assert_eq!(leased(&decide(&w.state, &all(), &tight, w.now)).len(), 3);
     for (job, host) in &decided {
         w.lease(*job, host);
     }
-    assert!(leased(&decide(&w.state, &all(), &Limits::default(), w.now)).is_empty());
+    assert!(leased(&decide(&w.state, &all(), &JobLimits::default(), w.now)).is_empty());
     let waiting = w.state.jobs.unfinished().find(|j| j.lease().is_none()).expect("some wait");
-    let why = waits(&w.state, &all(), &Limits::default(), waiting, w.now);
-    assert!(matches!(why, Some(Waits::HostBusy(_))), "{why:?}");
+    let why = waits(&w.state, &all(), &JobLimits::default(), waiting, w.now);
+    assert!(matches!(why, Some(WaitReason::HostBusy(_))), "{why:?}");
 }
 
 #[test]
@@ -196,7 +206,7 @@ fn a_job_that_has_begun_goes_before_one_that_has_not() {
     let second = w.vm(2, "hv1");
     let (begun, _) = w.leased(&second, "hv1");
     w.place(&second, "hv2");
-    let tight = Limits { fabric: 1, ..Limits::default() };
+    let tight = JobLimits { fabric: 1, ..JobLimits::default() };
     assert_eq!(leased(&decide(&w.state, &all(), &tight, w.now)), [(begun, "hv2".to_owned())]);
     assert_ne!(begun, fresh);
 }
@@ -206,24 +216,24 @@ fn a_job_waits_for_its_host_its_layout_and_its_back_off_and_says_so() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let job = w.backup(&vm).expect("created");
-    let limits = Limits::default();
-    let why = |w: &World, live: &Live, now: u64| {
+    let limits = JobLimits::default();
+    let why = |w: &World, live: &LeaderFacts, now: u64| {
         waits(&w.state, live, &limits, w.state.jobs.get(job).expect("there"), now)
     };
     assert_eq!(why(&w, &all(), w.now), None);
-    assert_eq!(why(&w, &live(&["hv2"]), w.now), Some(Waits::HostSilent("hv1".into())));
+    assert_eq!(why(&w, &live(&["hv2"]), w.now), Some(WaitReason::HostSilent("hv1".into())));
     let slots = std::mem::take(&mut w.state.storage.layout);
-    assert_eq!(why(&w, &all(), w.now), Some(Waits::NoLayout));
+    assert_eq!(why(&w, &all(), w.now), Some(WaitReason::NoLayout));
     w.state.storage.layout = slots;
     let outrider_state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
     let at = w.now + 500;
     w.finish(job, epoch, true, Some(at));
-    assert_eq!(why(&w, &all(), at - 1), Some(Waits::BackOff(at)));
+    assert_eq!(why(&w, &all(), at - 1), Some(WaitReason::BackOff(at)));
     assert_eq!(why(&w, &all(), at), None);
     w.apply(Change::HostDown { host: "hv1".into() });
-    assert_eq!(why(&w, &all(), at), Some(Waits::HostDown("hv1".into())));
+    assert_eq!(why(&w, &all(), at), Some(WaitReason::HostDown("hv1".into())));
     w.apply(Change::VmGone { vm });
-    assert_eq!(why(&w, &all(), at), Some(Waits::NoHost));
+    assert_eq!(why(&w, &all(), at), Some(WaitReason::NoHost));
 }
 
 #[test]
@@ -231,11 +241,13 @@ fn open_duties_bring_cleanups_that_back_off_until_the_host_is_clean() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
-    let outrider_state::Outcome::Duty(duty) = w.duty(job, epoch, "cp") else { panic!("no duty") };
-    let limits = Limits { back_off_ms: 1_000, back_off_max_ms: 3_000, ..Limits::default() };
+    let outrider_state::Outcome::CleanupTask(duty) = w.cleanup_task(job, epoch, "cp") else {
+        panic!("no duty")
+    };
+    let limits = JobLimits { back_off_ms: 1_000, back_off_max_ms: 3_000, ..JobLimits::default() };
     let cleanup = |w: &World, now: u64| {
         decide(&w.state, &all(), &limits, now).iter().any(
-            |d| matches!(d, Decision::Cleanup { vm, .. } if *vm == outrider_state::testing::key(1)),
+            |d| matches!(d, ScheduleDecision::Cleanup { vm, .. } if *vm == outrider_state::testing::key(1)),
         )
     };
     assert!(!cleanup(&w, w.now), "the job itself still works on it");
@@ -254,10 +266,10 @@ fn open_duties_bring_cleanups_that_back_off_until_the_host_is_clean() {
     }
     let job = w.create(&vm, Work::Cleanup { why: String::new() }).expect("created");
     let outrider_state::Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("no lease") };
-    w.step((job, epoch), duty, DutyState::Done);
+    w.step((job, epoch), duty, CleanupState::Done);
     w.finish(job, epoch, true, None);
     assert!(!cleanup(&w, u64::MAX));
-    assert!(w.state.cleanups.is_empty());
+    assert!(w.state.failed_cleanups.is_empty());
 }
 
 #[test]
@@ -265,9 +277,9 @@ fn what_a_host_that_leaves_shows_of_ours_is_cleaned_up_once_for_each_look() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let cleanups = |w: &World, seen: u64| {
-        let live = Live { litter: [(vm.clone(), seen)].into(), ..all() };
-        let decisions = decide(&w.state, &live, &Limits::default(), w.now);
-        decisions.iter().filter(|d| matches!(d, Decision::Cleanup { .. })).count()
+        let live = LeaderFacts { litter: [(vm.clone(), seen)].into(), ..all() };
+        let decisions = decide(&w.state, &live, &JobLimits::default(), w.now);
+        decisions.iter().filter(|d| matches!(d, ScheduleDecision::Cleanup { .. })).count()
     };
     let seen = w.now;
     assert_eq!(cleanups(&w, seen), 1);
@@ -284,7 +296,7 @@ fn failed_attempts_are_tried_again_so_often_and_no_oftener() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let id = w.backup(&vm).expect("created");
-    let limits = Limits { back_off_ms: 100, ..Limits::default() };
+    let limits = JobLimits { back_off_ms: 100, ..JobLimits::default() };
     let mut waited = Vec::new();
     loop {
         let outrider_state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
@@ -314,16 +326,19 @@ fn a_restore_is_not_given_up_while_its_vm_runs_from_the_recovery_point() {
         panic!("not committed")
     };
     w.finish(backup, epoch, true, None);
-    let limits = Limits { runs: 1, ..Limits::default() };
+    let limits = JobLimits { runs: 1, ..JobLimits::default() };
     let mut lends = |name: &str, instant| {
         let Work::Restore(mut restore) = test_restore(point, "hv1") else { unreachable!() };
         restore.kind = if instant { RestoreKind::Instant } else { RestoreKind::Vm };
         restore.name = name.to_owned();
         let id = w.create(&vm, Work::Restore(restore)).expect("created");
-        assert!(!lends_disks(&w.state, w.state.jobs.get(id).expect("there")), "not begun");
+        assert!(
+            !is_instant_recovery_active(&w.state, w.state.jobs.get(id).expect("there")),
+            "not begun"
+        );
         let outrider_state::Outcome::Leased(epoch) = w.lease(id, "hv1") else { panic!("no lease") };
         let job = w.state.jobs.get(id).expect("there");
-        let lends = lends_disks(&w.state, job);
+        let lends = is_instant_recovery_active(&w.state, job);
         assert_eq!(retry_at(&w.state, job, true, &limits, w.now).is_some(), lends);
         w.finish(id, epoch, true, None);
         lends
@@ -349,7 +364,7 @@ fn vms_that_run_from_their_recovery_points_neither_wait_for_a_place_nor_take_one
             if n < 4 { w.create(&vm, Work::Restore(restore.clone())) } else { w.backup(&vm) };
         created.expect("created");
     }
-    let limits = Limits { per_host: 1, ..Limits::default() };
+    let limits = JobLimits { per_host: 1, ..JobLimits::default() };
     assert_eq!(leased(&decide(&w.state, &all(), &limits, w.now)).len(), 3, "and one backup");
 }
 
@@ -368,13 +383,13 @@ fn a_calendar_runs_at_its_times_within_its_hours_and_not_while_the_group_is_paus
     found.schedule = Some(calendar::Schedule {
         rules: vec!["full sun at 12:00".into(), "daily at 22:00".into()],
         zone: "UTC".into(),
-        hours: vec!["20:00-06:00".into()],
+        window: vec!["20:00-06:00".into()],
         ..calendar::Schedule::default()
     });
     found.next_run_ms = timing::next_run(found, MONDAY);
     let run = |w: &World, now: u64| {
-        let decided = decide(&w.state, &all(), &Limits::default(), now).into_iter().next()?;
-        let Decision::RunGroup { kind, next_run_ms, .. } = decided else { return None };
+        let decided = decide(&w.state, &all(), &JobLimits::default(), now).into_iter().next()?;
+        let ScheduleDecision::RunGroup { kind, next_run_ms, .. } = decided else { return None };
         Some((kind, next_run_ms))
     };
     let incremental = BackupKind::Incremental;
@@ -394,7 +409,7 @@ fn a_calendar_runs_at_its_times_within_its_hours_and_not_while_the_group_is_paus
     assert_eq!(timing::last_run(found, sunday + DAY + 21 * HOUR), Some(sunday + 22 * HOUR));
     assert_eq!(run(&w, sunday + 20 * HOUR), Some((BackupKind::Full, sunday + 22 * HOUR)));
     w.state.groups.get_mut(&id).expect("made").paused =
-        Some(outrider_state::groups::change::Paused { by: "op".into(), since_ms: 0 });
+        Some(outrider_state::groups::change::PauseRecord { by: "op".into(), since_ms: 0 });
     assert_eq!(run(&w, sunday + 20 * HOUR), None);
 }
 
@@ -415,11 +430,11 @@ fn each_group_gets_its_turn_and_the_vm_with_the_oldest_point_comes_first() {
     };
     w.apply(run(large, &vms[..6]));
     w.apply(run(small, &vms[6..]));
-    let decided = leased(&decide(&w.state, &all(), &Limits::default(), w.now));
+    let decided = leased(&decide(&w.state, &all(), &JobLimits::default(), w.now));
     let groups: Vec<_> =
         decided.iter().map(|(job, _)| w.state.jobs.get(*job).expect("there").group).collect();
     assert_eq!(groups, [Some(large), Some(small), Some(large), Some(small)]);
-    let many = Limits { per_host: 6, ..Limits::default() };
+    let many = JobLimits { per_host: 6, ..JobLimits::default() };
     let first = leased(&decide(&w.state, &all(), &many, w.now));
     let is_first = |(job, _): &(JobId, String)| w.state.jobs.get(*job).expect("there").vm == vms[0];
     assert!(!first.iter().any(is_first), "it can wait longest");
@@ -436,15 +451,16 @@ fn backups_of_one_volume_and_of_few_storage_nodes_are_limited() {
         w.apply(Change::VmSeen(Box::new(facts)));
         w.backup(&vm).expect("created");
     }
-    let live = Live { storage_nodes: 3, ..all() };
-    let started =
-        |limits: &Limits, live: &Live| leased(&decide(&w.state, live, limits, w.now)).len();
-    let volumes = Limits { per_volume: Some(1), ..Limits::default() };
+    let live = LeaderFacts { storage_nodes: 3, ..all() };
+    let started = |limits: &JobLimits, live: &LeaderFacts| {
+        leased(&decide(&w.state, live, limits, w.now)).len()
+    };
+    let volumes = JobLimits { per_volume: Some(1), ..JobLimits::default() };
     assert_eq!(started(&volumes, &live), 2, "one on each volume, whatever the host");
     // Each job writes three copies, so it counts on three storage nodes.
-    let storage = Limits { per_storage_node: Some(4), ..Limits::default() };
+    let storage = JobLimits { per_storage_node: Some(4), ..JobLimits::default() };
     assert_eq!(started(&storage, &live), 4);
-    assert_eq!(started(&storage, &Live { storage_nodes: 2, ..live }), 2);
+    assert_eq!(started(&storage, &LeaderFacts { storage_nodes: 2, ..live }), 2);
 }
 
 /// Creates a backup each for more VMs on `hv1` than one tick looks at.
@@ -469,9 +485,9 @@ fn a_job_behind_thousands_that_cannot_start_starts_and_they_are_tried_again() {
     crowd(&mut w, id);
     let last = crate::testing::backup(w.vm(2, "hv2"), Some(id), BackupKind::Full, "");
     w.apply(Change::CreateJob(Box::new(last.clone())));
-    let mut planner = Planner::default();
+    let mut planner = JobPlanner::default();
     let mut tick =
-        |host| leased(&planner.tick(&w.state, &live(&[host]), &Limits::default(), w.now));
+        |host| leased(&planner.tick(&w.state, &live(&[host]), &JobLimits::default(), w.now));
     assert_eq!(tick("hv2"), []);
     assert_eq!(tick("hv2"), [(last.id, "hv2".to_owned())]);
     assert_eq!(tick("hv1").len(), 4);
@@ -481,10 +497,10 @@ fn a_job_behind_thousands_that_cannot_start_starts_and_they_are_tried_again() {
 fn thousands_of_backups_of_a_deleted_group_are_all_cancelled_and_none_starts_meanwhile() {
     let mut w = World::new();
     crowd(&mut w, GroupId::random());
-    let mut planner = Planner::default();
-    let ticks = (0..2).flat_map(|_| planner.tick(&w.state, &all(), &Limits::default(), w.now));
+    let mut planner = JobPlanner::default();
+    let ticks = (0..2).flat_map(|_| planner.tick(&w.state, &all(), &JobLimits::default(), w.now));
     let skipped = ticks.map(|decision| match decision {
-        Decision::Skip { job, .. } => job,
+        ScheduleDecision::Skip { job, .. } => job,
         other => panic!("{other:?}"),
     });
     assert_eq!(skipped.collect::<BTreeSet<_>>().len(), MAX_JOBS_PER_TICK + 10);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use outrider_state::facts::BackupKind;
-use outrider_state::groups::calendar::{Calendar, Run, Schedule};
+use outrider_state::groups::calendar::{Calendar, PlannedRun, Schedule};
 use outrider_state::groups::{Group, NO_MORE_RUNS};
 
 const MINUTE_MS: u64 = 60_000;
@@ -13,7 +13,7 @@ const MAX_WAIT_MINUTES: u64 = 60 * 24 * 60;
 
 /// A run that starts now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Due {
+pub struct DueRun {
     pub kind: BackupKind,
     /// Time of the next run, Unix milliseconds. Runs that were missed are merged into the one that
     /// starts now.
@@ -21,7 +21,7 @@ pub struct Due {
 }
 
 /// The run of a group that is due and may start now, if any.
-pub fn due(group: &Group, now_ms: u64) -> Option<Due> {
+pub fn due(group: &Group, now_ms: u64) -> Option<DueRun> {
     if group.paused.is_some() {
         return None;
     }
@@ -36,13 +36,13 @@ pub fn due(group: &Group, now_ms: u64) -> Option<Due> {
     let Some(schedule) = &group.schedule else {
         let missed = (now_ms - at) / every;
         let next_run_ms = at.saturating_add(every.saturating_mul(missed + 1));
-        return Some(Due { kind: BackupKind::Incremental, next_run_ms });
+        return Some(DueRun { kind: BackupKind::Incremental, next_run_ms });
     };
     let calendar = Calendar::new(schedule).ok().filter(|calendar| calendar.is_open(now_ms))?;
     let next = calendar.next(now_ms).map(|run| run.at_ms);
     let next = next.or((!calendar.repeats()).then_some(NO_MORE_RUNS));
     let from = waited_since(&calendar, at);
-    Some(Due {
+    Some(DueRun {
         kind: calendar.kind(from, now_ms),
         next_run_ms: next.unwrap_or(now_ms.saturating_add(every)),
     })
@@ -90,7 +90,7 @@ pub fn backdated_run(group: &Group, after_ms: u64) -> Option<u64> {
 }
 
 /// The runs of a group before `until_ms`, at most `most`.
-pub fn planned(group: &Group, now_ms: u64, until_ms: u64, most: usize) -> Vec<Run> {
+pub fn planned(group: &Group, now_ms: u64, until_ms: u64, most: usize) -> Vec<PlannedRun> {
     let Some(first) = group.next_run_ms.filter(|_| group.paused.is_none()) else {
         return Vec::new();
     };
@@ -102,7 +102,7 @@ pub fn planned(group: &Group, now_ms: u64, until_ms: u64, most: usize) -> Vec<Ru
     let runs = std::iter::successors(Some(first.max(now_ms)), |at| at.checked_add(every));
     runs.take_while(|at| *at < until_ms)
         .take(most)
-        .map(|at_ms| Run { at_ms, kind: BackupKind::Incremental })
+        .map(|at_ms| PlannedRun { at_ms, kind: BackupKind::Incremental })
         .collect()
 }
 
@@ -143,7 +143,7 @@ pub fn span(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use outrider_state::Change;
-    use outrider_state::groups::Policy;
+    use outrider_state::groups::BackupPolicy;
     use outrider_state::testing::World;
 
     use super::*;
@@ -158,7 +158,7 @@ mod tests {
         let group = Group {
             schedule: Some(schedule),
             next_run_ms: Some(at),
-            ..Group::new("once".into(), Policy { every_ms, ..Policy::default() }, w.now)
+            ..Group::new("once".into(), BackupPolicy { every_ms, ..BackupPolicy::default() }, w.now)
         };
         assert_eq!(due(&group, w.now), None);
         let run = due(&group, at + 24 * 60 * MINUTE_MS).expect("a missed run is made up for");

@@ -6,7 +6,7 @@ use outrider_process::identity::{PeerName, Validity};
 use outrider_proto::role::Role;
 
 use super::SessionController;
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::time::{Now, millis};
 
 const REMEDY: &str = "its log shows why it was not renewed; `outrider fabric renew --dir DIR` makes a new one: see \
@@ -42,5 +42,5 @@ pub fn expiry_alarm(object: &str, expiry: Duration, now: Duration, remedy: &str)
     let verb = if expiry <= now { "expired" } else { "expires" };
     let day = humantime::format_rfc3339_seconds(UNIX_EPOCH + expiry);
     let what = format!("the certificate of {object} {verb} on {day} and was not renewed");
-    Alarm::new(Code::CertificateEnds, object, what, remedy)
+    Alarm::new(AlarmCode::CertificateEnds, object, what, remedy)
 }

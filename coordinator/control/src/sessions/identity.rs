@@ -7,7 +7,7 @@ use outrider_proto::layout::StorageNode;
 use outrider_state::State;
 
 use super::SessionController;
-use crate::alarm::{Alarm, Code};
+use crate::alarm::{Alarm, AlarmCode};
 use crate::context::Context;
 use crate::time::Now;
 
@@ -83,7 +83,7 @@ impl SessionController {
         let conflicts = retrying.filter_map(|(object, refused)| {
             let (holder, _) = self.holder(object).filter(|(_, seen)| *seen > refused.first)?;
             Some(Alarm::new(
-                Code::IdentityShared,
+                AlarmCode::IdentityShared,
                 object,
                 format!(
                     "two processes run as {object}: the one at {holder} serves, the one at {} is refused",

@@ -2,7 +2,7 @@ use outrider_proto::rpc::{agent_down, agent_up, storage_down};
 
 use super::*;
 use crate::Round;
-use crate::alarm::Code;
+use crate::alarm::AlarmCode;
 use crate::testing::{SECOND, TestLeader, proposals, to_agent, to_storage};
 
 fn heartbeat(leader: &mut TestLeader, id: &SessionId, beat: u64) {
@@ -38,7 +38,7 @@ fn a_node_with_data_of_a_lost_fabric_gets_no_key_and_no_layout() {
     assert_eq!((proposals(&actions), to_storage(&actions, "s1")), (vec![], vec![]));
     assert!(!leader.decide(|controllers, cx| controllers.may_create_keys(Duration::ZERO, cx)));
     assert_eq!(
-        (leader.alarms(Code::FabricLost).len(), leader.alarms(Code::NoLayout).len()),
+        (leader.alarms(AlarmCode::FabricLost).len(), leader.alarms(AlarmCode::NoLayout).len()),
         (1, 0)
     );
 }
@@ -57,7 +57,7 @@ fn an_agent_is_reported_once_when_it_times_out_and_once_when_it_is_back() {
     let reports = |leader: &mut TestLeader| -> Vec<bool> {
         let events = leader.round(Round::Dispatch).into_iter().filter_map(|action| match action {
             Action::TryReport(event) => match *event {
-                Event::Silent { host, silent } if host == "hv1" => Some(silent),
+                FollowEvent::Silent { host, silent } if host == "hv1" => Some(silent),
                 _ => None,
             },
             _ => None,
@@ -84,12 +84,12 @@ fn two_live_processes_with_one_identity_are_an_alarm_and_a_restart_is_not() {
     leader.pass(SECOND);
     assert_eq!(claim(&mut leader, 1), None, "the same process reconnects");
     assert_eq!(claim(&mut leader, 2).as_deref(), Some("10.0.0.1:9"));
-    assert_eq!(leader.alarms(Code::IdentityShared), [], "it may be an old connection");
+    assert_eq!(leader.alarms(AlarmCode::IdentityShared), [], "it may be an old connection");
     leader.pass(SECOND);
     heartbeat(&mut leader, &id, 1);
-    let what = &leader.alarms(Code::IdentityShared)[0].what;
+    let what = &leader.alarms(AlarmCode::IdentityShared)[0].what;
     assert!(what.contains("10.0.0.1:9") && what.contains("10.0.0.2:9"), "{what}");
     leader.pass(31 * SECOND);
-    assert_eq!(leader.alarms(Code::IdentityShared), [], "it has stopped trying");
+    assert_eq!(leader.alarms(AlarmCode::IdentityShared), [], "it has stopped trying");
     assert_eq!(claim(&mut leader, 2), None, "the holder has timed out");
 }

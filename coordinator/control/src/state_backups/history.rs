@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 
 use outrider_proto::state_backup::StateBackupName;
 use outrider_state::State;
-use outrider_state::coordinators::state_backups::Position;
+use outrider_state::coordinators::state_backups::BackupPosition;
 
-use super::holdings::{Head, keys_digest};
+use super::holdings::{StateBackupHead, keys_digest};
 
 /// How a state backup relates to a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum BackupRelation {
     /// The state contains everything that the backup does.
     Included,
     /// The backup descends from the state, and replaces it.
@@ -25,11 +25,16 @@ pub enum Verdict {
 
 /// Whether the head of a backup proves that the state, which is at `position` in its log, includes
 /// the backup. If not, [`judge`] decides by its content.
-pub fn includes(state: &State, position: Position, name: &StateBackupName, head: &Head) -> bool {
+pub fn includes(
+    state: &State,
+    position: BackupPosition,
+    name: &StateBackupName,
+    head: &StateBackupHead,
+) -> bool {
     match head.stamp {
-        Some(stamp) => state.backups.includes(stamp),
+        Some(stamp) => state.state_backups.includes(stamp),
         None => {
-            Position::of(name) <= position.max(state.backups.floor)
+            BackupPosition::of(name) <= position.max(state.state_backups.floor)
                 && head.layout <= state.storage.layout.epoch.0
                 && state.keys.as_ref().is_some_and(|keys| keys_digest(keys) == head.keys)
         }
@@ -37,34 +42,39 @@ pub fn includes(state: &State, position: Position, name: &StateBackupName, head:
 }
 
 /// Compares a state, which is at `position` in its log, with the content of a backup.
-pub fn judge(state: &State, position: Position, name: &StateBackupName, backup: &State) -> Verdict {
-    let is_included = match backup.backups.latest {
-        Some(stamp) => state.backups.includes(stamp),
+pub fn judge(
+    state: &State,
+    position: BackupPosition,
+    name: &StateBackupName,
+    backup: &State,
+) -> BackupRelation {
+    let is_included = match backup.state_backups.latest {
+        Some(stamp) => state.state_backups.includes(stamp),
         // Older releases do not number their backups.
         None => {
             let mut domains = backup.keys.iter().flat_map(|keys| keys.domains.keys());
-            Position::of(name) <= position.max(state.backups.floor)
+            BackupPosition::of(name) <= position.max(state.state_backups.floor)
                 && backup.storage.layout.epoch <= state.storage.layout.epoch
                 && domains.all(|id| state.has_domain(id))
         }
     };
     if is_included {
-        return Verdict::Included;
+        return BackupRelation::Included;
     }
     if backup.generation > state.generation {
-        return Verdict::Recovered;
+        return BackupRelation::Recovered;
     }
     if !state.has_origin_of(backup) {
         // A blank state does not prevail by its age alone: its clock may be wrong.
         let prevails = rank(state) > rank(backup)
             && (!state.is_blank() || state.generation > backup.generation);
-        return if prevails { Verdict::Diverged } else { Verdict::Foreign };
+        return if prevails { BackupRelation::Diverged } else { BackupRelation::Foreign };
     }
-    let descends = match state.backups.latest {
-        Some(stamp) => backup.backups.includes(stamp),
+    let descends = match state.state_backups.latest {
+        Some(stamp) => backup.state_backups.includes(stamp),
         None => state.points.values().all(|point| point.committed_ms <= name.at_unix_ms),
     };
-    if descends { Verdict::Newer } else { Verdict::Diverged }
+    if descends { BackupRelation::Newer } else { BackupRelation::Diverged }
 }
 
 /// Of two histories, the one with the higher rank prevails: the one that an operator recovered
@@ -72,7 +82,7 @@ pub fn judge(state: &State, position: Position, name: &StateBackupName, backup: 
 /// operator has not reached the nodes with the backups.
 pub fn rank(state: &State) -> (u64, Reverse<u64>) {
     let generation = if state.is_blank() { 0 } else { state.generation };
-    (generation, Reverse(state.backups.first_ms))
+    (generation, Reverse(state.state_backups.first_ms))
 }
 
 #[cfg(test)]
@@ -96,8 +106,8 @@ mod tests {
     }
 
     /// The verdict for a state at log index 10 and a backup at `index`.
-    fn verdict(state: &State, backup: &State, index: u64) -> Verdict {
-        let position = Position { generation: state.generation, term: 1, index: 10 };
+    fn verdict(state: &State, backup: &State, index: u64) -> BackupRelation {
+        let position = BackupPosition { generation: state.generation, term: 1, index: 10 };
         let name =
             StateBackupName { generation: backup.generation, term: 1, index, at_unix_ms: 5000 };
         judge(state, position, &name, backup)
@@ -110,14 +120,14 @@ mod tests {
         let late = back_up(&mut original, 1);
         let mut put_back = World { state: early.clone(), now: 9000 };
         for index in [5, 15] {
-            assert_eq!(verdict(&late, &early, index), Verdict::Included);
-            assert_eq!(verdict(&early, &late, index), Verdict::Newer);
+            assert_eq!(verdict(&late, &early, index), BackupRelation::Included);
+            assert_eq!(verdict(&early, &late, index), BackupRelation::Newer);
         }
         put_back.state.recover(77, 0, 0);
-        assert_eq!(verdict(&put_back.state, &late, 5), Verdict::Newer, "after force-new");
+        assert_eq!(verdict(&put_back.state, &late, 5), BackupRelation::Newer, "after force-new");
         let forked = back_up(&mut put_back, 2);
-        assert_eq!(verdict(&forked, &late, 15), Verdict::Diverged);
-        assert_eq!(verdict(&late, &forked, 5), Verdict::Recovered);
+        assert_eq!(verdict(&forked, &late, 15), BackupRelation::Diverged);
+        assert_eq!(verdict(&late, &forked, 5), BackupRelation::Recovered);
     }
 
     #[test]
@@ -131,16 +141,16 @@ mod tests {
         mistake.vm(1, "hv1");
         mistake.group_with("g", &vm);
         let mut mistake = back_up(&mut mistake, 2);
-        assert_eq!(verdict(&mistake, &original, 5), Verdict::Foreign);
-        assert_eq!(verdict(&mistake, &unnumbered, 5), Verdict::Foreign);
-        assert_eq!(verdict(&original, &mistake, 15), Verdict::Diverged);
+        assert_eq!(verdict(&mistake, &original, 5), BackupRelation::Foreign);
+        assert_eq!(verdict(&mistake, &unnumbered, 5), BackupRelation::Foreign);
+        assert_eq!(verdict(&original, &mistake, 15), BackupRelation::Diverged);
         let early_clock = back_up(&mut begun(1), 3);
-        assert_eq!(verdict(&early_clock, &original, 5), Verdict::Foreign);
+        assert_eq!(verdict(&early_clock, &original, 5), BackupRelation::Foreign);
         let mut blank = back_up(&mut begun(2000), 4);
         blank.recover(77, 0, 0);
-        assert_eq!(verdict(&blank, &original, 5), Verdict::Foreign);
+        assert_eq!(verdict(&blank, &original, 5), BackupRelation::Foreign);
         mistake.recover(77, 0, 0);
-        assert_eq!(verdict(&mistake, &original, 5), Verdict::Diverged);
+        assert_eq!(verdict(&mistake, &original, 5), BackupRelation::Diverged);
     }
 
     #[test]
@@ -150,15 +160,19 @@ mod tests {
         let (mut more_keys, mut later_layout) = (old.clone(), old.clone());
         more_keys.add_domains(begun(0).state.keys.expect("made").domains);
         later_layout.storage.layout.epoch = old.storage.layout.epoch.next();
-        assert_eq!(verdict(&more_keys, &old, 5), Verdict::Included);
-        assert_eq!(verdict(&old, &old, 15), Verdict::Newer);
-        assert_eq!(verdict(&old, &more_keys, 5), Verdict::Newer);
-        assert_eq!(verdict(&old, &later_layout, 5), Verdict::Newer);
+        assert_eq!(verdict(&more_keys, &old, 5), BackupRelation::Included);
+        assert_eq!(verdict(&old, &old, 15), BackupRelation::Newer);
+        assert_eq!(verdict(&old, &more_keys, 5), BackupRelation::Newer);
+        assert_eq!(verdict(&old, &later_layout, 5), BackupRelation::Newer);
 
         world.now = 9000;
         let vm = world.vm(1, "hv1");
         let (job, epoch) = world.leased(&vm, "hv1");
         world.commit(job, epoch);
-        assert_eq!(verdict(&world.state, &more_keys, 5), Verdict::Diverged, "it has worked since");
+        assert_eq!(
+            verdict(&world.state, &more_keys, 5),
+            BackupRelation::Diverged,
+            "it has worked since"
+        );
     }
 }

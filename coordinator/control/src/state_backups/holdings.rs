@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use outrider_proto::ids::{ChunkId, DomainId, FabricId};
 use outrider_proto::state_backup::StateBackupName;
 use outrider_state::State;
-use outrider_state::access::keys::{Domain, Keys};
-use outrider_state::coordinators::state_backups::Stamp;
+use outrider_state::access::keys::{DedupDomain, WrappedKeys};
+use outrider_state::coordinators::state_backups::BackupStamp;
 use serde::{Deserialize, Serialize};
 
 /// The state backups and key records on some storage nodes.
 #[derive(Default)]
 pub struct Holdings {
     /// Complete state backups, with the names of the nodes that hold each.
-    pub backups: BTreeMap<StateBackupName, (Head, BTreeSet<String>)>,
+    pub backups: BTreeMap<StateBackupName, (StateBackupHead, BTreeSet<String>)>,
     /// Heads that cannot be opened, with the node and the reason.
     pub unreadable: Vec<(StateBackupName, String, String)>,
     /// Key records by name, with the names of the nodes that hold each.
-    pub keys: BTreeMap<Vec<u8>, (Keys, BTreeSet<String>)>,
+    pub keys: BTreeMap<Vec<u8>, (WrappedKeys, BTreeSet<String>)>,
 }
 
 impl Holdings {
@@ -30,7 +30,7 @@ impl Holdings {
     }
 
     /// The keys in the key records that `state` lacks.
-    pub fn unknown_keys(&self, state: &State) -> BTreeMap<DomainId, Domain> {
+    pub fn unknown_keys(&self, state: &State) -> BTreeMap<DomainId, DedupDomain> {
         let all = self.keys.values().flat_map(|(keys, _)| &keys.domains);
         let unknown = all.filter(|(id, _)| !state.has_domain(id));
         unknown.map(|(id, domain)| (*id, domain.clone())).collect()
@@ -50,7 +50,7 @@ impl Holdings {
 
 /// The head of a state backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Head {
+pub struct StateBackupHead {
     pub format: u32,
     pub fabric: FabricId,
     pub generation: u64,
@@ -69,17 +69,17 @@ pub struct Head {
     pub points: u64,
     /// Identifies the backup in the history of the state. Older releases write none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<BackupStamp>,
 }
 
-impl Head {
+impl StateBackupHead {
     pub fn parts(&self) -> u32 {
         u32::try_from(self.parts.len()).unwrap_or(u32::MAX)
     }
 }
 
 /// Identifies a set of keys. A state backup with another digest cannot open what is written today.
-pub fn keys_digest(keys: &Keys) -> String {
+pub fn keys_digest(keys: &WrappedKeys) -> String {
     let text = serde_json::to_vec(keys).expect("keys have text keys only and serialise always");
     hex::encode(ring::digest::digest(&ring::digest::SHA256, &text))
 }

@@ -67,17 +67,17 @@ fn failures_are_an_alarm_once_the_newest_backup_is_old() {
     leader.pass(2 * HOUR);
     let round = begin(&mut leader, Some(1)).expect("due");
     assert!(!leader.backups.end_round(round, Some("no node answers".into())));
-    assert_eq!(leader.alarms(Code::StateCopyOld), []);
+    assert_eq!(leader.alarms(AlarmCode::StateCopyOld), []);
     leader.pass(HOUR);
-    assert!(leader.alarms(Code::StateCopyOld)[0].what.contains("3h old: no node answers"));
+    assert!(leader.alarms(AlarmCode::StateCopyOld)[0].what.contains("3h old: no node answers"));
 }
 
 #[test]
 fn after_a_takeover_new_backups_are_named_above_the_included_ones() {
     let mut state = State::default();
-    let own = Position { generation: 0, term: 1, index: 10 };
+    let own = BackupPosition { generation: 0, term: 1, index: 10 };
     assert_eq!(next_name(own, &Holdings::default(), &state, 0).index, 10);
-    state.backups.floor = Position { term: 4, index: 99, ..own };
+    state.state_backups.floor = BackupPosition { term: 4, index: 99, ..own };
     let name = next_name(own, &Holdings::default(), &state, 0);
     assert_eq!((name.term, name.index), (4, 100));
 }

@@ -8,10 +8,12 @@ use outrider_state::facts::BackupKind;
 use outrider_state::groups::Group;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, Work};
-use outrider_state::points::test_restores::{Proof, ProofResult, ProofRule};
+use outrider_state::points::test_restores::{
+    TestRestorePolicy, TestRestoreRecord, TestRestoreResult,
+};
 
-use crate::protection::{Condition, Overview, Protection};
-use crate::schedule::Live;
+use crate::protection::{Condition, Protection, ProtectionOverview};
+use crate::schedule::LeaderFacts;
 
 /// Number of test restores that run at a time, on different hosts. They read from storage and write
 /// to hosts that also have backups to make.
@@ -22,7 +24,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// A test restore that starts now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Due {
+pub struct DueTestRestore {
     pub vm: VmKey,
     pub group: GroupId,
     pub point: PointId,
@@ -33,15 +35,15 @@ pub struct Due {
 }
 
 /// A VM that has to be proven restorable.
-pub struct Wanted<'s> {
+pub struct TestCandidate<'s> {
     pub key: &'s VmKey,
     pub vm: &'s Vm,
     pub group: GroupId,
-    pub rule: &'s ProofRule,
-    pub last: Option<&'s Proof>,
+    pub rule: &'s TestRestorePolicy,
+    pub last: Option<&'s TestRestoreRecord>,
 }
 
-impl Wanted<'_> {
+impl TestCandidate<'_> {
     /// When the VM was last proven restorable. Before the first test restore, the time since which one is
     /// wanted.
     pub fn proven_ms(&self) -> u64 {
@@ -52,8 +54,8 @@ impl Wanted<'_> {
     fn is_due(&self, now_ms: u64) -> bool {
         let Some(last) = self.last else { return true };
         let pause = match last.result {
-            ProofResult::Proven => self.rule.every_ms,
-            ProofResult::Failed(_) | ProofResult::Cancelled(_) => {
+            TestRestoreResult::Proven => self.rule.every_ms,
+            TestRestoreResult::Failed(_) | TestRestoreResult::Cancelled(_) => {
                 self.rule.every_ms.min(RETRY_INTERVAL_MS)
             }
         };
@@ -63,8 +65,11 @@ impl Wanted<'_> {
 }
 
 /// All VMs with recovery points whose groups want test restores. Paused groups want none.
-pub fn wanted<'s>(state: &'s State, overview: &'s Overview) -> impl Iterator<Item = Wanted<'s>> {
-    let rules: BTreeMap<GroupId, &ProofRule> = state
+pub fn candidates<'s>(
+    state: &'s State,
+    overview: &'s ProtectionOverview,
+) -> impl Iterator<Item = TestCandidate<'s>> {
+    let rules: BTreeMap<GroupId, &TestRestorePolicy> = state
         .groups
         .iter()
         .filter(|(_, group)| group.paused.is_none())
@@ -76,12 +81,17 @@ pub fn wanted<'s>(state: &'s State, overview: &'s Overview) -> impl Iterator<Ite
         let rule = *rules.get(&group)?;
         found.newest_ms?;
         let vm = state.vms.get(key).filter(|vm| vm.is_workable())?;
-        Some(Wanted { key, vm, group, rule, last: state.proofs.get(key) })
+        Some(TestCandidate { key, vm, group, rule, last: state.test_restores.get(key) })
     })
 }
 
 /// The test restores that start now. The VM whose last test restore is oldest comes first.
-pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<Due> {
+pub fn due(
+    state: &State,
+    overview: &ProtectionOverview,
+    live: &LeaderFacts,
+    now_ms: u64,
+) -> Vec<DueTestRestore> {
     let running: Vec<&Job> =
         state.jobs.restores().filter(|job| job.test_restore().is_some()).collect();
     // A host where a test VM cannot be removed gets no other one, and does not hold up the others.
@@ -92,7 +102,7 @@ pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<
     if room == 0 {
         return Vec::new();
     }
-    let mut vms: Vec<Wanted<'_>> = wanted(state, overview)
+    let mut vms: Vec<TestCandidate<'_>> = candidates(state, overview)
         .filter(|wanted| wanted.is_due(now_ms))
         .filter(|wanted| running.iter().all(|job| job.vm != *wanted.key))
         .collect();
@@ -101,7 +111,7 @@ pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<
         (last.and_then(|last| last.proven_ms), last.map(|last| last.ended_ms), wanted.key)
     });
     let mut due = Vec::new();
-    for Wanted { key, vm, group, rule, .. } in vms {
+    for TestCandidate { key, vm, group, rule, .. } in vms {
         let host = match rule.host.as_str() {
             "" => vm.host.as_deref().unwrap_or_default(),
             host => host,
@@ -112,7 +122,7 @@ pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<
         let latest = state.latest(key).filter(|point| state.missing(&point.id) == 0);
         let Some(point) = latest else { continue };
         busy.insert(host);
-        due.push(Due {
+        due.push(DueTestRestore {
             vm: key.clone(),
             group,
             point: point.id,
@@ -130,13 +140,13 @@ pub fn due(state: &State, overview: &Overview, live: &Live, now_ms: u64) -> Vec<
 
 /// Whether the host can be given a test restore, and no other host of its cluster is missing. The
 /// VMs of a missing host need the memory of the others.
-fn is_complete(state: &State, live: &Live, host: &str) -> bool {
-    let Some(target) = state.hosts.get(host).filter(|host| host.leaving.is_none()) else {
+fn is_complete(state: &State, live: &LeaderFacts, host: &str) -> bool {
+    let Some(target) = state.hosts.get(host).filter(|host| host.draining.is_none()) else {
         return false;
     };
     let mut cluster = state.hosts.iter().filter(|(_, other)| other.realm == target.realm);
     cluster.all(|(name, other)| {
-        other.leaving.is_some() || other.up && live.attached.contains_key(name)
+        other.draining.is_some() || other.up && live.attached.contains_key(name)
     })
 }
 
@@ -150,9 +160,9 @@ fn is_read_in_full(state: &State, vm: &VmKey) -> bool {
 
 /// For each group that wants test restores, when its VM with the oldest test restore was proven restorable, Unix
 /// milliseconds.
-pub fn oldest_by_group(state: &State, overview: &Overview) -> BTreeMap<GroupId, u64> {
+pub fn oldest_by_group(state: &State, overview: &ProtectionOverview) -> BTreeMap<GroupId, u64> {
     let mut oldest: BTreeMap<GroupId, u64> = BTreeMap::new();
-    for wanted in wanted(state, overview) {
+    for wanted in candidates(state, overview) {
         let proven = wanted.proven_ms();
         let known = oldest.entry(wanted.group).or_insert(proven);
         *known = proven.min(*known);
@@ -163,39 +173,48 @@ pub fn oldest_by_group(state: &State, overview: &Overview) -> BTreeMap<GroupId, 
 #[cfg(test)]
 mod tests {
     use outrider_state::Change;
-    use outrider_state::groups::{NewGroup, Policy};
-    use outrider_state::jobs::Report;
+    use outrider_state::groups::{BackupPolicy, NewGroup};
+    use outrider_state::jobs::AttemptReport;
     use outrider_state::testing::{World, attempt, backed_up, test_restore};
 
     use super::*;
 
     const DAY: u64 = 24 * HOUR_MS;
 
-    fn rule(host: &str) -> ProofRule {
+    fn rule(host: &str) -> TestRestorePolicy {
         let host = host.to_owned();
-        ProofRule { every_ms: 30 * DAY, host, folder: String::new(), boot: true, since_ms: 7 }
+        TestRestorePolicy {
+            every_ms: 30 * DAY,
+            host,
+            folder: String::new(),
+            boot: true,
+            since_ms: 7,
+        }
     }
 
-    fn group(w: &mut World, rule: ProofRule) -> GroupId {
+    fn group(w: &mut World, rule: TestRestorePolicy) -> GroupId {
         let id = GroupId::random();
         w.apply(Change::CreateGroup(Box::new(NewGroup {
             id,
             name: "nightly".into(),
             vms: BTreeSet::new(),
             patterns: vec!["*".into()],
-            policy: Policy { proof: Some(rule), ..Policy::default() },
+            policy: BackupPolicy { proof: Some(rule), ..BackupPolicy::default() },
             created_ms: 1,
         })));
         id
     }
 
-    fn live(hosts: &[&str]) -> Live {
-        Live { attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(), ..Live::default() }
+    fn live(hosts: &[&str]) -> LeaderFacts {
+        LeaderFacts {
+            attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(),
+            ..LeaderFacts::default()
+        }
     }
 
     /// VMs and hosts of the test restores that start.
-    fn starts(w: &World, live: &Live, now_ms: u64) -> Vec<(VmKey, String)> {
-        let due = due(&w.state, &Overview::of(&w.state, now_ms), live, now_ms);
+    fn starts(w: &World, live: &LeaderFacts, now_ms: u64) -> Vec<(VmKey, String)> {
+        let due = due(&w.state, &ProtectionOverview::of(&w.state, now_ms), live, now_ms);
         due.into_iter().map(|due| (due.vm, due.host)).collect()
     }
 
@@ -203,11 +222,11 @@ mod tests {
     fn tested(w: &mut World, (vm, point): &(VmKey, PointId), now: u64, error: &str) {
         let job = w.create(vm, test_restore(*point, "hv1")).expect("created");
         w.now = now - 2;
-        let report = Report {
+        let report = AttemptReport {
             data_safe: true,
             host_clean: true,
             error_code: error.into(),
-            ..Report::default()
+            ..AttemptReport::default()
         };
         attempt(w, job, report, None);
     }
@@ -233,7 +252,7 @@ mod tests {
         w.create(&vms[2].0, test_restore(vms[2].1, "hv2")).expect("created");
         assert_eq!(starts(&w, &all, 40 * DAY), []);
         // A VM that cannot be removed blocks its host only.
-        let stuck = Report { data_safe: true, ..Report::default() };
+        let stuck = AttemptReport { data_safe: true, ..AttemptReport::default() };
         attempt(&mut w, job, stuck, None);
         assert_eq!(starts(&w, &all, 40 * DAY), [at(3, "hv3")]);
     }
@@ -262,7 +281,7 @@ mod tests {
         let id = group(&mut w, rule(""));
         let without_one = live(&["hv1", "hv2", "spare"]);
         assert_eq!(starts(&w, &without_one, DAY), [], "hv3 is unreachable");
-        let policy = Policy { proof: Some(rule("spare")), ..Policy::default() };
+        let policy = BackupPolicy { proof: Some(rule("spare")), ..BackupPolicy::default() };
         w.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
         assert_eq!(starts(&w, &without_one, DAY), [(vm.clone(), "spare".to_owned())]);
         let full =
@@ -279,8 +298,9 @@ mod tests {
     fn the_age_of_a_groups_proof_is_that_of_its_worst_vm() {
         let mut w = World::new();
         let vms = [backed_up(&mut w, 1, "hv1"), backed_up(&mut w, 2, "hv1")];
-        let id = group(&mut w, ProofRule { since_ms: 5 * DAY, ..rule("") });
-        let oldest = |w: &World| oldest_by_group(&w.state, &Overview::of(&w.state, 9 * DAY))[&id];
+        let id = group(&mut w, TestRestorePolicy { since_ms: 5 * DAY, ..rule("") });
+        let oldest =
+            |w: &World| oldest_by_group(&w.state, &ProtectionOverview::of(&w.state, 9 * DAY))[&id];
         assert_eq!(oldest(&w), 5 * DAY, "nothing is proven since the group wants it");
         tested(&mut w, &vms[0], 7 * DAY, "");
         tested(&mut w, &vms[1], 6 * DAY, "");

@@ -7,14 +7,14 @@
 
 mod scene;
 
-use outrider_control::alarm::Code;
-use outrider_control::alarm::Code::*;
+use outrider_control::alarm::AlarmCode;
+use outrider_control::alarm::AlarmCode::*;
 use outrider_proto::error_code as error;
 use outrider_proto::ids::VmKey;
 use outrider_state::Change;
-use outrider_state::groups::change::Paused;
-use outrider_state::inventory::vms::Sighting;
-use outrider_state::jobs::{Report, Work};
+use outrider_state::groups::change::PauseRecord;
+use outrider_state::inventory::vms::VmReport;
+use outrider_state::jobs::{AttemptReport, Work};
 use outrider_state::testing::{attempt, sighting};
 use scene::{DAY, HOUR, Scene};
 
@@ -22,7 +22,7 @@ type Harm = fn(&mut Scene);
 
 /// Failures after which the VM must not count as protected.
 #[rustfmt::skip]
-const OF_PROTECTION: &[(&str, Code, Harm)] = &[
+const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
     ("no checkpoint can be made", BackupFailing, |s| s.fail(&error::CHECKPOINT_FAILED)),
     ("the VM's volume is full", BackupFailing, |s| s.fail(&error::LOW_SPACE)),
     ("a disk cannot be captured", BackupFailing, |s| s.fail(&error::DISK_UNSUPPORTED)),
@@ -33,7 +33,7 @@ const OF_PROTECTION: &[(&str, Code, Harm)] = &[
         s.w.finish(job, epoch, true, None);
     }),
     ("the host refuses to work on the VM", BackupFailing, |s| {
-        let seen = Sighting { held_back: "it has no UUID; give it one".into(), ..sighting(&s.vm, "vm1") };
+        let seen = VmReport { held_back: "it has no UUID; give it one".into(), ..sighting(&s.vm, "vm1") };
         s.w.apply(Change::VmSeen(Box::new(seen)));
     }),
     ("a whole group fails", BackupFailing, |s| {
@@ -86,7 +86,7 @@ const OF_PROTECTION: &[(&str, Code, Harm)] = &[
         s.w.apply(Change::VmSeen(Box::new(sighting(&s.vm, "renamed"))));
     }),
     ("a pause is forgotten", BackupStopped, |s| {
-        s.w.state.groups.values_mut().for_each(|g| g.paused = Some(Paused { by: "ann".into(), since_ms: 1 }));
+        s.w.state.groups.values_mut().for_each(|g| g.paused = Some(PauseRecord { by: "ann".into(), since_ms: 1 }));
         s.w.now += 4 * DAY;
     }),
     ("the VM stays away", BackupStopped, |s| {
@@ -111,13 +111,13 @@ const OF_PROTECTION: &[(&str, Code, Harm)] = &[
 
 /// Failures that leave the VM with a recent, undamaged recovery point.
 #[rustfmt::skip]
-const OF_THE_FABRIC: &[(&str, Code, Harm)] = &[
+const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
     ("an older point is damaged", PointDamaged, |s| { s.back_up(); s.damage(&[s.point]); }),
     ("test restores do not run", ProofLate, |s| { s.w.now += 61 * DAY; s.back_up(); }),
     ("a cleanup fails", HostNotClean, |s| {
         s.leave_checkpoint();
         let job = s.w.create(&s.vm, Work::Cleanup { why: String::new() }).expect("created");
-        attempt(&mut s.w, job, Report::default(), None);
+        attempt(&mut s.w, job, AttemptReport::default(), None);
     }),
     ("another product forgets a checkpoint", CheckpointOld, |s| s.survey(1, Some(DAY), false)),
     ("a checkpoint without a date stays", CheckpointOld, |s| { s.survey(1, Some(0), false); s.w.now += 25 * HOUR; }),
@@ -173,7 +173,7 @@ fn what_people_do_on_purpose_ends_the_protection_without_an_alarm() {
         ("the group is deleted", |s| s.w.state.groups.clear()),
         ("the group is paused", |s| {
             for group in s.w.state.groups.values_mut() {
-                group.paused = Some(Paused { by: "ann".into(), since_ms: 1 });
+                group.paused = Some(PauseRecord { by: "ann".into(), since_ms: 1 });
             }
         }),
     ];

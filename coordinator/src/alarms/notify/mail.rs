@@ -14,7 +14,7 @@ use outrider_proto::ids::SessionId;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::news::Message;
-use super::receiver::NotSent;
+use super::receiver::DeliveryError;
 use crate::config::{MailConfig, ProxyConfig};
 use crate::outgoing::read_secret;
 
@@ -49,7 +49,7 @@ impl Mailer {
         to: &str,
         message: &Message,
         proxy: &ProxyConfig,
-    ) -> Result<(), NotSent> {
+    ) -> Result<(), DeliveryError> {
         let mail = self.compose(mailbox(to)?.email, message)?;
         let token = match &self.config.oauth {
             Some(oauth) => {

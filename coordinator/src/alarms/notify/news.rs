@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use outrider_control::alarm::Alarm;
-use outrider_control::protection::{Condition, Overview, Summary};
+use outrider_control::protection::{Condition, ProtectionOverview, ProtectionSummary};
 use outrider_state::State;
 use outrider_state::coordinators::notifications::Known;
 
@@ -20,7 +20,7 @@ pub(super) fn key(alarm: &Alarm) -> String {
 }
 
 /// The current alarms, with the time since when they have lasted, and those that ended recently.
-pub(super) struct Standing {
+pub(super) struct AlarmHistory {
     after: Duration,
     now: Duration,
     began: Duration,
@@ -30,13 +30,13 @@ pub(super) struct Standing {
 
 /// Changes that a receiver has not been sent yet.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct News {
+pub(super) struct AlarmChanges {
     pub(super) began: Vec<Alarm>,
     /// By key, the text that was sent when the alarm began.
     pub(super) ended: Known,
 }
 
-impl Standing {
+impl AlarmHistory {
     /// An alarm counts once it has lasted for `after`, and is over once it has been gone for as
     /// long.
     pub(super) fn new(after: Duration) -> Self {
@@ -45,7 +45,7 @@ impl Standing {
     }
 
     /// Records the current alarms.
-    pub(super) fn look(&mut self, alarms: Vec<Alarm>, now: Duration) {
+    pub(super) fn update(&mut self, alarms: Vec<Alarm>, now: Duration) {
         self.now = now;
         self.began = self.began.min(now);
         let mut before = std::mem::take(&mut self.standing);
@@ -70,7 +70,11 @@ impl Standing {
 
     /// The differences between the current alarms that a receiver wants and those that it knows.
     /// `None` if there are none.
-    pub(super) fn news_for(&self, known: &Known, wanted: impl Fn(&Alarm) -> bool) -> Option<News> {
+    pub(super) fn news_for(
+        &self,
+        known: &Known,
+        wanted: impl Fn(&Alarm) -> bool,
+    ) -> Option<AlarmChanges> {
         let lasts = |since: &Duration| self.now.saturating_sub(*since) >= self.after;
         let began = self
             .standing
@@ -81,21 +85,21 @@ impl Standing {
             .collect();
         let ended = known.iter().filter(|(key, _)| self.is_over(key));
         let ended = ended.map(|(key, what)| (key.clone(), what.clone())).collect();
-        let news = News { began, ended };
-        (news != News::default()).then_some(news)
+        let news = AlarmChanges { began, ended };
+        (news != AlarmChanges::default()).then_some(news)
     }
 }
 
 /// What the regular report says about VMs.
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
-    summary: Summary,
+    summary: ProtectionSummary,
     /// The worst VMs that are not protected.
     unprotected: Vec<UnprotectedVm>,
 }
 
 impl Coverage {
-    pub(super) fn of(state: &State, overview: &Overview) -> Self {
+    pub(super) fn of(state: &State, overview: &ProtectionOverview) -> Self {
         let worst = overview.worst(Condition::is_at_risk).take(MAX_NAMED).filter_map(|key| {
             let found = overview.vms.get(key)?;
             let name = state.vms.get(key)?.name.clone();
@@ -105,7 +109,7 @@ impl Coverage {
                 why: found.why.clone(),
             })
         });
-        Self { summary: Summary::of(overview.vms.values()), unprotected: worst.collect() }
+        Self { summary: ProtectionSummary::of(overview.vms.values()), unprotected: worst.collect() }
     }
 }
 
@@ -122,7 +126,7 @@ fn count(number: usize, what: &str) -> String {
 }
 
 impl Message {
-    pub(super) fn about(news: &News, fabric: &str) -> Self {
+    pub(super) fn about(news: &AlarmChanges, fabric: &str) -> Self {
         let (began, ended) = (news.began.len(), news.ended.len());
         let subject = match news.began.as_slice() {
             [] => format!("Outrider: {} ended", count(ended, "alarm")),
@@ -152,7 +156,7 @@ impl Message {
 
     /// The regular report. All is well only if there is no alarm and every VM is protected.
     pub(super) fn report(alarms: &[Alarm], coverage: &Coverage, fabric: &str) -> Self {
-        let Summary { vms, protected, .. } = coverage.summary;
+        let ProtectionSummary { vms, protected, .. } = coverage.summary;
         let share = format!("{protected} of {} protected", count(vms, "VM"));
         let subject = match alarms.len() {
             0 if vms > 0 && protected == vms => "Outrider: all is well".to_owned(),
@@ -204,51 +208,51 @@ impl Message {
 
 #[cfg(test)]
 mod tests {
-    use outrider_control::alarm::Code;
+    use outrider_control::alarm::AlarmCode;
 
     use super::*;
 
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn alarm(object: &str) -> Alarm {
-        Alarm::new(Code::StorageOffline, object, format!("{object} is away"), "start it")
+        Alarm::new(AlarmCode::StorageOffline, object, format!("{object} is away"), "start it")
     }
 
-    fn known(standing: &Standing, known: &Known) -> (Vec<String>, Vec<String>) {
+    fn known(standing: &AlarmHistory, known: &Known) -> (Vec<String>, Vec<String>) {
         let news = standing.news_for(known, |_| true).unwrap_or_default();
         (news.began.iter().map(key).collect(), news.ended.into_keys().collect())
     }
 
     #[test]
     fn an_alarm_is_sent_when_it_lasts_and_its_end_when_that_lasts() {
-        let mut standing = Standing::new(MINUTE);
+        let mut standing = AlarmHistory::new(MINUTE);
         let (mut heard, s1) = (Known::new(), "storage-offline s1".to_owned());
         let nothing = (vec![], vec![]);
-        standing.look(vec![alarm("s1")], MINUTE);
+        standing.update(vec![alarm("s1")], MINUTE);
         assert_eq!(known(&standing, &heard), nothing, "it may pass");
-        standing.look(vec![alarm("s1"), alarm("s2")], 2 * MINUTE);
+        standing.update(vec![alarm("s1"), alarm("s2")], 2 * MINUTE);
         assert_eq!(known(&standing, &heard), (vec![s1.clone()], vec![]));
         heard.insert(s1.clone(), "s1 is away".into());
         assert_eq!(known(&standing, &heard), nothing, "never twice");
-        standing.look(vec![], 3 * MINUTE);
+        standing.update(vec![], 3 * MINUTE);
         assert_eq!(known(&standing, &heard), nothing, "it may come back");
-        standing.look(vec![], 4 * MINUTE);
+        standing.update(vec![], 4 * MINUTE);
         assert_eq!(known(&standing, &heard), (vec![], vec![s1]));
     }
 
     #[test]
     fn a_new_leader_waits_before_it_calls_an_alarm_over() {
-        let mut standing = Standing::new(MINUTE);
+        let mut standing = AlarmHistory::new(MINUTE);
         let heard = Known::from([("storage-offline s1".to_owned(), "s1 is away".to_owned())]);
-        standing.look(vec![], 9 * MINUTE);
+        standing.update(vec![], 9 * MINUTE);
         assert_eq!(known(&standing, &heard), (vec![], vec![]));
-        standing.look(vec![], 10 * MINUTE);
+        standing.update(vec![], 10 * MINUTE);
         assert_eq!(known(&standing, &heard).1.len(), 1);
     }
 
     #[test]
     fn a_report_is_well_only_without_alarms_and_with_all_vms_protected() {
-        let summary = Summary { vms: 3, protected: 3, ..Summary::default() };
+        let summary = ProtectionSummary { vms: 3, protected: 3, ..ProtectionSummary::default() };
         let all = Coverage { summary, unprotected: Vec::new() };
         let well = Message::report(&[], &all, "f");
         assert_eq!(well.subject, "Outrider: all is well");
@@ -261,7 +265,7 @@ mod tests {
 
         let mut w = outrider_state::testing::World::new();
         w.vm(1, "hv1");
-        let ungrouped = Coverage::of(&w.state, &Overview::of(&w.state, w.now));
+        let ungrouped = Coverage::of(&w.state, &ProtectionOverview::of(&w.state, w.now));
         let not = Message::report(&[], &ungrouped, "f");
         assert_eq!(not.subject, "Outrider: 0 of 1 VM protected");
         assert!(not.text.contains("- \"vm1\" is in no protection group"), "{}", not.text);
@@ -271,12 +275,13 @@ mod tests {
 
     #[test]
     fn a_message_says_what_happened_and_what_to_do_on_one_subject_line() {
-        let news = News { began: vec![alarm("a\r\nBcc: x")], ended: Known::new() };
+        let news = AlarmChanges { began: vec![alarm("a\r\nBcc: x")], ended: Known::new() };
         let message = Message::about(&news, "f");
         assert_eq!(message.subject, "Outrider: a  Bcc: x is away");
         assert!(message.text.contains("What to do: start it"), "{}", message.text);
         assert_eq!(message.json.began[0].code, "storage-offline");
-        let many = News { began: (0..60).map(|n| alarm(&format!("s{n}"))).collect(), ..news };
+        let many =
+            AlarmChanges { began: (0..60).map(|n| alarm(&format!("s{n}"))).collect(), ..news };
         let message = Message::about(&many, "f");
         assert_eq!(message.subject, "Outrider: 60 new alarms");
         assert!(message.text.contains("and 10 more"), "{}", message.text);

@@ -21,43 +21,43 @@ pub struct Receiver {
     name: String,
     /// Codes of the alarms that it gets, or their beginnings with `*`. Empty: all.
     only: Vec<String>,
-    way: Way,
+    way: Channel,
 }
 
-enum Way {
+enum Channel {
     Mail { mailer: Arc<Mailer>, to: String },
     Webhook(WebhookConfig),
 }
 
 /// Why a receiver did not accept a notification.
 #[derive(Debug)]
-pub(super) struct NotSent {
+pub(super) struct DeliveryError {
     /// A clause.
     reason: String,
     /// The pause that the server asks for.
     pub(super) retry_after: Option<Duration>,
 }
 
-impl NotSent {
+impl DeliveryError {
     /// A failure with the pause that this response asks for.
     pub(super) fn after(response: &Response<Vec<u8>>, reason: String) -> Self {
         Self { reason, retry_after: retry_after(response.headers()) }
     }
 }
 
-impl From<String> for NotSent {
+impl From<String> for DeliveryError {
     fn from(reason: String) -> Self {
         Self { reason, retry_after: None }
     }
 }
 
-impl From<OutgoingError> for NotSent {
+impl From<OutgoingError> for DeliveryError {
     fn from(error: OutgoingError) -> Self {
         error.to_string().into()
     }
 }
 
-impl fmt::Display for NotSent {
+impl fmt::Display for DeliveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)?;
         self.retry_after.map_or(Ok(()), |pause| write!(f, " (retry after {} s)", pause.as_secs()))
@@ -72,14 +72,14 @@ pub fn all(config: &AlertsConfig) -> Vec<Receiver> {
         mail.to.iter().map(move |to| Receiver {
             name: format!("mail to {to}"),
             only: mail.only.clone(),
-            way: Way::Mail { mailer: Arc::clone(&mailer), to: to.clone() },
+            way: Channel::Mail { mailer: Arc::clone(&mailer), to: to.clone() },
         })
     });
     let webhooks = config.webhooks.iter().map(|hook| Receiver {
         // Omit the URL's path, because it is often a secret.
         name: format!("webhook {}", webhook::host(&hook.url)),
         only: hook.only.clone(),
-        way: Way::Webhook(hook.clone()),
+        way: Channel::Webhook(hook.clone()),
     });
     // The state records by name what was sent, so two channels of one chat server need two names.
     let mut taken: BTreeMap<String, u32> = BTreeMap::new();
@@ -112,13 +112,17 @@ impl Receiver {
         self.only.is_empty() || self.only.iter().any(fits)
     }
 
-    pub(super) async fn send(&self, message: &Message, proxy: &ProxyConfig) -> Result<(), NotSent> {
+    pub(super) async fn send(
+        &self,
+        message: &Message,
+        proxy: &ProxyConfig,
+    ) -> Result<(), DeliveryError> {
         let sent = match &self.way {
-            Way::Mail { mailer, to } => {
+            Channel::Mail { mailer, to } => {
                 let _turn = mailer.turn().await;
                 tokio::time::timeout(SEND_TIMEOUT, Box::pin(mailer.send(to, message, proxy))).await
             }
-            Way::Webhook(config) => {
+            Channel::Webhook(config) => {
                 tokio::time::timeout(SEND_TIMEOUT, Box::pin(webhook::send(config, message, proxy)))
                     .await
             }

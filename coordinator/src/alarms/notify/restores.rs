@@ -3,19 +3,19 @@
 use outrider_api::jobs::Job;
 use outrider_proto::rpc;
 use outrider_state::State;
-use outrider_state::jobs::Stage;
+use outrider_state::jobs::JobStage;
 
 use super::news::{MAX_NAMED, Message};
 use super::payload::Notification;
-use super::{Alerts, Line, until};
+use super::{Notifier, ReceiverState, until};
 
 /// The code by which a receiver's `only` selects these messages.
 const CODE: &str = "restore-ended";
 
-impl Alerts {
+impl Notifier {
     /// Sends one message about the restores that ended since the last one, or else since `began_ms`.
     /// Test restores have alarms instead.
-    pub(super) async fn report_restores(&self, line: &mut Line, began_ms: u64) {
+    pub(super) async fn report_restores(&self, line: &mut ReceiverState, began_ms: u64) {
         let waits = self.leader.member().clock().monotonic() < line.not_before;
         if !self.config.restores || !line.receiver.wants(CODE) || waits {
             return;
@@ -26,7 +26,7 @@ impl Alerts {
             (self.leader.outlook(), self.leader.member().replica().read(State::clone));
         let ended = state.jobs.ended_since(&line.jobs).into_iter().filter(|job| {
             job.work.kind().is_recovery()
-                && matches!(job.stage, Stage::Ended { at_ms, .. } if at_ms > since)
+                && matches!(job.stage, JobStage::Ended { at_ms, .. } if at_ms > since)
         });
         let ended: Vec<_> = ended.map(|job| (self.describe_job)(&state, &outlook, job)).collect();
         if let Some(last) = ended.iter().map(|job| job.ended_unix_ms).max() {

@@ -7,7 +7,7 @@ use ring::hmac;
 
 use super::news::Message;
 use super::payload::{DiscordMentions, Notification, TeamsMessage, WebhookBody};
-use super::receiver::NotSent;
+use super::receiver::DeliveryError;
 use crate::config::{Form, ProxyConfig, WebhookConfig};
 use crate::outgoing::{Trust, call, read_secret};
 
@@ -83,7 +83,7 @@ pub(super) async fn send(
     config: &WebhookConfig,
     message: &Message,
     proxy: &ProxyConfig,
-) -> Result<(), NotSent> {
+) -> Result<(), DeliveryError> {
     for (number, part) in bodies(config.form, message).iter().enumerate() {
         let body = serde_json::to_string(part).expect("the bodies have text keys only");
         while let Err(failure) = post(config, body.clone(), proxy).await {
@@ -99,7 +99,11 @@ pub(super) async fn send(
     Ok(())
 }
 
-async fn post(config: &WebhookConfig, body: String, proxy: &ProxyConfig) -> Result<(), NotSent> {
+async fn post(
+    config: &WebhookConfig,
+    body: String,
+    proxy: &ProxyConfig,
+) -> Result<(), DeliveryError> {
     let uri: Uri = config.url.parse().map_err(|e| format!("its url is malformed: {e}"))?;
     let mut request = Request::post(uri).header(header::CONTENT_TYPE, "application/json");
     if let Some(secret) = &config.secret_file {
@@ -112,7 +116,7 @@ async fn post(config: &WebhookConfig, body: String, proxy: &ProxyConfig) -> Resu
     if response.status().is_success() {
         return Ok(());
     }
-    Err(NotSent::after(&response, format!("the server answered {}", response.status())))
+    Err(DeliveryError::after(&response, format!("the server answered {}", response.status())))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Alarms about the other coordinators, from this member's view of them. Pure.
 
-use outrider_control::alarm::{Alarm, Code};
+use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::clocks::ClockOffset;
 use outrider_process::config::ByteSize;
 use outrider_raft::peers::PeerView;
@@ -12,7 +12,7 @@ const MAX_LAG: u64 = 5_000;
 /// The alarms that follow from `views`, which include this member. A new leader (`settled` is
 /// false) has not heard from all members yet. `own`: this member's id; it reports its certificate
 /// and its disk itself. `level`: the highest level of commands in the log.
-pub(crate) fn seen(
+pub(crate) fn alarms(
     views: &[PeerView],
     own: u64,
     level: u32,
@@ -30,7 +30,7 @@ pub(crate) fn seen(
         };
         if !view.member {
             alarm(
-                Code::MemberUnknown,
+                AlarmCode::MemberUnknown,
                 format!(
                     "the configuration lists coordinator {id} at {address}, which is not a member of the fabric"
                 ),
@@ -47,7 +47,7 @@ pub(crate) fn seen(
                 |heard| format!("has not answered for {} s", heard.as_secs()),
             );
             alarm(
-                Code::MemberUnreachable,
+                AlarmCode::MemberUnreachable,
                 format!("coordinator {id} at {address} {since}"),
                 "start it, and check its network; if it is lost for good, replace it: `outrider coordinator --help`",
             );
@@ -56,7 +56,7 @@ pub(crate) fn seen(
         // The first release does not report facts about itself.
         if view.facts.as_ref().map_or(0, |facts| facts.level) < level {
             alarm(
-                Code::MemberOutdated,
+                AlarmCode::MemberOutdated,
                 format!(
                     "coordinator {id} runs a release that cannot read what the others have written"
                 ),
@@ -67,7 +67,7 @@ pub(crate) fn seen(
         let Some(facts) = &view.facts else { continue };
         if facts.id != *id {
             alarm(
-                Code::MemberMixedUp,
+                AlarmCode::MemberMixedUp,
                 format!(
                     "at {address}, where coordinator {id} should be, {} answers as coordinator {}",
                     facts.name, facts.id
@@ -78,7 +78,7 @@ pub(crate) fn seen(
         }
         if !facts.takes_part {
             alarm(
-                Code::MemberEmpty,
+                AlarmCode::MemberEmpty,
                 format!(
                     "coordinator {id} started with an empty or damaged database and does not vote"
                 ),
@@ -86,7 +86,7 @@ pub(crate) fn seen(
             );
         } else if applied(view).unwrap_or_default().saturating_add(MAX_LAG) < newest {
             alarm(
-                Code::MemberBehind,
+                AlarmCode::MemberBehind,
                 format!("coordinator {id} is behind by more than {MAX_LAG} log entries"),
                 "look at its disk and at the network to it",
             );
@@ -96,14 +96,14 @@ pub(crate) fn seen(
         }
         if let Some(free) = facts.free_bytes.filter(|free| is_low(*free)) {
             alarm(
-                Code::DiskSpace,
+                AlarmCode::DiskSpace,
                 format!("coordinator {id} has {} free for its data", ByteSize(free)),
                 "free some space there: a coordinator that cannot write stops",
             );
         }
         if facts.certificate_ends_soon {
             alarm(
-                Code::CertificateEnds,
+                AlarmCode::CertificateEnds,
                 format!("the certificate of coordinator {id} expires soon and was not renewed"),
                 "run `outrider fabric renew --dir DIR`: see docs/operations/certificates.md",
             );
@@ -148,24 +148,24 @@ mod tests {
         fn facts(view: &mut PeerView) -> &mut Facts {
             view.facts.as_mut().expect("it answered")
         }
-        let cases: [(Harm, Option<Code>); 11] = [
+        let cases: [(Harm, Option<AlarmCode>); 11] = [
             (|_| {}, None),
-            (|v| (v.reachable, v.heard) = (false, None), Some(Code::MemberUnreachable)),
-            (|v| v.reachable = false, Some(Code::MemberUnreachable)),
-            (|v| v.member = false, Some(Code::MemberUnknown)),
-            (|v| facts(v).id = 1, Some(Code::MemberMixedUp)),
-            (|v| facts(v).takes_part = false, Some(Code::MemberEmpty)),
-            (|v| facts(v).applied = Some(4), Some(Code::MemberBehind)),
-            (|v| facts(v).free_bytes = Some(99), Some(Code::DiskSpace)),
-            (|v| facts(v).certificate_ends_soon = true, Some(Code::CertificateEnds)),
-            (|v| v.clock_offset_ms = -9_000, Some(Code::ClockOff)),
+            (|v| (v.reachable, v.heard) = (false, None), Some(AlarmCode::MemberUnreachable)),
+            (|v| v.reachable = false, Some(AlarmCode::MemberUnreachable)),
+            (|v| v.member = false, Some(AlarmCode::MemberUnknown)),
+            (|v| facts(v).id = 1, Some(AlarmCode::MemberMixedUp)),
+            (|v| facts(v).takes_part = false, Some(AlarmCode::MemberEmpty)),
+            (|v| facts(v).applied = Some(4), Some(AlarmCode::MemberBehind)),
+            (|v| facts(v).free_bytes = Some(99), Some(AlarmCode::DiskSpace)),
+            (|v| facts(v).certificate_ends_soon = true, Some(AlarmCode::CertificateEnds)),
+            (|v| v.clock_offset_ms = -9_000, Some(AlarmCode::ClockOff)),
             // A member of an older release that does not report facts about itself.
             (|v| v.facts = None, None),
         ];
         for (place, (harm, expected)) in cases.into_iter().enumerate() {
             let mut views = [view(1), view(2), view(3)];
             harm(&mut views[1]);
-            let alarms = seen(&views, 1, 0, true, |free| free < 100);
+            let alarms = alarms(&views, 1, 0, true, |free| free < 100);
             let found: Vec<_> = alarms.iter().map(|a| (a.code, a.object.as_str())).collect();
             let expected: Vec<_> = expected.iter().map(|code| (*code, "coordinator/2")).collect();
             assert_eq!(found, expected, "case {place}");
@@ -180,10 +180,10 @@ mod tests {
         }
         views[2].facts = None;
         let found = |level| {
-            let alarms = seen(&views, 1, level, true, |_| false);
+            let alarms = alarms(&views, 1, level, true, |_| false);
             alarms.iter().map(|a| (a.code, a.object.clone())).collect::<Vec<_>>()
         };
         assert_eq!(found(0), []);
-        assert_eq!(found(3), [(Code::MemberOutdated, "coordinator/3".to_owned())]);
+        assert_eq!(found(3), [(AlarmCode::MemberOutdated, "coordinator/3".to_owned())]);
     }
 }

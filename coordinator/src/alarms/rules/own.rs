@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use outrider_control::alarm::{Alarm, Code};
+use outrider_control::alarm::{Alarm, AlarmCode};
 use outrider_control::sessions::expiry_alarm;
 use outrider_control::time::Now;
 use outrider_process::identity::Validity;
@@ -32,20 +32,20 @@ pub(crate) fn certificates(own: &Facts, state: &State, now: Now) -> Vec<Alarm> {
     if let Some(life) = ca.filter(|life| life.expires_soon(now)) {
         let day = humantime::format_rfc3339_seconds(UNIX_EPOCH + life.end());
         let what = format!("the CA that signs hosts and storage nodes expires on {day}");
-        alarms.push(Alarm::new(Code::AuthorityEnds, "fabric", what, RENEW_REMEDY));
+        alarms.push(Alarm::new(AlarmCode::AuthorityEnds, "fabric", what, RENEW_REMEDY));
     }
     alarms
 }
 
 pub(crate) fn disk_space(space: &Space, id: u64) -> Option<Alarm> {
     let (what, next) = space.alarm()?;
-    Some(Alarm::new(Code::DiskSpace, format!("coordinator/{id}"), what, next))
+    Some(Alarm::new(AlarmCode::DiskSpace, format!("coordinator/{id}"), what, next))
 }
 
 pub(crate) fn no_quorum(leaderless: Duration) -> Option<Alarm> {
     (leaderless > MAX_LEADERLESS_TIME).then(|| {
         Alarm::new(
-            Code::NoMajority,
+            AlarmCode::NoMajority,
             "fabric",
             format!(
                 "the coordinators have had no quorum for {} s: no job starts, and no recovery point is committed",

@@ -9,7 +9,7 @@ use outrider_proto::rpc::agent_up::What;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
-use outrider_state::inventory::hosts::Attached;
+use outrider_state::inventory::hosts::HostAttachment;
 use outrider_state::{Change, levels};
 use tonic::{Request, Status, Streaming};
 
@@ -51,7 +51,7 @@ impl AgentService {
             ));
         }
         let level = self.read(|state| state.members.level);
-        let attached = Attached {
+        let attached = HostAttachment {
             host: hello.host,
             realm: hello.realm,
             version: hello.version,

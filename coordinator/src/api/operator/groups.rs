@@ -15,12 +15,12 @@ use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::rpc::groups_server::{Groups, GroupsServer};
 use outrider_settings::policy::BackupOptions;
-use outrider_state::access::keys::KeysOfGroup;
+use outrider_state::access::keys::GroupKeys;
 use outrider_state::facts::Consistency;
-use outrider_state::groups::change::{Edit, GroupChange, Only, Pause};
-use outrider_state::groups::roster::Roster;
-use outrider_state::groups::{Group, NewGroup, Policy};
-use outrider_state::points::test_restores::ProofRule;
+use outrider_state::groups::change::{GroupChange, GroupEdit, MemberFilters, PauseChange};
+use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::groups::{BackupPolicy, Group, NewGroup};
+use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::{Change, Command, Outcome, State, levels};
 use tonic::{Request, Response, Status};
 
@@ -47,13 +47,13 @@ impl OperatorService {
         GroupsServer::new(Self { leader, tasks })
     }
 
-    fn keys_of_group(&self, own: bool) -> Result<KeysOfGroup, Status> {
+    fn keys_of_group(&self, own: bool) -> Result<GroupKeys, Status> {
         if !own {
-            return Ok(KeysOfGroup::Shared);
+            return Ok(GroupKeys::Shared);
         }
         let keys = self.leader.keys().ok_or_else(no_keys)?;
         let (id, domain) = keys.new_domain();
-        Ok(KeysOfGroup::Own(id, Box::new(domain)))
+        Ok(GroupKeys::Own(id, Box::new(domain)))
     }
 
     /// The group with the requested name or id.
@@ -177,7 +177,7 @@ impl Groups for OperatorService {
 
 /// VMs that are in different groups in the two states.
 fn moves(before: &State, after: &State) -> Vec<rpc::GroupMove> {
-    let (old, new) = (Roster::of(before), Roster::of(after));
+    let (old, new) = (MembershipIndex::of(before), MembershipIndex::of(after));
     let name = |group: Option<(GroupId, &Group)>| group.map_or("", |(_, g)| &g.name).to_owned();
     let moved = after.vms.iter().filter_map(|(key, vm)| {
         let (from, to) = (old.group_of(key, vm), new.group_of(key, vm));
@@ -196,7 +196,7 @@ fn moves(before: &State, after: &State) -> Vec<rpc::GroupMove> {
 fn plan(
     state: &State,
     request: rpc::ChangeGroupRequest,
-    keys: Option<KeysOfGroup>,
+    keys: Option<GroupKeys>,
     by: &str,
     now_ms: u64,
 ) -> Result<Change, Status> {
@@ -211,7 +211,7 @@ fn plan(
     let group =
         state.groups.get(&id).ok_or_else(|| named(NameError::UnknownGroup(request.group)))?;
     // Keys that the group has already stay.
-    let keys = keys.filter(|keys| matches!(keys, KeysOfGroup::Own(..)) != group.domain.is_some());
+    let keys = keys.filter(|keys| matches!(keys, GroupKeys::Own(..)) != group.domain.is_some());
     edit(state, id, group, changes, keys, by, now_ms)
 }
 
@@ -219,10 +219,10 @@ fn plan(
 pub(super) fn create(
     state: &State,
     changes: rpc::GroupChanges,
-    keys: Option<KeysOfGroup>,
+    keys: Option<GroupKeys>,
     now_ms: u64,
 ) -> Result<Change, Status> {
-    let keys = keys.filter(|keys| matches!(keys, KeysOfGroup::Own(..)));
+    let keys = keys.filter(|keys| matches!(keys, GroupKeys::Own(..)));
     let wanted = policy(state, changes.policy.clone().unwrap_or_default(), None, now_ms)?;
     let empty = Group::new(String::new(), wanted, now_ms);
     let take = changes.take;
@@ -246,7 +246,7 @@ pub(super) fn create(
     }
     protects_something(&group)?;
     let id = GroupId::random();
-    let plain = group.only == Only::default()
+    let plain = group.only == MemberFilters::default()
         && group.schedule.is_none()
         && group.remarks.is_empty()
         && group.rank == 0
@@ -274,12 +274,12 @@ fn edit(
     id: GroupId,
     group: &Group,
     changes: rpc::GroupChanges,
-    keys: Option<KeysOfGroup>,
+    keys: Option<GroupKeys>,
     by: &str,
     now_ms: u64,
 ) -> Result<Change, Status> {
     let paused = changes.paused;
-    let mut edit = Edit { keys, ..wishes(state, group, changes, now_ms)? };
+    let mut edit = GroupEdit { keys, ..wishes(state, group, changes, now_ms)? };
     let mut after = group.clone();
     after.vms.retain(|vm| !edit.remove.contains(vm));
     after.vms.extend(edit.add.iter().cloned());
@@ -290,22 +290,25 @@ fn edit(
     }
     edit.pause = match paused.filter(|paused| *paused != group.paused.is_some()) {
         None => None,
-        Some(true) => Some(Pause::Begin { by: by.to_owned() }),
+        Some(true) => Some(PauseChange::Begin { by: by.to_owned() }),
         Some(false) => {
             if let Some(timing) = &edit.timing {
                 after.schedule.clone_from(&timing.schedule);
                 after.next_run_ms = timing.next_run_ms;
             }
             after.policy = edit.policy.clone().unwrap_or(after.policy);
-            Some(Pause::End { next_run_ms: timing::resumed(&after, now_ms) })
+            Some(PauseChange::End { next_run_ms: timing::resumed(&after, now_ms) })
         }
     };
     let scheduled = edit
         .timing
         .as_ref()
         .is_some_and(|timing| timing.schedule.is_some() || group.schedule.is_some());
-    let policy_alone =
-        Edit { policy: edit.policy.clone(), timing: edit.timing.clone(), ..Edit::default() };
+    let policy_alone = GroupEdit {
+        policy: edit.policy.clone(),
+        timing: edit.timing.clone(),
+        ..GroupEdit::default()
+    };
     if !scheduled
         && edit == policy_alone
         && let Some(policy) = edit.policy
@@ -332,7 +335,7 @@ fn wishes(
     group: &Group,
     changes: rpc::GroupChanges,
     now_ms: u64,
-) -> Result<Edit, Status> {
+) -> Result<GroupEdit, Status> {
     let vm = |text: &String| -> Result<VmKey, Status> {
         let key = names::vm_at_work(state, text).map_err(named)?;
         refuse_replica(state, &key, text).map_or(Ok(key), Err)
@@ -344,7 +347,7 @@ fn wishes(
     if changes.remarks.as_ref().is_some_and(|text| text.chars().count() > REMARKS) {
         return Err(Status::invalid_argument(format!("remarks have at most {REMARKS} characters")));
     }
-    let only = Only {
+    let only = MemberFilters {
         hosts: texts(changes.host_patterns, &group.only.hosts)?,
         realms: texts(changes.realm_patterns, &group.only.realms)?,
         labels: texts(changes.label_patterns, &group.only.labels)?,
@@ -390,7 +393,7 @@ fn wishes(
         },
         now_ms,
     )?;
-    Ok(Edit {
+    Ok(GroupEdit {
         name: changes.name.filter(|name| *name != group.name),
         add: changes.add_vms.iter().map(vm).collect::<Result<_, _>>()?,
         remove: changes.remove_vms.iter().map(member).collect::<Result<_, _>>()?,
@@ -430,9 +433,9 @@ fn texts(wish: Option<rpc::Texts>, now: &[String]) -> Result<Vec<String>, Status
 fn proof(
     state: &State,
     wish: Option<rpc::ProofRule>,
-    now: Option<&ProofRule>,
+    now: Option<&TestRestorePolicy>,
     now_ms: u64,
-) -> Result<Option<ProofRule>, Status> {
+) -> Result<Option<TestRestorePolicy>, Status> {
     let Some(rpc::ProofRule { every_ms, host, folder, disks_only }) = wish else {
         return Ok(now.cloned());
     };
@@ -446,7 +449,7 @@ fn proof(
     }
     let folder = names::host_folder(folder)?;
     let since_ms = now.map_or(now_ms, |rule| rule.since_ms);
-    Ok(Some(ProofRule { every_ms, host, folder, boot: !disks_only, since_ms }))
+    Ok(Some(TestRestorePolicy { every_ms, host, folder, boot: !disks_only, since_ms }))
 }
 
 /// The requested policy, with defaults for omitted fields. `rule`: how the group's VMs are proven
@@ -454,17 +457,17 @@ fn proof(
 pub(super) fn policy(
     state: &State,
     p: rpc::Policy,
-    rule: Option<&ProofRule>,
+    rule: Option<&TestRestorePolicy>,
     now_ms: u64,
-) -> Result<Policy, Status> {
-    let default = Policy::default();
+) -> Result<BackupPolicy, Status> {
+    let default = BackupPolicy::default();
     let chunk_size = p.chunk_size;
     if chunk_size != 0 && !(chunk_size.is_power_of_two() && CHUNK_SIZES.contains(&chunk_size)) {
         return Err(Status::invalid_argument(format!(
             "chunk size {chunk_size} is not a power of two from 64 KiB to 4 MiB"
         )));
     }
-    let policy = Policy {
+    let policy = BackupPolicy {
         options: BackupOptions::from(&p),
         every_ms: p.every_ms,
         wanted: wire::to_consistency(p.wanted()).unwrap_or(default.wanted),

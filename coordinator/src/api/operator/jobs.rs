@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use outrider_control::schedule::backup_window::Gates;
+use outrider_control::schedule::backup_window::BackupWindows;
 use outrider_control::schedule::crash_check;
 use outrider_control::wire;
 use outrider_proto::ids::{JobId, VmKey};
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 use super::jobs::backups::Chosen;
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, view};
-use crate::api::guard::Shown;
+use crate::api::guard::CallerCertificate;
 use crate::api::{STREAM_QUEUE, proposal, refused};
 use crate::leader::backup;
 
@@ -88,7 +88,7 @@ impl OperatorService {
         request: Request<rpc::WatchJobsRequest>,
     ) -> Result<Response<ReceiverStream<Result<rpc::Job, Status>>>, Status> {
         self.enter(&request).await?;
-        let caller = Shown::by(&request);
+        let caller = CallerCertificate::by(&request);
         let ids = request
             .into_inner()
             .job_ids
@@ -115,7 +115,7 @@ impl OperatorService {
         let now = self.leader.member().clock().unix_millis();
         let waiting = self.read(|state| {
             let job = state.jobs.active(vm)?;
-            Gates::new(state).holds(job, now).map(|_| job.id)
+            BackupWindows::new(state).holds(job, now).map(|_| job.id)
         });
         match waiting {
             Some(job) => self.propose(Change::Cancel { job, by }).await.map(drop),

@@ -103,9 +103,9 @@ pub(super) fn vm(state: &State, text: &str) -> Result<VmKey, NameError> {
         let fits = |key: &&VmKey| state.vms.get(*key).is_some_and(|vm| wanted(key, vm));
         all.iter().filter(fits).cloned().collect()
     };
-    let primary = those(|key, vm| is_primary(key) && !vm.duplicate && !vm.is_copy);
+    let primary = those(|key, vm| is_primary(key) && !vm.duplicate && !vm.is_clone);
     let living = those(|key, vm| {
-        is_primary(key) && !vm.duplicate && !vm.is_copy && vm.gone_since_ms.is_none()
+        is_primary(key) && !vm.duplicate && !vm.is_clone && vm.gone_since_ms.is_none()
     });
     let meant = [living, primary, all.clone()].into_iter().find(|found| !found.is_empty());
     one("VM", text, meant.unwrap_or_default())?.ok_or_else(|| NameError::UnknownVm(text.to_owned()))
@@ -282,7 +282,7 @@ pub(super) fn job(state: &State, text: &str) -> Result<Option<JobId>, NameError>
 /// The id of a point, also of a deleted one, given by at least its first 8 characters.
 pub(super) fn point_id(state: &State, text: &str) -> Result<PointId, NameError> {
     let known = state.points.values().map(|point| point.id);
-    let known = known.chain(state.keeping.deleted.keys().copied());
+    let known = known.chain(state.retention.deleted.keys().copied());
     begun("recovery point", text, known)?.ok_or_else(|| NameError::UnknownPoint(text.to_owned()))
 }
 

@@ -71,7 +71,7 @@ pub(super) fn job(state: &State, r: rpc::RestoreRequest) -> Result<NewJob, Statu
         checkpoint: r.checkpoint,
         keep_replaced: r.keep_replaced,
         boot_check: r.boot_check.map(|check| BootCheck {
-            patience_ms: check.patience_ms,
+            timeout_ms: check.patience_ms,
             text: check.text,
             screen: check.screen,
             port: check.port,
@@ -125,7 +125,7 @@ pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(),
     match &job.work {
         Work::Restore(restore) if restore.kind == RestoreKind::Instant && discard => {
             // Older members would end the job, and the VM would stay.
-            match state.members.level >= levels::UNDONE {
+            match state.members.level >= levels::ROLLBACKS {
                 true => Ok(()),
                 false => Err(Status::failed_precondition(
                     "a VM that runs from its recovery point can be discarded when all coordinators run this release",
@@ -133,7 +133,7 @@ pub(super) fn may_cancel(state: &State, job: JobId, discard: bool) -> Result<(),
             }
         }
         Work::Restore(restore)
-            if restore.rollback.is_none() && schedule::lends_disks(state, job) =>
+            if restore.rollback.is_none() && schedule::is_instant_recovery_active(state, job) =>
         {
             Err(Status::failed_precondition(format!(
                 "VM {:?} on host {} runs from the recovery point until this job has written its disks: wait for that with \

@@ -13,8 +13,8 @@ use outrider_proto::{error_code, rpc};
 use outrider_settings::retention::RetentionRule;
 use outrider_state::points::Point;
 use outrider_state::retention::assignment::RetentionPolicy;
-use outrider_state::retention::policy::Verdict;
-use outrider_state::retention::{Deleted, KeepingChange, Mode, UNDELETED, moment};
+use outrider_state::retention::policy::RetentionVerdict;
+use outrider_state::retention::{DeleteMode, DeletedPoint, RetentionChange, UNDELETED, moment};
 use outrider_state::{Change, State, levels};
 use tonic::{Request, Response, Status};
 
@@ -55,8 +55,8 @@ impl OperatorService {
         ))
     }
 
-    pub(super) async fn keep(&self, change: KeepingChange) -> Result<(), Status> {
-        self.propose(Change::Keep(Box::new(change))).await.map(drop)
+    pub(super) async fn keep(&self, change: RetentionChange) -> Result<(), Status> {
+        self.propose(Change::Retention(Box::new(change))).await.map(drop)
     }
 
     /// The current state of these points.
@@ -81,7 +81,7 @@ impl OperatorService {
     async fn change_retention(
         &self,
         (group, vms): (GroupId, &[VmKey]),
-        change: KeepingChange,
+        change: RetentionChange,
         (what, approval): (&str, Option<&str>),
     ) -> Result<Response<rpc::GroupRetention>, Status> {
         let effect = effects::of_vms(&self.check(&change)?, vms, self.now());
@@ -121,10 +121,10 @@ impl Seen {
         if let Some(point) = state.points.get(id) {
             return Some(self.listed(state, point));
         }
-        if let Some(deleted) = state.keeping.deleted.get(id) {
+        if let Some(deleted) = state.retention.deleted.get(id) {
             return Some(self.deleted(state, deleted));
         }
-        let removing = state.keeping.removing.get(id)?;
+        let removing = state.retention.removing.get(id)?;
         let waits = self.kept_by_storage.get(id).cloned();
         Some(rpc::KeptPoint {
             point: Some(rpc::Point {
@@ -141,7 +141,7 @@ impl Seen {
     }
 
     fn listed(&self, state: &State, point: &Point) -> rpc::KeptPoint {
-        let hold = state.keeping.holds.get(&point.id);
+        let hold = state.retention.holds.get(&point.id);
         let until_ms = state.lock_of(&point.id, self.now).map_or(0, |lock| lock.until_ms);
         let overdue = self.overdue_locks.get(&point.id).map(|left| self.now.saturating_add(*left));
         rpc::KeptPoint {
@@ -154,7 +154,7 @@ impl Seen {
         }
     }
 
-    fn deleted(&self, state: &State, deleted: &Deleted) -> rpc::KeptPoint {
+    fn deleted(&self, state: &State, deleted: &DeletedPoint) -> rpc::KeptPoint {
         let point = &deleted.point;
         let mut reasons = vec![format!("deleted by {}", deleted.by)];
         if !deleted.why.is_empty() {
@@ -186,8 +186,10 @@ impl Seen {
             .filter_map(|(id, verdict)| Some((state.points.get(&id)?, verdict)))
             .map(|(point, verdict)| {
                 let (state_word, reasons) = match verdict {
-                    Verdict::Keep(why) => ("kept", why.iter().map(ToString::to_string).collect()),
-                    Verdict::Expire => ("expires", vec!["no rule keeps it".to_owned()]),
+                    RetentionVerdict::Keep(why) => {
+                        ("kept", why.iter().map(ToString::to_string).collect())
+                    }
+                    RetentionVerdict::Expire => ("expires", vec!["no rule keeps it".to_owned()]),
                 };
                 rpc::KeptPoint {
                     state: state_word.to_owned(),
@@ -220,7 +222,7 @@ fn why(request: &rpc::PointsRequest) -> Result<String, Status> {
 }
 
 fn group_view(state: &State, id: GroupId) -> Option<rpc::GroupRetention> {
-    let rule = state.keeping.rules.get(&id).copied().unwrap_or_default();
+    let rule = state.retention.rules.get(&id).copied().unwrap_or_default();
     Some(rpc::GroupRetention {
         group_id: id.to_string(),
         group_name: state.groups.get(&id)?.name.clone(),
@@ -239,11 +241,11 @@ impl Retention for OperatorService {
         let r = request.into_inner();
         self.leader.wait_for_locks().await;
         let points = self.read(|state| ids(state, &r))?;
-        let change = KeepingChange::Delete {
+        let change = RetentionChange::Delete {
             points: points.iter().map(|point| (*point, DutyId::random())).collect(),
             by: peer.name.clone(),
             why: why(&r)?,
-            mode: if r.last { Mode::EvenLast } else { Mode::Asked },
+            mode: if r.last { DeleteMode::EvenLast } else { DeleteMode::Asked },
         };
         let mut names: Vec<String> = points.iter().map(ToString::to_string).collect();
         names.sort();
@@ -272,14 +274,14 @@ impl Retention for OperatorService {
         let points = self.read(|state| ids(state, &r))?;
         let by = peer.name.clone();
         if self.read(|state| state.members.level) >= levels::RETENTION {
-            self.keep(KeepingChange::Undelete { points: points.clone(), hold_by: Some(by) })
+            self.keep(RetentionChange::Undelete { points: points.clone(), hold_by: Some(by) })
                 .await?;
         } else {
             // Older coordinators need two commands for this.
             let mut deleted = points.clone();
-            self.read(|state| deleted.retain(|id| state.keeping.deleted.contains_key(id)));
-            self.keep(KeepingChange::Undelete { points: points.clone(), hold_by: None }).await?;
-            self.keep(KeepingChange::Hold { points: deleted, by, why: UNDELETED.to_owned() })
+            self.read(|state| deleted.retain(|id| state.retention.deleted.contains_key(id)));
+            self.keep(RetentionChange::Undelete { points: points.clone(), hold_by: None }).await?;
+            self.keep(RetentionChange::Hold { points: deleted, by, why: UNDELETED.to_owned() })
                 .await?;
         }
         tracing::info!(operator = peer.name, points = points.len(), "recovery points came back");
@@ -294,7 +296,7 @@ impl Retention for OperatorService {
         let r = request.into_inner();
         let points = self.read(|state| ids(state, &r))?;
         let change =
-            KeepingChange::Hold { points: points.clone(), by: peer.name.clone(), why: why(&r)? };
+            RetentionChange::Hold { points: points.clone(), by: peer.name.clone(), why: why(&r)? };
         self.keep(change).await?;
         tracing::info!(operator = peer.name, points = points.len(), "recovery points are held");
         Ok(Response::new(self.shown_durably(&points, rpc::RetentionEffect::default()).await))
@@ -307,7 +309,7 @@ impl Retention for OperatorService {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
         let points = self.read(|state| ids(state, &r))?;
-        let change = KeepingChange::Release { points: points.clone() };
+        let change = RetentionChange::Release { points: points.clone() };
         let effect = effects::of_points(&self.check(&change)?, &points, self.now());
         self.keep(change).await?;
         tracing::info!(
@@ -347,15 +349,19 @@ impl Retention for OperatorService {
             ));
         }
         self.can_lock()?;
-        self.keep(KeepingChange::Lock { points: points.clone(), by: peer.name.clone(), until_ms })
-            .await?;
+        self.keep(RetentionChange::Lock {
+            points: points.clone(),
+            by: peer.name.clone(),
+            until_ms,
+        })
+        .await?;
         tracing::info!(
             operator = peer.name,
             points = points.len(),
             until_ms,
             "recovery points are locked"
         );
-        let revision = self.read(|state| state.keeping.locks_revision);
+        let revision = self.read(|state| state.retention.locks_revision);
         let until = tokio::time::Instant::now() + CONFIRMED;
         let shown = self.shown_durably(&points, rpc::RetentionEffect::default()).await;
         let (storage_nodes, lacking_nodes) = loop {
@@ -376,7 +382,7 @@ impl Retention for OperatorService {
         let vm = request.into_inner().vm;
         let seen = Seen::new(self);
         let points = self.read_copy(|state| {
-            let keeping = &state.keeping;
+            let keeping = &state.retention;
             let ids = keeping.deleted.keys().chain(keeping.removing.keys());
             let mut points: Vec<rpc::KeptPoint> =
                 ids.filter_map(|id| seen.one(state, id)).collect();
@@ -448,11 +454,11 @@ impl Retention for OperatorService {
         let r = request.into_inner();
         let group = self.read(|state| names::group(state, &r.group)).map_err(named)?;
         let rule = RetentionRule::from(r.rule.unwrap_or_default());
-        let old = self.read(|state| state.keeping.rules.get(&group).copied().unwrap_or_default());
+        let old = self.read(|state| state.retention.rules.get(&group).copied().unwrap_or_default());
         let what = format!("keep rule of group {group}: {rule:?}");
         let approval = rule.keeps_less_than(old).then_some(peer.name.as_str());
         let vms = self.read_copy(|state| state.members(group));
-        let change = KeepingChange::SetRule { group, rule };
+        let change = RetentionChange::SetRule { group, rule };
         let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
         tracing::info!(operator = peer.name, group_id = %group, ?rule, "the retention of a group changed");
         Ok(reply)
@@ -483,7 +489,7 @@ impl Retention for OperatorService {
         let keys: Vec<String> = vms.iter().map(ToString::to_string).collect();
         let what = format!("accept the retention policy of group {group} for {}", keys.join(" "));
         let approval = (!vms.is_empty()).then_some(peer.name.as_str());
-        let change = KeepingChange::AcceptPolicy { group, vms: vms.clone() };
+        let change = RetentionChange::AcceptPolicy { group, vms: vms.clone() };
         let reply = self.change_retention((group, &vms), change, (&what, approval)).await?;
         tracing::info!(operator = peer.name, group_id = %group, vms = vms.len(), "a retention policy was accepted");
         Ok(reply)

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use outrider_control::protection::{Condition, Overview};
+use outrider_control::protection::{Condition, ProtectionOverview};
 use outrider_control::schedule;
-use outrider_control::schedule::{Live, Waits};
+use outrider_control::schedule::{LeaderFacts, WaitReason};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::model::legacy;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::peers::PeerView;
 use outrider_state::State;
-use outrider_state::groups::Policy;
-use outrider_state::jobs::{End, Job, JobKind, RestoreKind, Stage, Work};
+use outrider_state::groups::BackupPolicy;
+use outrider_state::jobs::{Job, JobEnd, JobKind, JobStage, RestoreKind, Work};
 use outrider_state::points::Point;
-use outrider_state::points::test_restores::{Proof, ProofResult};
+use outrider_state::points::test_restores::{TestRestoreRecord, TestRestoreResult};
 
 use super::wire;
+use crate::leader::JobOutlook;
 use crate::leader::Leader;
-use crate::leader::Outlook;
 use outrider_control::sessions::wire_layout;
 
 /// Default number of jobs in a list.
@@ -25,7 +25,11 @@ const JOBS: usize = 100;
 /// Maximum number of unprotected VMs in a status reply.
 const UNPROTECTED: usize = 100;
 
-pub(super) fn hosts(state: &State, live: &Live, heard: &BTreeMap<String, u64>) -> Vec<rpc::Host> {
+pub(super) fn hosts(
+    state: &State,
+    live: &LeaderFacts,
+    heard: &BTreeMap<String, u64>,
+) -> Vec<rpc::Host> {
     let mut vms: BTreeMap<&str, u32> = BTreeMap::new();
     for host in state.vms.values().filter_map(|vm| vm.host.as_deref()) {
         *vms.entry(host).or_default() += 1;
@@ -46,7 +50,7 @@ pub(super) fn hosts(state: &State, live: &Live, heard: &BTreeMap<String, u64>) -
                 (true, false) => "silent",
             }
             .to_owned()
-                + if host.leaving.is_some() { ", leaving" } else { "" },
+                + if host.draining.is_some() { ", leaving" } else { "" },
             version: host.version.clone(),
             hypervisor: host.hypervisor.clone(),
             vms: vms.get(name.as_str()).copied().unwrap_or_default(),
@@ -58,7 +62,7 @@ pub(super) fn hosts(state: &State, live: &Live, heard: &BTreeMap<String, u64>) -
 
 /// `overview` may be older than the state. VMs that are missing from it are shown without a
 /// condition.
-pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<rpc::Vm> {
+pub(super) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>) -> Vec<rpc::Vm> {
     keys.into_iter()
         .filter_map(|key| {
             let vm = state.vms.get(&key)?;
@@ -92,7 +96,7 @@ pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<r
                     .get(&key)
                     .map(|base| base.binding.reference_point.clone())
                     .unwrap_or_default(),
-                duties: state.open_duties(&key).map(wire::duty).collect(),
+                duties: state.open_cleanup_tasks(&key).map(wire::cleanup_task).collect(),
                 duplicate: vm.duplicate,
                 condition: condition.map_or("", Condition::as_str).to_owned(),
                 condition_severity: protection
@@ -100,7 +104,7 @@ pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<r
                     .to_owned(),
                 condition_why: protection.map(|found| found.why.clone()).unwrap_or_default(),
                 condition_next: protection.map(|found| found.next.clone()).unwrap_or_default(),
-                proof: state.proofs.get(&key).map(proof),
+                proof: state.test_restores.get(&key).map(proof),
                 notes: vm.traits.notes.clone(),
                 folders: vm.traits.folders.clone(),
                 cluster_group: vm.traits.cluster_group.clone(),
@@ -110,11 +114,11 @@ pub(super) fn vms(state: &State, overview: &Overview, keys: Vec<VmKey>) -> Vec<r
         .collect()
 }
 
-fn proof(proof: &Proof) -> rpc::Proof {
+fn proof(proof: &TestRestoreRecord) -> rpc::Proof {
     let (result, why) = match &proof.result {
-        ProofResult::Proven => ("proven", ""),
-        ProofResult::Failed(why) => ("failed", why.as_str()),
-        ProofResult::Cancelled(by) => ("cancelled", by.as_str()),
+        TestRestoreResult::Proven => ("proven", ""),
+        TestRestoreResult::Failed(why) => ("failed", why.as_str()),
+        TestRestoreResult::Cancelled(by) => ("cancelled", by.as_str()),
     };
     rpc::Proof {
         job_id: proof.job.to_string(),
@@ -157,9 +161,9 @@ fn group_with(state: &State, id: GroupId, members: &[VmKey]) -> Option<rpc::Grou
         schedule: group.schedule.as_ref().map(|schedule| rpc::Schedule {
             rules: schedule.rules.clone(),
             zone: schedule.zone.clone(),
-            hours: schedule.hours.clone(),
+            hours: schedule.window.clone(),
             blackouts: schedule.blackouts.clone(),
-            first_full_hours: schedule.first_full_hours.clone(),
+            first_full_hours: schedule.first_full_window.clone(),
             stop_at_end: schedule.stops,
         }),
         remarks: group.remarks.clone(),
@@ -181,7 +185,7 @@ fn group_with(state: &State, id: GroupId, members: &[VmKey]) -> Option<rpc::Grou
     })
 }
 
-fn policy(policy: &Policy) -> rpc::Policy {
+fn policy(policy: &BackupPolicy) -> rpc::Policy {
     rpc::Policy {
         every_ms: policy.every_ms,
         wanted: wire::consistency(policy.wanted).into(),
@@ -202,7 +206,7 @@ fn policy(policy: &Policy) -> rpc::Policy {
 /// Jobs, newest first.
 pub(super) fn jobs(
     state: &State,
-    outlook: &Outlook,
+    outlook: &JobOutlook,
     vm: Option<&VmKey>,
     wanted: &str,
     limit: u32,
@@ -224,17 +228,17 @@ pub(super) fn jobs(
 }
 
 /// A job, with its progress if it is running.
-pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
+pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> rpc::Job {
     let progress = outlook.progress.get(&job.id).filter(|_| job.lease().is_some());
     let phase = progress.as_ref().map(|p| p.phase.clone()).unwrap_or_default();
     let last_host = || job.attempts.last().map(|a| a.host.clone()).unwrap_or_default();
     let (shown, reason, host, ended) = match &job.stage {
-        Stage::Pending { .. } => {
+        JobStage::Pending { .. } => {
             let waits = schedule::waits(state, &outlook.live, &outlook.limits, job, outlook.now_ms);
             let mut reason = match waits {
                 // Round up to whole minutes, so that clients that watch the job do not receive an
                 // update every second.
-                Some(Waits::BackOff(at)) => {
+                Some(WaitReason::BackOff(at)) => {
                     let minutes = at.saturating_sub(outlook.now_ms).div_ceil(60_000);
                     format!("the next try follows within {minutes} min")
                 }
@@ -245,12 +249,12 @@ pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
             }
             ("pending".to_owned(), reason, String::new(), 0)
         }
-        Stage::Leased(lease) => {
+        JobStage::Leased(lease) => {
             let shown = if phase.is_empty() { "preparing".to_owned() } else { phase.clone() };
             let waits = progress.as_ref().map(|p| p.waits.clone()).unwrap_or_default();
             (shown, waits, lease.host.clone(), 0)
         }
-        Stage::Ended { at_ms, end } => {
+        JobStage::Ended { at_ms, end } => {
             (ended_word(job, *end).to_owned(), job.message.clone(), last_host(), *at_ms)
         }
     };
@@ -322,7 +326,7 @@ pub fn job(state: &State, outlook: &Outlook, job: &Job) -> rpc::Job {
         },
         restored_vm: job.restored_vm.as_ref().map(Into::into),
         phase,
-        commands: job.commands.iter().map(wire::command).collect(),
+        commands: job.hooks.iter().map(wire::command).collect(),
         target_name,
         instant: job.work.kind() == JobKind::InstantRecovery,
         job_type: job_type(job.work.kind()).into(),
@@ -345,13 +349,15 @@ fn omitted(point: &Point) -> Vec<rpc::OmittedDisk> {
 }
 
 /// The status of an ended job. If the host is not clean, the job has not fully succeeded.
-fn ended_word(job: &Job, end: End) -> &'static str {
+fn ended_word(job: &Job, end: JobEnd) -> &'static str {
     match end {
-        End::Completed if job.error_code == error_code::NOT_BOOTED.code => "completed, not booted",
-        End::Completed if job.host_clean && job.warnings.is_empty() => "completed",
-        End::Completed => "completed with warnings",
-        End::Failed => "failed",
-        End::Cancelled => "cancelled",
+        JobEnd::Completed if job.error_code == error_code::NOT_BOOTED.code => {
+            "completed, not booted"
+        }
+        JobEnd::Completed if job.host_clean && job.warnings.is_empty() => "completed",
+        JobEnd::Completed => "completed with warnings",
+        JobEnd::Failed => "failed",
+        JobEnd::Cancelled => "cancelled",
     }
 }
 
@@ -368,7 +374,7 @@ fn attempt(attempt: &outrider_state::jobs::Attempt) -> rpc::Attempt {
 
 pub(super) fn point(state: &State, point: &Point) -> rpc::Point {
     let (damage, remedy) = state.harm(point).unwrap_or_default();
-    let last = state.proofs.get(&point.vm).filter(|last| last.point == point.id);
+    let last = state.test_restores.get(&point.vm).filter(|last| last.point == point.id);
     rpc::Point {
         proof: last.map(proof),
         verified: super::points::verification::of_point(state, point),
@@ -462,7 +468,7 @@ pub(super) fn status(leader: &Leader, stale: bool) -> rpc::StatusReply {
             points: state.points.len() as u64,
             damaged_points: state.damaged_vms().values().sum::<usize>() as u64,
             jobs_pending: count(state.jobs.pending()),
-            open_duties: count(state.duties.values().filter(|duty| duty.is_open()).count()),
+            open_duties: count(state.cleanup_tasks.values().filter(|duty| duty.is_open()).count()),
             alarms: alarms.iter().map(ToString::to_string).collect(),
             alarm_list: alarms.iter().map(Into::into).collect(),
             next_certificate_end,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use outrider_control::protection::{Condition, Overview, Protection};
+use outrider_control::protection::{Condition, Protection, ProtectionOverview};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -23,7 +23,7 @@ use crate::access::actor::scope;
 pub struct VisibleState {
     pub state: State,
     /// Covers all VMs, and may be slightly older than the state.
-    overview: Arc<Overview>,
+    overview: Arc<ProtectionOverview>,
 }
 
 impl OperatorService {

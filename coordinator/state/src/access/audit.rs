@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use crate::Change;
 
 /// Number of entries that are kept. Older ones are in the coordinators' logs.
-const KEPT: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 
 /// The latest entries.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Audit {
+pub struct AuditLog {
     /// Number of the next entry.
     next: u64,
-    entries: OrdMap<u64, Entry>,
+    entries: OrdMap<u64, AuditEntry>,
 }
 
 /// One action.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct AuditEntry {
     pub at_ms: u64,
     /// `ann` for a user, `operator/op` for a certificate, `token/grafana` for a token.
     pub by: String,
@@ -40,7 +40,7 @@ pub struct Entry {
     pub chain: String,
 }
 
-impl Entry {
+impl AuditEntry {
     /// The link that belongs to this entry after `before`.
     pub fn link(&self, number: u64, before: &str) -> String {
         let Self { at_ms, by, from, action, object, refused, chain: _ } = self;
@@ -57,7 +57,7 @@ impl Entry {
 
 /// A change with its entry in the audit log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Act {
+pub struct AuditedChange {
     pub by: String,
     pub from: String,
     pub action: String,
@@ -66,21 +66,21 @@ pub struct Act {
     pub change: Option<Box<Change>>,
 }
 
-impl Audit {
+impl AuditLog {
     /// Entries before the given number, newest first.
-    pub fn before(&self, number: u64) -> impl Iterator<Item = (u64, &Entry)> {
+    pub fn before(&self, number: u64) -> impl Iterator<Item = (u64, &AuditEntry)> {
         self.entries.range(..number).rev().map(|(number, entry)| (*number, entry))
     }
 
     /// Adds an entry. `chained`: all members link entries.
-    pub(crate) fn add(&mut self, mut entry: Entry, chained: bool) {
+    pub(crate) fn add(&mut self, mut entry: AuditEntry, chained: bool) {
         if chained {
             let last = self.entries.get_max().map(|(_, last)| last.chain.as_str());
             entry.chain = entry.link(self.next, last.unwrap_or_default());
         }
         self.entries.insert(self.next, entry);
         self.next += 1;
-        while self.entries.len() > KEPT {
+        while self.entries.len() > MAX_ENTRIES {
             let Some(first) = self.entries.get_min().map(|(number, _)| *number) else { return };
             self.entries.remove(&first);
         }
@@ -94,7 +94,7 @@ mod tests {
     use crate::testing::{World, key};
 
     fn act(object: &str, change: Option<Change>) -> Change {
-        Change::Act(Box::new(Act {
+        Change::Audited(Box::new(AuditedChange {
             by: "ann".into(),
             from: "10.0.0.1".into(),
             action: "settle".into(),
@@ -119,8 +119,8 @@ mod tests {
 
     #[test]
     fn a_changed_or_missing_entry_breaks_the_chain() {
-        let mut audit = Audit::default();
-        let entry = |object: &str| Entry {
+        let mut audit = AuditLog::default();
+        let entry = |object: &str| AuditEntry {
             at_ms: 1,
             by: "ann".into(),
             from: String::new(),
@@ -133,9 +133,9 @@ mod tests {
         for object in ["a", "b", "c"] {
             audit.add(entry(object), true);
         }
-        let all: Vec<(u64, Entry)> = audit.entries.clone().into_iter().collect();
-        let holds = |all: &[(u64, Entry)]| {
-            let links = |pair: &[(u64, Entry)]| {
+        let all: Vec<(u64, AuditEntry)> = audit.entries.clone().into_iter().collect();
+        let holds = |all: &[(u64, AuditEntry)]| {
+            let links = |pair: &[(u64, AuditEntry)]| {
                 pair[1].1.link(pair[1].0, &pair[0].1.chain) == pair[1].1.chain
             };
             all.windows(2).all(links)
@@ -152,10 +152,13 @@ mod tests {
     #[test]
     fn the_log_is_bounded() {
         let mut world = World::new();
-        for _ in 0..KEPT + 5 {
+        for _ in 0..MAX_ENTRIES + 5 {
             world.apply(act("x", None));
         }
-        assert_eq!(world.state.audit.before(u64::MAX).count(), KEPT);
-        assert_eq!(world.state.audit.before(u64::MAX).next().map(|e| e.0), Some(KEPT as u64 + 4));
+        assert_eq!(world.state.audit.before(u64::MAX).count(), MAX_ENTRIES);
+        assert_eq!(
+            world.state.audit.before(u64::MAX).next().map(|e| e.0),
+            Some(MAX_ENTRIES as u64 + 4)
+        );
     }
 }

@@ -10,24 +10,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use outrider_proto::ids::{DomainId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Domain, KeysOfGroup};
+use super::keys::{DedupDomain, GroupKeys};
 use crate::points::Point;
-use crate::points::verification::Level;
+use crate::points::verification::VerificationLevel;
 use crate::{Outcome, Refusal, State};
 
 /// An operator's decision to distrust a host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Distrust {
+pub struct DistrustRequest {
     pub host: String,
     pub since_ms: u64,
     pub by: String,
     /// The successor of each domain in use.
-    pub keys: BTreeMap<DomainId, (DomainId, Domain)>,
+    pub keys: BTreeMap<DomainId, (DomainId, DedupDomain)>,
 }
 
 /// A period in which a host was not to be trusted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Incident {
+pub struct SecurityIncident {
     pub host: String,
     since_ms: u64,
     until_ms: u64,
@@ -48,8 +48,8 @@ impl State {
         self.keys.as_ref().map(|keys| keys.default_domain)
     }
 
-    pub(crate) fn distrust(&mut self, new: Distrust, now: u64) -> Outcome {
-        let Distrust { host, since_ms, by, keys } = new;
+    pub(crate) fn distrust(&mut self, new: DistrustRequest, now: u64) -> Outcome {
+        let DistrustRequest { host, since_ms, by, keys } = new;
         if !self.domains_in_use().iter().all(|domain| keys.contains_key(domain)) {
             return Refusal::KeysChanged.into();
         }
@@ -71,14 +71,14 @@ impl State {
             }
         }
         let domains = self.keys.iter().flat_map(|keys| keys.domains.keys().copied()).collect();
-        self.incidents.push(Incident { host, since_ms, until_ms: now, domains, vms });
+        self.incidents.push(SecurityIncident { host, since_ms, until_ms: now, domains, vms });
         let successor = |old: Option<DomainId>| Some(keys.get(&old?)?.0);
         self.shared_domain = successor(self.shared_domain.or(self.first_domain()));
         for group in self.groups.values_mut() {
             group.domain = successor(group.domain);
         }
         for (id, domain) in keys.into_values() {
-            self.add_domain(KeysOfGroup::Own(id, Box::new(domain)));
+            self.add_domain(GroupKeys::Own(id, Box::new(domain)));
         }
         Outcome::Done
     }
@@ -97,10 +97,14 @@ impl State {
 
     /// The incident that makes a point suspect. A restore checks each chunk against its id, so it
     /// clears a point whose ids a trusted host has computed.
-    pub fn incident_of(&self, point: &Point) -> Option<&Incident> {
+    pub fn incident_of(&self, point: &Point) -> Option<&SecurityIncident> {
         self.incidents.iter().find(|incident| {
             let domain = point.domain.or(self.first_domain());
-            let restored = self.verified.points.get(&point.id).and_then(|v| v.get(&Level::Restore));
+            let restored = self
+                .verifications
+                .points
+                .get(&point.id)
+                .and_then(|v| v.get(&VerificationLevel::Restore));
             let is_cleared = !incident.vms.contains(point.origin())
                 && restored.is_some_and(|c| c.failure.is_empty() && c.at_ms > incident.until_ms);
             point.committed_ms >= incident.since_ms
@@ -111,7 +115,7 @@ impl State {
 
     /// Why a point may be forged or lack writes, and what to do.
     pub fn suspicion(&self, point: &Point) -> Option<String> {
-        let Some(Incident { host, vms, .. }) = self.incident_of(point) else {
+        let Some(SecurityIncident { host, vms, .. }) = self.incident_of(point) else {
             return self.mismatch_of(point);
         };
         Some(match vms.contains(point.origin()) {
@@ -136,7 +140,7 @@ mod tests {
     fn a_host_that_has_returned_worked_and_left_is_a_new_incident() {
         let mut w = World::new();
         let distrust = |w: &mut World| {
-            let new = Distrust {
+            let new = DistrustRequest {
                 host: "hv1".into(),
                 since_ms: 0,
                 by: "ann".into(),

@@ -8,14 +8,14 @@ use outrider_proto::ids::token_id;
 use outrider_proto::role::Role;
 use serde::{Deserialize, Serialize};
 
-use super::revocation::Revoked;
+use super::revocation::RevocationRecord;
 use crate::{Outcome, Refusal, State, levels};
 
 /// Maximum number of stored tokens.
 const MAX_TOKENS: usize = 10_000;
 /// Tokens that can no longer be used are forgotten after this time, in milliseconds. Until then, a
 /// machine that tries one gets the reason why it does not work.
-const REMEMBERED_MS: u64 = 90 * 24 * 3_600_000;
+const EXPIRED_TOKEN_RETENTION_MS: u64 = 90 * 24 * 3_600_000;
 /// Maximum number of machines that may join with one token.
 pub const MAX_USES: u32 = 1_000;
 
@@ -24,19 +24,19 @@ pub const MAX_USES: u32 = 1_000;
 #[serde(default)]
 pub struct Enrolment {
     /// The authority that signs certificates. `None` until a coordinator that has one leads.
-    pub authority: Option<Authority>,
+    pub authority: Option<EnrolmentCa>,
     /// Tokens by public key, hexadecimal.
-    pub tokens: BTreeMap<String, Token>,
+    pub tokens: BTreeMap<String, StoredJoinToken>,
     /// Keys of machines that joined, by `role/name`.
-    pub members: BTreeMap<String, Joined>,
+    pub members: BTreeMap<String, JoinedMember>,
     /// Refused certificates: by the SHA-256 of their public key, hexadecimal, or by `role/name` for
     /// all certificates of that name.
-    pub revoked: BTreeMap<String, Revoked>,
+    pub revoked: BTreeMap<String, RevocationRecord>,
 }
 
 /// The authority that signs certificates of machines that join or renew.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Authority {
+pub struct EnrolmentCa {
     /// The authority's certificate, PEM.
     pub cert_pem: String,
     /// Its private key, wrapped by the key-encryption key.
@@ -45,7 +45,7 @@ pub struct Authority {
 
 /// A join token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Token {
+pub struct StoredJoinToken {
     pub role: Role,
     /// The only name that may join with the token. `None` allows any name.
     pub name: Option<String>,
@@ -53,7 +53,7 @@ pub struct Token {
     pub created_by: String,
     pub expires_ms: u64,
     pub uses: u32,
-    pub used: Vec<Use>,
+    pub used: Vec<TokenUse>,
     /// Whether the token may replace the key of a name that has joined already.
     pub replace: bool,
     pub revoked_by: Option<String>,
@@ -61,7 +61,7 @@ pub struct Token {
 
 /// One use of a token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Use {
+pub struct TokenUse {
     pub name: String,
     /// SHA-256 of the machine's public key, hexadecimal.
     pub key: String,
@@ -70,7 +70,7 @@ pub struct Use {
 
 /// A member that joined by a token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Joined {
+pub struct JoinedMember {
     /// SHA-256 of the member's public key, hexadecimal.
     pub key: String,
     pub at_ms: u64,
@@ -92,7 +92,7 @@ pub struct NewToken {
 
 /// A machine that wants to join. It has proven that it holds both private keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Enrol {
+pub struct JoinRequest {
     /// Public key of the token.
     pub token: [u8; 32],
     pub name: String,
@@ -120,7 +120,7 @@ impl TokenState {
     }
 }
 
-impl Token {
+impl StoredJoinToken {
     pub fn state(&self, now: u64) -> TokenState {
         if self.revoked_by.is_some() {
             TokenState::Revoked
@@ -142,7 +142,7 @@ pub fn member_key(role: Role, name: &str) -> String {
 impl State {
     /// Sets the authority. The first one stays, because several coordinators may bring the same
     /// one.
-    pub(crate) fn set_enrolment_authority(&mut self, authority: Authority) -> Outcome {
+    pub(crate) fn set_enrolment_authority(&mut self, authority: EnrolmentCa) -> Outcome {
         self.enrolment.authority.get_or_insert(authority);
         Outcome::Done
     }
@@ -153,12 +153,13 @@ impl State {
             return Outcome::Done;
         }
         self.enrolment.tokens.retain(|_, token| {
-            token.state(now) == TokenState::Open || now < token.expires_ms + REMEMBERED_MS
+            token.state(now) == TokenState::Open
+                || now < token.expires_ms + EXPIRED_TOKEN_RETENTION_MS
         });
         if self.enrolment.tokens.len() >= MAX_TOKENS {
             return Refusal::TooManyTokens(MAX_TOKENS).into();
         }
-        let token = Token {
+        let token = StoredJoinToken {
             role: new.role,
             name: new.name,
             created_ms: now,
@@ -184,7 +185,7 @@ impl State {
     }
 
     /// Adds a machine. A repeated request with the same name and key counts as the same use.
-    pub(crate) fn enrol(&mut self, enrol: Enrol, now: u64) -> Outcome {
+    pub(crate) fn enrol(&mut self, enrol: JoinRequest, now: u64) -> Outcome {
         let id = token_id(&enrol.token);
         let known = self.enrolment.tokens.get(&hex::encode(enrol.token));
         let Some(token) = known else { return Refusal::UnknownToken(id).into() };
@@ -218,7 +219,7 @@ impl State {
             return Refusal::NameHeld { role: token.role, name: enrol.name }.into();
         }
         if !again {
-            let used = Use { name: enrol.name.clone(), key: enrol.key.clone(), at_ms: now };
+            let used = TokenUse { name: enrol.name.clone(), key: enrol.key.clone(), at_ms: now };
             if let Some(token) = self.enrolment.tokens.get_mut(&hex::encode(enrol.token)) {
                 token.used.push(used);
             }
@@ -228,20 +229,21 @@ impl State {
             if self.members.level >= levels::REVOCATION {
                 self.refuse_former_keys(role, &enrol, &by, now);
             }
-            let joined = Joined { key: enrol.key, at_ms: now, token: id };
+            let joined = JoinedMember { key: enrol.key, at_ms: now, token: id };
             self.enrolment.members.insert(member, joined);
         }
         Outcome::Done
     }
 
     /// Refuses the machine that had the name before.
-    fn refuse_former_keys(&mut self, role: Role, new: &Enrol, by: &str, now: u64) {
+    fn refuse_former_keys(&mut self, role: Role, new: &JoinRequest, by: &str, now: u64) {
         let member = member_key(role, &new.name);
         let attached = self.hosts.get(&new.name).filter(|_| role == Role::Node);
         let joined = self.enrolment.members.get(&member).map(|joined| joined.key.clone());
         for key in attached.map(|host| host.key.clone()).into_iter().chain(joined) {
             if !key.is_empty() && key != new.key {
-                let revoked = Revoked { member: member.clone(), at_ms: now, by: by.to_owned() };
+                let revoked =
+                    RevocationRecord { member: member.clone(), at_ms: now, by: by.to_owned() };
                 self.enrolment.revoked.entry(key).or_insert(revoked);
             }
         }
@@ -281,7 +283,7 @@ mod tests {
 
     fn enrol(world: &mut World, token: u8, name: &str, key: &str) -> Outcome {
         let (name, key) = (name.to_owned(), key.to_owned());
-        world.apply(Change::Enrol(Box::new(Enrol { token: [token; 32], name, key })))
+        world.apply(Change::Enrol(Box::new(JoinRequest { token: [token; 32], name, key })))
     }
 
     fn refusal(outcome: Outcome) -> Refusal {
@@ -358,7 +360,7 @@ mod tests {
         let text = refusal(enrol(&mut world, 1, "n", "k")).to_string();
         assert!(text.contains("expired") && text.contains("5m"), "{text}");
         // After that time the token is forgotten, and then unknown.
-        world.now += REMEMBERED_MS;
+        world.now += EXPIRED_TOKEN_RETENTION_MS;
         world.apply(Change::CreateToken(Box::new(new_token(3, 1))));
         assert_eq!(world.state.enrolment.tokens.len(), 1);
     }

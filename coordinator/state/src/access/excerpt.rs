@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashSet};
 use outrider_proto::ids::{GroupId, VmKey};
 
 use crate::State;
-use crate::groups::roster::Roster;
-use crate::points::verification::Verified;
+use crate::groups::roster::MembershipIndex;
+use crate::points::verification::Verifications;
 
 impl State {
     /// A state with these groups and their VMs only, to answer people who may see no others. It is
@@ -14,17 +14,17 @@ impl State {
     ///
     /// A part of the state that is not listed here stays empty, so a new one reveals nothing.
     pub fn excerpt(&self, groups: &BTreeSet<GroupId>) -> Self {
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         let members = self.vms.iter().filter(|(key, vm)| {
             roster.group_of(key, vm).is_some_and(|(group, _)| groups.contains(&group))
         });
         let members: Vec<_> = members.collect();
         let keys: HashSet<&VmKey> = members.iter().map(|(key, _)| *key).collect();
         let groups = groups.iter().filter_map(|id| Some((*id, self.groups.get(id)?.clone())));
-        let duties = self.duties.iter().filter(|(_, duty)| keys.contains(&duty.vm));
+        let duties = self.cleanup_tasks.iter().filter(|(_, duty)| keys.contains(&duty.vm));
         let mut excerpt = Self {
             groups: groups.collect(),
-            duties: duties.map(|(id, duty)| (*id, duty.clone())).collect(),
+            cleanup_tasks: duties.map(|(id, duty)| (*id, duty.clone())).collect(),
             jobs: self.jobs.only(|vm| keys.contains(vm)),
             points: self.points.only(keys.iter().copied()),
             moves: self.moves.only(|vm| keys.contains(vm)),
@@ -36,7 +36,10 @@ impl State {
             // These are consulted only for the points above.
             keys: self.keys.clone(),
             incidents: self.incidents.clone(),
-            verified: Verified { points: self.verified.points.clone(), ..Verified::default() },
+            verifications: Verifications {
+                points: self.verifications.points.clone(),
+                ..Verifications::default()
+            },
             ..Self::default()
         };
         excerpt.comparisons.marked = self.comparisons.marked.clone();
@@ -45,8 +48,12 @@ impl State {
             let compared = self.comparisons.in_full.get(key);
             excerpt.comparisons.in_full.extend(compared.map(|ms| (key.clone(), *ms)));
             excerpt.bases.extend(self.bases.get(key).map(|base| (key.clone(), base.clone())));
-            excerpt.proofs.extend(self.proofs.get(key).map(|proof| (key.clone(), proof.clone())));
-            excerpt.tallies.extend(self.tallies.get(key).map(|sums| (key.clone(), sums.clone())));
+            excerpt
+                .test_restores
+                .extend(self.test_restores.get(key).map(|proof| (key.clone(), proof.clone())));
+            excerpt
+                .statistics
+                .extend(self.statistics.get(key).map(|sums| (key.clone(), sums.clone())));
         }
         excerpt
     }

@@ -9,16 +9,16 @@ use crate::{Outcome, State};
 
 /// The keys that a group is to have.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum KeysOfGroup {
+pub enum GroupKeys {
     /// Those that all groups share which have none of their own.
     Shared,
     /// New ones.
-    Own(DomainId, Box<Domain>),
+    Own(DomainId, Box<DedupDomain>),
 }
 
 /// Wrapped keys of the fabric.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Keys {
+pub struct WrappedKeys {
     /// The fabric that the keys were created for.
     pub fabric: FabricId,
     /// Ed25519 key that signs tickets, PKCS #8, wrapped.
@@ -26,14 +26,14 @@ pub struct Keys {
     /// Public half of `ticket_key`.
     pub ticket_public: Vec<u8>,
     /// Dedup domains.
-    pub domains: BTreeMap<DomainId, Domain>,
+    pub domains: BTreeMap<DomainId, DedupDomain>,
     /// The first domain, which points and jobs need not name.
     pub default_domain: DomainId,
 }
 
 /// A dedup domain.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Domain {
+pub struct DedupDomain {
     /// Key for chunk ids, wrapped. It never changes.
     pub id_key: Vec<u8>,
     /// Keys for chunk contents, wrapped.
@@ -46,15 +46,15 @@ pub struct Domain {
 
 impl State {
     /// Sets the first keys. Two leaders may both have created some; later ones are ignored.
-    pub(crate) fn create_keys(&mut self, keys: Keys) -> Outcome {
+    pub(crate) fn create_keys(&mut self, keys: WrappedKeys) -> Outcome {
         self.keys.get_or_insert(keys);
         Outcome::Done
     }
 
     /// Stores new keys, if there are any, and returns their domain. Keys stay for ever: recovery
     /// points may need them.
-    pub(crate) fn add_domain(&mut self, keys: KeysOfGroup) -> Option<DomainId> {
-        let KeysOfGroup::Own(id, domain) = keys else { return None };
+    pub(crate) fn add_domain(&mut self, keys: GroupKeys) -> Option<DomainId> {
+        let GroupKeys::Own(id, domain) = keys else { return None };
         self.keys.as_mut()?.domains.entry(id).or_insert(*domain);
         Some(id)
     }
@@ -65,9 +65,9 @@ impl State {
     }
 
     /// Adds keys that were found on the storage nodes. Known ones stay as they are.
-    pub fn add_domains(&mut self, domains: BTreeMap<DomainId, Domain>) {
+    pub fn add_domains(&mut self, domains: BTreeMap<DomainId, DedupDomain>) {
         for (id, domain) in domains {
-            self.add_domain(KeysOfGroup::Own(id, Box::new(domain)));
+            self.add_domain(GroupKeys::Own(id, Box::new(domain)));
         }
     }
 

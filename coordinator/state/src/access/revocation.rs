@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 use crate::{Outcome, Refusal, State};
 
 /// Maximum number of revocations by operators.
-const MAX: usize = 10_000;
+const MAX_REVOCATIONS: usize = 10_000;
 
 /// Why and since when certificates are refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Revoked {
+pub struct RevocationRecord {
     /// `role/name`
     pub member: String,
     pub at_ms: u64,
     pub by: String,
 }
 
-impl Revoked {
+impl RevocationRecord {
     /// The answer to a caller with such a certificate.
     pub fn refusal(&self) -> Refusal {
         let (member, by) = (self.member.clone(), self.by.clone());
@@ -34,7 +34,7 @@ impl Revoked {
 
 /// The certificates of an operator or a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Certificates {
+pub struct CertificateSelector {
     /// `role/name`
     pub member: String,
     /// Only those with this key: SHA-256, hexadecimal. `None`: all of this name, including future
@@ -44,14 +44,14 @@ pub struct Certificates {
 
 /// A change of what is refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Revocation {
+pub enum RevocationChange {
     /// Refuses the certificates.
-    Revoke { certificates: Certificates, by: String },
+    Revoke { certificates: CertificateSelector, by: String },
     /// Accepts them again.
-    Accept { certificates: Certificates },
+    Accept { certificates: CertificateSelector },
 }
 
-impl Certificates {
+impl CertificateSelector {
     /// Whether a certificate of this name and key is one of them.
     pub fn include(&self, member: &str, key: &str) -> bool {
         match &self.key {
@@ -66,7 +66,7 @@ impl Certificates {
     }
 }
 
-impl Revocation {
+impl RevocationChange {
     /// Action and object, for the audit log.
     pub fn describe(&self) -> (String, String) {
         let (action, of) = match self {
@@ -83,26 +83,29 @@ impl Revocation {
 
 impl State {
     /// Why a certificate with this name (`role/name`) and key is refused. `None` if it is accepted.
-    pub fn revoked(&self, member: &str, key: &str) -> Option<&Revoked> {
+    pub fn revoked(&self, member: &str, key: &str) -> Option<&RevocationRecord> {
         let revoked = &self.enrolment.revoked;
         revoked.get(key).or_else(|| revoked.get(member))
     }
 
-    pub(crate) fn change_revocation(&mut self, change: Revocation, now: u64) -> Outcome {
+    pub(crate) fn change_revocation(&mut self, change: RevocationChange, now: u64) -> Outcome {
         let revoked = &mut self.enrolment.revoked;
         match change {
-            Revocation::Revoke { certificates, by } => {
+            RevocationChange::Revoke { certificates, by } => {
                 if revoked.contains_key(certificates.entry()) {
                     return Outcome::Done;
                 }
-                if revoked.len() >= MAX {
-                    return Refusal::TooManyRevocations(MAX).into();
+                if revoked.len() >= MAX_REVOCATIONS {
+                    return Refusal::TooManyRevocations(MAX_REVOCATIONS).into();
                 }
                 let entry = certificates.entry().to_owned();
-                revoked.insert(entry, Revoked { member: certificates.member, at_ms: now, by });
+                revoked.insert(
+                    entry,
+                    RevocationRecord { member: certificates.member, at_ms: now, by },
+                );
                 Outcome::Done
             }
-            Revocation::Accept { certificates } => {
+            RevocationChange::Accept { certificates } => {
                 let entry = certificates.entry();
                 // The key of a removed host stays refused.
                 if revoked.get(entry).is_none_or(|known| known.member != certificates.member) {
@@ -121,18 +124,18 @@ mod tests {
     use crate::Change;
     use crate::testing::World;
 
-    fn certificates(member: &str, key: Option<&str>) -> Certificates {
-        Certificates { member: member.to_owned(), key: key.map(str::to_owned) }
+    fn certificates(member: &str, key: Option<&str>) -> CertificateSelector {
+        CertificateSelector { member: member.to_owned(), key: key.map(str::to_owned) }
     }
 
     fn revoke(world: &mut World, member: &str, key: Option<&str>) -> Outcome {
         let (certificates, by) = (certificates(member, key), "bob".to_owned());
-        world.apply(Change::Revocation(Box::new(Revocation::Revoke { certificates, by })))
+        world.apply(Change::Revocation(Box::new(RevocationChange::Revoke { certificates, by })))
     }
 
     fn accept(world: &mut World, member: &str, key: Option<&str>) -> Outcome {
         let certificates = certificates(member, key);
-        world.apply(Change::Revocation(Box::new(Revocation::Accept { certificates })))
+        world.apply(Change::Revocation(Box::new(RevocationChange::Accept { certificates })))
     }
 
     #[test]

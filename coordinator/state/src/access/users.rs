@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use crate::{Outcome, Refusal, State};
 
 /// Maximum number of users, and of tokens, in a fabric.
-const MAX: usize = 1_000;
+const MAX_ACCOUNTS: usize = 1_000;
 /// Maximum number of sessions of one user. A further login ends the session that would expire
 /// first.
-const SESSIONS: usize = 20;
+const MAX_SESSIONS: usize = 20;
 
 /// Users, sessions and tokens.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct People {
+pub struct UserDirectory {
     /// Users by name.
     pub users: BTreeMap<String, User>,
     /// Sessions by the digest of the cookie.
@@ -45,7 +45,7 @@ pub struct User {
     pub second_factor: Option<SecondFactor>,
     /// Who the person is for the identity provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub subject: Option<Subject>,
+    pub subject: Option<OpenIdSubject>,
     /// The groups whose VMs the user may change things of. Empty: all.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<GroupId>,
@@ -62,7 +62,7 @@ pub struct SecondFactor {
 
 /// A person at an identity provider. Names there may change; this does not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subject {
+pub struct OpenIdSubject {
     pub issuer: String,
     pub id: String,
 }
@@ -95,7 +95,7 @@ pub struct ApiToken {
 
 /// A change of users, sessions or tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum PeopleChange {
+pub enum UserChange {
     AddUser {
         name: String,
         role: UserRole,
@@ -156,14 +156,14 @@ pub enum PeopleChange {
     /// The identity provider vouches for a person, who becomes a user at the first login.
     Arrive {
         name: String,
-        subject: Subject,
+        subject: OpenIdSubject,
         role: UserRole,
     },
 }
 
 /// Why a change was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum PeopleRefusal {
+pub enum UserRefusal {
     #[error("a user named {0:?} exists already; choose another name, or change that user")]
     UserExists(String),
     #[error("no user {0:?} is known; list the users with `outrider user list`")]
@@ -187,7 +187,7 @@ pub enum PeopleRefusal {
     TooMany(usize),
 }
 
-impl People {
+impl UserDirectory {
     /// The user of a session, unless the session has expired.
     pub fn session(&self, digest: &str, now: u64) -> Option<(&str, &User)> {
         let session = self.sessions.get(digest).filter(|session| now < session.expires_ms)?;
@@ -206,7 +206,7 @@ impl People {
     fn begin(&mut self, digest: String, user: String, valid_ms: u64, now: u64) {
         self.sessions.retain(|_, session| now < session.expires_ms);
         let of_user = self.sessions.iter().filter(|(_, session)| session.user == user);
-        if of_user.clone().count() >= SESSIONS {
+        if of_user.clone().count() >= MAX_SESSIONS {
             let first = of_user.min_by_key(|(_, s)| s.expires_ms).map(|(digest, _)| digest.clone());
             self.sessions.remove(&first.unwrap_or_default());
         }
@@ -216,41 +216,41 @@ impl People {
 }
 
 impl State {
-    pub(crate) fn change_people(&mut self, change: PeopleChange, now: u64) -> Outcome {
-        match self.people.change(change, now) {
+    pub(crate) fn change_users(&mut self, change: UserChange, now: u64) -> Outcome {
+        match self.access.change(change, now) {
             Ok(()) => Outcome::Done,
-            Err(refusal) => Refusal::People(refusal).into(),
+            Err(refusal) => Refusal::Users(refusal).into(),
         }
     }
 }
 
-impl People {
+impl UserDirectory {
     /// The name of the person whom an identity provider vouches for.
-    pub fn arrived(&self, subject: &Subject) -> Option<&str> {
+    pub fn arrived(&self, subject: &OpenIdSubject) -> Option<&str> {
         let found = self.users.iter().find(|(_, user)| user.subject.as_ref() == Some(subject));
         found.map(|(name, _)| name.as_str())
     }
 
-    fn known(&mut self, name: &str) -> Result<&mut User, PeopleRefusal> {
-        self.users.get_mut(name).ok_or_else(|| PeopleRefusal::UnknownUser(name.to_owned()))
+    fn known(&mut self, name: &str) -> Result<&mut User, UserRefusal> {
+        self.users.get_mut(name).ok_or_else(|| UserRefusal::UnknownUser(name.to_owned()))
     }
 
-    fn arrive(
+    fn provider_login(
         &mut self,
         name: String,
-        subject: Subject,
+        subject: OpenIdSubject,
         role: UserRole,
         now: u64,
-    ) -> Result<(), PeopleRefusal> {
+    ) -> Result<(), UserRefusal> {
         if let Some(known) = self.arrived(&subject).map(str::to_owned) {
             self.known(&known)?.role = role;
             return Ok(());
         }
         if self.users.contains_key(&name) {
-            return Err(PeopleRefusal::NameHeld(name));
+            return Err(UserRefusal::NameHeld(name));
         }
-        if self.users.len() >= MAX {
-            return Err(PeopleRefusal::TooMany(MAX));
+        if self.users.len() >= MAX_ACCOUNTS {
+            return Err(UserRefusal::TooMany(MAX_ACCOUNTS));
         }
         let user = User {
             role,
@@ -267,14 +267,14 @@ impl People {
         Ok(())
     }
 
-    fn change(&mut self, change: PeopleChange, now: u64) -> Result<(), PeopleRefusal> {
+    fn change(&mut self, change: UserChange, now: u64) -> Result<(), UserRefusal> {
         match change {
-            PeopleChange::AddUser { name, role, password, by } => {
+            UserChange::AddUser { name, role, password, by } => {
                 if self.users.contains_key(&name) {
-                    return Err(PeopleRefusal::UserExists(name));
+                    return Err(UserRefusal::UserExists(name));
                 }
-                if self.users.len() >= MAX {
-                    return Err(PeopleRefusal::TooMany(MAX));
+                if self.users.len() >= MAX_ACCOUNTS {
+                    return Err(UserRefusal::TooMany(MAX_ACCOUNTS));
                 }
                 let user = User {
                     role,
@@ -289,9 +289,9 @@ impl People {
                 };
                 self.users.insert(name, user);
             }
-            PeopleChange::ChangeUser { name, role, password, keep } => {
+            UserChange::ChangeUser { name, role, password, keep } => {
                 let Some(user) = self.users.get_mut(&name) else {
-                    return Err(PeopleRefusal::UnknownUser(name));
+                    return Err(UserRefusal::UnknownUser(name));
                 };
                 user.role = role.unwrap_or(user.role);
                 if let Some(password) = password {
@@ -300,55 +300,55 @@ impl People {
                     self.end_sessions(&name, keep.as_deref());
                 }
             }
-            PeopleChange::RemoveUser { name } => {
+            UserChange::RemoveUser { name } => {
                 if self.users.remove(&name).is_none() {
-                    return Err(PeopleRefusal::UnknownUser(name));
+                    return Err(UserRefusal::UnknownUser(name));
                 }
                 self.end_sessions(&name, None);
             }
-            PeopleChange::BeginSession { digest, user, valid_ms } => {
+            UserChange::BeginSession { digest, user, valid_ms } => {
                 if !self.users.contains_key(&user) {
-                    return Err(PeopleRefusal::UnknownUser(user));
+                    return Err(UserRefusal::UnknownUser(user));
                 }
                 self.begin(digest, user, valid_ms, now);
             }
-            PeopleChange::EndSession { digest } => {
+            UserChange::EndSession { digest } => {
                 self.sessions.remove(&digest);
             }
-            PeopleChange::AddToken { digest, name, role, valid_ms, by, groups } => {
+            UserChange::AddToken { digest, name, role, valid_ms, by, groups } => {
                 self.tokens.retain(|_, token| now < token.expires_ms);
                 if self.tokens.values().any(|token| token.name == name) {
-                    return Err(PeopleRefusal::TokenExists(name));
+                    return Err(UserRefusal::TokenExists(name));
                 }
-                if self.tokens.len() >= MAX {
-                    return Err(PeopleRefusal::TooMany(MAX));
+                if self.tokens.len() >= MAX_ACCOUNTS {
+                    return Err(UserRefusal::TooMany(MAX_ACCOUNTS));
                 }
                 let expires_ms = now.saturating_add(valid_ms);
                 let token =
                     ApiToken { name, role, created_ms: now, created_by: by, expires_ms, groups };
                 self.tokens.insert(digest, token);
             }
-            PeopleChange::SeeFailures { user } => self.known(&user)?.failures_seen_ms = now,
-            PeopleChange::SetSecondFactor { user, sealed, used } => {
+            UserChange::SeeFailures { user } => self.known(&user)?.failures_seen_ms = now,
+            UserChange::SetSecondFactor { user, sealed, used } => {
                 self.known(&user)?.second_factor =
                     sealed.map(|sealed| SecondFactor { sealed, used });
             }
-            PeopleChange::Confine { user, groups } => self.known(&user)?.groups = groups,
-            PeopleChange::UseCode { user, step } => {
+            UserChange::Confine { user, groups } => self.known(&user)?.groups = groups,
+            UserChange::UseCode { user, step } => {
                 let factor = self.known(&user)?.second_factor.as_mut();
                 match factor.filter(|factor| factor.used < step) {
                     Some(factor) => factor.used = step,
-                    None => return Err(PeopleRefusal::UsedCode),
+                    None => return Err(UserRefusal::UsedCode),
                 }
             }
-            PeopleChange::Arrive { name, subject, role } => {
-                self.arrive(name, subject, role, now)?;
+            UserChange::Arrive { name, subject, role } => {
+                self.provider_login(name, subject, role, now)?;
             }
-            PeopleChange::RemoveToken { name } => {
+            UserChange::RemoveToken { name } => {
                 let before = self.tokens.len();
                 self.tokens.retain(|_, token| token.name != name);
                 if self.tokens.len() == before {
-                    return Err(PeopleRefusal::UnknownToken(name));
+                    return Err(UserRefusal::UnknownToken(name));
                 }
             }
         }
@@ -362,22 +362,22 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    fn with_user(name: &str) -> People {
-        let mut people = People::default();
-        let add = PeopleChange::AddUser {
+    fn with_user(name: &str) -> UserDirectory {
+        let mut people = UserDirectory::default();
+        let add = UserChange::AddUser {
             name: name.into(),
             role: UserRole::Viewer,
             password: "hash".into(),
             by: "operator/op".into(),
         };
         people.change(add.clone(), 1).expect("new");
-        assert_eq!(people.change(add, 2), Err(PeopleRefusal::UserExists(name.into())));
+        assert_eq!(people.change(add, 2), Err(UserRefusal::UserExists(name.into())));
         people
     }
 
-    fn begin(people: &mut People, digest: &str, now: u64) {
+    fn begin(people: &mut UserDirectory, digest: &str, now: u64) {
         let (digest, user) = (digest.to_owned(), "ann".to_owned());
-        let begin = PeopleChange::BeginSession { digest, user, valid_ms: HOUR };
+        let begin = UserChange::BeginSession { digest, user, valid_ms: HOUR };
         people.change(begin, now).expect("a user");
     }
 
@@ -389,7 +389,7 @@ mod tests {
         assert!(people.session("a", 10 + HOUR - 1).is_some());
         assert!(people.session("a", 10 + HOUR).is_none(), "its time is over");
         let password = Some("other".to_owned());
-        let change = |keep: Option<&str>| PeopleChange::ChangeUser {
+        let change = |keep: Option<&str>| UserChange::ChangeUser {
             name: "ann".into(),
             role: None,
             password: password.clone(),
@@ -397,24 +397,24 @@ mod tests {
         };
         people.change(change(Some("b")), 30).expect("changed");
         assert!(people.session("a", 31).is_none() && people.session("b", 31).is_some());
-        people.change(PeopleChange::RemoveUser { name: "ann".into() }, 40).expect("removed");
+        people.change(UserChange::RemoveUser { name: "ann".into() }, 40).expect("removed");
         assert!(people.session("b", 41).is_none() && people.sessions.is_empty());
     }
 
     #[test]
     fn a_user_has_a_bounded_number_of_sessions() {
         let mut people = with_user("ann");
-        for n in 0..SESSIONS + 3 {
+        for n in 0..MAX_SESSIONS + 3 {
             begin(&mut people, &n.to_string(), 100 + n as u64);
         }
-        assert_eq!(people.sessions.len(), SESSIONS);
+        assert_eq!(people.sessions.len(), MAX_SESSIONS);
         assert!(people.session("2", 200).is_none() && people.session("3", 200).is_some());
     }
 
     #[test]
     fn tokens_end_and_free_their_names() {
-        let mut people = People::default();
-        let add = |digest: &str| PeopleChange::AddToken {
+        let mut people = UserDirectory::default();
+        let add = |digest: &str| UserChange::AddToken {
             digest: digest.into(),
             name: "grafana".into(),
             role: UserRole::Viewer,
@@ -423,42 +423,42 @@ mod tests {
             groups: BTreeSet::new(),
         };
         people.change(add("x"), 0).expect("new");
-        assert!(matches!(people.change(add("y"), 1), Err(PeopleRefusal::TokenExists(_))));
+        assert!(matches!(people.change(add("y"), 1), Err(UserRefusal::TokenExists(_))));
         assert!(people.token("x", HOUR - 1).is_some() && people.token("x", HOUR).is_none());
         people.change(add("y"), HOUR).expect("the old one has ended");
-        people.change(PeopleChange::RemoveToken { name: "grafana".into() }, HOUR).expect("there");
+        people.change(UserChange::RemoveToken { name: "grafana".into() }, HOUR).expect("there");
         assert!(people.tokens.is_empty());
     }
 
     #[test]
     fn a_code_is_good_once_and_earlier_ones_are_void() {
         let mut people = with_user("ann");
-        let code = |step| PeopleChange::UseCode { user: "ann".into(), step };
-        assert_eq!(people.change(code(7), 1), Err(PeopleRefusal::UsedCode), "there is no factor");
+        let code = |step| UserChange::UseCode { user: "ann".into(), step };
+        assert_eq!(people.change(code(7), 1), Err(UserRefusal::UsedCode), "there is no factor");
         let sealed = Some("sealed".to_owned());
-        let set = PeopleChange::SetSecondFactor { user: "ann".into(), sealed, used: 5 };
+        let set = UserChange::SetSecondFactor { user: "ann".into(), sealed, used: 5 };
         people.change(set, 1).expect("known");
-        assert_eq!(people.change(code(5), 1), Err(PeopleRefusal::UsedCode), "it proved the factor");
+        assert_eq!(people.change(code(5), 1), Err(UserRefusal::UsedCode), "it proved the factor");
         assert_eq!(people.change(code(7), 1), Ok(()));
-        assert_eq!(people.change(code(7), 1), Err(PeopleRefusal::UsedCode));
-        assert_eq!(people.change(code(6), 1), Err(PeopleRefusal::UsedCode));
+        assert_eq!(people.change(code(7), 1), Err(UserRefusal::UsedCode));
+        assert_eq!(people.change(code(6), 1), Err(UserRefusal::UsedCode));
     }
 
     #[test]
     fn a_provider_cannot_vouch_for_the_name_of_somebody_else() {
         let mut people = with_user("ann");
-        let arrive = |name: &str, id: &str, role| PeopleChange::Arrive {
+        let arrive = |name: &str, id: &str, role| UserChange::Arrive {
             name: name.into(),
-            subject: Subject { issuer: "https://login".into(), id: id.into() },
+            subject: OpenIdSubject { issuer: "https://login".into(), id: id.into() },
             role,
         };
-        let held = Err(PeopleRefusal::NameHeld("ann".into()));
+        let held = Err(UserRefusal::NameHeld("ann".into()));
         assert_eq!(people.change(arrive("ann", "1", UserRole::Admin), 1), held);
         assert_eq!(people.users["ann"].role, UserRole::Viewer);
         people.change(arrive("bob", "1", UserRole::Operator), 1).expect("new");
         people.change(arrive("robert", "1", UserRole::Viewer), 2).expect("the same person");
         assert_eq!((people.users.len(), people.users["bob"].role), (2, UserRole::Viewer));
-        let held = Err(PeopleRefusal::NameHeld("bob".into()));
+        let held = Err(UserRefusal::NameHeld("bob".into()));
         assert_eq!(people.change(arrive("bob", "2", UserRole::Admin), 3), held);
     }
 

@@ -12,7 +12,7 @@ pub type Known = BTreeMap<String, String>;
 
 /// A notification that the receiver accepted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct SentNotification {
     pub receiver: String,
     pub began: Known,
     pub ended: Vec<String>,
@@ -20,7 +20,7 @@ pub struct Sent {
 
 impl State {
     /// Records an accepted notification.
-    pub(crate) fn alert_sent(&mut self, sent: Sent) -> Outcome {
+    pub(crate) fn alert_sent(&mut self, sent: SentNotification) -> Outcome {
         let known = self.alerts.entry(sent.receiver.clone()).or_default();
         known.extend(sent.began);
         known.retain(|alarm, _| !sent.ended.contains(alarm));

@@ -10,14 +10,14 @@ use outrider_proto::ids::{DutyId, JobId, PointId, VmKey};
 use outrider_proto::model::legacy::NO_BASE_AFTER_RECOVERY;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::End;
-use crate::jobs::cleanup::Duty;
+use crate::jobs::JobEnd;
+use crate::jobs::cleanup::CleanupTask;
 use crate::points::Point;
 use crate::points::imports::job_of;
 use crate::{Outcome, State, levels};
 
 /// Why VMs have no base after a recovery.
-pub const UNBASED: &str =
+pub const NO_BASE_REASON: &str =
     "the coordinators were recovered, and what the hosts did meanwhile is not known";
 
 /// The last recovery of this fabric.
@@ -57,20 +57,20 @@ impl State {
             if let Some(job) = self.jobs.get_mut(id) {
                 job.message = "the coordinators were recovered while it was under way".to_owned();
             }
-            self.jobs.end(id, End::Failed, "the coordinators were recovered", now);
+            self.jobs.end(id, JobEnd::Failed, "the coordinators were recovered", now);
         }
         let open: Vec<_> = self.jobs.open().map(|(job, attempt)| (job.id, attempt.epoch)).collect();
         for (job, epoch) in open {
             self.jobs.close(job, epoch);
         }
         for (vm, base) in std::mem::take(&mut self.bases) {
-            let duty = Duty::to_remove_base(DutyId::random(), &vm, base);
-            self.duties.insert(duty.id, duty);
+            let duty = CleanupTask::to_remove_base(DutyId::random(), &vm, base);
+            self.cleanup_tasks.insert(duty.id, duty);
         }
         let known = self.vms.keys().chain(self.points.values().map(|point| &point.vm));
         self.unread_since_recovery = known.cloned().collect();
         let unread = self.unread_since_recovery.iter();
-        self.unbased.extend(unread.map(|vm| (vm.clone(), UNBASED.to_owned())));
+        self.missing_base_reasons.extend(unread.map(|vm| (vm.clone(), NO_BASE_REASON.to_owned())));
         // The former members are gone, and this fabric refuses what they promised because its
         // generation is newer. So their numbers are free.
         self.advertised.clear();
@@ -80,7 +80,7 @@ impl State {
     /// Whether the VM has not been read in full since a recovery.
     pub fn must_check(&self, vm: &VmKey) -> bool {
         self.unread_since_recovery.contains(vm)
-            || self.unbased.get(vm).is_some_and(|why| why == NO_BASE_AFTER_RECOVERY)
+            || self.missing_base_reasons.get(vm).is_some_and(|why| why == NO_BASE_AFTER_RECOVERY)
     }
 
     /// Whether nothing may be deleted because no operator has confirmed a recovered state.
@@ -107,7 +107,7 @@ impl State {
     /// Adds a point, unless it is known, or its job is known to have ended without a commit.
     pub fn take_in(&mut self, point: Point) {
         if self.points.contains_key(&point.id)
-            || self.keeping.has_ended(&point.id)
+            || self.retention.has_ended(&point.id)
             || !self.may_be_of(point.job, point.id, point.taken_ms)
         {
             return;
@@ -117,7 +117,7 @@ impl State {
             job.data_safe = true;
         }
         if self.recovery.is_some() && !self.bases.contains_key(&point.vm) {
-            self.unbased.insert(point.vm.clone(), UNBASED.to_owned());
+            self.missing_base_reasons.insert(point.vm.clone(), NO_BASE_REASON.to_owned());
             if self.stores_typed_facts() {
                 self.unread_since_recovery.insert(point.vm.clone());
             }
@@ -130,7 +130,7 @@ impl State {
             self.hold_imported(id, at_ms);
         } else if self.members.level >= levels::RETENTION {
             // The lock of its group may not have reached a storage node before the state was lost.
-            if !self.keeping.locks.contains_key(&id) {
+            if !self.retention.locks.contains_key(&id) {
                 self.lock_new_point(id, &vm, at_ms);
             }
             self.hold_missing_disks(&vm, id, at_ms);
@@ -141,7 +141,7 @@ impl State {
     /// running job will report its commit itself. Of a pruned job, only the commit is recorded.
     pub fn may_be_of(&self, job: JobId, point: PointId, taken_ms: u64) -> bool {
         // Only committed points can be locked.
-        if self.members.level >= levels::RETENTION && self.keeping.locks.contains_key(&point) {
+        if self.members.level >= levels::RETENTION && self.retention.locks.contains_key(&point) {
             return true;
         }
         if job == job_of(point) {
@@ -161,7 +161,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::Change;
-    use crate::points::catalogue::Points;
+    use crate::points::catalogue::PointCatalogue;
     use crate::testing::World;
 
     #[test]
@@ -177,7 +177,7 @@ mod tests {
         let ended = w.state.jobs.get(running).expect("kept");
         assert!(ended.has_ended() && ended.current(lease).is_none());
         assert_eq!(
-            w.state.duties.values().filter(|duty| duty.vm == vm).count(),
+            w.state.cleanup_tasks.values().filter(|duty| duty.vm == vm).count(),
             1,
             "its reference point is removed"
         );
@@ -201,7 +201,7 @@ mod tests {
         let (job, epoch) = w.leased(&vm, "hv1");
         let Outcome::Committed(id) = w.commit(job, epoch) else { panic!("not committed") };
         let lost = w.state.points.get(&id).expect("there").clone();
-        w.state.points = Points::default();
+        w.state.points = PointCatalogue::default();
         let take =
             |point: &Point| Change::Recovery(Box::new(RecoveryChange::TakeIn(vec![point.clone()])));
         w.apply(take(&lost));

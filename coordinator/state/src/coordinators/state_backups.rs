@@ -17,7 +17,7 @@ const MAX_WRITERS: usize = 256;
 
 /// Identifies a state backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct BackupStamp {
     /// A random number that a leader draws once in each process and term.
     pub writer: u64,
     /// Grows with each backup, across leaders.
@@ -26,13 +26,13 @@ pub struct Stamp {
 
 /// The part of a backup's name by which storage nodes decide which backups are the newest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Position {
+pub struct BackupPosition {
     pub generation: u64,
     pub term: u64,
     pub index: u64,
 }
 
-impl Position {
+impl BackupPosition {
     pub fn of(name: &StateBackupName) -> Self {
         Self { generation: name.generation, term: name.term, index: name.index }
     }
@@ -41,9 +41,9 @@ impl Position {
 /// What a state records about state backups.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Backups {
+pub struct StateBackups {
     /// The last backup that was begun from this state or an ancestor.
-    pub latest: Option<Stamp>,
+    pub latest: Option<BackupStamp>,
     /// When the first one was begun, Unix milliseconds; 0: none yet.
     pub first_ms: u64,
     /// The last serial of each writer.
@@ -51,7 +51,7 @@ pub struct Backups {
     /// The highest serial of the writers that were dropped from `writers`.
     forgotten: u64,
     /// The highest position of a backup that was taken over. Later backups are named above it.
-    pub floor: Position,
+    pub floor: BackupPosition,
     /// When something was last taken over from the storage nodes, Unix milliseconds.
     pub taken_over_ms: Option<u64>,
     /// The text of a backup that is being taken over, in parts.
@@ -59,13 +59,13 @@ pub struct Backups {
     pub(crate) staged: Vec<Arc<str>>,
 }
 
-impl Backups {
+impl StateBackups {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Whether the state contains everything that this backup does.
-    pub fn includes(&self, stamp: Stamp) -> bool {
+    pub fn includes(&self, stamp: BackupStamp) -> bool {
         stamp.serial <= self.writers.get(&stamp.writer).copied().unwrap_or(self.forgotten)
     }
 
@@ -74,7 +74,7 @@ impl Backups {
         if self.latest.is_none() {
             self.first_ms = now;
         }
-        let stamp = Stamp { writer, serial };
+        let stamp = BackupStamp { writer, serial };
         self.latest = Some(stamp);
         self.include(stamp);
         Outcome::Done
@@ -83,13 +83,13 @@ impl Backups {
     /// Counts the backups of another state as known.
     pub(crate) fn include_all(&mut self, other: &Self) {
         for (&writer, &serial) in &other.writers {
-            self.include(Stamp { writer, serial });
+            self.include(BackupStamp { writer, serial });
         }
         self.floor = self.floor.max(other.floor);
     }
 
     /// Counts a backup, and the earlier ones of its writer, as known.
-    pub(crate) fn include(&mut self, stamp: Stamp) {
+    pub(crate) fn include(&mut self, stamp: BackupStamp) {
         let last = self.writers.entry(stamp.writer).or_default();
         *last = stamp.serial.max(*last);
         if self.writers.len() > MAX_WRITERS
@@ -105,14 +105,14 @@ impl Backups {
 mod tests {
     use super::*;
 
-    fn begin(backups: &mut Backups, writer: u64) -> Stamp {
+    fn begin(backups: &mut StateBackups, writer: u64) -> BackupStamp {
         backups.begin(writer, 5);
         backups.latest.expect("begun")
     }
 
     #[test]
     fn a_state_that_was_put_back_never_includes_what_it_missed() {
-        let mut original = Backups::default();
+        let mut original = StateBackups::default();
         let shared = begin(&mut original, 1);
         let mut put_back = original.clone();
         let missed = [begin(&mut original, 1), begin(&mut original, 2)];
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_backup_on_a_node_that_was_away_for_many_leaders_is_still_included() {
-        let mut backups = Backups::default();
+        let mut backups = StateBackups::default();
         let first = begin(&mut backups, 0);
         for writer in 1..1000 {
             begin(&mut backups, writer);

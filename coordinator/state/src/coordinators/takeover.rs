@@ -10,8 +10,8 @@ use outrider_proto::ids::{DomainId, LayoutEpoch};
 use serde::{Deserialize, Serialize};
 
 use super::recovery::Recovery;
-use super::state_backups::{Position, Stamp};
-use crate::access::keys::Domain;
+use super::state_backups::{BackupPosition, BackupStamp};
+use crate::access::keys::DedupDomain;
 use crate::points::Point;
 use crate::{Outcome, State};
 
@@ -20,32 +20,32 @@ const PART_BYTES: usize = 128 << 10;
 
 /// A step of a takeover.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Takeover {
+pub enum TakeoverStep {
     /// A part of the backup's text. Number 0 discards the parts of an interrupted takeover.
     Part { number: usize, text: String },
     /// Replaces the state with the backup. [`State::recover`] has been applied to the backup.
-    Replace { position: Position },
+    Replace { position: BackupPosition },
     /// Merges the backup into the state.
-    Merge { position: Position },
+    Merge { position: BackupPosition },
     /// Storage shows that the state missed changes, and no readable backup contains them.
-    Missed(Missed),
+    Missed(MissedChanges),
 }
 
 /// What is known of changes that no readable state backup contains.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Missed {
+pub struct MissedChanges {
     /// Keys from key records.
-    pub domains: BTreeMap<DomainId, Domain>,
+    pub domains: BTreeMap<DomainId, DedupDomain>,
     /// The damaged backups.
-    pub stamps: Vec<Stamp>,
+    pub stamps: Vec<BackupStamp>,
     /// The highest position among them.
-    pub position: Position,
+    pub position: BackupPosition,
     /// The epoch of a layout that is not known: data may lie on any storage node.
     pub layout: Option<LayoutEpoch>,
 }
 
-impl Takeover {
+impl TakeoverStep {
     /// The steps that carry a backup through the log.
     pub fn parts(backup: &State) -> Vec<Self> {
         let text = serde_json::to_string(backup).expect("the state has text keys only");
@@ -69,33 +69,35 @@ impl State {
         self.groups.is_empty() && self.stored_points().next().is_none()
     }
 
-    pub(crate) fn take_over(&mut self, step: Takeover, now: u64) -> Outcome {
+    pub(crate) fn take_over(&mut self, step: TakeoverStep, now: u64) -> Outcome {
         let position = match step {
-            Takeover::Part { number, text } => {
-                self.backups.staged.truncate(number);
-                self.backups.staged.push(text.into());
+            TakeoverStep::Part { number, text } => {
+                self.state_backups.staged.truncate(number);
+                self.state_backups.staged.push(text.into());
                 return Outcome::Done;
             }
-            Takeover::Replace { position } | Takeover::Merge { position } => {
-                let text = std::mem::take(&mut self.backups.staged).concat();
+            TakeoverStep::Replace { position } | TakeoverStep::Merge { position } => {
+                let text = std::mem::take(&mut self.state_backups.staged).concat();
                 match crate::parsing::parse_state(&mut text.as_bytes()) {
-                    Ok(backup) if matches!(step, Takeover::Replace { .. }) => self.replace(backup),
+                    Ok(backup) if matches!(step, TakeoverStep::Replace { .. }) => {
+                        self.replace(backup)
+                    }
                     Ok(backup) => self.merge(backup),
                     Err(_) => return Outcome::Superseded("parts are missing".to_owned()),
                 }
                 position
             }
-            Takeover::Missed(Missed { domains, stamps, position, layout }) => {
+            TakeoverStep::Missed(MissedChanges { domains, stamps, position, layout }) => {
                 self.add_domains(domains);
-                stamps.into_iter().for_each(|stamp| self.backups.include(stamp));
+                stamps.into_iter().for_each(|stamp| self.state_backups.include(stamp));
                 if let Some(epoch) = layout {
                     self.gather_from_all(epoch);
                 }
                 position
             }
         };
-        self.backups.floor = self.backups.floor.max(position);
-        self.backups.taken_over_ms = Some(now);
+        self.state_backups.floor = self.state_backups.floor.max(position);
+        self.state_backups.taken_over_ms = Some(now);
         let (state_ms, voided) =
             self.recovery.take().map_or((now, [].into()), |last| (last.state_ms, last.voided));
         self.recovery = Some(Recovery { at_ms: now, state_ms, voided, confirmed_by: None });
@@ -106,8 +108,8 @@ impl State {
     /// return from their root records.
     fn replace(&mut self, backup: Self) {
         let own = std::mem::replace(self, backup);
-        self.backups.staged.clear();
-        self.backups.include_all(&own.backups);
+        self.state_backups.staged.clear();
+        self.state_backups.include_all(&own.state_backups);
         self.raise_level(own.members.level);
         // These describe the coordinators that run now.
         self.generation = own.generation;
@@ -125,9 +127,9 @@ impl State {
         }
         // What operators protected or revoked while the storage nodes were away remains so.
         let backup_ms = self.recovery.as_ref().map_or(0, |recovery| recovery.state_ms);
-        for (id, hold) in own.keeping.holds {
+        for (id, hold) in own.retention.holds {
             if hold.at_ms > backup_ms && self.points.contains_key(&id) {
-                self.keeping.holds.entry(id).or_insert(hold);
+                self.retention.holds.entry(id).or_insert(hold);
             }
         }
         for (entry, revoked) in own.enrolment.revoked {
@@ -140,24 +142,24 @@ impl State {
     /// Adds the keys, recovery points, holds and revocations of a state that went on separately,
     /// and has its data copied to the replicas of this layout.
     pub fn merge(&mut self, other: Self) {
-        self.backups.include_all(&other.backups);
+        self.state_backups.include_all(&other.state_backups);
         self.gather_from(&other.storage);
         let first = |state: &Self| state.keys.as_ref().map(|keys| keys.default_domain);
         let (own_first, other_first) = (first(self), first(&other));
         for point in other.points.values() {
-            let (id, hold) = (point.id, other.keeping.holds.get(&point.id));
-            if hold.is_some() || other.keeping.locks.contains_key(&id) {
-                self.keeping.deleted.remove(&id);
-                self.keeping.removing.remove(&id);
+            let (id, hold) = (point.id, other.retention.holds.get(&point.id));
+            if hold.is_some() || other.retention.locks.contains_key(&id) {
+                self.retention.deleted.remove(&id);
+                self.retention.removing.remove(&id);
             }
-            if self.keeping.has_ended(&id) {
+            if self.retention.has_ended(&id) {
                 continue;
             }
             let domain = point.domain.or(other_first).filter(|domain| Some(*domain) != own_first);
             // The numbers of its commits have no meaning here.
             self.points.insert(id, Point { domain, number: 0, ..point.clone() });
             if let Some(hold) = hold {
-                self.keeping.holds.entry(id).or_insert_with(|| hold.clone());
+                self.retention.holds.entry(id).or_insert_with(|| hold.clone());
             }
         }
         self.spare_points_of_longer_rules(&other);

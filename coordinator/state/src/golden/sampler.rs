@@ -9,7 +9,7 @@ use serde::de::value::StrDeserializer;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 use serde_json::{Error, Value};
 
-use crate::groups::Policy;
+use crate::groups::BackupPolicy;
 
 /// The variant for a command inside a command, which ends the recursion.
 const NESTED_COMMAND: &str = "HostUp";
@@ -74,7 +74,7 @@ impl Sampler<'_> {
 
     /// `Policy` flattens its options, so serde does not announce its fields. `Debug` names them.
     fn policy_fields(self) -> Result<Vec<(String, Option<Value>)>, Error> {
-        let debug = format!("{:#?}", Policy::default());
+        let debug = format!("{:#?}", BackupPolicy::default());
         let names = debug.lines().filter_map(|line| line.strip_prefix("    ")?.split_once(':'));
         let own = names.map(|(name, _)| name).filter(|n| !n.starts_with(' ') && *n != "options");
         let mut fields: Vec<_> = own.map(|name| (name.to_owned(), None)).collect();

@@ -21,7 +21,7 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use outrider_proto::time_window::{TimeWindow, TimeWindowError};
-use rules::{Days, Rule, When};
+use rules::{DaySelection, Recurrence, ScheduleRule};
 use serde::{Deserialize, Serialize};
 
 use crate::facts::BackupKind;
@@ -30,8 +30,8 @@ use crate::facts::BackupKind;
 /// away.
 const HORIZON_DAYS: u32 = 9 * 366;
 /// Maximum number of texts of one kind in a schedule, and maximum characters in one of them.
-const MOST: usize = 50;
-const LONGEST: usize = 200;
+const MAX_RULES: usize = 50;
+const MAX_RULE_LEN: usize = 200;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A group's schedule, as stored and displayed.
@@ -43,14 +43,16 @@ pub struct Schedule {
     /// IANA name of the time zone.
     pub zone: String,
     /// Hours in which runs may start, such as `mon-fri 20:00-06:00`. Empty: always.
-    pub hours: Vec<String>,
+    #[serde(rename = "hours")]
+    pub window: Vec<String>,
     /// Days without runs, such as `12-24..12-26`.
     pub blackouts: Vec<String>,
     /// Start of the count of intervals and cycles, Unix milliseconds.
     pub from_ms: u64,
     /// Hours in which first full backups may start, such as `sat,sun`. Empty: those of all runs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub first_full_hours: Vec<String>,
+    #[serde(rename = "first_full_hours")]
+    pub first_full_window: Vec<String>,
     /// Whether backups stop at the end of their hours. They continue in the next ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stops: bool,
@@ -59,7 +61,7 @@ pub struct Schedule {
 impl Schedule {
     /// Whether jobs of the group may have to wait or stop because of its hours.
     pub fn bounds_jobs(&self) -> bool {
-        self.stops || !self.first_full_hours.is_empty()
+        self.stops || !self.first_full_window.is_empty()
     }
 }
 
@@ -71,10 +73,10 @@ pub enum ScheduleError {
     #[error("{text:?} is not a schedule: {why}")]
     Rule { text: String, why: String },
     #[error("{text:?} are not hours in which runs may start: {why}")]
-    Hours { text: String, why: TimeWindowError },
+    Window { text: String, why: TimeWindowError },
     #[error("{text:?} is not a day without runs: {why}")]
     Blackout { text: String, why: String },
-    #[error("a schedule has at most {MOST} {0}, each of at most {LONGEST} characters")]
+    #[error("a schedule has at most {MAX_RULES} {0}, each of at most {MAX_RULE_LEN} characters")]
     TooLong(&'static str),
     #[error(
         "{0:?} never runs: each of its days is a day without runs; change the rule or the blackout days"
@@ -90,7 +92,7 @@ pub enum ScheduleError {
 
 /// A planned run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run {
+pub struct PlannedRun {
     /// Start of the run, Unix milliseconds.
     pub at_ms: u64,
     pub kind: BackupKind,
@@ -100,7 +102,7 @@ pub struct Run {
 #[derive(Debug, Clone)]
 pub struct Calendar {
     zone: TimeZone,
-    rules: Vec<(String, Rule)>,
+    rules: Vec<(String, ScheduleRule)>,
     hours: Vec<TimeWindow>,
     /// Hours of first full backups, if they have their own.
     first: Vec<TimeWindow>,
@@ -117,10 +119,10 @@ impl Calendar {
         let Schedule {
             rules,
             zone: name,
-            hours,
+            window: hours,
             blackouts,
             from_ms,
-            first_full_hours: first,
+            first_full_window: first,
             stops: _,
         } = schedule;
         let lists = [
@@ -130,7 +132,9 @@ impl Calendar {
             ("blackout days", blackouts),
         ];
         for (what, texts) in lists {
-            if texts.len() > MOST || texts.iter().any(|text| text.chars().count() > LONGEST) {
+            if texts.len() > MAX_RULES
+                || texts.iter().any(|text| text.chars().count() > MAX_RULE_LEN)
+            {
                 return Err(ScheduleError::TooLong(what));
             }
         }
@@ -141,7 +145,7 @@ impl Calendar {
             Err(why) => Err(ScheduleError::Rule { text: text.clone(), why }),
         });
         let parse = |text: &String| {
-            TimeWindow::parse(text).map_err(|why| ScheduleError::Hours { text: text.clone(), why })
+            TimeWindow::parse(text).map_err(|why| ScheduleError::Window { text: text.clone(), why })
         };
         let blackouts = blackouts.iter().map(|text| {
             Blackout::parse(text).map_err(|why| ScheduleError::Blackout { text: text.clone(), why })
@@ -178,15 +182,15 @@ impl Calendar {
     }
 
     /// The first run after `after_ms`.
-    pub fn next(&self, after_ms: u64) -> Option<Run> {
+    pub fn next(&self, after_ms: u64) -> Option<PlannedRun> {
         let due = self.rules.iter().filter_map(|(_, rule)| self.due(rule, after_ms)).min()?;
         let at_ms = self.opens(due, false)?;
-        Some(Run { at_ms, kind: self.kind(after_ms.saturating_add(1), at_ms) })
+        Some(PlannedRun { at_ms, kind: self.kind(after_ms.saturating_add(1), at_ms) })
     }
 
     /// The next runs after `after_ms` and before `until_ms`, at most `most`.
-    pub fn runs(&self, after_ms: u64, until_ms: u64, most: usize) -> Vec<Run> {
-        let next = |run: &Run| self.next(run.at_ms);
+    pub fn runs(&self, after_ms: u64, until_ms: u64, most: usize) -> Vec<PlannedRun> {
+        let next = |run: &PlannedRun| self.next(run.at_ms);
         std::iter::successors(self.next(after_ms), next)
             .take_while(|run| run.at_ms < until_ms)
             .take(most)
@@ -197,7 +201,7 @@ impl Calendar {
     /// kinds.
     pub fn kind(&self, from_ms: u64, to_ms: u64) -> BackupKind {
         let before = from_ms.saturating_sub(1);
-        let due = |rule: &Rule| self.due(rule, before).is_some_and(|at| at <= to_ms);
+        let due = |rule: &ScheduleRule| self.due(rule, before).is_some_and(|at| at <= to_ms);
         let kinds = self.rules.iter().filter(|(_, rule)| due(rule)).map(|(_, rule)| rule.kind);
         kinds.max_by_key(|kind| thoroughness(*kind)).unwrap_or(BackupKind::Incremental)
     }
@@ -211,12 +215,12 @@ impl Calendar {
     pub fn allows(&self, at_ms: u64, first: bool) -> bool {
         let Some(at) = timestamp(at_ms) else { return false };
         let local = self.zone.to_datetime(at);
-        let hours = self.hours_for(first);
+        let hours = self.window_for(first);
         !self.is_blackout(local.date())
             && (hours.is_empty() || hours.iter().any(|hours| hours.contain(local)))
     }
 
-    fn hours_for(&self, first: bool) -> &[TimeWindow] {
+    fn window_for(&self, first: bool) -> &[TimeWindow] {
         if first && !self.first.is_empty() { &self.first } else { &self.hours }
     }
 
@@ -233,9 +237,9 @@ impl Calendar {
     }
 
     /// When a rule is next due, ignoring the hours in which runs may start.
-    fn due(&self, rule: &Rule, after_ms: u64) -> Option<u64> {
+    fn due(&self, rule: &ScheduleRule, after_ms: u64) -> Option<u64> {
         match &rule.when {
-            When::Every(every) => {
+            Recurrence::Every(every) => {
                 let mut after = after_ms.max(self.from_ms);
                 for _ in 0..HORIZON_DAYS {
                     let passed = (after - self.from_ms) / every;
@@ -249,7 +253,7 @@ impl Calendar {
                 }
                 None
             }
-            When::Days { days, times } => {
+            Recurrence::Days { days, times } => {
                 let origin = self.zone.to_datetime(timestamp(self.from_ms)?).date();
                 let today = self.zone.to_datetime(timestamp(after_ms)?).date();
                 let (mut date, count) =
@@ -276,7 +280,7 @@ impl Calendar {
 
     /// The first moment from `at_ms` on at which no backup may start.
     pub fn closes(&self, at_ms: u64, first: bool) -> Option<u64> {
-        if self.hours_for(first).is_empty() && self.blackouts.is_empty() {
+        if self.window_for(first).is_empty() && self.blackouts.is_empty() {
             return None;
         }
         self.turns(at_ms, first, false)
@@ -291,7 +295,7 @@ impl Calendar {
         for _ in 0..HORIZON_DAYS {
             // Days without runs begin and end at midnight.
             let midnight = date.at(0, 0, 0, 0);
-            let hours = self.hours_for(first).iter();
+            let hours = self.window_for(first).iter();
             let edges = hours.flat_map(|hours| [hours.start(), hours.end()]);
             let edges = edges.map(|time| date.to_datetime(time)).chain([midnight]);
             let edges = edges.filter_map(|edge| self.instant(edge));
@@ -328,7 +332,9 @@ impl Calendar {
 /// The interval of a rule that contains nothing else, milliseconds.
 pub fn interval(rule: &str) -> Option<u64> {
     match rules::parse(rule) {
-        Ok(Rule { kind: BackupKind::Incremental, when: When::Every(every) }) => Some(every),
+        Ok(ScheduleRule { kind: BackupKind::Incremental, when: Recurrence::Every(every) }) => {
+            Some(every)
+        }
         _ => None,
     }
 }
@@ -343,7 +349,8 @@ pub fn counts_from_start(rule: &str) -> bool {
     rules::parse(rule).is_ok_and(|rule| {
         matches!(
             rule.when,
-            When::Every(_) | When::Days { days: Days::Cycle(_) | Days::Once(_), .. }
+            Recurrence::Every(_)
+                | Recurrence::Days { days: DaySelection::Cycle(_) | DaySelection::Once(_), .. }
         )
     })
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use outrider_proto::ids::{GroupId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Outcome, Policy, Refusal, State};
-use crate::access::keys::KeysOfGroup;
+use super::{BackupPolicy, Group, Outcome, Refusal, State};
+use crate::access::keys::GroupKeys;
 use crate::groups::calendar::Schedule;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -19,11 +19,11 @@ pub enum GroupChange {
         group: Box<Group>,
         take: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        keys: Option<KeysOfGroup>,
+        keys: Option<GroupKeys>,
     },
     Edit {
         id: GroupId,
-        edit: Box<Edit>,
+        edit: Box<GroupEdit>,
     },
     /// Deletes a group. The recovery points of its VMs stay.
     Delete {
@@ -34,31 +34,31 @@ pub enum GroupChange {
 /// Changes of a group. Omitted fields keep their values.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Edit {
+pub struct GroupEdit {
     pub name: Option<String>,
     pub add: BTreeSet<VmKey>,
     pub remove: BTreeSet<VmKey>,
     /// Whether VMs that other groups list move into this one.
     pub take: bool,
     pub patterns: Option<Vec<String>>,
-    pub only: Option<Only>,
-    pub policy: Option<Policy>,
-    pub timing: Option<Timing>,
+    pub only: Option<MemberFilters>,
+    pub policy: Option<BackupPolicy>,
+    pub timing: Option<GroupTiming>,
     pub remarks: Option<String>,
     pub rank: Option<u32>,
-    pub pause: Option<Pause>,
+    pub pause: Option<PauseChange>,
     pub zone: Option<String>,
     pub lock_for_ms: Option<u64>,
     /// A member and its own policy. Without one, the group's applies again.
-    pub own_policy: Option<(VmKey, Option<Policy>)>,
+    pub own_policy: Option<(VmKey, Option<BackupPolicy>)>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub keys: Option<KeysOfGroup>,
+    pub keys: Option<GroupKeys>,
 }
 
 /// Restricts which VMs the patterns of a group match.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Only {
+pub struct MemberFilters {
     /// Patterns for the hosts that the VMs run on. Empty: any host.
     pub hosts: Vec<String>,
     /// Patterns for clusters and stand-alone hosts. Empty: any.
@@ -81,7 +81,7 @@ pub struct Only {
 
 /// The schedule of a group, and its next run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timing {
+pub struct GroupTiming {
     /// `None` if runs follow the policy's interval.
     pub schedule: Option<Schedule>,
     pub next_run_ms: Option<u64>,
@@ -89,14 +89,14 @@ pub struct Timing {
 
 /// Pauses or resumes the schedule of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Pause {
+pub enum PauseChange {
     Begin { by: String },
     End { next_run_ms: Option<u64> },
 }
 
 /// Who paused the schedule of a group, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Paused {
+pub struct PauseRecord {
     pub by: String,
     pub since_ms: u64,
 }
@@ -133,7 +133,7 @@ impl State {
         Outcome::Group(id)
     }
 
-    fn edit_whole_group(&mut self, id: GroupId, edit: Edit, now: u64) -> Outcome {
+    fn edit_whole_group(&mut self, id: GroupId, edit: GroupEdit, now: u64) -> Outcome {
         if !self.groups.contains_key(&id) {
             return Refusal::UnknownGroup(id).into();
         }
@@ -165,15 +165,15 @@ impl State {
             }
             None => {}
         }
-        if let Some(Timing { schedule, next_run_ms }) = edit.timing {
+        if let Some(GroupTiming { schedule, next_run_ms }) = edit.timing {
             group.schedule = schedule;
             group.next_run_ms = next_run_ms;
         }
         match edit.pause {
-            Some(Pause::Begin { by }) => {
-                group.paused.get_or_insert(Paused { by, since_ms: now });
+            Some(PauseChange::Begin { by }) => {
+                group.paused.get_or_insert(PauseRecord { by, since_ms: now });
             }
-            Some(Pause::End { next_run_ms }) => {
+            Some(PauseChange::End { next_run_ms }) => {
                 group.paused = None;
                 group.next_run_ms = next_run_ms;
             }

@@ -3,7 +3,7 @@
 
 use outrider_proto::ids::{GroupId, VmKey};
 
-use super::roster::Roster;
+use super::roster::MembershipIndex;
 use super::{Group, Outcome, State};
 use crate::levels;
 
@@ -23,7 +23,7 @@ impl State {
         if (&old.name, &old.traits, &old.host) == (&new.name, &new.traits, &new.host) {
             return outcome;
         }
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         let left = roster
             .group_of(key, &old)
             .filter(|former| !is_covered(key, *former, roster.group_of(key, new)));
@@ -40,7 +40,7 @@ impl State {
         if self.groups.values().all(|group| group.dropouts.is_empty()) {
             return Vec::new();
         }
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         let all = self.groups.iter().flat_map(|(id, group)| {
             group.dropouts.iter().map(move |(key, at_ms)| (key, (*id, group), *at_ms))
         });

@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use outrider_proto::ids::VmKey;
 
 use super::Group;
-use crate::inventory::vms::{Traits, Vm};
+use crate::inventory::vms::{Vm, VmTraits};
 
 impl Group {
     /// Whether the group has patterns that can match a VM.
@@ -14,9 +14,9 @@ impl Group {
     }
 
     /// Prepares the patterns of this group for comparison with many VMs.
-    pub(super) fn rule(&self) -> Rule {
+    pub(super) fn rule(&self) -> MemberMatcher {
         let prepare = |patterns: &[String]| patterns.iter().map(|text| letters(text)).collect();
-        Rule {
+        MemberMatcher {
             names: prepare(&self.patterns),
             hosts: prepare(&self.only.hosts),
             realms: prepare(&self.only.realms),
@@ -31,7 +31,7 @@ impl Group {
 
 /// Prepared patterns. A VM must match one of each kind that is set.
 #[derive(Debug)]
-pub(super) struct Rule {
+pub(super) struct MemberMatcher {
     names: Vec<Vec<char>>,
     hosts: Vec<Vec<char>>,
     realms: Vec<Vec<char>>,
@@ -42,7 +42,7 @@ pub(super) struct Rule {
     except_labels: Vec<Vec<char>>,
 }
 
-impl Rule {
+impl MemberMatcher {
     pub(super) fn is_empty(&self) -> bool {
         [&self.names, &self.hosts, &self.realms, &self.labels, &self.folders, &self.cluster_groups]
             .iter()
@@ -57,7 +57,7 @@ impl Rule {
         self.names.iter().filter_map(|name| name.split(|c| matches!(c, '*' | '?')).next()).collect()
     }
 
-    pub(super) fn takes(&self, vm: &Looks) -> bool {
+    pub(super) fn takes(&self, vm: &VmProperties) -> bool {
         let any = |patterns: &[Vec<char>], text: &[char]| {
             patterns.iter().any(|pattern| fits(pattern, text))
         };
@@ -76,32 +76,32 @@ impl Rule {
 }
 
 /// The properties of a VM that patterns are compared with.
-pub(super) struct Looks<'v> {
+pub(super) struct VmProperties<'v> {
     pub(super) name: Vec<char>,
-    traits: &'v Traits,
+    traits: &'v VmTraits,
     // Most groups have no patterns for these.
-    host: Text<'v>,
-    realm: Text<'v>,
+    host: LazyText<'v>,
+    realm: LazyText<'v>,
     labels: OnceCell<Vec<Vec<char>>>,
     folders: OnceCell<Vec<Vec<char>>>,
 }
 
 /// A text that is prepared when it is first compared.
-struct Text<'v>(&'v str, OnceCell<Vec<char>>);
+struct LazyText<'v>(&'v str, OnceCell<Vec<char>>);
 
-impl Text<'_> {
+impl LazyText<'_> {
     fn letters(&self) -> &[char] {
         self.1.get_or_init(|| letters(self.0))
     }
 }
 
-impl<'v> Looks<'v> {
+impl<'v> VmProperties<'v> {
     pub(super) fn of(key: &'v VmKey, vm: &'v Vm) -> Self {
         let host = vm.host.as_deref().unwrap_or_default();
         Self {
             name: letters(&vm.name),
-            host: Text(host, OnceCell::new()),
-            realm: Text(&key.realm, OnceCell::new()),
+            host: LazyText(host, OnceCell::new()),
+            realm: LazyText(&key.realm, OnceCell::new()),
             traits: &vm.traits,
             labels: OnceCell::new(),
             folders: OnceCell::new(),
@@ -131,7 +131,7 @@ impl<'v> Looks<'v> {
     }
 }
 
-/// The folder and all folders in it, in the form of [`Looks::folders`]. A name alone stands for any
+/// The folder and all folders in it, in the form of [`VmProperties::folders`]. A name alone stands for any
 /// folder of that name.
 fn folder_pattern(text: &str) -> Vec<char> {
     let path = with_slashes(text);

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 
 use outrider_proto::ids::{GroupId, VmKey};
 
-use super::patterns::{Looks, Rule};
+use super::patterns::{MemberMatcher, VmProperties};
 use super::{Group, State};
 use crate::inventory::vms::{Vm, is_primary};
 
 /// The groups at one moment, prepared for many look-ups. Gives the same results as
 /// [`State::group_of`].
-pub struct Roster<'s> {
+pub struct MembershipIndex<'s> {
     named: BTreeMap<&'s VmKey, (GroupId, &'s Group)>,
     /// Groups with patterns, in the order in which they claim VMs.
-    rules: Vec<(GroupId, &'s Group, Rule)>,
+    rules: Vec<(GroupId, &'s Group, MemberMatcher)>,
     /// Positions in `rules`, by the length and the text of what their names begin with.
     starts: BTreeMap<usize, HashMap<Vec<char>, Vec<usize>>>,
 }
@@ -21,7 +21,7 @@ pub struct Roster<'s> {
 impl State {
     /// The current VMs of each group that has any, in one pass.
     pub fn members_by_group(&self) -> BTreeMap<GroupId, Vec<VmKey>> {
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (key, vm) in &self.vms {
             if let Some((group, _)) = roster.group_of(key, vm) {
@@ -32,7 +32,7 @@ impl State {
     }
 }
 
-impl<'s> Roster<'s> {
+impl<'s> MembershipIndex<'s> {
     pub fn of(state: &'s State) -> Self {
         let mut groups: Vec<_> = state.groups.iter().map(|(id, group)| (*id, group)).collect();
         groups.sort_by_key(|(id, group)| (group.rank, group.created_ms, *id));
@@ -65,7 +65,7 @@ impl<'s> Roster<'s> {
         if !is_primary(key) {
             return None;
         }
-        let looks = Looks::of(key, vm);
+        let looks = VmProperties::of(key, vm);
         let first = self.starts.iter().filter_map(|(length, starts)| {
             let candidates = starts.get(looks.name.get(..*length)?)?;
             candidates.iter().find(|position| self.rules[**position].2.takes(&looks))
@@ -79,7 +79,7 @@ impl<'s> Roster<'s> {
 mod tests {
     use super::*;
     use crate::Change;
-    use crate::groups::{NewGroup, Policy};
+    use crate::groups::{BackupPolicy, NewGroup};
     use crate::testing::{World, sighting};
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
                 name: pattern.into(),
                 vms: [].into(),
                 patterns: vec![pattern.into()],
-                policy: Policy::default(),
+                policy: BackupPolicy::default(),
                 created_ms,
             })));
         }
@@ -105,7 +105,7 @@ mod tests {
         ];
         for (name, expected) in table {
             w.apply(Change::VmSeen(sighting(&key, name).into()));
-            let found = Roster::of(&w.state).group_of(&key, &w.state.vms[&key]);
+            let found = MembershipIndex::of(&w.state).group_of(&key, &w.state.vms[&key]);
             assert_eq!(found.map(|(_, group)| group.name.as_str()), expected, "{name}");
         }
     }
@@ -119,11 +119,11 @@ mod tests {
             name: "many".into(),
             vms: [].into(),
             patterns: (1..1000).map(|n| format!("*m{n}")).collect(),
-            policy: Policy::default(),
+            policy: BackupPolicy::default(),
             created_ms: 1,
         })));
         let key = w.vm(1, "hv1");
-        assert_eq!(Roster::of(&w.state).starts[&0][&Vec::new()], [0]);
+        assert_eq!(MembershipIndex::of(&w.state).starts[&0][&Vec::new()], [0]);
         assert_eq!(w.state.members_by_group(), BTreeMap::from([(id, vec![key])]));
     }
 }

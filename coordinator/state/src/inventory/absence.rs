@@ -9,24 +9,24 @@ use outrider_proto::error_code;
 use outrider_proto::ids::{DutyId, JobId, VmKey};
 use outrider_proto::shell::quote;
 
-use crate::jobs::End;
-use crate::jobs::cleanup::{Duty, DutyState};
+use crate::jobs::JobEnd;
+use crate::jobs::cleanup::{CleanupState, CleanupTask};
 use crate::{Outcome, Refusal, State};
 
 /// Why a VM that returns has no base.
-const UNBASED: &str = "no host of its realm had the VM for a while: it was registered again, and nothing shows what changed its disks in between";
+const NO_BASE_REASON: &str = "no host of its realm had the VM for a while: it was registered again, and nothing shows what changed its disks in between";
 
 /// A duty of a VM that no longer exists.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LeftBehind<'a> {
+pub struct OrphanedCheckpoint<'a> {
     pub vm: &'a VmKey,
     pub name: &'a str,
     /// The last host of the VM.
     pub host: Option<&'a str>,
-    pub duty: &'a Duty,
+    pub duty: &'a CleanupTask,
 }
 
-impl LeftBehind<'_> {
+impl OrphanedCheckpoint<'_> {
     /// Describes what may be left on the host, and why.
     pub fn why(&self) -> String {
         format!(
@@ -47,20 +47,21 @@ impl LeftBehind<'_> {
 impl State {
     /// Checkpoints of VMs that no longer exist. A reference point alone does no harm, so it is not
     /// listed.
-    pub fn left_by_deleted(&self) -> Vec<LeftBehind<'_>> {
-        let left = self.resting_duties().filter(|duty| duty.state < DutyState::Converted);
+    pub fn left_by_deleted(&self) -> Vec<OrphanedCheckpoint<'_>> {
+        let left =
+            self.suspended_cleanup_tasks().filter(|duty| duty.state < CleanupState::Converted);
         let left = left.filter_map(|duty| {
             let vm = self.vms.get(&duty.vm)?;
             let (name, host) = (vm.name.as_str(), vm.host.as_deref());
-            Some(LeftBehind { vm: &duty.vm, name, host, duty })
+            Some(OrphanedCheckpoint { vm: &duty.vm, name, host, duty })
         });
         left.collect()
     }
 
     /// VMs worth searching for: they have open duties or a waiting job, or another VM was restored
     /// in their place; and no job is working on them.
-    pub fn owed(&self) -> Vec<VmKey> {
-        let duties = self.duties.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
+    pub fn vms_to_locate(&self) -> Vec<VmKey> {
+        let duties = self.cleanup_tasks.values().filter(|duty| duty.is_open()).map(|duty| &duty.vm);
         let waiting = self.jobs.unfinished().filter(|job| job.work.follows_vm());
         let named = duties.chain(waiting.map(|job| &job.vm)).chain(self.succeeded());
         let mut vms: Vec<VmKey> = named.cloned().collect();
@@ -95,17 +96,17 @@ impl State {
             if let Some(vm) = self.vms.get_mut(key) {
                 vm.incarnation = vm.incarnation.next();
             }
-            self.unbased.insert(key.clone(), UNBASED.to_owned());
+            self.missing_base_reasons.insert(key.clone(), NO_BASE_REASON.to_owned());
             // Reference points have no name. If the VM returns, only this duty identifies the
             // reference point as Outrider's. A job binds one base, so its number is free for one
             // duty.
-            let duty = Duty::to_remove_base(DutyId(base.job.0), key, base);
-            self.duties.insert(duty.id, duty);
+            let duty = CleanupTask::to_remove_base(DutyId(base.job.0), key, base);
+            self.cleanup_tasks.insert(duty.id, duty);
         }
-        for duty in self.duties.values_mut().filter(|duty| duty.vm == *key) {
+        for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *key) {
             duty.resting_since_ms.get_or_insert(now);
         }
-        self.cleanups.remove(key);
+        self.failed_cleanups.remove(key);
         if let Some(successor) = self.successor(key).filter(|_| self.keeps_places()) {
             self.stand_in(key, &successor);
         }
@@ -126,7 +127,7 @@ impl State {
             );
         }
         // As for any job: what was committed is safe, and the host is not clean.
-        let end = if safe { End::Completed } else { End::Failed };
+        let end = if safe { JobEnd::Completed } else { JobEnd::Failed };
         self.jobs.end(id, end, "failed: the VM is not there any more", now);
     }
 
@@ -136,7 +137,7 @@ impl State {
         if !self.vms.contains_key(key) {
             return Refusal::UnknownVm(key.clone()).into();
         }
-        self.duties.retain(|_, duty| duty.vm != *key || duty.is_open());
+        self.cleanup_tasks.retain(|_, duty| duty.vm != *key || duty.is_open());
         Outcome::Done
     }
 }

@@ -6,7 +6,7 @@ use crate::jobs::Work;
 use crate::{Outcome, Refusal, State, levels};
 
 /// Why a VM that a backup left something at stays on the list.
-pub(crate) const LEFT: &str = "a backup left something at the VM; look for it with `outrider host orphans`, then run `outrider vm settle`";
+pub(crate) const ORPHANS_REASON: &str = "a backup left something at the VM; look for it with `outrider host orphans`, then run `outrider vm settle`";
 
 impl State {
     /// The VM's recovery points stay. If the VM returns, it is a new VM with an old history.
@@ -14,8 +14,8 @@ impl State {
         if let Some(refusal) = self.stays_on_the_list(key) {
             return refusal.into();
         }
-        if self.duties.values().any(|duty| duty.vm == *key) {
-            return kept(key, LEFT).into();
+        if self.cleanup_tasks.values().any(|duty| duty.vm == *key) {
+            return kept(key, ORPHANS_REASON).into();
         }
         if let Some(successor) = self.successor(key) {
             self.stand_in(key, &successor);
@@ -48,7 +48,7 @@ impl State {
     /// A restore has removed the VM and put another one in its place, which may have a new id.
     pub(crate) fn replaced(&mut self, key: &VmKey, restored: Option<&VmKey>) {
         // Its reference points went with it.
-        self.duties.retain(|_, duty| duty.vm != *key || !duty.removes_base());
+        self.cleanup_tasks.retain(|_, duty| duty.vm != *key || !duty.removes_base());
         if let Some(restored) = restored.filter(|restored| *restored != key) {
             self.stand_in(key, restored);
         }
@@ -108,12 +108,12 @@ impl State {
     pub(crate) fn remove_vm(&mut self, key: &VmKey) {
         self.vms.remove(key);
         self.bases.remove(key);
-        self.unbased.remove(key);
+        self.missing_base_reasons.remove(key);
         self.unread_since_recovery.remove(key);
-        self.cleanups.remove(key);
-        self.lasting.remove(key);
-        self.proofs.remove(key);
-        self.verified.restores.remove(key);
+        self.failed_cleanups.remove(key);
+        self.stuck.remove(key);
+        self.test_restores.remove(key);
+        self.verifications.restores.remove(key);
         self.comparisons.forget(key);
     }
 
@@ -139,7 +139,7 @@ mod tests {
 
     use super::*;
     use crate::Change;
-    use crate::jobs::{Report, Restore, RestoreOptions};
+    use crate::jobs::{AttemptReport, Restore, RestoreOptions};
     use crate::testing::World;
 
     /// Restores the VM's point under a name, as the VM `new`.
@@ -150,11 +150,11 @@ mod tests {
         }));
         let job = w.create(vm, work).expect("created");
         let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
-        let report = Report {
+        let report = AttemptReport {
             data_safe: true,
             host_clean: true,
             restored_vm: Some(new.clone()),
-            ..Report::default()
+            ..AttemptReport::default()
         };
         w.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms: None });
         w.apply(Change::SourcesClosed { job, epoch });
@@ -195,13 +195,17 @@ mod tests {
         w.finish(job, epoch, true, None);
         w.apply(Change::SourcesClosed { job, epoch });
         restore(&mut w, &lost, point, "vm1", &back);
-        assert_eq!(w.state.owed(), [], "the original is there");
+        assert_eq!(w.state.vms_to_locate(), [], "the original is there");
         w.apply(Change::VmGone { vm: lost.clone() });
-        assert_eq!(w.state.owed(), std::slice::from_ref(&lost), "the hosts are asked for it");
+        assert_eq!(
+            w.state.vms_to_locate(),
+            std::slice::from_ref(&lost),
+            "the hosts are asked for it"
+        );
         assert!(!w.state.members(id).contains(&back), "it may only be silent");
         w.apply(Change::VmAbsent { vm: lost.clone() });
         assert_eq!(w.state.members(id), [lost, back]);
-        assert_eq!(w.state.owed(), []);
+        assert_eq!(w.state.vms_to_locate(), []);
     }
 
     #[test]
@@ -223,15 +227,15 @@ mod tests {
             let job = w.create(&old, Work::Restore(Box::new(restore))).expect("created");
             let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
             w.apply(Change::RaiseIncarnation { job, epoch, vm: old.clone(), why: "r".into() });
-            let report = Report {
+            let report = AttemptReport {
                 data_safe: succeeds,
                 host_clean: true,
                 restored_vm: succeeds.then(|| new.clone()),
-                ..Report::default()
+                ..AttemptReport::default()
             };
             w.apply(Change::Finish { job, epoch, report: Box::new(report), retry_at_ms: None });
             w.apply(Change::SourcesClosed { job, epoch });
-            let duties = w.state.open_duties(&old).count();
+            let duties = w.state.open_cleanup_tasks(&old).count();
             assert_eq!(duties, usize::from(!succeeds), "the VM that stays keeps it");
             assert_eq!(w.state.members(id).contains(&new), succeeds);
             assert!(w.state.jobs.get(job).expect("kept").host_clean, "it left nothing itself");

@@ -11,14 +11,14 @@ use outrider_proto::role::Role;
 use serde::{Deserialize, Serialize};
 
 use crate::access::enrolment::member_key;
-use crate::access::revocation::Revoked;
-use crate::jobs::cleanup::Duty;
-use crate::jobs::{Job, Stage, Work};
+use crate::access::revocation::RevocationRecord;
+use crate::jobs::cleanup::CleanupTask;
+use crate::jobs::{Job, JobStage, Work};
 use crate::{Outcome, Refusal, State};
 
 /// Why and since when a host is draining.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Leaving {
+pub struct DrainRecord {
     pub since_ms: u64,
     /// The operator who asked for it.
     pub by: String,
@@ -28,7 +28,7 @@ pub struct Leaving {
 
 /// What keeps a host from being clean.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Departure {
+pub struct DrainStatus {
     /// Jobs running on the host.
     pub running: Vec<JobId>,
     /// VMs on the host whose reference point is still bound.
@@ -39,7 +39,7 @@ pub struct Departure {
     pub pending: Vec<JobId>,
 }
 
-impl Departure {
+impl DrainStatus {
     pub fn is_clean(&self) -> bool {
         *self == Self::default()
     }
@@ -69,27 +69,27 @@ impl Departure {
 
 impl State {
     /// What keeps a host from being clean. VMs that moved away took their bases and duties along.
-    pub fn departure(&self, host: &str) -> Departure {
+    pub fn drain_status(&self, host: &str) -> DrainStatus {
         let here = |vm: &VmKey| {
             self.vms.get(vm).is_some_and(|v| v.host.as_deref() == Some(host) && v.is_workable())
         };
         let mut duties: Vec<&VmKey> =
-            self.duties.values().map(|d| &d.vm).filter(|vm| here(vm)).collect();
+            self.cleanup_tasks.values().map(|d| &d.vm).filter(|vm| here(vm)).collect();
         duties.sort();
         duties.dedup();
-        let failed = |vm: &VmKey| self.cleanups.get(vm).map_or(0, |tries| tries.failed);
+        let failed = |vm: &VmKey| self.failed_cleanups.get(vm).map_or(0, |tries| tries.failed);
         // Its test VM must be removed before the host leaves.
         let discards = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.host == host && restore.only_discards(),
             Work::Backup { .. } | Work::Cleanup { .. } => false,
         };
-        let is_pending = |job: &&Job| matches!(job.stage, Stage::Pending { .. });
+        let is_pending = |job: &&Job| matches!(job.stage, JobStage::Pending { .. });
         let waits_for_host = |job: &Job| match &job.work {
             Work::Restore(restore) => restore.host == host && !restore.only_discards(),
             Work::Backup { .. } => here(&job.vm),
             Work::Cleanup { .. } => false,
         };
-        Departure {
+        DrainStatus {
             // Includes attempts whose lease has ended but that have not closed their files yet.
             running: self
                 .jobs
@@ -112,14 +112,14 @@ impl State {
     }
 
     /// Whether the host is draining and gets cleanup jobs only.
-    pub fn is_leaving(&self, host: &str) -> bool {
-        self.hosts.get(host).is_some_and(|h| h.leaving.is_some())
+    pub fn is_draining(&self, host: &str) -> bool {
+        self.hosts.get(host).is_some_and(|h| h.draining.is_some())
     }
 
     /// Whether a job of the VM ended after `at_ms`. What was seen before that may be gone.
     pub fn worked_on_since(&self, vm: &VmKey, at_ms: u64) -> bool {
         let ended = |job: &Job| match job.stage {
-            Stage::Ended { at_ms, .. } => Some(at_ms),
+            JobStage::Ended { at_ms, .. } => Some(at_ms),
             _ => None,
         };
         self.jobs.iter().filter(|job| job.vm == *vm).filter_map(ended).any(|end| end > at_ms)
@@ -129,15 +129,15 @@ impl State {
         let Some(found) = self.hosts.get_mut(host) else {
             return Refusal::UnknownHost(host.to_owned()).into();
         };
-        let leaving = || Leaving { since_ms: now, by: by.to_owned(), voided: 0 };
-        found.leaving.get_or_insert_with(leaving);
+        let leaving = || DrainRecord { since_ms: now, by: by.to_owned(), voided: 0 };
+        found.draining.get_or_insert_with(leaving);
         Outcome::Done
     }
 
     pub(crate) fn keep_host(&mut self, host: &str) -> Outcome {
         match self.hosts.get_mut(host) {
             Some(found) => {
-                found.leaving = None;
+                found.draining = None;
                 Outcome::Done
             }
             None => Refusal::UnknownHost(host.to_owned()).into(),
@@ -147,7 +147,7 @@ impl State {
     /// Turns the binding of a VM on a draining host into a duty to remove its reference point.
     pub(crate) fn release_base(&mut self, vm: &VmKey, duty: DutyId) -> Outcome {
         let host = self.vms.get(vm).filter(|v| v.is_workable()).and_then(|v| v.host.clone());
-        let Some(host) = host.filter(|host| self.is_leaving(host)) else {
+        let Some(host) = host.filter(|host| self.is_draining(host)) else {
             return Refusal::UnknownVm(vm.clone()).into();
         };
         if let Some(job) =
@@ -157,13 +157,13 @@ impl State {
             return Refusal::Busy { vm: vm.clone(), job: job.id }.into();
         }
         let Some(base) = self.bases.remove(vm) else { return Outcome::Done };
-        self.unbased.insert(
+        self.missing_base_reasons.insert(
             vm.clone(),
             format!("its reference point was removed when host {host} left the fabric"),
         );
-        let duty = Duty::to_remove_base(duty, vm, base);
-        self.duties.insert(duty.id, duty);
-        if let Some(leaving) = self.hosts.get_mut(&host).and_then(|h| h.leaving.as_mut()) {
+        let duty = CleanupTask::to_remove_base(duty, vm, base);
+        self.cleanup_tasks.insert(duty.id, duty);
+        if let Some(leaving) = self.hosts.get_mut(&host).and_then(|h| h.draining.as_mut()) {
             leaving.voided = leaving.voided.saturating_add(1);
         }
         Outcome::Done
@@ -176,9 +176,9 @@ impl State {
         if !self.hosts.contains_key(host) && !self.enrolment.members.contains_key(&member) {
             return Refusal::UnknownHost(host.to_owned()).into();
         }
-        let departure = self.departure(host);
+        let departure = self.drain_status(host);
         if !force && self.hosts.contains_key(host) {
-            if !self.is_leaving(host) {
+            if !self.is_draining(host) {
                 return Refusal::NotLeaving(host.to_owned()).into();
             }
             if !departure.is_clean() {
@@ -201,15 +201,16 @@ impl State {
                 vm.gone_since_ms.get_or_insert(now);
             }
         }
-        let copied = self.vms.iter().filter(|(_, vm)| vm.copies.contains(host));
+        let copied = self.vms.iter().filter(|(_, vm)| vm.clones.contains(host));
         for key in copied.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.vm_copied(&key, host.to_owned(), false);
+            self.vm_cloned(&key, host.to_owned(), false);
         }
-        self.lasting.retain(|_, lasting| lasting.host != host);
+        self.stuck.retain(|_, lasting| lasting.host != host);
         let attached = self.hosts.remove(host).map(|h| h.key).unwrap_or_default();
         let joined = self.enrolment.members.remove(&member).map(|m| m.key).unwrap_or_default();
         for key in [attached, joined].into_iter().filter(|key| !key.is_empty()) {
-            let revoked = Revoked { member: member.clone(), at_ms: now, by: by.to_owned() };
+            let revoked =
+                RevocationRecord { member: member.clone(), at_ms: now, by: by.to_owned() };
             self.enrolment.revoked.entry(key).or_insert(revoked);
         }
         Outcome::Done

@@ -6,7 +6,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::model::Capabilities;
 use serde::{Deserialize, Serialize};
 
-use super::host_removal::Leaving;
+use super::host_removal::DrainRecord;
 use crate::{Outcome, State};
 
 /// Two readings of the same host start differ by less than this.
@@ -39,7 +39,8 @@ pub struct Host {
     pub key: String,
     /// Set while the host is draining.
     #[serde(default)]
-    pub leaving: Option<Leaving>,
+    #[serde(rename = "leaving")]
+    pub draining: Option<DrainRecord>,
 }
 
 impl Host {
@@ -55,7 +56,7 @@ impl Host {
 
 /// What an agent reports about itself when it attaches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Attached {
+pub struct HostAttachment {
     pub host: String,
     pub realm: String,
     pub version: String,
@@ -76,7 +77,7 @@ impl State {
     /// Records an agent that attached. A host that was restarted may have crashed and returned
     /// before it was reported down, and no log proves otherwise. So the change tracking of its VMs
     /// is in doubt.
-    pub(crate) fn host_attached(&mut self, a: Attached, now: u64) -> Outcome {
+    pub(crate) fn host_attached(&mut self, a: HostAttachment, now: u64) -> Outcome {
         let before = self.hosts.get(&a.host);
         let since_ms = before.filter(|h| h.up).map_or(now, |h| h.since_ms);
         let known_ms = before.map_or(0, |h| h.started_ms);
@@ -84,7 +85,7 @@ impl State {
             self.host_lost_tracking(&a.host, now);
         }
         let started_ms = if a.started_ms == 0 { known_ms } else { a.started_ms };
-        let leaving = self.hosts.get(&a.host).and_then(|h| h.leaving.clone());
+        let leaving = self.hosts.get(&a.host).and_then(|h| h.draining.clone());
         self.hosts.insert(
             a.host,
             Host {
@@ -98,7 +99,7 @@ impl State {
                 attached_ms: now,
                 started_ms,
                 key: a.key,
-                leaving,
+                draining: leaving,
             },
         );
         Outcome::Done

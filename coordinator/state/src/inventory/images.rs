@@ -8,11 +8,11 @@ use crate::{Outcome, Refusal, State};
 /// The images of a VM when it last ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Images {
+pub struct VmImages {
     /// The images that the VM writes to. Empty: unknown.
-    pub top: Vec<Image>,
+    pub top: Vec<ImageFile>,
     /// Their backing files.
-    pub backing: Vec<Image>,
+    pub backing: Vec<ImageFile>,
     /// The host that reported them.
     pub host: String,
     /// Identifies the QEMU process on that host. Empty: unknown.
@@ -24,7 +24,7 @@ pub struct Images {
 /// A file, a device or a network disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Image {
+pub struct ImageFile {
     pub path: String,
     /// 0: unknown, or not a regular file.
     pub inode: u64,
@@ -32,7 +32,7 @@ pub struct Image {
     pub created_ns: u64,
 }
 
-impl Images {
+impl VmImages {
     pub fn is_empty(&self) -> bool {
         self.top.is_empty()
     }
@@ -42,7 +42,7 @@ impl Images {
     }
 }
 
-impl Image {
+impl ImageFile {
     /// Whether both are the same file, possibly renamed or seen from another host.
     pub fn is(&self, other: &Self) -> bool {
         let agree = |a: u64, b: u64| (a != 0 && b != 0).then_some(a == b);
@@ -70,7 +70,7 @@ impl State {
         let Some(vm) = self.vms.get_mut(original) else {
             return Refusal::UnknownVm(original.clone()).into();
         };
-        vm.traits.images = Images { clone_of: None, ..images };
+        vm.traits.images = VmImages { clone_of: None, ..images };
         vm.incarnation = vm.incarnation.next();
         // A job binds one base, so its number is free for one duty.
         let duty = self.bases.get(original).map(|base| DutyId(base.job.0));

@@ -4,8 +4,8 @@
 
 use outrider_proto::ids::{DutyId, VmKey};
 
-use super::forget::{LEFT, kept};
-use crate::jobs::cleanup::Duty;
+use super::forget::{ORPHANS_REASON, kept};
+use crate::jobs::cleanup::CleanupTask;
 use crate::{Outcome, Refusal, State};
 
 impl State {
@@ -19,24 +19,25 @@ impl State {
             return refusal.into();
         }
         self.points.hand_over(from, heir);
-        let deleted = self.keeping.deleted.iter().filter(|(_, deleted)| deleted.point.vm == *from);
+        let deleted =
+            self.retention.deleted.iter().filter(|(_, deleted)| deleted.point.vm == *from);
         for id in deleted.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if let Some(deleted) = self.keeping.deleted.get_mut(&id) {
+            if let Some(deleted) = self.retention.deleted.get_mut(&id) {
                 deleted.point.pass_to(heir);
             }
         }
-        if let Some(proof) = self.proofs.get(from).cloned()
-            && !self.proofs.contains_key(heir)
+        if let Some(proof) = self.test_restores.get(from).cloned()
+            && !self.test_restores.contains_key(heir)
         {
-            self.proofs.insert(heir.clone(), proof);
+            self.test_restores.insert(heir.clone(), proof);
         }
         // The reference points may have come along with the disks. A job binds one base, so its number
         // is free for one duty.
         if let Some(base) = self.bases.remove(from) {
-            let duty = Duty::to_remove_base(DutyId(base.job.0), heir, base);
-            self.duties.insert(duty.id, duty);
+            let duty = CleanupTask::to_remove_base(DutyId(base.job.0), heir, base);
+            self.cleanup_tasks.insert(duty.id, duty);
         }
-        for duty in self.duties.values_mut().filter(|duty| duty.vm == *from) {
+        for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *from) {
             duty.vm = heir.clone();
             duty.resting_since_ms = None;
         }
@@ -56,7 +57,7 @@ impl State {
         if heir == from || heir.role != from.role {
             return refused("name two VMs, and not the two sides of a replication");
         }
-        if new.gone_since_ms.is_some() || new.host.is_none() || new.duplicate || new.is_copy {
+        if new.gone_since_ms.is_some() || new.host.is_none() || new.duplicate || new.is_clone {
             return refused(
                 "only a VM that a host has, and that has an identity of its own, can continue a history",
             );
@@ -64,8 +65,8 @@ impl State {
         if let Some(refusal) = old.and_then(|_| self.stays_on_the_list(from)) {
             return Some(refusal);
         }
-        if self.duties.values().any(|duty| duty.vm == *from && !duty.removes_base()) {
-            return Some(kept(from, LEFT));
+        if self.cleanup_tasks.values().any(|duty| duty.vm == *from && !duty.removes_base()) {
+            return Some(kept(from, ORPHANS_REASON));
         }
         let had_its_name = old.is_some_and(|old| old.name == new.name)
             || last.is_some_and(|last| last.vm_name == new.name);

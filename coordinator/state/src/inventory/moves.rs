@@ -6,11 +6,11 @@ use outrider_proto::ids::VmKey;
 use serde::{Deserialize, Serialize};
 
 /// Number of moves that are kept.
-const KEPT: usize = 100;
+const MAX_MOVES: usize = 100;
 
 /// A move, as follow has decided it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
+pub struct VmMove {
     pub vm: VmKey,
     /// Name of the VM at that time.
     pub name: String,
@@ -22,11 +22,11 @@ pub struct Move {
 /// The latest moves, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Moves(VecDeque<Move>);
+pub struct MoveHistory(VecDeque<VmMove>);
 
-impl Moves {
-    pub(crate) fn add(&mut self, one: Move) {
-        if self.0.len() >= KEPT {
+impl MoveHistory {
+    pub(crate) fn add(&mut self, one: VmMove) {
+        if self.0.len() >= MAX_MOVES {
             self.0.pop_front();
         }
         self.0.push_back(one);
@@ -42,7 +42,7 @@ impl Moves {
     }
 
     /// The latest first.
-    pub fn latest(&self) -> impl Iterator<Item = &Move> {
+    pub fn latest(&self) -> impl Iterator<Item = &VmMove> {
         self.0.iter().rev()
     }
 }
@@ -65,11 +65,11 @@ mod tests {
         world.state.members.level = levels::MOVES;
         place(&mut world, "hv2");
         assert!(world.state.moves.is_empty(), "it was there already");
-        for n in 0..KEPT + 3 {
+        for n in 0..MAX_MOVES + 3 {
             place(&mut world, if n % 2 == 0 { "hv1" } else { "hv2" });
         }
         let latest = world.state.moves.latest().next().expect("a move");
         assert_eq!((latest.from.as_str(), latest.to.as_str()), ("hv2", "hv1"));
-        assert_eq!(world.state.moves.latest().count(), KEPT);
+        assert_eq!(world.state.moves.latest().count(), MAX_MOVES);
     }
 }

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::{Outcome, State};
 
 /// Maximum number of recorded VMs. More than this at once is a different problem than slow merges.
-const MOST: usize = 10_000;
+const MAX_STUCK_VMS: usize = 10_000;
 
 /// The persisting conditions of a VM. Times are by the leader's clock, Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lasting {
+pub struct StuckConditions {
     /// The host that reported them last.
     pub host: String,
     /// Since when the VM's disks have been merging.
@@ -28,11 +28,15 @@ pub struct Lasting {
 
 impl State {
     /// Replaces everything that was recorded for a host.
-    pub(crate) fn lasts(&mut self, host: &str, vms: Vec<(VmKey, Lasting)>) -> Outcome {
-        self.lasting.retain(|_, lasting| lasting.host != host);
+    pub(crate) fn record_stuck(
+        &mut self,
+        host: &str,
+        vms: Vec<(VmKey, StuckConditions)>,
+    ) -> Outcome {
+        self.stuck.retain(|_, lasting| lasting.host != host);
         for (vm, lasting) in vms {
-            if self.lasting.len() < MOST || self.lasting.contains_key(&vm) {
-                self.lasting.insert(vm, lasting);
+            if self.stuck.len() < MAX_STUCK_VMS || self.stuck.contains_key(&vm) {
+                self.stuck.insert(vm, lasting);
             }
         }
         Outcome::Done

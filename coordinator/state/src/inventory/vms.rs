@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use outrider_proto::ids::{PlacementEpoch, VmGuid, VmIncarnation, VmKey, VmRole};
 use serde::{Deserialize, Serialize};
 
-use super::images::Images;
-use super::moves::Move;
-use crate::facts::Disk;
+use super::images::VmImages;
+use super::moves::VmMove;
+use crate::facts::DiskInfo;
 use crate::{Outcome, Refusal, State, levels};
 
 /// A VM, as last reported.
@@ -19,7 +19,7 @@ pub struct Vm {
     pub state: String,
     pub generation: u32,
     pub config_version: String,
-    pub disks: Vec<Disk>,
+    pub disks: Vec<DiskInfo>,
     pub clustered: bool,
     /// The host that the VM runs on. `None` until follow has decided.
     pub host: Option<String>,
@@ -32,23 +32,25 @@ pub struct Vm {
     /// Since when no host has the VM, Unix milliseconds.
     pub gone_since_ms: Option<u64>,
     pub first_seen_ms: u64,
-    #[serde(default, skip_serializing_if = "Traits::is_empty")]
-    pub traits: Traits,
+    #[serde(default, skip_serializing_if = "VmTraits::is_empty")]
+    pub traits: VmTraits,
     /// Why no backup of it can be made, and after a semicolon what to do. Empty if nothing is known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub held_back: String,
     /// Whether it was started with the identity of another VM of its host.
     #[serde(default)]
-    pub is_copy: bool,
+    #[serde(rename = "is_copy")]
+    pub is_clone: bool,
     /// Hosts that run a copy with the VM's identity beside it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub copies: BTreeSet<String>,
+    #[serde(rename = "copies")]
+    pub clones: BTreeSet<String>,
 }
 
 /// What administrators wrote about a VM, and where its disks are. Groups choose VMs by it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Traits {
+pub struct VmTraits {
     pub notes: String,
     /// Folders of its disks, as its host writes them.
     pub folders: Vec<String>,
@@ -57,11 +59,11 @@ pub struct Traits {
     /// Name of its group (role) in the failover cluster. Empty: it has none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster_group: String,
-    #[serde(skip_serializing_if = "Images::is_empty")]
-    pub images: Images,
+    #[serde(skip_serializing_if = "VmImages::is_empty")]
+    pub images: VmImages,
 }
 
-impl Traits {
+impl VmTraits {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -69,16 +71,16 @@ impl Traits {
 
 /// Facts of a VM, as an agent reported them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Sighting {
+pub struct VmReport {
     pub vm: VmKey,
     pub name: String,
     pub state: String,
     pub generation: u32,
     pub config_version: String,
-    pub disks: Vec<Disk>,
+    pub disks: Vec<DiskInfo>,
     pub clustered: bool,
-    #[serde(default, skip_serializing_if = "Traits::is_empty")]
-    pub traits: Traits,
+    #[serde(default, skip_serializing_if = "VmTraits::is_empty")]
+    pub traits: VmTraits,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub held_back: String,
     #[serde(default)]
@@ -87,7 +89,7 @@ pub struct Sighting {
 
 impl Vm {
     /// Whether the sighting contains nothing new.
-    pub fn shows(&self, s: &Sighting) -> bool {
+    pub fn shows(&self, s: &VmReport) -> bool {
         (
             &self.name,
             &self.state,
@@ -97,7 +99,7 @@ impl Vm {
             self.clustered,
             &self.traits,
             &self.held_back,
-            self.is_copy,
+            self.is_clone,
         ) == (
             &s.name,
             &s.state,
@@ -155,7 +157,7 @@ impl State {
         })
     }
 
-    pub(crate) fn vm_seen(&mut self, s: Sighting, now: u64) -> Outcome {
+    pub(crate) fn vm_seen(&mut self, s: VmReport, now: u64) -> Outcome {
         let incarnation = self.first_incarnation(&s.vm);
         let vm = self.vms.entry(s.vm).or_insert_with(|| Vm {
             name: String::new(),
@@ -170,10 +172,10 @@ impl State {
             duplicate: false,
             gone_since_ms: None,
             first_seen_ms: now,
-            traits: Traits::default(),
+            traits: VmTraits::default(),
             held_back: String::new(),
-            is_copy: false,
-            copies: BTreeSet::new(),
+            is_clone: false,
+            clones: BTreeSet::new(),
         });
         vm.name = s.name;
         vm.state = s.state;
@@ -183,7 +185,7 @@ impl State {
         vm.clustered = s.clustered;
         vm.traits = s.traits;
         vm.held_back = s.held_back;
-        vm.is_copy = s.is_copy;
+        vm.is_clone = s.is_copy;
         Outcome::Done
     }
 
@@ -195,9 +197,9 @@ impl State {
         };
         vm.gone_since_ms = None;
         vm.duplicate = false;
-        vm.copies.remove(host);
+        vm.clones.remove(host);
         // Duties that rested while the VM was absent are open again.
-        for duty in self.duties.values_mut().filter(|duty| duty.vm == *key) {
+        for duty in self.cleanup_tasks.values_mut().filter(|duty| duty.vm == *key) {
             duty.resting_since_ms = None;
         }
         if vm.host.as_deref() == Some(host) {
@@ -208,7 +210,7 @@ impl State {
             && self.members.level >= levels::MOVES
         {
             let (from, to, name) = (from.clone(), host.to_owned(), vm.name.clone());
-            self.moves.add(Move { vm: key.clone(), name, from, to, at_ms: now });
+            self.moves.add(VmMove { vm: key.clone(), name, from, to, at_ms: now });
         }
         vm.placement = vm.placement.next();
         // A move away from a dead host counts as a crash, whichever of the two is reported first.
@@ -220,14 +222,14 @@ impl State {
     }
 
     /// Notes that a host runs a copy of a VM that another host has, or does not any more.
-    pub(crate) fn vm_copied(&mut self, key: &VmKey, host: String, runs: bool) -> Outcome {
+    pub(crate) fn vm_cloned(&mut self, key: &VmKey, host: String, runs: bool) -> Outcome {
         let Some(vm) = self.vms.get_mut(key) else {
             return Refusal::UnknownVm(key.clone()).into();
         };
         if !runs {
-            vm.copies.remove(&host);
+            vm.clones.remove(&host);
         } else if vm.host.as_ref().is_some_and(|holder| *holder != host) {
-            vm.copies.insert(host);
+            vm.clones.insert(host);
         }
         Outcome::Done
     }
@@ -258,8 +260,9 @@ impl State {
     pub(crate) fn vm_gone(&mut self, key: &VmKey, now: u64) -> Outcome {
         // A VM that never could be backed up has left nothing. Its id was one of the agent's.
         let has_points = self.points.of(key).next().is_some();
-        let is_free =
-            self.keeps_places() && self.jobs.active(key).is_none() && !self.has_open_duties(key);
+        let is_free = self.keeps_places()
+            && self.jobs.active(key).is_none()
+            && !self.has_open_cleanup_tasks(key);
         if self.vms.get(key).is_some_and(|vm| !vm.held_back.is_empty()) && !has_points && is_free {
             self.remove_vm(key);
             return Outcome::Done;

@@ -7,17 +7,17 @@
 use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::points::bindings::Base;
+use crate::points::bindings::IncrementalBase;
 use crate::{Outcome, Refusal, State};
 
 /// An open or resting duty.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Duty {
+pub struct CleanupTask {
     pub id: DutyId,
     pub vm: VmKey,
     pub job: JobId,
     pub attempt: u32,
-    pub state: DutyState,
+    pub state: CleanupState,
     pub checkpoint_name: String,
     pub checkpoint: String,
     pub reference_point: String,
@@ -29,15 +29,15 @@ pub struct Duty {
     pub resting_since_ms: Option<u64>,
 }
 
-impl Duty {
+impl CleanupTask {
     /// Creates the duty to remove the reference point of a base that was given up.
-    pub(crate) fn to_remove_base(id: DutyId, vm: &VmKey, base: Base) -> Self {
+    pub(crate) fn to_remove_base(id: DutyId, vm: &VmKey, base: IncrementalBase) -> Self {
         Self {
             id,
             vm: vm.clone(),
             job: base.job,
             attempt: 0,
-            state: DutyState::Converted,
+            state: CleanupState::Converted,
             checkpoint_name: String::new(),
             checkpoint: String::new(),
             reference_point: base.binding.reference_point,
@@ -48,7 +48,7 @@ impl Duty {
 
     /// Whether it is the duty to remove the reference point of a base that was given up.
     pub(crate) fn removes_base(&self) -> bool {
-        self.attempt == 0 && self.state == DutyState::Converted
+        self.attempt == 0 && self.state == CleanupState::Converted
     }
 
     /// Whether a host has to fulfil the duty.
@@ -59,7 +59,7 @@ impl Duty {
 
 /// Progress of a duty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum DutyState {
+pub enum CleanupState {
     Recorded,
     Created,
     Converted,
@@ -67,7 +67,7 @@ pub enum DutyState {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct NewDuty {
+pub struct NewCleanupTask {
     pub id: DutyId,
     pub job: JobId,
     pub epoch: LeaseEpoch,
@@ -77,8 +77,8 @@ pub struct NewDuty {
 
 /// An update of a duty. Empty texts leave the old ones unchanged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DutyStep {
-    pub state: DutyState,
+pub struct CleanupStep {
+    pub state: CleanupState,
     pub checkpoint: String,
     pub reference_point: String,
     /// Set when the conversion is about to begin: the reference points that exist at that moment.
@@ -88,7 +88,7 @@ pub struct DutyStep {
 
 /// Failed cleanups of a VM.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Cleanups {
+pub struct FailedCleanups {
     /// Cleanup jobs in a row that left something on the host.
     pub failed: u32,
     /// When the last job on the VM ended without leaving the host clean, Unix milliseconds.
@@ -96,77 +96,81 @@ pub struct Cleanups {
 }
 
 impl State {
-    pub fn open_duties<'a>(&'a self, vm: &'a VmKey) -> impl Iterator<Item = &'a Duty> {
-        self.duties.values().filter(move |duty| duty.vm == *vm && duty.is_open())
+    pub fn open_cleanup_tasks<'a>(
+        &'a self,
+        vm: &'a VmKey,
+    ) -> impl Iterator<Item = &'a CleanupTask> {
+        self.cleanup_tasks.values().filter(move |duty| duty.vm == *vm && duty.is_open())
     }
 
     /// Duties of VMs that are proven absent.
-    pub fn resting_duties(&self) -> impl Iterator<Item = &Duty> {
-        self.duties.values().filter(|duty| !duty.is_open())
+    pub fn suspended_cleanup_tasks(&self) -> impl Iterator<Item = &CleanupTask> {
+        self.cleanup_tasks.values().filter(|duty| !duty.is_open())
     }
 
-    pub(crate) fn has_open_duties(&self, vm: &VmKey) -> bool {
-        self.open_duties(vm).next().is_some()
+    pub(crate) fn has_open_cleanup_tasks(&self, vm: &VmKey) -> bool {
+        self.open_cleanup_tasks(vm).next().is_some()
     }
 
     /// Whether only reference points are left of the VM's jobs. They cost nothing while they wait.
     pub fn owes_only_bases(&self, vm: &VmKey) -> bool {
-        self.has_open_duties(vm) && self.open_duties(vm).all(Duty::removes_base)
+        self.has_open_cleanup_tasks(vm)
+            && self.open_cleanup_tasks(vm).all(CleanupTask::removes_base)
     }
 
     /// The same checkpoint name is the same duty: the request was repeated because its answer was
     /// lost.
-    pub(crate) fn record_duty(&mut self, new: NewDuty) -> Outcome {
+    pub(crate) fn record_cleanup_task(&mut self, new: NewCleanupTask) -> Outcome {
         let Some(job) = self.jobs.get(new.job) else { return Refusal::UnknownJob(new.job).into() };
         if job.current(new.epoch).is_none() {
             return Outcome::Superseded(job.superseded(new.epoch));
         }
         let same = self
-            .duties
+            .cleanup_tasks
             .values()
             .find(|d| d.job == new.job && d.checkpoint_name == new.checkpoint_name);
         if let Some(duty) = same {
-            return Outcome::Duty(duty.id);
+            return Outcome::CleanupTask(duty.id);
         }
-        let duty = Duty {
+        let duty = CleanupTask {
             id: new.id,
             vm: job.vm.clone(),
             job: new.job,
             attempt: new.attempt,
-            state: DutyState::Recorded,
+            state: CleanupState::Recorded,
             checkpoint_name: new.checkpoint_name,
             checkpoint: String::new(),
             reference_point: String::new(),
             converting: None,
             resting_since_ms: None,
         };
-        self.duties.insert(new.id, duty);
-        Outcome::Duty(new.id)
+        self.cleanup_tasks.insert(new.id, duty);
+        Outcome::CleanupTask(new.id)
     }
 
     /// Any current lease of the VM may fulfil its duties, whichever job created them.
-    pub(crate) fn update_duty(
+    pub(crate) fn update_cleanup_task(
         &mut self,
         id: JobId,
         epoch: LeaseEpoch,
         duty: DutyId,
-        step: &DutyStep,
+        step: &CleanupStep,
     ) -> Outcome {
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
         if job.current(epoch).is_none() {
             return Outcome::Superseded(job.superseded(epoch));
         }
         let vm = job.vm.clone();
-        if step.state == DutyState::Done {
-            if self.duties.get(&duty).is_some_and(|d| d.vm != vm) {
-                return Refusal::UnknownDuty(duty).into();
+        if step.state == CleanupState::Done {
+            if self.cleanup_tasks.get(&duty).is_some_and(|d| d.vm != vm) {
+                return Refusal::UnknownCleanupTask(duty).into();
             }
             // The duty may be gone: it was done before, and the answer was lost.
-            self.duties.remove(&duty);
-            return Outcome::Duty(duty);
+            self.cleanup_tasks.remove(&duty);
+            return Outcome::CleanupTask(duty);
         }
-        let Some(found) = self.duties.get_mut(&duty).filter(|d| d.vm == vm) else {
-            return Refusal::UnknownDuty(duty).into();
+        let Some(found) = self.cleanup_tasks.get_mut(&duty).filter(|d| d.vm == vm) else {
+            return Refusal::UnknownCleanupTask(duty).into();
         };
         found.state = found.state.max(step.state);
         if !step.checkpoint.is_empty() {
@@ -180,15 +184,15 @@ impl State {
             // there would be nothing to convert.
             found.converting.clone_from(&step.converting);
         }
-        Outcome::Duty(duty)
+        Outcome::CleanupTask(duty)
     }
 
     /// Counts failed cleanups after an attempt ended.
     pub(crate) fn cleaned(&mut self, vm: &VmKey, clean: bool, was_cleanup: bool, now: u64) {
         if clean {
-            self.cleanups.remove(vm);
-        } else if was_cleanup || self.has_open_duties(vm) {
-            let tries = self.cleanups.entry(vm.clone()).or_default();
+            self.failed_cleanups.remove(vm);
+        } else if was_cleanup || self.has_open_cleanup_tasks(vm) {
+            let tries = self.failed_cleanups.entry(vm.clone()).or_default();
             tries.last_ms = now;
             tries.failed = tries.failed.saturating_add(u32::from(was_cleanup));
         }

@@ -10,7 +10,7 @@ use super::{Job, Work};
 /// The position of a job. The oldest jobs come first, and among the jobs of one run those of VMs
 /// whose newest recovery point is oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct QueuePosition {
     created_ms: u64,
     newest_point_ms: u64,
     pub job: JobId,
@@ -18,14 +18,14 @@ pub struct Place {
 
 /// An index of the unfinished jobs. It is not stored, but rebuilt from the jobs.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Lineup {
+pub struct JobQueue {
     /// Jobs without an attempt, by group.
-    fresh: OrdMap<Option<GroupId>, OrdSet<Place>>,
-    begun: OrdSet<Place>,
+    fresh: OrdMap<Option<GroupId>, OrdSet<QueuePosition>>,
+    begun: OrdSet<QueuePosition>,
     pub(super) restores: OrdSet<JobId>,
 }
 
-impl Lineup {
+impl JobQueue {
     pub fn of<'j>(jobs: impl Iterator<Item = &'j Job>) -> Self {
         let mut lineup = Self::default();
         jobs.filter(|job| !job.has_ended()).for_each(|job| lineup.update(job));
@@ -35,7 +35,7 @@ impl Lineup {
     /// Records that a job was created, leased or ended.
     pub(super) fn update(&mut self, job: &Job) {
         let Job { id, created_ms, newest_point_ms, group, .. } = *job;
-        let place = Place { created_ms, newest_point_ms, job: id };
+        let place = QueuePosition { created_ms, newest_point_ms, job: id };
         let (open, begun) = (!job.has_ended(), !job.attempts.is_empty());
         set(&mut self.restores, id, open && matches!(job.work, Work::Restore(_)));
         set(&mut self.begun, place, open && begun);
@@ -57,7 +57,11 @@ impl Lineup {
     }
 
     /// The first job of a group that has not begun, after a given one.
-    pub fn next(&self, group: Option<GroupId>, after: Option<Place>) -> Option<Place> {
+    pub fn next(
+        &self,
+        group: Option<GroupId>,
+        after: Option<QueuePosition>,
+    ) -> Option<QueuePosition> {
         let later = (after.map_or(Unbounded, Excluded), Unbounded);
         self.fresh.get(&group)?.range(later).next().copied()
     }

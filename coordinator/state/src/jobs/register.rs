@@ -7,19 +7,19 @@ use imbl::ordmap::DiffItem;
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::queue::Lineup;
-use super::{End, Job, Stage, Work};
+use super::queue::JobQueue;
+use super::{Job, JobEnd, JobStage, Work};
 
 /// The stored jobs. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Register {
+pub(super) struct JobRegister {
     by_id: OrdMap<JobId, Arc<Job>>,
     /// The last backup of each VM that completed or failed. Not stored, but rebuilt from the jobs.
     last: OrdMap<VmKey, JobId>,
-    pub(super) lineup: Lineup,
+    pub(super) lineup: JobQueue,
 }
 
-impl Register {
+impl JobRegister {
     pub(super) fn get(&self, id: JobId) -> Option<&Job> {
         self.by_id.get(&id).map(Arc::as_ref)
     }
@@ -71,7 +71,7 @@ impl Register {
         let by_id = self.by_id.values().filter(|job| wanted(&job.vm));
         let last = self.last.iter().filter(|(vm, _)| wanted(vm));
         Self {
-            lineup: Lineup::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
+            lineup: JobQueue::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
             by_id: by_id.map(|job| (job.id, Arc::clone(job))).collect(),
             last: last.map(|(vm, id)| (vm.clone(), *id)).collect(),
         }
@@ -90,27 +90,28 @@ impl Register {
 /// When a backup completed or failed, Unix milliseconds. Cancelled backups do not count.
 fn backup_end(job: &Job) -> Option<u64> {
     match (&job.work, &job.stage) {
-        (Work::Backup { .. }, Stage::Ended { at_ms, end: End::Completed | End::Failed }) => {
-            Some(*at_ms)
-        }
+        (
+            Work::Backup { .. },
+            JobStage::Ended { at_ms, end: JobEnd::Completed | JobEnd::Failed },
+        ) => Some(*at_ms),
         _ => None,
     }
 }
 
-impl PartialEq for Register {
+impl PartialEq for JobRegister {
     fn eq(&self, other: &Self) -> bool {
         self.by_id == other.by_id
     }
 }
 
 /// Serialized as a map from ids to jobs.
-impl Serialize for Register {
+impl Serialize for JobRegister {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.by_id.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Register {
+impl<'de> Deserialize<'de> for JobRegister {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let by_id = OrdMap::<JobId, Arc<Job>>::deserialize(deserializer)?;
         // A VM has one backup at a time, so they ended in the order in which they were created.
@@ -120,6 +121,6 @@ impl<'de> Deserialize<'de> for Register {
             .collect();
         ended.sort_unstable();
         let last = ended.into_iter().map(|(_, _, id, vm)| (vm.clone(), id)).collect();
-        Ok(Self { lineup: Lineup::of(by_id.values().map(Arc::as_ref)), by_id, last })
+        Ok(Self { lineup: JobQueue::of(by_id.values().map(Arc::as_ref)), by_id, last })
     }
 }

@@ -5,8 +5,8 @@ mod stored;
 use outrider_proto::ids::{ChunkId, JobId, PointId};
 use serde::{Deserialize, Serialize};
 
-use super::End;
-use super::takeover::Offer;
+use super::JobEnd;
+use super::takeover::TakeoverOffer;
 use crate::points::test_restores::TestRestore;
 
 /// Parameters of a job that reads a recovery point onto a host.
@@ -23,11 +23,11 @@ pub struct Restore {
     pub folder: String,
     pub options: RestoreOptions,
     /// Set if the restore waits for others that were started together with it.
-    pub turn: Option<Turn>,
+    pub turn: Option<RestoreOrder>,
     /// Set once the restore is abandoned: how the job ends when its host has removed what it wrote.
-    pub rollback: Option<End>,
+    pub rollback: Option<JobEnd>,
     /// Set once a host has reported whether another one may continue the restore.
-    pub offer: Option<Offer>,
+    pub offer: Option<TakeoverOffer>,
 }
 
 /// What a restore produces.
@@ -40,7 +40,7 @@ pub enum RestoreKind {
     /// A VM that is removed after the check.
     Test(TestRestore),
     /// Files of the guest, in [`Restore::folder`].
-    Files(Files),
+    Files(FileSelection),
 }
 
 /// How a restored VM is set up. The default is a copy beside the original, which is not started.
@@ -67,7 +67,7 @@ pub struct RestoreOptions {
 
 /// The place of a restore among those that were started together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
+pub struct RestoreOrder {
     /// Id that all of them share: that of the first job.
     pub run: JobId,
     /// The restore waits until all with lower numbers have ended.
@@ -79,7 +79,8 @@ pub struct Turn {
 /// How to check whether a restored VM boots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootCheck {
-    pub patience_ms: u64,
+    #[serde(rename = "patience_ms")]
+    pub timeout_ms: u64,
     pub text: String,
     pub screen: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -88,7 +89,7 @@ pub struct BootCheck {
 
 /// Files of a guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Files {
+pub struct FileSelection {
     pub paths: Vec<String>,
     pub disk: u32,
     pub volume: String,
@@ -132,7 +133,7 @@ impl Restore {
     }
 
     /// Which files go where.
-    pub fn describe_files(&self, files: &Files) -> String {
+    pub fn describe_files(&self, files: &FileSelection) -> String {
         let place = match files.into_vm {
             true => format!("in VM {:?}", self.name),
             false => format!("on host {}", self.host),

@@ -4,13 +4,13 @@
 use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::model::legacy::LEASE_LOST_PREFIX;
 
-use super::{End, Job, Report, RestoreKind, Work};
+use super::{AttemptReport, Job, JobEnd, RestoreKind, Work};
 use crate::points::test_restores::removal_pause_ms;
 use crate::{Outcome, Refusal, State, levels};
 
 impl Job {
     /// How the job ends once its host has removed what the restore wrote.
-    fn undone_as(&self) -> Option<End> {
+    fn undone_as(&self) -> Option<JobEnd> {
         match &self.work {
             Work::Restore(restore) => restore.rollback,
             Work::Backup { .. } | Work::Cleanup { .. } => None,
@@ -68,11 +68,11 @@ impl State {
 
     /// Members of older releases end such jobs at once.
     fn undoes_restores(&self) -> bool {
-        self.members.level >= levels::UNDONE
+        self.members.level >= levels::ROLLBACKS
     }
 
     /// Ends the lease, and lets the host remove what the restore wrote. The job then ends as `ends`.
-    pub(super) fn undo_restore(&mut self, id: JobId, ends: End, word: &str, now: u64) {
+    pub(super) fn undo_restore(&mut self, id: JobId, ends: JobEnd, word: &str, now: u64) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         if let Work::Restore(restore) = &mut job.work {
             restore.rollback = Some(ends);
@@ -87,7 +87,7 @@ impl State {
         &mut self,
         id: JobId,
         epoch: LeaseEpoch,
-        report: &Report,
+        report: &AttemptReport,
         now: u64,
     ) -> Option<Outcome> {
         let ends = self.jobs.get(id)?.undone_as()?;
@@ -124,12 +124,12 @@ mod tests {
 
     use super::*;
     use crate::Change;
-    use crate::jobs::{Restore, Stage};
+    use crate::jobs::{JobStage, Restore};
     use crate::testing::{World, attempt, backed_up};
 
     fn world() -> (World, VmKey, PointId) {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::UNDONE });
+        w.apply(Change::RaiseLevel { level: levels::ROLLBACKS });
         let (vm, point) = backed_up(&mut w, 1, "hv1");
         (w, vm, point)
     }
@@ -147,15 +147,15 @@ mod tests {
         w.state.jobs.get(id).expect("there")
     }
 
-    fn end_of(w: &World, id: JobId) -> Option<End> {
+    fn end_of(w: &World, id: JobId) -> Option<JobEnd> {
         match job(w, id).stage {
-            Stage::Ended { end, .. } => Some(end),
-            Stage::Pending { .. } | Stage::Leased(_) => None,
+            JobStage::Ended { end, .. } => Some(end),
+            JobStage::Pending { .. } | JobStage::Leased(_) => None,
         }
     }
 
-    fn report(clean: bool) -> Report {
-        Report { host_clean: clean, message: "no access".into(), ..Report::default() }
+    fn report(clean: bool) -> AttemptReport {
+        AttemptReport { host_clean: clean, message: "no access".into(), ..AttemptReport::default() }
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         let (mut w, vm, point) = world();
         let waiting = restore(&mut w, &vm, point);
         cancel(&mut w, waiting);
-        assert_eq!(end_of(&w, waiting), Some(End::Cancelled), "no host has begun it");
+        assert_eq!(end_of(&w, waiting), Some(JobEnd::Cancelled), "no host has begun it");
 
         let begun = restore(&mut w, &vm, point);
         w.lease(begun, "hv1");
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(end_of(&w, begun), None, "something is left");
         attempt(&mut w, begun, report(true), None);
         let ended = job(&w, begun);
-        assert_eq!((end_of(&w, begun), ended.host_clean), (Some(End::Cancelled), true));
+        assert_eq!((end_of(&w, begun), ended.host_clean), (Some(JobEnd::Cancelled), true));
         assert_eq!(ended.message, "cancelled by ann");
     }
 
@@ -186,13 +186,13 @@ mod tests {
         cancel(&mut w, stuck);
         cancel(&mut w, stuck);
         let ended = job(&w, stuck);
-        assert_eq!((end_of(&w, stuck), ended.host_clean), (Some(End::Cancelled), false));
+        assert_eq!((end_of(&w, stuck), ended.host_clean), (Some(JobEnd::Cancelled), false));
         assert!(ended.warnings.join("").contains("hv1"), "{ended:?}");
         let gone = restore(&mut w, &vm, point);
         w.lease(gone, "hv1");
         cancel(&mut w, gone);
         w.apply(Change::ForgetHost { host: "hv1".into(), by: "ann".into(), force: true });
-        assert_eq!(end_of(&w, gone), Some(End::Cancelled));
+        assert_eq!(end_of(&w, gone), Some(JobEnd::Cancelled));
     }
 
     #[test]
@@ -201,9 +201,9 @@ mod tests {
         let begun = restore(&mut w, &vm, point);
         w.lease(begun, "hv1");
         cancel(&mut w, begun);
-        attempt(&mut w, begun, Report { error_code: "OUT".into(), ..report(true) }, None);
+        attempt(&mut w, begun, AttemptReport { error_code: "OUT".into(), ..report(true) }, None);
         let ended = job(&w, begun);
-        assert_eq!((end_of(&w, begun), ended.host_clean), (Some(End::Cancelled), false));
+        assert_eq!((end_of(&w, begun), ended.host_clean), (Some(JobEnd::Cancelled), false));
         assert!(ended.warnings.join("").contains("hv1"), "{ended:?}");
     }
 
@@ -212,7 +212,7 @@ mod tests {
         let (mut w, vm, point) = world();
         let plain = restore(&mut w, &vm, point);
         attempt(&mut w, plain, report(true), None);
-        assert_eq!(end_of(&w, plain), Some(End::Failed), "it removed its files itself");
+        assert_eq!(end_of(&w, plain), Some(JobEnd::Failed), "it removed its files itself");
 
         let lost = restore(&mut w, &vm, point);
         let Outcome::Leased(epoch) = w.lease(lost, "hv1") else { panic!("not leased") };
@@ -221,7 +221,7 @@ mod tests {
         attempt(&mut w, lost, report(true), None);
         assert_eq!(end_of(&w, lost), None, "the first attempt may have left files");
         attempt(&mut w, lost, report(true), None);
-        assert_eq!(end_of(&w, lost), Some(End::Failed));
+        assert_eq!(end_of(&w, lost), Some(JobEnd::Failed));
         assert_eq!(job(&w, lost).message, "no access");
     }
 
@@ -232,6 +232,6 @@ mod tests {
         let begun = restore(&mut w, &vm, point);
         w.lease(begun, "hv1");
         cancel(&mut w, begun);
-        assert_eq!(end_of(&w, begun), Some(End::Cancelled));
+        assert_eq!(end_of(&w, begun), Some(JobEnd::Cancelled));
     }
 }

@@ -8,15 +8,15 @@ use jiff::tz::TimeZone;
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use super::{End, Job, Stage, Work};
+use super::{Job, JobEnd, JobStage, Work};
 use crate::{State, levels};
 
 /// Number of months that are kept apart.
-pub const MONTHS: u32 = 12;
+pub const MAX_MONTHS: u32 = 12;
 
 /// The sum of some backups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct BackupSums {
     pub succeeded: u64,
     pub failed: u64,
     pub read_bytes: u64,
@@ -25,30 +25,30 @@ pub struct Tally {
 
 /// The removed backups of one VM.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tallies {
-    pub ever: Tally,
+pub struct VmStatistics {
+    pub ever: BackupSums,
     /// The latest months, by [`month_of`].
-    pub months: BTreeMap<u32, Tally>,
+    pub months: BTreeMap<u32, BackupSums>,
 }
 
-impl Tally {
+impl BackupSums {
     /// When a backup ended, Unix milliseconds, and what it adds. `None` for other jobs and for
     /// backups that still run or were cancelled.
     pub fn of(job: &Job) -> Option<(u64, Self)> {
-        let (Work::Backup { .. }, &Stage::Ended { at_ms, end }) = (&job.work, &job.stage) else {
+        let (Work::Backup { .. }, &JobStage::Ended { at_ms, end }) = (&job.work, &job.stage) else {
             return None;
         };
         let tally = Self {
-            succeeded: (end == End::Completed).into(),
-            failed: (end == End::Failed).into(),
+            succeeded: (end == JobEnd::Completed).into(),
+            failed: (end == JobEnd::Failed).into(),
             read_bytes: job.stats.read_bytes,
             sent_bytes: job.stats.sent_bytes,
         };
-        (end != End::Cancelled).then_some((at_ms, tally))
+        (end != JobEnd::Cancelled).then_some((at_ms, tally))
     }
 }
 
-impl AddAssign for Tally {
+impl AddAssign for BackupSums {
     fn add_assign(&mut self, other: Self) {
         self.succeeded += other.succeeded;
         self.failed += other.failed;
@@ -61,26 +61,26 @@ impl AddAssign for Tally {
 impl State {
     /// Counts a job that is about to be removed.
     pub(crate) fn tally(&mut self, id: JobId) {
-        if self.members.level >= levels::TALLIES
+        if self.members.level >= levels::STATISTICS
             && let Some(job) = self.jobs.get(id)
-            && let Some((at_ms, tally)) = Tally::of(job)
+            && let Some((at_ms, tally)) = BackupSums::of(job)
         {
-            let tallies = self.tallies.entry(job.vm.clone()).or_default();
+            let tallies = self.statistics.entry(job.vm.clone()).or_default();
             tallies.ever += tally;
             *tallies.months.entry(month_of(at_ms)).or_default() += tally;
-            if tallies.months.len() > MONTHS as usize {
+            if tallies.months.len() > MAX_MONTHS as usize {
                 tallies.months.pop_first();
             }
         }
     }
 
     /// Removes the sums of VMs that are no longer listed and have no recovery points.
-    pub(crate) fn drop_unused_tallies(&mut self) {
+    pub(crate) fn drop_unused_statistics(&mut self) {
         let unused =
             |vm: &&VmKey| !self.vms.contains_key(*vm) && self.points.of(vm).next().is_none();
-        let unused: Vec<VmKey> = self.tallies.keys().filter(unused).cloned().collect();
+        let unused: Vec<VmKey> = self.statistics.keys().filter(unused).cloned().collect();
         for vm in unused {
-            self.tallies.remove(&vm);
+            self.statistics.remove(&vm);
         }
     }
 }

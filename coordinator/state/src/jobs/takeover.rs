@@ -7,12 +7,12 @@
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, Restore, Stage, Work};
+use super::{Job, JobStage, Restore, Work};
 use crate::{Outcome, Refusal, State};
 
 /// What the holder of a lease said about a takeover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct TakeoverOffer {
     pub epoch: LeaseEpoch,
     /// The VM that the restore replaces. Only the host of that VM can continue.
     pub replaces: Option<VmGuid>,
@@ -32,7 +32,7 @@ impl Job {
 }
 
 impl State {
-    pub(crate) fn offer_restore(&mut self, id: JobId, offer: Offer) -> Outcome {
+    pub(crate) fn offer_restore(&mut self, id: JobId, offer: TakeoverOffer) -> Outcome {
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
         if job.current(offer.epoch).is_none() {
             return Outcome::Superseded(job.superseded(offer.epoch));
@@ -49,7 +49,7 @@ impl State {
 
     /// The restore of a job that another host may continue now, and the VM that it replaces.
     pub fn stranded<'j>(&self, job: &'j Job) -> Option<(&'j Restore, Option<VmGuid>)> {
-        let (Work::Restore(restore), Stage::Pending { .. }) = (&job.work, &job.stage) else {
+        let (Work::Restore(restore), JobStage::Pending { .. }) = (&job.work, &job.stage) else {
             return None;
         };
         let offer = restore.offer.filter(|it| it.epoch == job.lease_epoch && !it.withdrawn)?;

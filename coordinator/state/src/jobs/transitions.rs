@@ -2,12 +2,12 @@
 
 use outrider_proto::ids::{DutyId, JobId, LeaseEpoch, PlacementEpoch, VmIncarnation, VmKey};
 
-use super::{End, Job, Lease, NewJob, Report, Stage, Work};
-use crate::jobs::cleanup::Duty;
+use super::{AttemptReport, Job, JobEnd, JobStage, Lease, NewJob, Work};
+use crate::jobs::cleanup::CleanupTask;
 use crate::{Outcome, Refusal, State};
 
 /// Number of command runs that a job records.
-const MAX_COMMANDS: usize = 8;
+const MAX_HOOK_RUNS: usize = 8;
 
 impl State {
     pub(crate) fn create_job(&mut self, new: NewJob, now: u64) -> Outcome {
@@ -36,14 +36,14 @@ impl State {
         {
             let waiting_cleanup = matches!(
                 (&other.work, &other.stage),
-                (Work::Cleanup { .. }, Stage::Pending { .. })
+                (Work::Cleanup { .. }, JobStage::Pending { .. })
             );
             if !waiting_cleanup || matches!(new.work, Work::Cleanup { .. }) {
                 return Refusal::Busy { vm: new.vm, job: other.id }.into();
             }
             // Every lease carries the VM's open duties, so the new job does the cleanup too.
             let id = other.id;
-            self.jobs.end(id, End::Cancelled, "another job does the work", now);
+            self.jobs.end(id, JobEnd::Cancelled, "another job does the work", now);
         }
         let id = new.id;
         let domain = match &new.work {
@@ -68,7 +68,7 @@ impl State {
             traceparent: new.traceparent,
             created_ms: now,
             newest_point_ms: newest.unwrap_or(0),
-            stage: Stage::Pending { not_before_ms: 0 },
+            stage: JobStage::Pending { not_before_ms: 0 },
             lease_epoch: LeaseEpoch(0),
             attempts: Vec::new(),
             failures: 0,
@@ -78,11 +78,11 @@ impl State {
             error_code: String::new(),
             message: String::new(),
             warnings: Vec::new(),
-            stats: crate::facts::Stats::default(),
+            stats: crate::facts::RunStats::default(),
             restored_vm: None,
             unproven: false,
             in_place: false,
-            commands: Vec::new(),
+            hooks: Vec::new(),
             scheduled: new.scheduled,
             domain,
         });
@@ -98,7 +98,7 @@ impl State {
         now: u64,
     ) -> Outcome {
         let Some(job) = self.jobs.get(id) else { return Refusal::UnknownJob(id).into() };
-        if !matches!(job.stage, Stage::Pending { .. }) {
+        if !matches!(job.stage, JobStage::Pending { .. }) {
             return Refusal::NotLeasable(id).into();
         }
         let vm = self.vms.get(&job.vm);
@@ -171,14 +171,14 @@ impl State {
         job.data_safe = job.committed.is_some();
         let vm = job.vm.clone();
         if self.must_undo_begun(id) {
-            self.undo_restore(id, End::Cancelled, "cancelled", now);
+            self.undo_restore(id, JobEnd::Cancelled, "cancelled", now);
             return Outcome::Done;
         }
-        let clean = !self.has_open_duties(&vm);
+        let clean = !self.has_open_cleanup_tasks(&vm);
         if let Some(job) = self.jobs.get_mut(id) {
             job.host_clean = clean;
         }
-        self.jobs.end(id, End::Cancelled, "cancelled", now);
+        self.jobs.end(id, JobEnd::Cancelled, "cancelled", now);
         Outcome::Done
     }
 
@@ -200,7 +200,7 @@ impl State {
         &mut self,
         id: JobId,
         epoch: LeaseEpoch,
-        report: Report,
+        report: AttemptReport,
         retry_at_ms: Option<u64>,
         now: u64,
     ) -> Outcome {
@@ -229,7 +229,7 @@ impl State {
             return outcome;
         }
         // A restore that failed did not make the reference point of the VM that stays.
-        let owes = self.open_duties(&vm).any(|duty| !(in_place && duty.removes_base()));
+        let owes = self.open_cleanup_tasks(&vm).any(|duty| !(in_place && duty.removes_base()));
         let clean = report.host_clean && !(occupied && owes);
         let disks = self.jobs.committed(id).and_then(|point| self.missing_disks_warning(point));
         let Some(job) = self.jobs.get_mut(id) else { return Refusal::UnknownJob(id).into() };
@@ -246,27 +246,27 @@ impl State {
             job.takeover_note().into_iter().chain(disks).chain(report.warnings).collect();
         job.stats = report.stats;
         job.restored_vm = report.restored_vm;
-        job.commands.extend(report.commands);
-        let too_many = job.commands.len().saturating_sub(MAX_COMMANDS);
-        job.commands.drain(..too_many);
+        job.hooks.extend(report.hooks);
+        let too_many = job.hooks.len().saturating_sub(MAX_HOOK_RUNS);
+        job.hooks.drain(..too_many);
         let cleanup = matches!(job.work, Work::Cleanup { .. });
         let done = if cleanup { clean } else { job.data_safe };
         if done {
-            self.jobs.end(id, End::Completed, "done", now);
+            self.jobs.end(id, JobEnd::Completed, "done", now);
         } else {
             job.failures += 1;
             let word = format!("failed: {}", job.message);
             match retry_at_ms {
                 Some(at) => self.jobs.release(id, &word, at, now),
                 None if clean && self.must_undo(id) => {
-                    self.undo_restore(id, End::Failed, &word, now);
+                    self.undo_restore(id, JobEnd::Failed, &word, now);
                 }
-                None => self.jobs.end(id, End::Failed, &word, now),
+                None => self.jobs.end(id, JobEnd::Failed, &word, now),
             }
         }
         self.jobs.close(id, epoch);
         if occupied {
-            let all_clean = clean && !self.has_open_duties(&vm);
+            let all_clean = clean && !self.has_open_cleanup_tasks(&vm);
             self.cleaned(&vm, all_clean, cleanup, now);
         }
         Outcome::Done
@@ -295,8 +295,8 @@ impl State {
         if let Some(base) = self.bases.remove(key).filter(|_| restores) {
             // If the restore fails, the VM stays, and its reference point with it. A job binds one
             // base, so its number is free for one duty.
-            let duty = Duty::to_remove_base(DutyId(base.job.0), key, base);
-            self.duties.insert(duty.id, duty);
+            let duty = CleanupTask::to_remove_base(DutyId(base.job.0), key, base);
+            self.cleanup_tasks.insert(duty.id, duty);
         }
         if let Some(job) = self.jobs.get_mut(id) {
             if job.vm == *key {

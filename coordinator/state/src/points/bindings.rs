@@ -4,13 +4,13 @@ use outrider_proto::ids::{DomainId, DutyId, JobId, LeaseEpoch, VmIncarnation, Vm
 use outrider_proto::model::Binding;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::cleanup::Duty;
+use crate::jobs::cleanup::CleanupTask;
 use crate::jobs::{Job, Work};
 use crate::{Outcome, Refusal, State};
 
 /// The base of a VM's next incremental backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Base {
+pub struct IncrementalBase {
     pub binding: Binding,
     /// Incarnation of the VM when the point was taken.
     pub incarnation: VmIncarnation,
@@ -70,7 +70,7 @@ impl State {
         // that was read in full ends the doubt.
         let unproven = job.unproven || binding.tracking_unproven || point.tracking_unproven;
         let since = bound.and_then(|b| b.unproven_since_ms).unwrap_or(now);
-        let base = Base {
+        let base = IncrementalBase {
             binding: Binding { tracking_unproven: unproven, ..binding },
             incarnation: vm.incarnation,
             job: id,
@@ -78,7 +78,7 @@ impl State {
             domain: job.domain,
         };
         let vm = job.vm.clone();
-        self.unbased.remove(&vm);
+        self.missing_base_reasons.remove(&vm);
         self.unread_since_recovery.remove(&vm);
         self.bases.insert(vm, base);
         Outcome::Bound
@@ -108,10 +108,10 @@ impl State {
     /// becomes a duty.
     pub(crate) fn give_up_base(&mut self, vm: &VmKey, duty: Option<DutyId>, why: &str) {
         let Some(base) = self.bases.remove(vm) else { return };
-        self.unbased.insert(vm.clone(), why.to_owned());
+        self.missing_base_reasons.insert(vm.clone(), why.to_owned());
         if let Some(duty) = duty {
-            let duty = Duty::to_remove_base(duty, vm, base);
-            self.duties.insert(duty.id, duty);
+            let duty = CleanupTask::to_remove_base(duty, vm, base);
+            self.cleanup_tasks.insert(duty.id, duty);
         }
     }
 

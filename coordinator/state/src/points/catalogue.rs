@@ -12,13 +12,13 @@ use super::Point;
 
 /// The recovery points of the fabric. Clones share them, so a snapshot of the state costs nothing.
 #[derive(Debug, Clone, Default)]
-pub struct Points {
+pub struct PointCatalogue {
     by_id: OrdMap<PointId, Arc<Point>>,
     /// The same points by VM. Not stored, but rebuilt from `by_id`.
     by_vm: OrdMap<VmKey, Vec<Arc<Point>>>,
 }
 
-impl Points {
+impl PointCatalogue {
     pub fn get(&self, id: &PointId) -> Option<&Point> {
         self.by_id.get(id).map(Arc::as_ref)
     }
@@ -125,37 +125,37 @@ fn share(point: &mut Point, other: &Point) {
     }
 }
 
-impl PartialEq for Points {
+impl PartialEq for PointCatalogue {
     fn eq(&self, other: &Self) -> bool {
         self.by_id == other.by_id
     }
 }
 
 /// Serialized as a map from ids to points.
-impl Serialize for Points {
+impl Serialize for PointCatalogue {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.by_id.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Points {
+impl<'de> Deserialize<'de> for PointCatalogue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(One)
+        deserializer.deserialize_map(PointVisitor)
     }
 }
 
 /// Adds points one at a time while they are read.
-struct One;
+struct PointVisitor;
 
-impl<'de> Visitor<'de> for One {
-    type Value = Points;
+impl<'de> Visitor<'de> for PointVisitor {
+    type Value = PointCatalogue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("recovery points by their ids")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Points, A::Error> {
-        let mut points = Points::default();
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<PointCatalogue, A::Error> {
+        let mut points = PointCatalogue::default();
         while let Some((id, point)) = map.next_entry()? {
             points.insert(id, point);
         }

@@ -26,7 +26,7 @@ pub struct Mismatch {
 
 /// A mismatch, with the point whose backup found it. That point was read in full.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct MismatchFinding {
     pub mismatch: Mismatch,
     pub point: PointId,
     pub taken_ms: u64,
@@ -41,9 +41,9 @@ pub struct Comparisons {
     pub in_full: OrdMap<VmKey, u64>,
     /// The latest finding of each VM, until the VM has been compared in full again without one.
     #[serde(with = "crate::pairs")]
-    pub findings: OrdMap<VmKey, Finding>,
+    pub findings: OrdMap<VmKey, MismatchFinding>,
     /// Points that may lack writes.
-    pub marked: OrdMap<PointId, Finding>,
+    pub marked: OrdMap<PointId, MismatchFinding>,
 }
 
 impl Comparisons {
@@ -63,19 +63,20 @@ impl State {
         let Comparison { in_full_ms, mismatch } = comparison;
         self.comparisons.in_full.insert(new.vm.clone(), in_full_ms);
         let Some(mismatch) = mismatch else {
-            let is_over = |found: &Finding| new.parent.is_none() || in_full_ms > found.taken_ms;
+            let is_over =
+                |found: &MismatchFinding| new.parent.is_none() || in_full_ms > found.taken_ms;
             if self.comparisons.findings.get(&new.vm).is_some_and(is_over) {
                 self.comparisons.findings.remove(&new.vm);
             }
             return;
         };
         // Deleted points are marked, too, because they can be brought back.
-        let deleted = || self.keeping.deleted.values().map(|deleted| &deleted.point);
+        let deleted = || self.retention.deleted.values().map(|deleted| &deleted.point);
         let earlier = self.points.of(&new.vm).chain(deleted().filter(|point| point.vm == new.vm));
         let affected = affected(&order::sorted(earlier), mismatch.matched_ms);
-        let finding = Finding { mismatch, point: new.id, taken_ms: new.taken_ms };
+        let finding = MismatchFinding { mismatch, point: new.id, taken_ms: new.taken_ms };
         let exists =
-            |id: &PointId| self.points.contains_key(id) || self.keeping.deleted.contains_key(id);
+            |id: &PointId| self.points.contains_key(id) || self.retention.deleted.contains_key(id);
         let kept = self.comparisons.marked.iter().filter(|(id, _)| exists(id));
         let kept = kept.map(|(id, earlier)| (*id, earlier.clone()));
         let marked = affected.into_iter().map(|id| (id, finding.clone())).chain(kept).collect();
@@ -95,7 +96,8 @@ impl State {
 
     /// Why a point may lack writes, and what to do. `None` if no comparison has marked it.
     pub fn mismatch_of(&self, point: &Point) -> Option<String> {
-        let Finding { mismatch, point: correct, .. } = self.comparisons.marked.get(&point.id)?;
+        let MismatchFinding { mismatch, point: correct, .. } =
+            self.comparisons.marked.get(&point.id)?;
         Some(format!(
             "it may lack writes to disk {} that change tracking missed, for example at offset {}; restore recovery point \
              {correct} or a later one, or check the restored data",

@@ -16,12 +16,12 @@ use crate::{Outcome, State};
 /// The latest report of each storage node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Damage {
+pub struct DamageReports {
     /// Per storage node and point, the number of places at which a record is missing.
     nodes: BTreeMap<String, BTreeMap<PointId, u64>>,
 }
 
-impl Damage {
+impl DamageReports {
     /// The latest report of a storage node.
     pub fn of(&self, node: &str) -> Option<&BTreeMap<PointId, u64>> {
         self.nodes.get(node)

@@ -12,11 +12,11 @@ use crate::retention::Hold;
 use crate::{Outcome, State};
 
 /// How long an import stays open after its last attempt began, milliseconds.
-pub const OPEN_MS: u64 = 14 * 24 * 3_600_000;
+pub const IMPORT_TIMEOUT_MS: u64 = 14 * 24 * 3_600_000;
 
 /// An import that is not committed yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Import {
+pub struct OpenImport {
     /// The id in this fabric. It is new, because storage nodes never accept a removed point again.
     pub point: PointId,
     /// Only the attempt with this epoch may commit.
@@ -66,7 +66,7 @@ impl State {
         match change {
             ImportChange::Begin { source, point } => {
                 let new =
-                    Import { point, epoch: LeaseEpoch(0), created_ms: now, attempted_ms: now };
+                    OpenImport { point, epoch: LeaseEpoch(0), created_ms: now, attempted_ms: now };
                 let import = self.imports.entry(source).or_insert(new);
                 (import.epoch, import.attempted_ms) = (import.epoch.next(), now);
                 Outcome::Leased(import.epoch)
@@ -86,7 +86,9 @@ impl State {
                 Outcome::Committed(id)
             }
             ImportChange::Fence => {
-                self.imports.retain(|_, import| now.saturating_sub(import.attempted_ms) < OPEN_MS);
+                self.imports.retain(|_, import| {
+                    now.saturating_sub(import.attempted_ms) < IMPORT_TIMEOUT_MS
+                });
                 for import in self.imports.values_mut() {
                     import.epoch = import.epoch.next();
                 }
@@ -113,7 +115,7 @@ impl State {
     /// An imported point is usually old, so retention would delete it within minutes.
     pub(crate) fn hold_imported(&mut self, point: PointId, at_ms: u64) {
         let why = "`outrider point release` hands it over to retention".to_owned();
-        self.keeping.holds.insert(point, Hold { by: "its import".to_owned(), why, at_ms });
+        self.retention.holds.insert(point, Hold { by: "its import".to_owned(), why, at_ms });
     }
 }
 
@@ -155,7 +157,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(apply(&mut w, commit(epoch, current)), Outcome::Committed(point.id));
         }
-        assert!(w.state.imports.is_empty() && w.state.keeping.holds.contains_key(&point.id));
+        assert!(w.state.imports.is_empty() && w.state.retention.holds.contains_key(&point.id));
         assert_eq!(w.state.latest(&point.vm).map(|latest| latest.id), Some(source));
     }
 
@@ -163,7 +165,7 @@ mod tests {
     fn an_abandoned_import_is_closed() {
         let mut w = World::new();
         begun(&mut w);
-        w.now += OPEN_MS;
+        w.now += IMPORT_TIMEOUT_MS;
         apply(&mut w, ImportChange::Fence);
         assert!(w.state.imports.is_empty());
     }
@@ -177,6 +179,6 @@ mod tests {
         w.state.recover(1, 5, 9);
         w.state.take_in(point.clone());
         assert!(w.state.points.contains_key(&point.id));
-        assert!(w.state.keeping.holds.contains_key(&point.id));
+        assert!(w.state.retention.holds.contains_key(&point.id));
     }
 }

@@ -106,7 +106,7 @@ mod tests {
     fn a_point_from_a_clock_that_was_ahead_is_not_the_latest_one() {
         const DAY: u64 = 86_400_000;
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::KEEPING });
+        w.apply(Change::RaiseLevel { level: levels::HOLDS });
         let vm = w.vm(1, "hv1");
         let mut back_up = |at: u64| {
             w.now = at;

@@ -8,21 +8,21 @@
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId};
 use serde::{Deserialize, Serialize};
 
-use super::verification::Level;
-use crate::jobs::{End, Job, JobKind, Report, Restore, RestoreKind, Work};
+use super::verification::VerificationLevel;
+use crate::jobs::{AttemptReport, Job, JobEnd, JobKind, Restore, RestoreKind, Work};
 use crate::{Outcome, Refusal, State};
 
 /// Names of the VMs of test restores begin with this, followed by the start of the job's id.
-const TEST_VM: &str = "outrider-test-";
+const TEST_VM_PREFIX: &str = "outrider-test-";
 /// Number of hexadecimal digits that follow.
-const DIGITS: usize = 8;
+const ID_DIGITS: usize = 8;
 /// Delay before the first repeated removal of what a restore left, milliseconds. It doubles up to the longest.
-const REMOVE_AGAIN_MS: u64 = 5_000;
-const MOST_DOUBLINGS: u32 = 6;
+const REMOVAL_RETRY_MS: u64 = 5_000;
+const MAX_DOUBLINGS: u32 = 6;
 
 /// How the VMs of a group are proven restorable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProofRule {
+pub struct TestRestorePolicy {
     /// Longest time between two test restores of a VM, milliseconds.
     pub every_ms: u64,
     /// Host that the VMs are restored on. Empty: the host that each VM runs on.
@@ -37,20 +37,20 @@ pub struct ProofRule {
 
 /// Result of the last test restore of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proof {
+pub struct TestRestoreRecord {
     pub job: JobId,
     pub point: PointId,
     pub began_ms: u64,
     pub ended_ms: u64,
     /// Whether the VM was started to see whether it boots.
     pub boot: bool,
-    pub result: ProofResult,
+    pub result: TestRestoreResult,
     /// End of the last test restore that succeeded, Unix milliseconds.
     pub proven_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ProofResult {
+pub enum TestRestoreResult {
     Proven,
     /// Why the VM could not be restored, or did not boot.
     Failed(String),
@@ -62,24 +62,25 @@ pub enum ProofResult {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestRestore {
     /// How the job ends once its VM is removed. `None` while the check has no result.
-    pub ends: Option<End>,
+    pub ends: Option<JobEnd>,
 }
 
 /// The name of the VM that a test restore makes.
 pub fn test_vm_name(job: JobId) -> String {
     let id = job.0.simple().to_string();
-    format!("{TEST_VM}{}", id.get(..DIGITS).unwrap_or(&id))
+    format!("{TEST_VM_PREFIX}{}", id.get(..ID_DIGITS).unwrap_or(&id))
 }
 
 /// Delay after `failed` attempts to remove what a restore has left on its host, milliseconds.
 pub(crate) fn removal_pause_ms(failed: u32) -> u64 {
-    REMOVE_AGAIN_MS << failed.min(MOST_DOUBLINGS)
+    REMOVAL_RETRY_MS << failed.min(MAX_DOUBLINGS)
 }
 
 /// Whether a VM of this name belongs to a test restore. Such a VM is never protected.
 pub fn is_test_vm(name: &str) -> bool {
     let digit = |b: u8| matches!(b, b'0'..=b'9' | b'a'..=b'f');
-    name.strip_prefix(TEST_VM).is_some_and(|id| id.len() == DIGITS && id.bytes().all(digit))
+    name.strip_prefix(TEST_VM_PREFIX)
+        .is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(digit))
 }
 
 impl Job {
@@ -91,12 +92,12 @@ impl Job {
         }
     }
 
-    fn ends_as(&self) -> Option<End> {
+    fn ends_as(&self) -> Option<JobEnd> {
         let RestoreKind::Test(test) = &self.test_restore()?.kind else { return None };
         test.ends
     }
 
-    fn end_once_discarded(&mut self, end: End) {
+    fn end_once_discarded(&mut self, end: JobEnd) {
         if let Work::Restore(restore) = &mut self.work {
             restore.kind = RestoreKind::Test(TestRestore { ends: Some(end) });
         }
@@ -109,7 +110,7 @@ impl State {
         &mut self,
         id: JobId,
         epoch: LeaseEpoch,
-        report: Report,
+        report: AttemptReport,
         retry_at_ms: Option<u64>,
         now: u64,
     ) -> Outcome {
@@ -119,7 +120,7 @@ impl State {
             Some(ends) => ends,
             None => {
                 let good = report.data_safe && report.error_code.is_empty();
-                let ends = if report.data_safe { End::Completed } else { End::Failed };
+                let ends = if report.data_safe { JobEnd::Completed } else { JobEnd::Failed };
                 job.data_safe = report.data_safe;
                 job.error_code = report.error_code;
                 job.message = report.message;
@@ -134,16 +135,17 @@ impl State {
                 }
                 if let Some(restore) = job.test_restore().filter(|_| !good) {
                     let level = if restore.options.boot_check.is_some() {
-                        Level::Boot
+                        VerificationLevel::Boot
                     } else {
-                        Level::Restore
+                        VerificationLevel::Restore
                     };
                     let (point, failure) =
                         (restore.point, format!("the test restore failed: {why}"));
                     self.note_job_check(id, point, level, failure, now);
                 }
-                let result = if good { ProofResult::Proven } else { ProofResult::Failed(why) };
-                self.note_proof(id, result, now);
+                let result =
+                    if good { TestRestoreResult::Proven } else { TestRestoreResult::Failed(why) };
+                self.record_test_restore(id, result, now);
                 ends
             }
         };
@@ -171,13 +173,13 @@ impl State {
         }
         job.message = format!("cancelled by {by}");
         if begun {
-            job.end_once_discarded(End::Cancelled);
+            job.end_once_discarded(JobEnd::Cancelled);
         }
-        self.note_proof(id, ProofResult::Cancelled(by.to_owned()), now);
+        self.record_test_restore(id, TestRestoreResult::Cancelled(by.to_owned()), now);
         if begun {
             self.jobs.release(id, "cancelled", 0, now);
         } else {
-            self.jobs.end(id, End::Cancelled, "cancelled", now);
+            self.jobs.end(id, JobEnd::Cancelled, "cancelled", now);
         }
         Outcome::Done
     }
@@ -187,29 +189,29 @@ impl State {
     pub(crate) fn end_discards_on(&mut self, host: &str, now: u64) {
         let end_of = |job: &Job| match &job.work {
             Work::Restore(restore) if restore.host == host => match &restore.kind {
-                RestoreKind::Test(test) => Some(test.ends.unwrap_or(End::Cancelled)),
+                RestoreKind::Test(test) => Some(test.ends.unwrap_or(JobEnd::Cancelled)),
                 RestoreKind::Vm | RestoreKind::Instant | RestoreKind::Files(_) => restore.rollback,
             },
             _ => None,
         };
         let ends = self.jobs.unfinished().filter_map(|job| Some((job.id, end_of(job)?)));
-        let ends: Vec<(JobId, End)> = ends.collect();
+        let ends: Vec<(JobId, JobEnd)> = ends.collect();
         for (id, end) in ends {
             self.jobs.end(id, end, "the host was removed from the fabric", now);
         }
     }
 
-    fn note_proof(&mut self, id: JobId, result: ProofResult, now: u64) {
+    fn record_test_restore(&mut self, id: JobId, result: TestRestoreResult, now: u64) {
         let Some(job) = self.jobs.get(id) else { return };
         let Some(restore) = job.test_restore() else { return };
         if !self.vms.contains_key(&job.vm) {
             return;
         }
         let proven_ms = match result {
-            ProofResult::Proven => Some(now),
-            _ => self.proofs.get(&job.vm).and_then(|last| last.proven_ms),
+            TestRestoreResult::Proven => Some(now),
+            _ => self.test_restores.get(&job.vm).and_then(|last| last.proven_ms),
         };
-        let proof = Proof {
+        let proof = TestRestoreRecord {
             job: id,
             point: restore.point,
             began_ms: job.attempts.first().map_or(now, |attempt| attempt.started_ms),
@@ -218,7 +220,7 @@ impl State {
             result,
             proven_ms,
         };
-        self.proofs.insert(job.vm.clone(), proof);
+        self.test_restores.insert(job.vm.clone(), proof);
     }
 }
 

@@ -6,12 +6,12 @@ use imbl::OrdMap;
 use outrider_proto::ids::{JobId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::{Report, RestoreKind, Work};
+use crate::jobs::{AttemptReport, RestoreKind, Work};
 use crate::{Outcome, Refusal, State, levels};
 
 /// What a verification looks at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Level {
+pub enum VerificationLevel {
     /// Enough storage nodes list every page and chunk.
     Presence,
     /// The storage nodes have read all copies and checked their hashes.
@@ -24,7 +24,7 @@ pub enum Level {
     Boot,
 }
 
-impl Level {
+impl VerificationLevel {
     pub fn name(self) -> &'static str {
         match self {
             Self::Presence => "presence",
@@ -38,7 +38,7 @@ impl Level {
 
 /// The result of one verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
+pub struct VerificationResult {
     /// Its end, Unix milliseconds.
     pub at_ms: u64,
     pub took_ms: u64,
@@ -51,26 +51,31 @@ pub struct Check {
 /// Results of verifications.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Verified {
+pub struct Verifications {
     /// The last result at each level. It is removed with its point.
-    pub points: OrdMap<PointId, BTreeMap<Level, Check>>,
+    pub points: OrdMap<PointId, BTreeMap<VerificationLevel, VerificationResult>>,
     /// The last restore of each VM that fetched everything in one attempt. It outlives its point.
     #[serde(with = "crate::pairs")]
-    pub restores: OrdMap<VmKey, Check>,
+    pub restores: OrdMap<VmKey, VerificationResult>,
 }
 
-impl Verified {
+impl Verifications {
     pub(crate) fn is_empty(&self) -> bool {
         self.points.is_empty() && self.restores.is_empty()
     }
 }
 
 impl State {
-    pub(crate) fn note_check(&mut self, point: PointId, level: Level, check: Check) -> Outcome {
+    pub(crate) fn note_check(
+        &mut self,
+        point: PointId,
+        level: VerificationLevel,
+        check: VerificationResult,
+    ) -> Outcome {
         if !self.points.contains_key(&point) {
             return Refusal::UnknownPoint(point).into();
         }
-        self.verified.points.entry(point).or_default().insert(level, check);
+        self.verifications.points.entry(point).or_default().insert(level, check);
         Outcome::Done
     }
 
@@ -79,21 +84,21 @@ impl State {
         &mut self,
         job: JobId,
         point: PointId,
-        level: Level,
+        level: VerificationLevel,
         failure: String,
         now: u64,
-    ) -> Option<Check> {
+    ) -> Option<VerificationResult> {
         if self.members.level < levels::VERIFIED {
             return None;
         }
         let took_ms = now.saturating_sub(self.jobs.get(job)?.attempts.last()?.started_ms);
-        let check = Check { at_ms: now, took_ms, by: format!("job {job}"), failure };
+        let check = VerificationResult { at_ms: now, took_ms, by: format!("job {job}"), failure };
         self.note_check(point, level, check.clone());
         Some(check)
     }
 
     /// Records a restore that succeeded, whether it was a test or not.
-    pub(crate) fn note_restored(&mut self, id: JobId, report: &Report, now: u64) {
+    pub(crate) fn note_restored(&mut self, id: JobId, report: &AttemptReport, now: u64) {
         let Some(job) = self.jobs.get(id) else { return };
         let Work::Restore(restore) = &job.work else { return };
         // These read only a part of the point.
@@ -110,10 +115,10 @@ impl State {
         let (point, booted) = (restore.point, good && restore.options.boot_check.is_some());
         // A later attempt skips what earlier ones wrote.
         let timed = (good && job.attempts.len() == 1).then(|| job.vm.clone());
-        let check = self.note_job_check(id, point, Level::Restore, String::new(), now);
+        let check = self.note_job_check(id, point, VerificationLevel::Restore, String::new(), now);
         if booted {
-            self.note_job_check(id, point, Level::Boot, String::new(), now);
+            self.note_job_check(id, point, VerificationLevel::Boot, String::new(), now);
         }
-        self.verified.restores.extend(timed.zip(check));
+        self.verifications.restores.extend(timed.zip(check));
     }
 }

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// How long a request waits for a second operator, milliseconds.
-pub const PATIENCE_MS: u64 = 7 * 24 * 3_600_000;
+pub const APPROVAL_TIMEOUT_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum number of waiting requests. The oldest ones end first.
-const MOST: usize = 100;
+const MAX_PENDING: usize = 100;
 
 /// Requests by what they ask for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Approvals(BTreeMap<String, Asked>);
+pub struct Approvals(BTreeMap<String, ApprovalRequest>);
 
 /// The first operator who asked for something.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
+pub struct ApprovalRequest {
     pub by: String,
     pub at_ms: u64,
 }
@@ -26,15 +26,15 @@ impl Approvals {
     }
 
     /// The request that still waits for a second operator.
-    pub fn waiting(&self, what: &str, now: u64) -> Option<&Asked> {
-        self.0.get(what).filter(|asked| asked.at_ms.saturating_add(PATIENCE_MS) > now)
+    pub fn waiting(&self, what: &str, now: u64) -> Option<&ApprovalRequest> {
+        self.0.get(what).filter(|asked| asked.at_ms.saturating_add(APPROVAL_TIMEOUT_MS) > now)
     }
 
     /// Records a request. One that waits already stays as it is.
     pub(crate) fn ask(&mut self, what: String, by: String, now: u64) {
-        self.0.retain(|_, asked| asked.at_ms.saturating_add(PATIENCE_MS) > now);
-        self.0.entry(what).or_insert(Asked { by, at_ms: now });
-        while self.0.len() > MOST {
+        self.0.retain(|_, asked| asked.at_ms.saturating_add(APPROVAL_TIMEOUT_MS) > now);
+        self.0.entry(what).or_insert(ApprovalRequest { by, at_ms: now });
+        while self.0.len() > MAX_PENDING {
             let oldest = self.0.iter().min_by_key(|(_, asked)| asked.at_ms);
             let Some(oldest) = oldest.map(|(what, _)| what.clone()) else { return };
             self.0.remove(&oldest);
@@ -60,11 +60,15 @@ mod tests {
             approvals.waiting("delete a", now).map(|asked| asked.by.clone())
         };
         assert_eq!(waiting(&approvals, 3_000).as_deref(), Some("anna"));
-        assert_eq!(waiting(&approvals, 1_000 + PATIENCE_MS), None);
-        for n in 0..MOST as u64 {
+        assert_eq!(waiting(&approvals, 1_000 + APPROVAL_TIMEOUT_MS), None);
+        for n in 0..MAX_PENDING as u64 {
             approvals.ask(format!("delete {n}"), "ben".into(), 3_000 + n);
         }
-        assert_eq!((approvals.0.len(), waiting(&approvals, 4_000)), (MOST, None), "it is bounded");
+        assert_eq!(
+            (approvals.0.len(), waiting(&approvals, 4_000)),
+            (MAX_PENDING, None),
+            "it is bounded"
+        );
         approvals.settle("delete 1");
         assert!(approvals.waiting("delete 1", 4_000).is_none());
     }

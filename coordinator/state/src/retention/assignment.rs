@@ -12,8 +12,8 @@ use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_settings::retention::RetentionRule;
 
 use crate::groups::Group;
-use crate::groups::roster::Roster;
-use crate::retention::policy::{Verdict, Why, judge};
+use crate::groups::roster::MembershipIndex;
+use crate::retention::policy::{KeepReason, RetentionVerdict, judge};
 use crate::{Outcome, Refusal, State, levels};
 
 /// How the points of a group's VMs are retained. The default, for VMs without a group, keeps everything.
@@ -38,7 +38,8 @@ impl State {
                 continue;
             };
             let verdicts = self.verdicts(vm, &policy, false, now_ms);
-            let spared = verdicts.iter().filter(|(_, v)| v.is_only(&Why::FormerPolicy)).count();
+            let spared =
+                verdicts.iter().filter(|(_, v)| v.is_only(&KeepReason::FormerPolicy)).count();
             if spared > 0 {
                 let (points, names) = groups.entry(group).or_default();
                 *points += spared;
@@ -54,16 +55,16 @@ impl State {
     }
 
     fn retention_in(&self, id: GroupId, group: &Group) -> RetentionPolicy {
-        let rule = self.keeping.rules.get(&id).copied().unwrap_or_default();
+        let rule = self.retention.rules.get(&id).copied().unwrap_or_default();
         RetentionPolicy { group: Some(id), rule, zone: group.zone_name().to_owned() }
     }
 
     /// The VMs whose points can expire, with their policies.
     pub fn limited_vms(&self) -> impl Iterator<Item = (&VmKey, RetentionPolicy)> {
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         self.vms.iter().filter_map(move |(key, vm)| {
             let (id, group) = roster.group_of(key, vm)?;
-            self.keeping.rules.contains_key(&id).then(|| (key, self.retention_in(id, group)))
+            self.retention.rules.contains_key(&id).then(|| (key, self.retention_in(id, group)))
         })
     }
 
@@ -75,14 +76,22 @@ impl State {
         policy: &RetentionPolicy,
         failed: bool,
         now: u64,
-    ) -> Vec<(PointId, Verdict)> {
+    ) -> Vec<(PointId, RetentionVerdict)> {
         let zone = TimeZone::get(&policy.zone).unwrap_or(TimeZone::UTC);
         let candidates = self.candidates(vm, now);
         let verdicts = judge(&candidates, Some(policy.rule), failed, &zone);
-        let spared = |id: PointId, verdict: Verdict| {
-            let doomed = verdict == Verdict::Expire || verdict.is_only(&Why::LastRunFailed);
+        let spared = |id: PointId, verdict: RetentionVerdict| {
+            let doomed =
+                verdict == RetentionVerdict::Expire || verdict.is_only(&KeepReason::LastRunFailed);
             let foreign = || self.points.get(&id).is_some_and(|p| !self.covers(policy, p.group));
-            (id, if doomed && foreign() { Verdict::Keep(vec![Why::FormerPolicy]) } else { verdict })
+            (
+                id,
+                if doomed && foreign() {
+                    RetentionVerdict::Keep(vec![KeepReason::FormerPolicy])
+                } else {
+                    verdict
+                },
+            )
         };
         candidates.iter().zip(verdicts).map(|(point, verdict)| spared(point.id, verdict)).collect()
     }
@@ -92,7 +101,10 @@ impl State {
         let failed = self.last_run_failed();
         let vms = self.limited_vms();
         let verdicts = vms.flat_map(|(vm, p)| self.verdicts(vm, &p, failed.contains(vm), now));
-        verdicts.filter(|(_, verdict)| *verdict == Verdict::Expire).map(|(id, _)| id).collect()
+        verdicts
+            .filter(|(_, verdict)| *verdict == RetentionVerdict::Expire)
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// Whether the VM has points that belong to another group than this one.
@@ -143,7 +155,7 @@ impl State {
     /// Before a group gets a rule that keeps less: detaches the points of VMs that have left it, for
     /// which the new rule is not meant.
     pub(crate) fn spare_former_members(&mut self, group: GroupId, rule: RetentionRule) {
-        let old = self.keeping.rules.get(&group).copied().unwrap_or_default();
+        let old = self.retention.rules.get(&group).copied().unwrap_or_default();
         if self.members.level < levels::RETENTION || !rule.keeps_less_than(old) {
             return;
         }
@@ -157,7 +169,7 @@ impl State {
     /// When two states are merged: detaches the points of groups for which the other one keeps more, because
     /// its rule may be the later one.
     pub(crate) fn spare_points_of_longer_rules(&mut self, other: &Self) {
-        let longer = self.keeping.rules.iter().filter(|(id, rule)| {
+        let longer = self.retention.rules.iter().filter(|(id, rule)| {
             let theirs = other.groups.get(*id).map(|group| other.retention_in(**id, group));
             theirs.is_some_and(|theirs| rule.keeps_less_than(theirs.rule))
         });
@@ -180,7 +192,7 @@ impl State {
     }
 
     fn groups_of_vms_with_points(&self) -> Vec<(VmKey, Option<GroupId>)> {
-        let roster = Roster::of(self);
+        let roster = MembershipIndex::of(self);
         let group = |key: &VmKey| Some(roster.group_of(key, self.vms.get(key)?)?.0);
         self.points.vms().map(|key| (key.clone(), group(key))).collect()
     }

@@ -10,7 +10,7 @@ use crate::{Outcome, Refusal, State, levels};
 
 /// Prevents the removal of a point before a given time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Lock {
+pub struct PointLock {
     pub by: String,
     pub at_ms: u64,
     pub until_ms: u64,
@@ -21,7 +21,7 @@ pub struct Lock {
 
 /// A lock that a storage node enforces.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FoundLock {
+pub struct ReportedLock {
     pub point: PointId,
     pub node: String,
     /// The expiry time with which the lock was set, Unix milliseconds.
@@ -33,15 +33,16 @@ pub struct FoundLock {
 impl State {
     /// The lock of a point. `now` matters only while members of older releases, which end locks by the
     /// clock, apply the same commands.
-    pub fn lock_of(&self, point: &PointId, now: u64) -> Option<&Lock> {
-        let lasts = |lock: &&Lock| self.members.level >= levels::RETENTION || lock.until_ms > now;
-        self.keeping.locks.get(point).filter(lasts)
+    pub fn lock_of(&self, point: &PointId, now: u64) -> Option<&PointLock> {
+        let lasts =
+            |lock: &&PointLock| self.members.level >= levels::RETENTION || lock.until_ms > now;
+        self.retention.locks.get(point).filter(lasts)
     }
 
     /// Whether adopting the lock would change the state.
-    pub fn lacks_lock(&self, found: &FoundLock) -> bool {
-        self.keeping.has_ended(&found.point)
-            || self.keeping.locks.get(&found.point).is_none_or(|l| l.until_ms < found.until_ms)
+    pub fn lacks_lock(&self, found: &ReportedLock) -> bool {
+        self.retention.has_ended(&found.point)
+            || self.retention.locks.get(&found.point).is_none_or(|l| l.until_ms < found.until_ms)
     }
 
     /// Locks a new point if the VM's group wants that.
@@ -70,14 +71,14 @@ impl State {
             let why = "it is locked for longer already, and a lock cannot be shortened".to_owned();
             return Refusal::PointKept { point: *id, why }.into();
         }
-        self.keeping.locks_revision += 1;
-        let revision = self.keeping.locks_revision;
+        self.retention.locks_revision += 1;
+        let revision = self.retention.locks_revision;
         for point in points {
-            let lock = Lock { by: by.to_owned(), at_ms: now, until_ms, revision };
-            self.keeping.locks.insert(*point, lock);
+            let lock = PointLock { by: by.to_owned(), at_ms: now, until_ms, revision };
+            self.retention.locks.insert(*point, lock);
         }
         if self.members.level < levels::RETENTION {
-            let over = self.keeping.locks.iter().filter(|(_, lock)| lock.until_ms <= now);
+            let over = self.retention.locks.iter().filter(|(_, lock)| lock.until_ms <= now);
             let over: Vec<_> = over.map(|(id, lock)| (*id, lock.until_ms)).collect();
             self.end_locks(&over);
         }
@@ -86,18 +87,18 @@ impl State {
 
     /// A deleted point returns to the catalogue at once. Of one whose removal had begun only the root
     /// record is left, from which the leader takes it in.
-    pub(crate) fn adopt_locks(&mut self, locks: Vec<FoundLock>) -> Outcome {
-        self.keeping.locks_revision += 1;
-        let revision = self.keeping.locks_revision;
-        for FoundLock { point, node, until_ms, left_ms } in locks {
-            let known = self.keeping.locks.get(&point);
+    pub(crate) fn adopt_locks(&mut self, locks: Vec<ReportedLock>) -> Outcome {
+        self.retention.locks_revision += 1;
+        let revision = self.retention.locks_revision;
+        for ReportedLock { point, node, until_ms, left_ms } in locks {
+            let known = self.retention.locks.get(&point);
             if known.is_none_or(|known| known.until_ms < until_ms) {
                 let by = known.map_or_else(|| format!("storage node {node}"), |k| k.by.clone());
                 let at_ms = until_ms.saturating_sub(left_ms);
-                self.keeping.locks.insert(point, Lock { by, at_ms, until_ms, revision });
+                self.retention.locks.insert(point, PointLock { by, at_ms, until_ms, revision });
             }
-            self.keeping.removing.remove(&point);
-            if let Some(deleted) = self.keeping.deleted.remove(&point) {
+            self.retention.removing.remove(&point);
+            if let Some(deleted) = self.retention.deleted.remove(&point) {
                 self.points.insert(point, deleted.point);
             }
         }
@@ -106,8 +107,8 @@ impl State {
 
     pub(crate) fn end_locks(&mut self, locks: &[(PointId, u64)]) -> Outcome {
         for (point, until_ms) in locks {
-            if self.keeping.locks.get(point).is_some_and(|lock| lock.until_ms <= *until_ms) {
-                self.keeping.locks.remove(point);
+            if self.retention.locks.get(point).is_some_and(|lock| lock.until_ms <= *until_ms) {
+                self.retention.locks.remove(point);
             }
         }
         Outcome::Done

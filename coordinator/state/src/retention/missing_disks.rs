@@ -6,7 +6,7 @@
 use outrider_proto::ids::{PointId, VmKey};
 
 use super::Hold;
-use crate::facts::Disk;
+use crate::facts::DiskInfo;
 use crate::points::Point;
 use crate::{State, levels};
 
@@ -27,7 +27,7 @@ impl State {
             Some((before, Some(what))) => self.hold_for_disks(before, &what, now),
             // This point has the disks, too, and takes the hold over.
             Some((before, None)) if lost_after.is_some() && self.is_held_for_disks(before) => {
-                self.keeping.holds.remove(&before);
+                self.retention.holds.remove(&before);
             }
             _ => {}
         }
@@ -41,7 +41,7 @@ impl State {
         let point = self.points.get(&id).filter(|_| self.members.level >= levels::RETENTION)?;
         let before = self.neighbours(&point.vm, id)?.0?;
         let (what, held) = (describe_missing(before, point)?, before.id);
-        self.keeping.holds.contains_key(&held).then(|| {
+        self.retention.holds.contains_key(&held).then(|| {
             format!(
                 "{what} since the previous backup; recovery point {held} is the last one with that data and is held. If this is \
                  intended, run `outrider point release {held}`"
@@ -51,11 +51,11 @@ impl State {
 
     fn hold_for_disks(&mut self, id: PointId, what: &str, at_ms: u64) {
         let why = format!("{what} afterwards; `outrider point release` ends the hold");
-        self.keeping.holds.entry(id).or_insert(Hold { by: HOLDER.to_owned(), why, at_ms });
+        self.retention.holds.entry(id).or_insert(Hold { by: HOLDER.to_owned(), why, at_ms });
     }
 
     fn is_held_for_disks(&self, id: PointId) -> bool {
-        self.keeping.holds.get(&id).is_some_and(|hold| hold.by == HOLDER)
+        self.retention.holds.get(&id).is_some_and(|hold| hold.by == HOLDER)
     }
 
     fn neighbours(
@@ -71,7 +71,7 @@ impl State {
 
 /// Names the disks of `earlier` that `later` lacks. `None` if it has them all.
 fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
-    let describe = |disk: &Disk| {
+    let describe = |disk: &DiskInfo| {
         let swapped =
             later.disks.iter().any(|new| new.slot == disk.slot && !earlier.disks.contains(new));
         let fate = if swapped { "was replaced or shrunk" } else { "has disappeared" };
@@ -83,12 +83,12 @@ fn describe_missing(earlier: &Point, later: &Point) -> Option<String> {
 
 /// A disk is still there if one with its id is at least as large, in whichever slot. Copies of a file
 /// share an id, so each later disk stands for one earlier disk, by preference the one in its slot.
-fn missing<'d>(earlier: &'d [Disk], later: &[Disk]) -> Vec<&'d Disk> {
-    let mut missing: Vec<&Disk> = earlier.iter().collect();
-    let mut unmatched: Vec<&Disk> = later.iter().collect();
+fn missing<'d>(earlier: &'d [DiskInfo], later: &[DiskInfo]) -> Vec<&'d DiskInfo> {
+    let mut missing: Vec<&DiskInfo> = earlier.iter().collect();
+    let mut unmatched: Vec<&DiskInfo> = later.iter().collect();
     for any_slot in [false, true] {
         missing.retain(|old| {
-            let same = |new: &&Disk| {
+            let same = |new: &&DiskInfo| {
                 new.id == old.id
                     && new.size_bytes >= old.size_bytes
                     && (any_slot || new.slot == old.slot)
@@ -105,13 +105,13 @@ mod tests {
 
     #[test]
     fn a_disk_may_move_or_grow_but_not_vanish_or_be_swapped() {
-        let disk = |id: &str, size_bytes, slot: &str| Disk {
+        let disk = |id: &str, size_bytes, slot: &str| DiskInfo {
             id: id.to_owned(),
             size_bytes,
             slot: slot.to_owned(),
         };
         let earlier = [disk("a", 5, "0"), disk("b", 5, "1"), disk("b", 5, "2")];
-        let table: [(Vec<Disk>, &[&str]); 5] = [
+        let table: [(Vec<DiskInfo>, &[&str]); 5] = [
             (vec![disk("b", 5, "0"), disk("a", 9, "1"), disk("b", 5, "7"), disk("c", 1, "3")], &[]),
             (vec![disk("a", 5, "0"), disk("b", 5, "2")], &["1"]),
             (vec![disk("x", 5, "0"), disk("b", 5, "1"), disk("b", 5, "2")], &["0"]),

@@ -13,11 +13,11 @@ use outrider_proto::ids::PointId;
 use outrider_settings::retention::RetentionRule;
 
 /// Number of points of a VM that are always kept, regardless of the rule and the clock.
-pub const LEAST: usize = 3;
+pub const MIN_POINTS: usize = 3;
 
 /// A recovery point, as retention sees it.
 #[derive(Debug, Clone)]
-pub struct Candidate {
+pub struct RetentionCandidate {
     pub id: PointId,
     pub taken_ms: u64,
     /// Whether the point is complete beyond doubt.
@@ -30,22 +30,22 @@ pub struct Candidate {
 
 /// The decision about a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    Keep(Vec<Why>),
+pub enum RetentionVerdict {
+    Keep(Vec<KeepReason>),
     /// Nothing keeps the point.
     Expire,
 }
 
-impl Verdict {
+impl RetentionVerdict {
     /// Whether the point is kept for this reason alone.
-    pub fn is_only(&self, reason: &Why) -> bool {
+    pub fn is_only(&self, reason: &KeepReason) -> bool {
         matches!(self, Self::Keep(reasons) if reasons == std::slice::from_ref(reason))
     }
 }
 
 /// Why a point is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Why {
+pub enum KeepReason {
     NoRule,
     Protected(String),
     LastGood,
@@ -100,7 +100,7 @@ impl Period {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoRule => {
@@ -108,7 +108,7 @@ impl fmt::Display for Why {
             }
             Self::Protected(why) => f.write_str(why),
             Self::LastGood => f.write_str("it is the VM's last good point"),
-            Self::Least => write!(f, "the newest {LEAST} points of a VM are always kept"),
+            Self::Least => write!(f, "the newest {MIN_POINTS} points of a VM are always kept"),
             Self::LastRunFailed => f.write_str(
                 "the VM's last backup failed; nothing expires before a newer one succeeds",
             ),
@@ -136,31 +136,31 @@ impl fmt::Display for Why {
 
 /// Decides about the points of one VM, oldest first. The result is in the same order.
 pub fn judge(
-    points: &[Candidate],
+    points: &[RetentionCandidate],
     rule: Option<RetentionRule>,
     last_run_failed: bool,
     zone: &TimeZone,
-) -> Vec<Verdict> {
-    let mut reasons: Vec<Vec<Why>> = points
+) -> Vec<RetentionVerdict> {
+    let mut reasons: Vec<Vec<KeepReason>> = points
         .iter()
-        .map(|point| point.protected.iter().cloned().map(Why::Protected).collect())
+        .map(|point| point.protected.iter().cloned().map(KeepReason::Protected).collect())
         .collect();
     let newest_first = || (0..points.len()).rev();
     let Some(rule) = rule.filter(|rule| !rule.keeps_all()) else {
-        reasons.iter_mut().for_each(|why| why.push(Why::NoRule));
-        return reasons.into_iter().map(Verdict::Keep).collect();
+        reasons.iter_mut().for_each(|why| why.push(KeepReason::NoRule));
+        return reasons.into_iter().map(RetentionVerdict::Keep).collect();
     };
     if let Some(last) = newest_first().find(|&at| points[at].good) {
-        reasons[last].push(Why::LastGood);
+        reasons[last].push(KeepReason::LastGood);
     }
-    newest_first().take(LEAST).for_each(|at| reasons[at].push(Why::Least));
+    newest_first().take(MIN_POINTS).for_each(|at| reasons[at].push(KeepReason::Least));
     newest_first()
         .take(usize::try_from(rule.last).unwrap_or(usize::MAX))
-        .for_each(|at| reasons[at].push(Why::Newest(rule.last)));
+        .for_each(|at| reasons[at].push(KeepReason::Newest(rule.last)));
     if let Some(newer) = rule.cycles.checked_sub(1) {
         let mut fulls = newest_first().filter(|&at| points[at].full && points[at].good);
         let first = fulls.nth(newer as usize).unwrap_or(0);
-        reasons[first..].iter_mut().for_each(|why| why.push(Why::Cycle(rule.cycles)));
+        reasons[first..].iter_mut().for_each(|why| why.push(KeepReason::Cycle(rule.cycles)));
     }
     let periods = [
         (Period::Hour, rule.hourly),
@@ -179,18 +179,18 @@ pub fn judge(
             let (key, good) = (period.of(&moment.to_zoned(zone.clone())), points[at].good);
             reasons[at].push(match seen.get(&key) {
                 None if seen.len() >= count as usize => break,
-                None => Why::Of(period, count),
-                Some(false) if good => Why::GoodOf(period),
+                None => KeepReason::Of(period, count),
+                Some(false) if good => KeepReason::GoodOf(period),
                 Some(_) => continue,
             });
             seen.insert(key, good);
         }
     }
-    let verdict = |mut why: Vec<Why>| {
+    let verdict = |mut why: Vec<KeepReason>| {
         if why.is_empty() && last_run_failed {
-            why.push(Why::LastRunFailed);
+            why.push(KeepReason::LastRunFailed);
         }
-        if why.is_empty() { Verdict::Expire } else { Verdict::Keep(why) }
+        if why.is_empty() { RetentionVerdict::Expire } else { RetentionVerdict::Keep(why) }
     };
     reasons.into_iter().map(verdict).collect()
 }
@@ -202,8 +202,8 @@ mod tests {
 
     use super::*;
 
-    fn point(at: &Zoned) -> Candidate {
-        Candidate {
+    fn point(at: &Zoned) -> RetentionCandidate {
+        RetentionCandidate {
             id: PointId::random(),
             taken_ms: u64::try_from(at.timestamp().as_millisecond()).expect("after 1970"),
             good: true,
@@ -212,13 +212,13 @@ mod tests {
         }
     }
 
-    fn kept(points: &[Candidate], rule: RetentionRule, zone: &TimeZone) -> Vec<usize> {
+    fn kept(points: &[RetentionCandidate], rule: RetentionRule, zone: &TimeZone) -> Vec<usize> {
         let verdicts = judge(points, Some(rule), false, zone);
-        (0..points.len()).filter(|&at| verdicts[at] != Verdict::Expire).collect()
+        (0..points.len()).filter(|&at| verdicts[at] != RetentionVerdict::Expire).collect()
     }
 
     /// Two points a day, at 6:00 and 18:00, from the first of January 2024 on.
-    fn twice_a_day(days: i64, zone: &TimeZone) -> Vec<Candidate> {
+    fn twice_a_day(days: i64, zone: &TimeZone) -> Vec<RetentionCandidate> {
         let first = date(2024, 1, 1).at(6, 0, 0, 0).to_zoned(zone.clone()).expect("a time");
         (0..days * 2)
             .map(|n| {
@@ -312,12 +312,15 @@ mod tests {
         let points = twice_a_day(20, &TimeZone::UTC);
         let rule = RetentionRule { last: 5, ..RetentionRule::default() };
         let failed = judge(&points, Some(rule), true, &TimeZone::UTC);
-        assert!(failed.iter().all(|verdict| *verdict != Verdict::Expire));
-        let Verdict::Keep(why) = &failed[0] else { panic!("kept") };
+        assert!(failed.iter().all(|verdict| *verdict != RetentionVerdict::Expire));
+        let RetentionVerdict::Keep(why) = &failed[0] else { panic!("kept") };
         assert!(why[0].to_string().contains("nothing expires before a newer one succeeds"));
         for rule in [None, Some(RetentionRule::default())] {
             let all = judge(&points, rule, false, &TimeZone::UTC);
-            assert!(all.iter().all(|verdict| *verdict == Verdict::Keep(vec![Why::NoRule])));
+            assert!(
+                all.iter()
+                    .all(|verdict| *verdict == RetentionVerdict::Keep(vec![KeepReason::NoRule]))
+            );
         }
     }
 
@@ -343,21 +346,21 @@ mod tests {
             rule in rule(),
         ) {
             let mut at = 1_700_000_000_000;
-            let points: Vec<Candidate> = steps.iter().map(|(hours, good, protected)| {
+            let points: Vec<RetentionCandidate> = steps.iter().map(|(hours, good, protected)| {
                 at += hours * 1_800_000;
                 let protected = (*protected == 0).then(|| "held".to_owned());
-                Candidate { id: PointId::random(), taken_ms: at, good: *good, full: hours % 4 == 0, protected }
+                RetentionCandidate { id: PointId::random(), taken_ms: at, good: *good, full: hours % 4 == 0, protected }
             }).collect();
             let verdicts = judge(&points, Some(rule), false, &TimeZone::UTC);
-            let stays = |at: usize| verdicts[at] != Verdict::Expire;
-            prop_assert!((0..points.len()).rev().take(LEAST).all(stays), "the newest ones");
+            let stays = |at: usize| verdicts[at] != RetentionVerdict::Expire;
+            prop_assert!((0..points.len()).rev().take(MIN_POINTS).all(stays), "the newest ones");
             prop_assert!((0..points.len()).rev().find(|&at| points[at].good).is_none_or(stays));
             prop_assert!((0..points.len()).filter(|&at| points[at].protected.is_some()).all(stays));
             // The decisions are the same whether or not expired points were removed before.
-            let left: Vec<Candidate> =
+            let left: Vec<RetentionCandidate> =
                 (0..points.len()).filter(|&at| stays(at)).map(|at| points[at].clone()).collect();
             let again = judge(&left, Some(rule), false, &TimeZone::UTC);
-            prop_assert!(again.iter().all(|verdict| *verdict != Verdict::Expire));
+            prop_assert!(again.iter().all(|verdict| *verdict != RetentionVerdict::Expire));
         }
     }
 }

@@ -8,19 +8,19 @@ use outrider_proto::layout::{Source, StorageNode};
 use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
-use super::{NewLayout, Slots, Storage};
+use super::{NewLayout, StorageState, StoredLayout};
 use crate::{Outcome, Refusal, State};
 
 /// The desired layout.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wishes {
+pub struct DesiredLayout {
     /// Grows with each change that needs a new plan.
     pub revision: u64,
     /// Number of copies, and how many make a chunk durable. `None`: as in the current layout.
     pub copies: Option<(u8, u8)>,
     /// Wishes for single nodes.
-    pub nodes: BTreeMap<String, Wish>,
+    pub nodes: BTreeMap<String, DesiredNode>,
     /// Nodes that were removed for good, with their receipt keys. A process with such a key is not
     /// accepted again.
     pub removed: BTreeMap<String, Vec<u8>>,
@@ -29,7 +29,7 @@ pub struct Wishes {
 /// What is wished of one storage node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wish {
+pub struct DesiredNode {
     /// The node takes part, although the layout may not contain it yet, or at the moment.
     pub joined: bool,
     /// The node is draining: it should keep no data.
@@ -81,7 +81,7 @@ pub enum LayoutChange {
         away: bool,
     },
     /// Sets the next step of the layout.
-    Set(Box<Slots>),
+    Set(Box<StoredLayout>),
     /// Storage nodes work under a later epoch than this state knows, because it was recovered from
     /// before a change.
     Overtake {
@@ -154,18 +154,18 @@ fn names(nodes: &[String]) -> String {
     if nodes.is_empty() { String::new() } else { format!(" ({})", nodes.join(", ")) }
 }
 
-impl Wishes {
+impl DesiredLayout {
     /// Whether this very process was removed. A process with a new key may use the old name.
     pub fn was_removed(&self, node: &StorageNode) -> bool {
         self.removed.get(&node.name).is_some_and(|key| *key == node.receipt_key)
     }
 
-    pub fn of(&self, node: &str) -> Wish {
+    pub fn of(&self, node: &str) -> DesiredNode {
         self.nodes.get(node).cloned().unwrap_or_default()
     }
 }
 
-impl Storage {
+impl StorageState {
     /// The facts of a node: its configuration, with an operator's overrides.
     pub fn facts(&self, name: &str) -> Option<StorageNode> {
         let mut node = self.nodes.get(name)?.clone();
@@ -196,7 +196,7 @@ impl Storage {
     }
 
     /// Desired number of copies, and how many make a chunk durable.
-    pub fn copies(&self) -> (u8, u8) {
+    pub fn replicas(&self) -> (u8, u8) {
         self.wishes.copies.unwrap_or((self.layout.replicas, self.layout.min_durable))
     }
 
@@ -210,7 +210,7 @@ impl Storage {
     ///
     /// # Errors
     /// [`LayoutRefusal`]. Nothing is changed then.
-    pub fn wish(&mut self, change: LayoutChange) -> Result<(), LayoutRefusal> {
+    pub fn desire(&mut self, change: LayoutChange) -> Result<(), LayoutRefusal> {
         let mut new = self.clone();
         new.take(change)?;
         *self = new;
@@ -302,7 +302,7 @@ impl Storage {
     }
 
     fn has_enough(&self) -> Result<(), LayoutRefusal> {
-        let (copies, nodes) = (self.copies().0, self.members());
+        let (copies, nodes) = (self.replicas().0, self.members());
         if nodes.len() < usize::from(copies) {
             return Err(LayoutRefusal::TooFewNodes { copies, nodes });
         }
@@ -379,7 +379,7 @@ impl State {
                 return Outcome::Done;
             }
             wish => {
-                return match self.storage.wish(wish) {
+                return match self.storage.desire(wish) {
                     Ok(()) => Outcome::Done,
                     Err(refusal) => Refusal::Layout(refusal).into(),
                 };

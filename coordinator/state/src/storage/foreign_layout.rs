@@ -6,7 +6,7 @@
 use outrider_proto::ids::{LayoutEpoch, PgId};
 use outrider_proto::layout::{Move, Source};
 
-use super::Storage;
+use super::StorageState;
 use super::desired_layout::LayoutChange;
 use crate::State;
 
@@ -15,7 +15,7 @@ type Holders = (Vec<String>, usize);
 
 impl State {
     /// Gathers the data of another state's layout.
-    pub(crate) fn gather_from(&mut self, other: &Storage) {
+    pub(crate) fn gather_from(&mut self, other: &StorageState) {
         let theirs = &other.layout;
         if *theirs == self.storage.layout || theirs.pgs.is_empty() {
             return;
@@ -49,7 +49,7 @@ impl State {
     fn gather(&mut self, epoch: LayoutEpoch, holders: impl Fn(usize) -> Vec<Holders>) {
         let epoch = epoch.max(self.storage.layout.epoch);
         self.change_layout(LayoutChange::Overtake { epoch });
-        let Storage { nodes, layout, wishes } = &mut self.storage;
+        let StorageState { nodes, layout, wishes } = &mut self.storage;
         for (pg, id) in (0..layout.pgs.len()).zip((0..=u16::MAX).map(PgId)) {
             for (mut names, enough) in holders(pg) {
                 names.retain(|name| nodes.contains_key(name) && !wishes.of(name).removing);

@@ -10,8 +10,10 @@ fn interrupted(w: &mut World) -> (VmKey, JobId, LeaseEpoch, DutyId) {
     w.bind(first, epoch, point);
     w.finish(first, epoch, true, None);
     let (job, epoch) = w.leased(&vm, "hv1");
-    let Outcome::Duty(duty) = w.duty(job, epoch, "cp a1") else { panic!("not recorded") };
-    w.step((job, epoch), duty, DutyState::Created);
+    let Outcome::CleanupTask(duty) = w.cleanup_task(job, epoch, "cp a1") else {
+        panic!("not recorded")
+    };
+    w.step((job, epoch), duty, CleanupState::Created);
     (vm, job, epoch, duty)
 }
 
@@ -24,15 +26,15 @@ fn the_duty_of_a_vm_that_is_nowhere_rests_its_job_ends_and_its_history_stays() {
     let mut w = World::new();
     let (vm, job, epoch, duty) = interrupted(&mut w);
     w.finish(job, epoch, false, Some(0));
-    assert_eq!(w.state.owed(), vec![vm.clone()]);
+    assert_eq!(w.state.vms_to_locate(), vec![vm.clone()]);
     assert_eq!(absent(&mut w, &vm), Outcome::Done);
     let found = w.state.jobs.get(job).expect("there");
-    assert!(matches!(found.stage, Stage::Ended { end: End::Failed, .. }));
+    assert!(matches!(found.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
     assert!(!found.host_clean && !found.data_safe, "two results, neither is good");
     assert!(found.message.contains("vm1") && found.error_code.starts_with("OUT-C"), "{found:?}");
-    assert_eq!(w.state.open_duties(&vm).count(), 0);
+    assert_eq!(w.state.open_cleanup_tasks(&vm).count(), 0);
     assert_eq!(
-        w.state.resting_duties().count(),
+        w.state.suspended_cleanup_tasks().count(),
         2,
         "its checkpoint, and the bound reference point"
     );
@@ -45,7 +47,7 @@ fn the_duty_of_a_vm_that_is_nowhere_rests_its_job_ends_and_its_history_stays() {
     );
     assert!(!alarm.contains("  "), "{alarm}");
     assert_eq!(w.state.points.len(), 1, "history stays");
-    assert!(w.state.owed().is_empty() && w.state.cleanups.is_empty());
+    assert!(w.state.vms_to_locate().is_empty() && w.state.failed_cleanups.is_empty());
     assert!(w.state.vms[&vm].gone_since_ms.is_some());
 }
 
@@ -59,12 +61,12 @@ fn a_vm_that_comes_back_is_owed_all_that_it_was_owed_and_has_no_base() {
         absent(&mut w, &vm);
         absent(&mut w, &vm);
         w.place(&vm, host);
-        let open: Vec<_> = w.state.open_duties(&vm).collect();
+        let open: Vec<_> = w.state.open_cleanup_tasks(&vm).collect();
         assert_eq!(open.len(), 2, "{open:?}");
-        assert!(open.iter().any(|d| d.id == duty && d.state == DutyState::Created));
-        let rp = open.iter().find(|d| d.state == DutyState::Converted).expect("the former base");
+        assert!(open.iter().any(|d| d.id == duty && d.state == CleanupState::Created));
+        let rp = open.iter().find(|d| d.state == CleanupState::Converted).expect("the former base");
         assert!(rp.reference_point.starts_with("rp-"), "{rp:?}");
-        assert!(w.state.bases.is_empty() && w.state.unbased.contains_key(&vm));
+        assert!(w.state.bases.is_empty() && w.state.missing_base_reasons.contains_key(&vm));
         assert!(w.state.vms[&vm].incarnation > incarnation);
     }
 }
@@ -79,7 +81,7 @@ fn nothing_ends_while_somebody_may_be_at_work() {
         matches!(absent(&mut w, &vm), Outcome::Refused(Refusal::Busy { .. })),
         "not closed yet"
     );
-    assert_eq!(w.state.open_duties(&vm).map(|d| d.id).collect::<Vec<_>>(), [duty]);
+    assert_eq!(w.state.open_cleanup_tasks(&vm).map(|d| d.id).collect::<Vec<_>>(), [duty]);
     w.apply(Change::SourcesClosed { job, epoch });
     assert_eq!(absent(&mut w, &vm), Outcome::Done);
 }
@@ -90,10 +92,10 @@ fn an_operator_settles_what_rests_and_nothing_that_a_host_can_clean() {
     let (vm, job, epoch, _) = interrupted(&mut w);
     w.finish(job, epoch, false, None);
     w.apply(Change::SettleVm { vm: vm.clone() });
-    assert_eq!(w.state.open_duties(&vm).count(), 1, "the VM is there");
+    assert_eq!(w.state.open_cleanup_tasks(&vm).count(), 1, "the VM is there");
     absent(&mut w, &vm);
     w.apply(Change::SettleVm { vm: vm.clone() });
-    assert!(w.state.duties.is_empty());
+    assert!(w.state.cleanup_tasks.is_empty());
     assert_eq!(w.state.left_by_deleted(), vec![]);
     let unknown = w.apply(Change::SettleVm { vm: key(9) });
     assert!(matches!(unknown, Outcome::Refused(Refusal::UnknownVm(_))));
@@ -104,12 +106,12 @@ fn a_point_that_was_committed_before_its_vm_went_stays_safe_and_the_job_is_not_g
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let (job, epoch) = w.leased(&vm, "hv1");
-    w.duty(job, epoch, "cp");
+    w.cleanup_task(job, epoch, "cp");
     w.commit(job, epoch);
     w.apply(Change::LeaseLost { job, epoch, why: "test".into(), not_before_ms: 0 });
     w.apply(Change::SourcesClosed { job, epoch });
     absent(&mut w, &vm);
     let found = w.state.jobs.get(job).expect("there");
-    assert!(matches!(found.stage, Stage::Ended { end: End::Completed, .. }), "{found:?}");
+    assert!(matches!(found.stage, JobStage::Ended { end: JobEnd::Completed, .. }), "{found:?}");
     assert!(found.data_safe && !found.host_clean && !found.error_code.is_empty(), "{found:?}");
 }

@@ -9,9 +9,9 @@ use outrider_proto::ids::{
 use proptest::prelude::*;
 
 use super::{World, key};
-use crate::jobs::Stage;
-use crate::jobs::cleanup::DutyState;
-use crate::pruning::{Prune, outdated};
+use crate::jobs::JobStage;
+use crate::jobs::cleanup::CleanupState;
+use crate::pruning::{PruneBatch, outdated};
 use crate::{Change, Outcome, State};
 
 const HOSTS: [&str; 3] = ["hv1", "hv2", "hv3"];
@@ -98,10 +98,10 @@ fn check(before: &Seen, state: &State, done: Option<DutyId>, committing: Option<
         assert!(state.points.contains_key(point), "a committed point is gone");
     }
     for duty in &before.duties {
-        let gone = !state.duties.contains_key(duty);
+        let gone = !state.cleanup_tasks.contains_key(duty);
         assert!(!gone || done == Some(*duty), "a duty disappeared without DONE");
     }
-    for duty in state.duties.values().filter(|duty| !duty.is_open()) {
+    for duty in state.cleanup_tasks.values().filter(|duty| !duty.is_open()) {
         let vm = &state.vms[&duty.vm];
         assert!(vm.gone_since_ms.is_some(), "a duty rests while its VM is there");
         assert!(
@@ -129,12 +129,12 @@ fn check(before: &Seen, state: &State, done: Option<DutyId>, committing: Option<
         assert_eq!(point.incarnation, state.vms[vm].incarnation, "bound across incarnations");
         assert_eq!(point.manifest, base.binding.manifest);
     }
-    assert_eq!(*state.jobs.lineup(), crate::jobs::queue::Lineup::of(state.jobs.iter()));
+    assert_eq!(*state.jobs.queue(), crate::jobs::queue::JobQueue::of(state.jobs.iter()));
     let mut busy = std::collections::BTreeSet::new();
     for job in state.jobs.unfinished() {
         assert!(!job.has_ended());
         assert!(busy.insert(job.vm.clone()), "two active jobs on one VM");
-        if let Stage::Leased(lease) = &job.stage {
+        if let JobStage::Leased(lease) = &job.stage {
             assert_eq!(lease.epoch, job.lease_epoch);
             let vm = &state.vms[&job.vm];
             assert_eq!(vm.host.as_ref(), Some(&lease.host), "leased to a host the VM has left");
@@ -159,7 +159,7 @@ fn seen(state: &State) -> Seen {
         incarnations: state.vms.iter().map(|(k, v)| (k.clone(), v.incarnation)).collect(),
         leases: state.jobs.iter().map(|j| (j.id, j.lease_epoch)).collect(),
         committed: state.jobs.iter().filter_map(|j| Some((j.id, j.committed?))).collect(),
-        duties: state.duties.keys().copied().collect(),
+        duties: state.cleanup_tasks.keys().copied().collect(),
     }
 }
 
@@ -202,14 +202,14 @@ fn play(acts: Vec<Act>) {
             }
             Act::Duty(job, back) => {
                 if let Some((job, epoch)) = pick(&w, job, back) {
-                    w.duty(job, epoch, &format!("cp {job} {epoch}"));
+                    w.cleanup_task(job, epoch, &format!("cp {job} {epoch}"));
                 }
             }
             Act::Step(job, back, duty, is_done) => {
-                let duty = w.state.duties.keys().nth(duty).copied();
+                let duty = w.state.cleanup_tasks.keys().nth(duty).copied();
                 if let (Some(held), Some(duty)) = (pick(&w, job, back), duty) {
-                    let state = if is_done { DutyState::Done } else { DutyState::Created };
-                    if matches!(w.step(held, duty, state), Outcome::Duty(_)) && is_done {
+                    let state = if is_done { CleanupState::Done } else { CleanupState::Created };
+                    if matches!(w.step(held, duty, state), Outcome::CleanupTask(_)) && is_done {
                         done = Some(duty);
                     }
                 }
@@ -256,7 +256,7 @@ fn play(acts: Vec<Act>) {
             Act::Gone(vm) => drop(w.apply(Change::VmGone { vm: key(vm) })),
             Act::Absent(vm) => drop(w.apply(Change::VmAbsent { vm: key(vm) })),
             Act::Prune => {
-                let prune = Prune { vms: Vec::new(), ..outdated(&w.state, w.now) };
+                let prune = PruneBatch { vms: Vec::new(), ..outdated(&w.state, w.now) };
                 w.apply(Change::Prune(Box::new(prune)));
                 jobs.retain(|job| w.state.jobs.get(*job).is_some());
             }

@@ -117,7 +117,7 @@ fn what_was_not_committed_is_not_safe_whatever_the_agent_says() {
     w.finish(job, epoch, true, None);
     let found = w.state.jobs.get(job).expect("there");
     assert!(!found.data_safe);
-    assert!(matches!(found.stage, Stage::Ended { end: End::Failed, .. }));
+    assert!(matches!(found.stage, JobStage::Ended { end: JobEnd::Failed, .. }));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_failed_attempt_with_a_retry_waits_as_the_same_job() {
     let at = w.now + 5_000;
     w.finish(job, epoch, true, Some(at));
     let found = w.state.jobs.get(job).expect("there");
-    assert_eq!(found.stage, Stage::Pending { not_before_ms: at });
+    assert_eq!(found.stage, JobStage::Pending { not_before_ms: at });
     assert_eq!(found.failures, 1);
     assert!(is_superseded(&w.finish(job, epoch, true, None)), "the old lease is over");
     assert_eq!(w.lease(job, "hv1"), Outcome::Leased(LeaseEpoch(2)));

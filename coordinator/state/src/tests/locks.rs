@@ -4,17 +4,17 @@ use super::retention::{back_up, current, delete, keep};
 use super::*;
 use crate::coordinators::recovery::RecoveryChange;
 use crate::levels;
-use crate::retention::KeepingChange;
-use crate::retention::locks::FoundLock;
+use crate::retention::RetentionChange;
+use crate::retention::locks::ReportedLock;
 
 const DAY: u64 = 86_400_000;
 
 fn lock(w: &mut World, point: PointId, until_ms: u64) -> Outcome {
-    keep(w, KeepingChange::Lock { points: vec![point], by: "ann".into(), until_ms })
+    keep(w, RetentionChange::Lock { points: vec![point], by: "ann".into(), until_ms })
 }
 
-fn found(point: PointId, until_ms: u64) -> FoundLock {
-    FoundLock { point, node: "s2".into(), until_ms, left_ms: DAY }
+fn found(point: PointId, until_ms: u64) -> ReportedLock {
+    ReportedLock { point, node: "s2".into(), until_ms, left_ms: DAY }
 }
 
 fn take_in(w: &mut World, point: crate::points::Point) {
@@ -33,9 +33,9 @@ fn a_clock_that_is_ahead_ends_no_lock() {
 
     // The leader has checked an expiry time that an operator extends meanwhile.
     lock(&mut w, points[0], 50 * DAY);
-    keep(&mut w, KeepingChange::EndLocks { locks: vec![(points[0], 30 * DAY)] });
+    keep(&mut w, RetentionChange::EndLocks { locks: vec![(points[0], 30 * DAY)] });
     assert!(w.state.lock_of(&points[0], w.now).is_some());
-    keep(&mut w, KeepingChange::EndLocks { locks: vec![(points[0], 50 * DAY)] });
+    keep(&mut w, RetentionChange::EndLocks { locks: vec![(points[0], 50 * DAY)] });
     assert_eq!(delete(&mut w, points[0]), Outcome::Done);
 }
 
@@ -48,7 +48,7 @@ fn log_entries_of_older_releases_end_locks_by_the_clock() {
     lock(&mut w, points[0], 30 * DAY);
     w.now = 40 * DAY;
     lock(&mut w, points[1], 70 * DAY);
-    assert!(!w.state.keeping.locks.contains_key(&points[0]));
+    assert!(!w.state.retention.locks.contains_key(&points[0]));
     assert_eq!(delete(&mut w, points[0]), Outcome::Done);
 }
 
@@ -59,21 +59,21 @@ fn a_lock_on_storage_brings_its_point_back_from_any_stage_of_deletion() {
     let root = w.state.points.get(&removing).expect("listed").clone();
     delete(&mut w, deleted);
     delete(&mut w, removing);
-    keep(&mut w, KeepingChange::Remove { points: vec![removing] });
+    keep(&mut w, RetentionChange::Remove { points: vec![removing] });
     take_in(&mut w, root.clone());
     assert!(!w.state.points.contains_key(&removing), "without a lock it stays removed");
 
     let locks = [listed, deleted, removing].map(|point| found(point, 9 * DAY)).to_vec();
     assert!(locks.iter().all(|lock| w.state.lacks_lock(lock)));
-    keep(&mut w, KeepingChange::AdoptLocks { locks: locks.clone() });
+    keep(&mut w, RetentionChange::AdoptLocks { locks: locks.clone() });
     assert!(!locks.iter().any(|lock| w.state.lacks_lock(lock)));
     take_in(&mut w, root);
     for point in [listed, deleted, removing] {
         assert!(w.state.points.contains_key(&point));
         assert!(matches!(delete(&mut w, point), Outcome::Refused(Refusal::PointKept { .. })));
     }
-    keep(&mut w, KeepingChange::AdoptLocks { locks: vec![found(listed, 2 * DAY)] });
-    assert_eq!(w.state.keeping.locks[&listed].until_ms, 9 * DAY, "no report shortens a lock");
+    keep(&mut w, RetentionChange::AdoptLocks { locks: vec![found(listed, 2 * DAY)] });
+    assert_eq!(w.state.retention.locks[&listed].until_ms, 9 * DAY, "no report shortens a lock");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_locked_point_is_taken_in_although_nothing_is_known_of_its_job() {
     // As old as the jobs that were pruned.
     let (job, taken_ms) = (JobId::random(), w.state.jobs.pruned().ended_until_ms);
     assert!(!w.state.may_be_of(job, id, taken_ms));
-    keep(&mut w, KeepingChange::AdoptLocks { locks: vec![found(id, 9 * DAY)] });
+    keep(&mut w, RetentionChange::AdoptLocks { locks: vec![found(id, 9 * DAY)] });
     assert!(w.state.may_be_of(job, id, taken_ms));
 }
 
@@ -96,8 +96,8 @@ fn a_recovered_point_gets_the_lock_of_its_group() {
     let before = w.state.clone();
     let id = back_up(&mut w, &vm, 1)[0];
     let point = w.state.points.get(&id).expect("listed").clone();
-    let lock = w.state.keeping.locks[&id].clone();
+    let lock = w.state.retention.locks[&id].clone();
     w.state = before;
     take_in(&mut w, point);
-    assert_eq!(w.state.keeping.locks[&id], lock);
+    assert_eq!(w.state.retention.locks[&id], lock);
 }

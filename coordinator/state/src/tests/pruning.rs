@@ -1,7 +1,7 @@
 //! What is removed when it is old, and what stays forever.
 
 use super::*;
-use crate::pruning::{ATTEMPTS, outdated};
+use crate::pruning::{MIN_KEPT_ATTEMPTS, outdated};
 
 const DAY: u64 = 24 * 3_600_000;
 
@@ -40,7 +40,7 @@ fn what_something_still_refers_to_stays() {
     let mut w = World::new();
     let (owing, open, running) = (w.vm(1, "hv1"), w.vm(2, "hv1"), w.vm(3, "hv1"));
     let (with_duty, epoch) = w.leased(&owing, "hv1");
-    w.duty(with_duty, epoch, "checkpoint");
+    w.cleanup_task(with_duty, epoch, "checkpoint");
     w.apply(Change::Cancel { job: with_duty, by: "ann".into() });
     w.apply(Change::SourcesClosed { job: with_duty, epoch });
     let (with_handles, _) = w.leased(&open, "hv1");
@@ -58,7 +58,7 @@ fn a_job_that_is_leased_without_end_keeps_its_first_and_its_latest_attempts() {
     let mut w = World::new();
     let vm = w.vm(1, "hv1");
     let job = w.backup(&vm).expect("created");
-    for _ in 0..3 * ATTEMPTS {
+    for _ in 0..3 * MIN_KEPT_ATTEMPTS {
         let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
         w.apply(Change::LeaseLost { job, epoch, why: "silent".into(), not_before_ms: 0 });
         w.apply(Change::SourcesClosed { job, epoch });
@@ -67,10 +67,10 @@ fn a_job_that_is_leased_without_end_keeps_its_first_and_its_latest_attempts() {
     let number = |a: &crate::jobs::Attempt| a.number;
     let kept: Vec<u32> =
         w.state.jobs.get(job).expect("there").attempts.iter().map(number).collect();
-    assert_eq!((kept.len(), kept[0]), (ATTEMPTS + 1, 1));
+    assert_eq!((kept.len(), kept[0]), (MIN_KEPT_ATTEMPTS + 1, 1));
     w.lease(job, "hv1");
     let last = w.state.jobs.get(job).expect("there").attempts.last().map(number);
-    assert_eq!(last, Some(3 * ATTEMPTS as u32 + 1), "numbers are never given twice");
+    assert_eq!(last, Some(3 * MIN_KEPT_ATTEMPTS as u32 + 1), "numbers are never given twice");
 }
 
 #[test]

@@ -4,12 +4,12 @@ use outrider_settings::retention::RetentionRule;
 
 use super::*;
 use crate::coordinators::recovery::RecoveryChange;
-use crate::facts::Disk;
+use crate::facts::DiskInfo;
 use crate::groups::Group;
-use crate::groups::change::{Edit, GroupChange, Only};
+use crate::groups::change::{GroupChange, GroupEdit, MemberFilters};
 use crate::levels;
 use crate::points::Point;
-use crate::retention::{KeepingChange, Mode};
+use crate::retention::{DeleteMode, RetentionChange};
 
 /// A world of this release with one VM, `vm1`.
 pub(super) fn current() -> (World, VmKey) {
@@ -19,13 +19,13 @@ pub(super) fn current() -> (World, VmKey) {
     (w, vm)
 }
 
-pub(super) fn keep(w: &mut World, change: KeepingChange) -> Outcome {
-    w.apply(Change::Keep(Box::new(change)))
+pub(super) fn keep(w: &mut World, change: RetentionChange) -> Outcome {
+    w.apply(Change::Retention(Box::new(change)))
 }
 
 pub(super) fn delete(w: &mut World, point: PointId) -> Outcome {
     let (points, by) = (vec![(point, DutyId::random())], "ann".to_owned());
-    keep(w, KeepingChange::Delete { points, by, why: String::new(), mode: Mode::EvenLast })
+    keep(w, RetentionChange::Delete { points, by, why: String::new(), mode: DeleteMode::EvenLast })
 }
 
 pub(super) fn back_up(w: &mut World, vm: &VmKey, times: usize) -> Vec<PointId> {
@@ -35,13 +35,13 @@ pub(super) fn back_up(w: &mut World, vm: &VmKey, times: usize) -> Vec<PointId> {
 /// Backs up disks with these ids. Returns the point and the job's warnings.
 fn back_up_disks(w: &mut World, vm: &VmKey, ids: &[&str]) -> (PointId, String) {
     let (job, epoch) = w.leased(vm, "hv1");
-    let disk = |(slot, id): (usize, &&str)| Disk {
+    let disk = |(slot, id): (usize, &&str)| DiskInfo {
         id: (*id).to_owned(),
         size_bytes: 1,
         slot: format!("SCSI {slot}"),
     };
     let disks = ids.iter().enumerate().map(disk).collect();
-    let proposal = Proposal { disks, ..w.proposal(job, epoch) };
+    let proposal = CommitProposal { disks, ..w.proposal(job, epoch) };
     let outcome = w.apply(Change::Commit(Box::new(proposal)));
     let Outcome::Committed(point) = outcome else { panic!("{outcome:?}") };
     w.finish(job, epoch, true, None);
@@ -51,21 +51,24 @@ fn back_up_disks(w: &mut World, vm: &VmKey, ids: &[&str]) -> (PointId, String) {
 fn keep_last(w: &mut World, group: GroupId, last: u32) {
     keep(
         w,
-        KeepingChange::SetRule { group, rule: RetentionRule { last, ..RetentionRule::default() } },
+        RetentionChange::SetRule {
+            group,
+            rule: RetentionRule { last, ..RetentionRule::default() },
+        },
     );
 }
 
 /// A group of the VMs whose names match. `last`: 0 keeps all.
 fn group(w: &mut World, pattern: &str, rank: u32, last: u32) -> GroupId {
     let id = GroupId::random();
-    let new = Group::new(id.to_string(), Policy::default(), 1);
+    let new = Group::new(id.to_string(), BackupPolicy::default(), 1);
     let group = Box::new(Group { patterns: vec![pattern.to_owned()], rank, ..new });
     w.apply(Change::Group(Box::new(GroupChange::Create { id, group, take: false, keys: None })));
     keep_last(w, id, last);
     id
 }
 
-fn edit(w: &mut World, id: GroupId, edit: Edit) {
+fn edit(w: &mut World, id: GroupId, edit: GroupEdit) {
     w.apply(Change::Group(Box::new(GroupChange::Edit { id, edit: Box::new(edit) })));
 }
 
@@ -86,16 +89,18 @@ fn points_keep_their_policy_however_their_vm_changes_its_group() {
             w.apply(Change::Group(Box::new(GroupChange::Delete { id })));
         }),
         ("pattern edited", |w, _, [id, _]| {
-            edit(w, id, Edit { patterns: Some(vec!["db*".into()]), ..Edit::default() });
+            edit(w, id, GroupEdit { patterns: Some(vec!["db*".into()]), ..GroupEdit::default() });
         }),
-        ("rank changed", |w, _, [id, _]| edit(w, id, Edit { rank: Some(9), ..Edit::default() })),
+        ("rank changed", |w, _, [id, _]| {
+            edit(w, id, GroupEdit { rank: Some(9), ..GroupEdit::default() })
+        }),
         ("named by another group", |w, vm, [_, id]| {
-            edit(w, id, Edit { add: [vm.clone()].into(), ..Edit::default() });
+            edit(w, id, GroupEdit { add: [vm.clone()].into(), ..GroupEdit::default() });
         }),
         ("VM renamed", |w, vm, _| rename(w, vm, "other")),
         ("VM migrated", |w, vm, [id, _]| {
-            let only = Only { hosts: vec!["hv1".into()], ..Only::default() };
-            edit(w, id, Edit { only: Some(only), ..Edit::default() });
+            let only = MemberFilters { hosts: vec!["hv1".into()], ..MemberFilters::default() };
+            edit(w, id, GroupEdit { only: Some(only), ..GroupEdit::default() });
             w.place(vm, "hv2");
         }),
     ];
@@ -105,9 +110,9 @@ fn points_keep_their_policy_however_their_vm_changes_its_group() {
         back_up(&mut w, &vm, 7);
         way(&mut w, &vm, [archive, rest]);
         assert_eq!(outlook(&w), (0, 1), "{name}");
-        keep(&mut w, KeepingChange::AcceptPolicy { group: archive, vms: vec![vm.clone()] });
+        keep(&mut w, RetentionChange::AcceptPolicy { group: archive, vms: vec![vm.clone()] });
         assert_eq!(outlook(&w), (0, 1), "{name}: the VM is not in that group");
-        keep(&mut w, KeepingChange::AcceptPolicy { group: rest, vms: vec![vm] });
+        keep(&mut w, RetentionChange::AcceptPolicy { group: rest, vms: vec![vm] });
         assert_eq!(outlook(&w), (4, 0), "{name}");
     }
 }
@@ -193,9 +198,9 @@ fn an_undeleted_point_is_held_until_it_is_released() {
     group(&mut w, "*", 0, 3);
     let points = back_up(&mut w, &vm, 4)[..1].to_vec();
     delete(&mut w, points[0]);
-    keep(&mut w, KeepingChange::Undelete { points: points.clone(), hold_by: Some("ann".into()) });
+    keep(&mut w, RetentionChange::Undelete { points: points.clone(), hold_by: Some("ann".into()) });
     assert_eq!(w.state.expired(w.now), []);
-    keep(&mut w, KeepingChange::Release { points: points.clone() });
+    keep(&mut w, RetentionChange::Release { points: points.clone() });
     assert_eq!(w.state.expired(w.now), points);
 }
 
@@ -216,7 +221,7 @@ fn the_last_point_with_a_disk_is_held_and_the_next_backup_warns() {
             assert_eq!(back_up_disks(&mut w, &vm, later).1, "", "it warns once");
         }
         assert_eq!(w.state.expired(w.now), [first]);
-        keep(&mut w, KeepingChange::Release { points: vec![last] });
+        keep(&mut w, RetentionChange::Release { points: vec![last] });
         assert_eq!(w.state.expired(w.now), [first, last]);
     }
 }
@@ -232,6 +237,6 @@ fn a_recovery_holds_the_last_point_with_a_disk_in_whatever_order_it_finds_them()
         w.state = empty.clone();
         let found = order.map(|at| points[at].clone()).to_vec();
         w.apply(Change::Recovery(Box::new(RecoveryChange::TakeIn(found))));
-        assert_eq!(w.state.keeping.holds.keys().collect::<Vec<_>>(), [&ids[1]], "{order:?}");
+        assert_eq!(w.state.retention.holds.keys().collect::<Vec<_>>(), [&ids[1]], "{order:?}");
     }
 }

@@ -16,7 +16,7 @@ use outrider_proto::error_code::{CODE_NEEDED, INTERNAL, LOGIN_RATE_LIMITED, NOT_
 use outrider_proto::rpc;
 use outrider_settings::role::UserRole::Viewer;
 use outrider_state::State;
-use outrider_state::access::users::PeopleChange;
+use outrider_state::access::users::UserChange;
 
 use crate::auth::caller::{Caller, OpenSession, SESSION_COOKIE, cookie, cookie_value, new_secret};
 use crate::auth::provider::{IdentityProvider, ProviderUser};
@@ -89,7 +89,7 @@ async fn log_in(
 
 async fn log_out(call: Call) -> ApiResult<WithCookies<Empty>> {
     if let Some(session) = call.caller.as_ref().and_then(|caller| caller.session.clone()) {
-        users::propose(&call.console.leader, PeopleChange::EndSession { digest: session.digest })
+        users::propose(&call.console.leader, UserChange::EndSession { digest: session.digest })
             .await?;
     }
     Ok(WithCookies(Empty {}, vec![cookie(SESSION_COOKIE, None, 0)]))
@@ -164,7 +164,7 @@ async fn set_factor(call: Call, request: SetSecondFactorRequest) -> ApiResult<Em
     }
     confirm(&call, &user, password, "").await?;
     let sealed = Some(totp::seal(&call.console.kek, &user, &secret));
-    users::propose(&call.console.leader, PeopleChange::SetSecondFactor { user, sealed, used })
+    users::propose(&call.console.leader, UserChange::SetSecondFactor { user, sealed, used })
         .await?;
     Ok(Empty {})
 }
@@ -174,7 +174,7 @@ async fn remove_factor(call: Call, request: RemoveSecondFactorRequest) -> ApiRes
     confirm(&call, &user, request.password, &request.code).await?;
     users::propose(
         &call.console.leader,
-        PeopleChange::SetSecondFactor { user, sealed: None, used: 0 },
+        UserChange::SetSecondFactor { user, sealed: None, used: 0 },
     )
     .await?;
     Ok(Empty {})
@@ -184,14 +184,14 @@ async fn remove_factor(call: Call, request: RemoveSecondFactorRequest) -> ApiRes
 async fn begin_session(call: &Call, name: String) -> ApiResult<WithCookies<NewSession>> {
     let secret = new_secret();
     let session = OpenSession::new(&secret);
-    let begin = PeopleChange::BeginSession {
+    let begin = UserChange::BeginSession {
         digest: session.digest.clone(),
         user: name.clone(),
         valid_ms: SESSION_SECONDS * 1000,
     };
     let actor = Actor { name: name.clone(), from: call.from.clone(), ..Actor::default() };
     acting(actor, users::propose(&call.console.leader, begin)).await?;
-    let role = call.console.read(|state| state.people.users.get(&name).map(|user| user.role));
+    let role = call.console.read(|state| state.access.users.get(&name).map(|user| user.role));
     let role = role.ok_or_else(|| ApiError::new(&NOT_LOGGED_IN, "this user was just removed"))?;
     let session =
         describe(call, Caller { name, role, session: Some(session), scope: Scope::default() });
@@ -213,7 +213,7 @@ fn describe(call: &Call, caller: Caller) -> Session {
 
 fn has_second_factor(call: &Call, name: &str) -> bool {
     call.console
-        .read(|state| state.people.users.get(name).is_some_and(|user| user.second_factor.is_some()))
+        .read(|state| state.access.users.get(name).is_some_and(|user| user.second_factor.is_some()))
 }
 
 /// Like [`check`], for a user who is logged in: a typo here does not mean that the session ended.
@@ -231,7 +231,7 @@ async fn confirm(call: &Call, name: &str, password: String, code: &str) -> ApiRe
 async fn check(call: &Call, name: &str, password: String, code: &str) -> ApiResult<()> {
     check_rate_limit(call, name)?;
     let console = &call.console;
-    let user = console.read(|state| state.people.users.get(name).cloned());
+    let user = console.read(|state| state.access.users.get(name).cloned());
     let hash = user.as_ref().map(|user| user.password.clone()).filter(|hash| !hash.is_empty());
     if !passwords::is_right(password, hash).await? {
         return Err(failed_login(call, name, "the name or the password is wrong"));
@@ -247,7 +247,7 @@ async fn check(call: &Call, name: &str, password: String, code: &str) -> ApiResu
             let text = "the code is wrong or too old; type the one that the app shows now";
             return Err(failed_login(call, name, text).hint(CLOCK_HINT));
         };
-        users::propose(&console.leader, PeopleChange::UseCode { user: name.to_owned(), step })
+        users::propose(&console.leader, UserChange::UseCode { user: name.to_owned(), step })
             .await?;
     }
     console.logins.lock().succeeded(name, &call.from);
@@ -288,8 +288,8 @@ fn provider(call: &Call) -> ApiResult<(&IdentityProvider, &str)> {
 async fn provision(call: &Call, user: ProviderUser) -> ApiResult<String> {
     let ProviderUser { name, subject, role } = user;
     let known = |state: &State| {
-        let name = state.people.arrived(&subject)?;
-        Some((name.to_owned(), state.people.users.get(name)?.role))
+        let name = state.access.arrived(&subject)?;
+        Some((name.to_owned(), state.access.users.get(name)?.role))
     };
     let known = call.console.read(known);
     if let Some((name, _)) = known.clone().filter(|(_, had)| *had == role) {
@@ -300,7 +300,7 @@ async fn provision(call: &Call, user: ProviderUser) -> ApiResult<String> {
         None => users::valid_name(&name)?,
     };
     let actor = Actor { name: name.clone(), from: call.from.clone(), ..Actor::default() };
-    let arrive = PeopleChange::Arrive { name: name.clone(), subject, role };
+    let arrive = UserChange::Arrive { name: name.clone(), subject, role };
     acting(actor, users::propose(&call.console.leader, arrive)).await?;
     Ok(name)
 }
@@ -310,7 +310,7 @@ fn local_user(call: &Call) -> ApiResult<(String, OpenSession)> {
     let Some(Caller { name, session: Some(session), .. }) = call.caller.clone() else {
         return Err(ApiError::bad_request("an API token has no password; log in as the user"));
     };
-    let user = call.console.read(|state| state.people.users.get(&name).cloned());
+    let user = call.console.read(|state| state.access.users.get(&name).cloned());
     match user.and_then(|user| user.subject) {
         Some(subject) => {
             let text = format!("{name} logs in by the identity provider {}", subject.issuer);

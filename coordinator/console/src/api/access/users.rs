@@ -8,7 +8,7 @@ use outrider_api::general::Empty;
 use outrider_api::list;
 use outrider_coordinator::api::operator::access::users;
 use outrider_proto::rpc;
-use outrider_state::access::users::PeopleChange;
+use outrider_state::access::users::UserChange;
 
 use crate::auth::caller::{TOKEN_PREFIX, digest, new_secret};
 use crate::error::{ApiError, ApiResult};
@@ -73,7 +73,7 @@ async fn remove_user(call: Call) -> ApiResult<Empty> {
 async fn list_tokens(call: Call) -> ApiResult<ApiTokenList> {
     let now = call.console.now_ms();
     let tokens = call.console.read(|state| {
-        let valid = state.people.tokens.values().filter(|token| now < token.expires_ms);
+        let valid = state.access.tokens.values().filter(|token| now < token.expires_ms);
         let tokens = valid.map(|token| ApiToken {
             name: token.name.clone(),
             role: token.role,
@@ -95,7 +95,7 @@ async fn create_token(call: Call, new: NewApiToken) -> ApiResult<CreatedApiToken
         )));
     }
     let token = format!("{TOKEN_PREFIX}{}", new_secret());
-    let add = PeopleChange::AddToken {
+    let add = UserChange::AddToken {
         digest: digest(&token),
         name: users::valid_name(&name)?,
         role,
@@ -108,7 +108,7 @@ async fn create_token(call: Call, new: NewApiToken) -> ApiResult<CreatedApiToken
 }
 
 async fn remove_token(call: Call) -> ApiResult<Empty> {
-    let remove = PeopleChange::RemoveToken { name: call.parameter("token") };
+    let remove = UserChange::RemoveToken { name: call.parameter("token") };
     users::propose(&call.console.leader, remove).await?;
     Ok(Empty {})
 }

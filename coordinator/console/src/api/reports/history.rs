@@ -11,8 +11,8 @@ use outrider_control::protection::{Condition, Protection, Severity, flaws, grace
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{End, Stage, Work};
-use outrider_state::points::test_restores::{ProofResult, is_test_vm};
+use outrider_state::jobs::{JobEnd, JobStage, Work};
+use outrider_state::points::test_restores::{TestRestoreResult, is_test_vm};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -115,7 +115,7 @@ fn backups(
     let mut days: Vec<DayTotals> = (0..count).map(day).collect();
     let mut runs: BTreeMap<&VmKey, BackupRuns> = BTreeMap::new();
     for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
-        let Stage::Ended { at_ms, end } = job.stage else { continue };
+        let JobStage::Ended { at_ms, end } = job.stage else { continue };
         if at_ms >= to_ms {
             continue;
         }
@@ -134,15 +134,15 @@ fn backups(
         let place = usize::try_from((at_ms - first) / DAY_MS).unwrap_or(usize::MAX);
         let Some(day) = days.get_mut(place) else { continue };
         match end {
-            End::Completed => {
+            JobEnd::Completed => {
                 of_vm.succeeded += 1;
                 day.succeeded += 1;
             }
-            End::Failed => {
+            JobEnd::Failed => {
                 of_vm.failed += 1;
                 day.failed += 1;
             }
-            End::Cancelled => {}
+            JobEnd::Cancelled => {}
         }
     }
     (runs, days)
@@ -161,7 +161,7 @@ fn record(
     let complete = state.points.of(key).filter(|point| flaws::is_complete(point));
     made.extend(complete.map(|point| point.committed_ms));
     // Tallies stand for backups whose jobs were removed, which all lie before the period.
-    let is_older = runs.before.is_some() || state.tallies.contains_key(key);
+    let is_older = runs.before.is_some() || state.statistics.contains_key(key);
     let first_ms = made.iter().min().copied().filter(|first| !is_older && *first > period.start);
     // Only the time counts in which there was the VM. A gap may have begun before the period.
     let from = runs.before.unwrap_or_else(|| period.start.max(vm.first_seen_ms));
@@ -170,9 +170,9 @@ fn record(
     let every = group.map_or(0, |group| group.policy.every_ms);
     let had_gap = every > 0 && longest_gap_ms > every.saturating_add(grace_ms(every));
     let is_unbroken = protection.condition == Condition::Protected && !had_gap;
-    let proof = state.proofs.get(key);
+    let proof = state.test_restores.get(key);
     let proof_failed = match proof.map(|proof| &proof.result) {
-        Some(ProofResult::Failed(why)) => why.clone(),
+        Some(TestRestoreResult::Failed(why)) => why.clone(),
         _ => String::new(),
     };
     VmHistory {
@@ -210,10 +210,10 @@ fn longest_gap(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
 mod tests {
     use std::collections::BTreeSet;
 
-    use outrider_control::protection::Overview;
+    use outrider_control::protection::ProtectionOverview;
     use outrider_proto::ids::GroupId;
     use outrider_state::Change;
-    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::groups::{BackupPolicy, NewGroup};
     use outrider_state::testing::World;
 
     use super::*;
@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn history(world: &World, from_ms: u64) -> ProtectionHistory {
-        let (state, overview) = (&world.state, Overview::of(&world.state, world.now));
+        let (state, overview) = (&world.state, ProtectionOverview::of(&world.state, world.now));
         let vms = state.vms.iter().map(|(key, vm)| (key, vm, &overview.vms[key]));
         ProtectionHistory::of(state, vms, from_ms, world.now)
     }
@@ -238,7 +238,7 @@ mod tests {
         world.now = 100 * DAY_MS + 1_000;
         let vm = world.vm(1, "hv1");
         let id = world.group_with("daily", &vm);
-        let policy = Policy { every_ms: DAY_MS, ..Policy::default() };
+        let policy = BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() };
         world.apply(Change::EditGroup { group: id, policy: Box::new(policy) });
         back_up(&mut world, &vm, true);
         world.now += 60_000;
@@ -264,7 +264,7 @@ mod tests {
             name: "daily".into(),
             vms: BTreeSet::from([good.clone(), gap.clone(), never.clone()]),
             patterns: Vec::new(),
-            policy: Policy { every_ms: DAY_MS, ..Policy::default() },
+            policy: BackupPolicy { every_ms: DAY_MS, ..BackupPolicy::default() },
             created_ms: world.now,
         };
         world.apply(Change::CreateGroup(Box::new(group)));

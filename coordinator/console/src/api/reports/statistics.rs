@@ -7,7 +7,7 @@ use outrider_api::reports::{
 };
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
-use outrider_state::jobs::statistics::{MONTHS, Tally, month_of};
+use outrider_state::jobs::statistics::{BackupSums, MAX_MONTHS, month_of};
 
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
@@ -33,28 +33,29 @@ pub(super) async fn show(
 }
 
 fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupStatistics {
-    let mut days: BTreeMap<u64, Tally> = BTreeMap::new();
-    for (at_ms, tally) in state.jobs.iter().filter(|job| wanted(&job.vm)).filter_map(Tally::of) {
+    let mut days: BTreeMap<u64, BackupSums> = BTreeMap::new();
+    for (at_ms, tally) in state.jobs.iter().filter(|job| wanted(&job.vm)).filter_map(BackupSums::of)
+    {
         *days.entry(at_ms / DAY_MS).or_default() += tally;
     }
-    let (mut months, mut ever) = (BTreeMap::<u32, Tally>::new(), Tally::default());
+    let (mut months, mut ever) = (BTreeMap::<u32, BackupSums>::new(), BackupSums::default());
     for (day, tally) in &days {
         *months.entry(month_of(day * DAY_MS)).or_default() += *tally;
         ever += *tally;
     }
-    for (_, removed) in state.tallies.iter().filter(|(vm, _)| wanted(vm)) {
+    for (_, removed) in state.statistics.iter().filter(|(vm, _)| wanted(vm)) {
         for (month, tally) in &removed.months {
             *months.entry(*month).or_default() += *tally;
         }
         ever += removed.ever;
     }
-    let totals = |Tally { succeeded, failed, read_bytes, sent_bytes }| BackupTotals {
+    let totals = |BackupSums { succeeded, failed, read_bytes, sent_bytes }| BackupTotals {
         succeeded,
         failed,
         read_bytes,
         sent_bytes,
     };
-    let period = |period, tally: Option<&Tally>| PeriodTotals {
+    let period = |period, tally: Option<&BackupSums>| PeriodTotals {
         period,
         totals: totals(tally.copied().unwrap_or_default()),
     };
@@ -63,7 +64,7 @@ fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupS
     let (today, this_month) = (now_ms / DAY_MS, month_of(now_ms));
     BackupStatistics {
         days: (today.saturating_sub(LISTED_DAYS - 1)..=today).map(day).collect(),
-        months: (this_month - (MONTHS - 1)..=this_month).map(month).collect(),
+        months: (this_month - (MAX_MONTHS - 1)..=this_month).map(month).collect(),
         ever: totals(ever),
     }
 }
@@ -79,7 +80,7 @@ mod tests {
     #[test]
     fn months_and_totals_outlast_the_jobs_and_a_restart() {
         let mut w = World::new();
-        w.apply(Change::RaiseLevel { level: levels::TALLIES });
+        w.apply(Change::RaiseLevel { level: levels::STATISTICS });
         let (vm, other) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
         // Every ten days from 11 January 1970 to 16 May 1971; every fifth backup fails.
         for run in 1..=50 {
@@ -105,7 +106,7 @@ mod tests {
             w.apply(Change::Prune(Box::new(prune.clone())));
         }
         assert_eq!(w.state.jobs.iter().count(), 6);
-        assert_eq!(w.state.tallies[&vm].months.len(), MONTHS as usize);
+        assert_eq!(w.state.statistics[&vm].months.len(), MAX_MONTHS as usize);
         let stored = serde_json::to_vec(&w.state).expect("JSON");
         let state: State = serde_json::from_slice(&stored).expect("reads back");
         assert_eq!(count(&state, |key| *key == vm, w.now), before);

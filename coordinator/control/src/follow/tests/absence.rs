@@ -7,14 +7,14 @@ const GRACE: Duration = Duration::from_secs(60);
 /// A VM whose backup was interrupted on hv1, and which hv1 then reported as gone.
 fn deleted() -> (Lead, VmKey) {
     let mut l = Lead::new();
-    l.follow = Follow::new(GRACE);
+    l.follow = PlacementTracker::new(GRACE);
     for host in ["hv2", "hv3"] {
         l.inventory(host, vec![]);
     }
     let vm = key(1);
     l.inventory("hv1", vec![clustered(&vm, "hv1")]);
     let (job, epoch) = l.w.leased(&vm, "hv1");
-    l.w.duty(job, epoch, "cp");
+    l.w.cleanup_task(job, epoch, "cp");
     l.w.finish(job, epoch, false, Some(0));
     assert_eq!(l.follow.sought("cluster", &l.w.state), vec![], "it is shown");
     l.gone("hv1", &vm);
@@ -26,7 +26,7 @@ impl Lead {
     /// Lets hosts answer a search for the VM at this second, with the same result on each.
     fn searched(&mut self, second: u64, hosts: &[&str], vm: &VmKey, found: bool) {
         for host in hosts {
-            self.hear(Event::Searched(Searched {
+            self.hear(FollowEvent::Searched(SearchResult {
                 host: (*host).to_owned(),
                 realm: vm.realm.clone(),
                 asked: Duration::from_secs(second),
@@ -38,7 +38,7 @@ impl Lead {
     }
 
     fn rests(&self) -> bool {
-        self.w.state.resting_duties().next().is_some()
+        self.w.state.suspended_cleanup_tasks().next().is_some()
     }
 }
 
@@ -57,7 +57,7 @@ fn f15_a_vm_is_absent_when_all_hosts_have_said_so_twice_and_not_before() {
     assert!(l.follow.sought("cluster", &l.w.state).is_empty());
     // The VM returns, imported under its GUID, so its duty is open again.
     l.seen("hv2", clustered(&vm, "hv2"));
-    assert_eq!(l.w.state.open_duties(&vm).count(), 1);
+    assert_eq!(l.w.state.open_cleanup_tasks(&vm).count(), 1);
     assert!(!l.rests());
 }
 
@@ -76,7 +76,7 @@ fn f15_silence_of_a_host_that_is_down_or_cut_off_proves_nothing() {
         assert!(!l.rests(), "down: {down}");
         // hv3 was removed from the fabric but is still in the cluster, so its VMs may be there.
         l.w.apply(Change::ForgetHost { host: "hv3".into(), by: "op".into(), force: true });
-        l.hear(Event::Forgotten { host: "hv3".into() });
+        l.hear(FollowEvent::Forgotten { host: "hv3".into() });
         l.searched(2000, &["hv1", "hv2"], &vm, false);
         assert!(!l.rests(), "a member of the cluster without an agent");
     }
@@ -115,7 +115,7 @@ fn f15_a_clustered_vm_is_not_absent_while_no_cluster_database_is_read() {
     let (mut l, vm) = deleted();
     for second in [10, 100] {
         for host in ALL {
-            l.hear(Event::Searched(Searched {
+            l.hear(FollowEvent::Searched(SearchResult {
                 host: host.to_owned(),
                 realm: vm.realm.clone(),
                 asked: Duration::from_secs(second),

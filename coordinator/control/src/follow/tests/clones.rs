@@ -1,20 +1,21 @@
 //! Rule F18.
 
 use outrider_proto::ids::ChunkId;
-use outrider_state::inventory::images::Image;
+use outrider_state::inventory::images::ImageFile;
 use outrider_state::jobs::{Restore, RestoreOptions, Work};
 
 use super::*;
 
 /// An instance of VM 1 whose backing chain has these inodes, top first.
-fn with_images(inodes: &[u64], process: &str) -> Instance {
-    let image = |&inode: &u64| Image { path: format!("/images/{inode}"), inode, created_ns: inode };
+fn with_images(inodes: &[u64], process: &str) -> VmInstance {
+    let image =
+        |&inode: &u64| ImageFile { path: format!("/images/{inode}"), inode, created_ns: inode };
     let mut instance = alone(&key(1));
-    instance.facts.traits.images = Images {
+    instance.facts.traits.images = VmImages {
         top: inodes[..1].iter().map(image).collect(),
         backing: inodes[1..].iter().map(image).collect(),
         process: process.into(),
-        ..Images::default()
+        ..VmImages::default()
     };
     instance
 }
@@ -28,7 +29,7 @@ fn production() -> Lead {
 }
 
 fn clones(l: &Lead) -> Vec<VmKey> {
-    l.w.state.vms.iter().filter(|(_, vm)| vm.is_copy).map(|(key, _)| key.clone()).collect()
+    l.w.state.vms.iter().filter(|(_, vm)| vm.is_clone).map(|(key, _)| key.clone()).collect()
 }
 
 #[test]
@@ -55,11 +56,11 @@ fn f18_a_clone_never_takes_the_place_of_the_original_in_any_order_of_events() {
                 }
                 // A new leader hears the hosts in either order.
                 4 | 5 => {
-                    l.follow = Follow::default();
+                    l.follow = PlacementTracker::default();
                     l.inventory(host, listed(i, runs));
                     l.inventory(instances[1 - i].0, listed(1 - i, runs));
                 }
-                _ => l.hear(Event::Review),
+                _ => l.hear(FollowEvent::Review),
             }
             runs[i] ^= step < 4;
             assert_eq!(l.at(&key(1)), Some(("hv1", 1)), "order {order}");
@@ -75,7 +76,7 @@ fn f18_a_clone_never_takes_the_place_of_the_original_in_any_order_of_events() {
 
 #[test]
 fn f18_other_images_are_those_of_a_clone_unless_something_explains_them() {
-    let changed = |inodes: &[u64], change: fn(&mut Instance)| {
+    let changed = |inodes: &[u64], change: fn(&mut VmInstance)| {
         let mut instance = with_images(inodes, "second");
         change(&mut instance);
         instance
@@ -113,17 +114,17 @@ fn f18_other_images_are_those_of_a_clone_unless_something_explains_them() {
 #[test]
 fn f18_a_migration_with_storage_moves_the_vm_and_not_to_its_clone() {
     let arrived = |inode, process| {
-        let hints = Hints { arrived: true, ..Hints::default() };
-        Instance { hints, ..with_images(&[inode], process) }
+        let hints = CloneHints { arrived: true, ..CloneHints::default() };
+        VmInstance { hints, ..with_images(&[inode], process) }
     };
     let mut l = production();
     l.w.attach("hv3", "cluster");
     l.seen("hv3", arrived(30, "clone"));
-    let hints = Hints { leaving: true, ..Hints::default() };
-    l.seen("hv1", Instance { hints, ..with_images(&[10, 1], "first") });
+    let hints = CloneHints { leaving: true, ..CloneHints::default() };
+    l.seen("hv1", VmInstance { hints, ..with_images(&[10, 1], "first") });
     l.gone("hv1", &key(1));
     l.seen("hv2", arrived(20, "target"));
-    l.hear(Event::Review);
+    l.hear(FollowEvent::Review);
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 1));
 }
 
@@ -132,11 +133,11 @@ fn f18_an_operator_can_give_a_clone_the_place_of_the_original() {
     let mut l = production();
     l.seen("hv2", with_images(&[20], "clone"));
     l.gone("hv1", &key(1));
-    l.hear(Event::Review);
+    l.hear(FollowEvent::Review);
     assert!(!l.follow.needs_review(&l.w.state));
     l.w.apply(Change::InheritVm { vm: clones(&l).remove(0), from: key(1) });
     assert!(l.follow.needs_review(&l.w.state));
-    l.hear(Event::Review);
+    l.hear(FollowEvent::Review);
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
     l.seen("hv1", with_images(&[10, 1], "again"));
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 1), "the former original");
@@ -148,7 +149,7 @@ fn f18_a_failover_after_an_unreported_snapshot_moves_the_vm() {
     l.seen("hv2", with_images(&[11, 10, 1], "second"));
     assert_eq!(clones(&l).len(), 1, "the VM runs on hv1");
     l.silent("hv1", true);
-    l.hear(Event::Review);
+    l.hear(FollowEvent::Review);
     assert_eq!((l.at(&key(1)), clones(&l).len()), (Some(("hv2", 2)), 0));
 }
 
@@ -181,7 +182,7 @@ fn f18_a_vm_that_is_restored_with_its_uuid_is_not_a_clone() {
     };
     let job = l.w.create(&key(1), Work::Restore(Box::new(restore))).expect("a job");
     l.w.lease(job, "hv2");
-    l.hear(Event::Review);
+    l.hear(FollowEvent::Review);
     assert_eq!(clones(&l).len(), 1, "it ran there before the restore");
     l.gone("hv2", &key(1));
     l.seen("hv2", with_images(&[20], "restored"));
@@ -197,9 +198,9 @@ fn f19_a_definition_that_is_off_gives_way_to_the_host_that_runs_the_vm() {
     };
     let mut l = production();
     l.inventory("hv2", vec![in_state("off")]);
-    assert_eq!((l.at(&key(1)), l.follow.twice()), (Some(("hv1", 1)), vec![]));
+    assert_eq!((l.at(&key(1)), l.follow.conflicts()), (Some(("hv1", 1)), vec![]));
     l.seen("hv1", in_state("off"));
-    assert_eq!((l.at(&key(1)), l.follow.twice()), (Some(("hv1", 1)), vec![]), "off on both");
+    assert_eq!((l.at(&key(1)), l.follow.conflicts()), (Some(("hv1", 1)), vec![]), "off on both");
     l.seen("hv2", in_state("running"));
     assert_eq!(l.at(&key(1)), Some(("hv2", 2)));
     l.seen("hv1", in_state("running"));

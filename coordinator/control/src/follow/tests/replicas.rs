@@ -47,7 +47,7 @@ fn f13_patterns_take_in_no_replica() {
         name: format!("{patterns:?}"),
         vms: vms.iter().map(|vm| (*vm).clone()).collect(),
         patterns: patterns.iter().map(|p| (*p).to_owned()).collect(),
-        policy: outrider_state::groups::Policy::default(),
+        policy: outrider_state::groups::BackupPolicy::default(),
         created_ms: 1,
     };
     let (all, named) = (group(&[], &["*"]), group(&[&vm], &[]));

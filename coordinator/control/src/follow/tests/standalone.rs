@@ -18,12 +18,12 @@ fn f5_a_vm_that_two_hosts_run_stays_where_it_was_and_both_are_known() {
     let mut l = Lead::new();
     let vm = key(1);
     l.inventory("hv1", vec![alone(&vm)]);
-    assert_eq!(l.follow.twice(), []);
+    assert_eq!(l.follow.conflicts(), []);
     l.inventory("hv2", vec![alone(&vm)]);
     assert_eq!(l.at(&vm), Some(("hv1", 1)));
-    assert_eq!(l.follow.twice(), [(vm.clone(), vec!["hv1".to_owned(), "hv2".to_owned()])]);
+    assert_eq!(l.follow.conflicts(), [(vm.clone(), vec!["hv1".to_owned(), "hv2".to_owned()])]);
     l.gone("hv2", &vm);
-    assert_eq!(l.follow.twice(), []);
+    assert_eq!(l.follow.conflicts(), []);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn f5_a_new_leader_does_not_take_silence_for_letting_go() {
     let mut l = Lead::new();
     let vm = key(1);
     l.inventory("hv1", vec![alone(&vm)]);
-    l.follow = Follow::default();
+    l.follow = PlacementTracker::default();
     l.inventory("hv2", vec![alone(&vm)]);
     assert_eq!(l.at(&vm), Some(("hv1", 1)), "hv1 has not attached to this leader yet");
     l.inventory("hv1", vec![]);

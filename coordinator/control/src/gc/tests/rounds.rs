@@ -6,7 +6,7 @@ use outrider_state::Outcome;
 
 use super::*;
 use crate::Round;
-use crate::alarm::Code;
+use crate::alarm::AlarmCode;
 use crate::testing::{HOUR, NODES, TestLeader, to_storage};
 
 /// Runs a round, and returns the order that `s1` gets in it.
@@ -76,9 +76,9 @@ fn an_offline_node_blocks_the_collection_and_becomes_an_alarm() {
     assert_eq!(order(&mut leader).map(|order| order.step()), Some(CollectionStep::None));
     let status = leader.decide(|controllers, cx| controllers.gc_status(cx));
     assert!(status.state == "blocked" && status.reason.contains("s3"), "{status:?}");
-    assert_eq!(leader.alarms(Code::SpaceNotCollected), []);
+    assert_eq!(leader.alarms(AlarmCode::SpaceNotCollected), []);
     leader.pass(HOUR);
-    assert_eq!(leader.alarms(Code::SpaceNotCollected).len(), 1);
+    assert_eq!(leader.alarms(AlarmCode::SpaceNotCollected).len(), 1);
 }
 
 #[test]

@@ -1,25 +1,28 @@
 use outrider_proto::rpc::LayoutSeen;
-use outrider_state::storage::Slots;
+use outrider_state::storage::StoredLayout;
 
 use super::*;
 
 /// A layout of one PG on the nodes `s1` to `sN`, and the drained node `old`.
-fn storage(copies: u8, durable: u8) -> Storage {
-    let layout = Slots {
+fn storage(copies: u8, durable: u8) -> StorageState {
+    let layout = StoredLayout {
         replicas: copies,
         min_durable: durable,
         nodes: (1..=copies).map(|n| format!("s{n}")).collect(),
         pgs: vec![(0..u16::from(copies)).collect()],
-        ..Slots::default()
+        ..StoredLayout::default()
     };
-    let mut storage = Storage { layout, ..Storage::default() };
-    storage.wishes.nodes.insert("old".into(), Wish { leaving: true, ..Wish::default() });
+    let mut storage = StorageState { layout, ..StorageState::default() };
+    storage
+        .wishes
+        .nodes
+        .insert("old".into(), DesiredNode { leaving: true, ..DesiredNode::default() });
     storage
 }
 
 /// One letter for each of `s1`, `s2`, ...: complete, pending, unconfirmed, lost, an earlier release,
 /// or `-` for detached.
-fn statuses(letters: &str) -> Statuses {
+fn statuses(letters: &str) -> StorageStatuses {
     let attached = letters.chars().zip(1..).filter(|(letter, _)| *letter != '-');
     let status = |(letter, n): (char, u32)| {
         let pg_if = |letters: &str| if letters.contains(letter) { vec![0] } else { vec![] };

@@ -22,8 +22,8 @@ struct World {
     alive: BTreeSet<String>,
     holds: BTreeMap<String, BTreeSet<u32>>,
     /// The layout that was last sent to each node.
-    reported: BTreeMap<String, Slots>,
-    reports: Reports,
+    reported: BTreeMap<String, StoredLayout>,
+    reports: ProgressByNode,
     committed: BTreeMap<u32, u16>,
 }
 
@@ -46,7 +46,7 @@ impl World {
             alive: BTreeSet::new(),
             holds: BTreeMap::new(),
             reported: BTreeMap::new(),
-            reports: Reports::new(),
+            reports: ProgressByNode::new(),
             committed: BTreeMap::new(),
         };
         for n in 1..=count {
@@ -84,7 +84,7 @@ impl World {
         }
     }
 
-    fn slots(&self) -> &Slots {
+    fn slots(&self) -> &StoredLayout {
         &self.state.storage.layout
     }
 
@@ -248,7 +248,7 @@ fn nothing_committed_is_lost_on_any_way_of_the_layout() {
         world.settle(&mut rng);
         world.collect();
         world.check(&format!("seed {seed}, at the end"));
-        let copies = usize::from(world.state.storage.copies().0);
+        let copies = usize::from(world.state.storage.replicas().0);
         assert!(world.slots().pgs.iter().all(|row| row.len() == copies), "seed {seed}");
     }
 }

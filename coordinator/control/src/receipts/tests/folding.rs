@@ -6,7 +6,7 @@ use super::*;
 fn folded(case: &Case, windows: &[WindowClaim], part: usize, layout: &Layout) -> Vec<WindowClaim> {
     let mut sum: Option<WindowClaim> = None;
     for windows in windows.chunks(part) {
-        let claims = Claims {
+        let claims = JobClaims {
             fabric: case.fabric,
             job: case.job,
             ticket_key: pair(TICKET).public_key().as_ref().to_vec(),
@@ -19,10 +19,14 @@ fn folded(case: &Case, windows: &[WindowClaim], part: usize, layout: &Layout) ->
     sum.into_iter().collect()
 }
 
-fn judged(case: &Case, windows: Vec<WindowClaim>, layout: &Layout) -> Result<Witnesses, Lacking> {
+fn judged(
+    case: &Case,
+    windows: Vec<WindowClaim>,
+    layout: &Layout,
+) -> Result<Witnesses, MissingReceipts> {
     let ticket_key = pair(TICKET).public_key().as_ref().to_vec();
-    let evidence = Evidence {
-        claims: Claims { fabric: case.fabric, job: case.job, ticket_key, windows },
+    let evidence = CommitEvidence {
+        claims: JobClaims { fabric: case.fabric, job: case.job, ticket_key, windows },
         point: case.point,
         manifest: MANIFEST,
         roots: case.roots.clone(),

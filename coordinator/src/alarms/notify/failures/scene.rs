@@ -6,26 +6,26 @@ use std::time::Duration;
 use outrider_control::alarm::Alarm;
 use outrider_control::alarm_rules;
 use outrider_control::clocks::ClockOffset;
-use outrider_control::orphans::{Chain, Checkpoint, Kind, VmSurvey, Watch};
-use outrider_control::protection::{Condition, Overview, flaws};
-use outrider_control::schedule::Live;
-use outrider_control::settings::Bounds;
+use outrider_control::orphans::{Checkpoint, CheckpointKind, DiskChain, SurveyLog, VmSurvey};
+use outrider_control::protection::{Condition, ProtectionOverview, flaws};
+use outrider_control::schedule::LeaderFacts;
+use outrider_control::settings::OrphanLimits;
 use outrider_proto::error_code::ErrorCode;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::StorageStatus;
 use outrider_raft::peers::{Facts, PeerView};
-use outrider_state::groups::{NewGroup, Policy};
-use outrider_state::jobs::Report;
+use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::jobs::AttemptReport;
 use outrider_state::levels::LEVEL;
-use outrider_state::points::test_restores::ProofRule;
+use outrider_state::points::test_restores::TestRestorePolicy;
 use outrider_state::testing::{World, attempt, backed_up, test_restore};
 use outrider_state::{Change, Outcome};
 
 use crate::alarms;
 use crate::alarms::notify::POLL_INTERVAL;
-use crate::alarms::notify::news::Standing;
+use crate::alarms::notify::news::AlarmHistory;
 use crate::config::AlertsConfig;
-use crate::config::pace::Pace;
+use crate::config::pace::NotificationTimes;
 
 pub(super) const HOUR: u64 = 3_600_000;
 pub(super) const DAY: u64 = 24 * HOUR;
@@ -36,11 +36,11 @@ pub(super) struct Scene {
     pub(super) vm: VmKey,
     /// The first recovery point of the first VM.
     pub(super) point: PointId,
-    pub(super) live: Live,
+    pub(super) live: LeaderFacts,
     pub(super) storage: BTreeMap<String, Option<StorageStatus>>,
     pub(super) members: [PeerView; 3],
     pub(super) host_clock_ms: i64,
-    watch: Watch,
+    watch: SurveyLog,
 }
 
 impl Scene {
@@ -50,13 +50,14 @@ impl Scene {
         w.now = 100 * DAY;
         w.apply(Change::RaiseLevel { level: LEVEL });
         let (host, folder) = Default::default();
-        let proof = ProofRule { every_ms: 30 * DAY, host, folder, boot: true, since_ms: w.now };
+        let proof =
+            TestRestorePolicy { every_ms: 30 * DAY, host, folder, boot: true, since_ms: w.now };
         w.apply(Change::CreateGroup(Box::new(NewGroup {
             id: GroupId::random(),
             name: "daily".into(),
             vms: [].into(),
             patterns: vec!["vm*".into()],
-            policy: Policy { every_ms: DAY, proof: Some(proof), ..Policy::default() },
+            policy: BackupPolicy { every_ms: DAY, proof: Some(proof), ..BackupPolicy::default() },
             created_ms: w.now,
         })));
         let (vm, point) = backed_up(&mut w, 1, "hv1");
@@ -76,26 +77,26 @@ impl Scene {
             }),
             ..PeerView::default()
         });
-        let live = Live { attached, ..Live::default() };
-        Self { w, vm, point, live, storage, members, host_clock_ms: 0, watch: Watch::default() }
+        let live = LeaderFacts { attached, ..LeaderFacts::default() };
+        Self { w, vm, point, live, storage, members, host_clock_ms: 0, watch: SurveyLog::default() }
     }
 
     pub(super) fn is_protected(&self) -> bool {
         self.overview().vms[&self.vm].condition == Condition::Protected
     }
 
-    fn overview(&self) -> Overview {
+    fn overview(&self) -> ProtectionOverview {
         let outage = flaws::storage_outage(&self.w.state, |node| self.storage.contains_key(node));
-        Overview::new(&self.w.state, &outage, self.w.now)
+        ProtectionOverview::new(&self.w.state, &outage, self.w.now)
     }
 
     /// The alarms in the first message to a receiver with the default settings.
     pub(super) fn sent_within_five_minutes(&mut self) -> Vec<Alarm> {
         let config = AlertsConfig::default();
         let (mut standing, pace) =
-            (Standing::new(config.after), Pace::new(&config).expect("valid"));
+            (AlarmHistory::new(config.after), NotificationTimes::new(&config).expect("valid"));
         for passed in (0..).map(|n| POLL_INTERVAL * n).take_while(|passed| passed.as_secs() < 300) {
-            standing.look(self.alarms(), passed);
+            standing.update(self.alarms(), passed);
             if let Some(news) = standing.news_for(&BTreeMap::new(), |_| true)
                 && !pace.waits(false, self.w.now, None)
             {
@@ -110,12 +111,12 @@ impl Scene {
         let (state, now) = (&self.w.state, self.w.now);
         let overview = self.overview();
         [
-            alarms::rules::members::seen(&self.members, 1, LEVEL, true, |free| free == 0),
-            alarm_rules::fabric::seen(state, &self.live, &self.storage, true),
-            alarm_rules::backups::seen(state, &overview),
-            alarm_rules::test_restores::seen(state, &overview, now),
-            alarm_rules::damage::seen(state),
-            self.watch.alarms(state, &Bounds { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
+            alarms::rules::members::alarms(&self.members, 1, LEVEL, true, |free| free == 0),
+            alarm_rules::fabric::alarms(state, &self.live, &self.storage, true),
+            alarm_rules::backups::alarms(state, &overview),
+            alarm_rules::test_restores::alarms(state, &overview, now),
+            alarm_rules::damage::alarms(state),
+            self.watch.alarms(state, &OrphanLimits { checkpoint_ms: DAY, merge_ms: 4 * HOUR }, now),
             Vec::from_iter(ClockOffset { ms: self.host_clock_ms, error_ms: 1 }.alarm("host/hv1")),
         ]
         .concat()
@@ -135,13 +136,13 @@ impl Scene {
 
     pub(super) fn fail_proof(&mut self, error: &ErrorCode, data_safe: bool) {
         let job = self.w.create(&self.vm, test_restore(self.point, "hv1")).expect("created");
-        attempt(&mut self.w, job, Report { data_safe, ..report(error) }, None);
+        attempt(&mut self.w, job, AttemptReport { data_safe, ..report(error) }, None);
     }
 
     /// A backup commits and cannot remove its checkpoint.
     pub(super) fn leave_checkpoint(&mut self) {
         let (job, epoch) = self.w.leased(&self.vm, "hv1");
-        self.w.duty(job, epoch, "checkpoint");
+        self.w.cleanup_task(job, epoch, "checkpoint");
         self.w.commit(job, epoch);
         self.w.finish(job, epoch, false, None);
     }
@@ -156,7 +157,7 @@ impl Scene {
         let checkpoint = checkpoint_ms.map(|created_ms| Checkpoint {
             id: "1".into(),
             name: String::new(),
-            kind: Kind::Recovery,
+            kind: CheckpointKind::Recovery,
             created_ms,
             ours: false,
         });
@@ -166,11 +167,11 @@ impl Scene {
             name: "vm1".into(),
             checkpoints: Vec::from_iter(checkpoint),
             points: Vec::new(),
-            chains: vec![Chain { slot: "0".into(), files, broken: String::new() }],
+            chains: vec![DiskChain { slot: "0".into(), files, broken: String::new() }],
             merging,
         };
         if let Some(vms) = self.watch.surveyed("hv1", vec![found], &self.w.state, self.w.now) {
-            self.w.apply(Change::Lasting { host: "hv1".into(), vms });
+            self.w.apply(Change::Stuck { host: "hv1".into(), vms });
         }
     }
 
@@ -185,7 +186,7 @@ impl Scene {
     }
 }
 
-fn report(error: &ErrorCode) -> Report {
+fn report(error: &ErrorCode) -> AttemptReport {
     let (error_code, message) = (error.code.to_owned(), error.meaning.to_owned());
-    Report { host_clean: true, error_code, message, ..Report::default() }
+    AttemptReport { host_clean: true, error_code, message, ..AttemptReport::default() }
 }

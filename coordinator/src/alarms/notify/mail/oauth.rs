@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::alarms::notify::receiver::NotSent;
+use crate::alarms::notify::receiver::DeliveryError;
 use crate::config::{OAuthConfig, ProxyConfig};
 use crate::outgoing::{self, Trust, read_secret};
 
@@ -33,7 +33,7 @@ impl TokenCache {
         config: &OAuthConfig,
         ca_file: Option<&Path>,
         proxy: &ProxyConfig,
-    ) -> Result<String, NotSent> {
+    ) -> Result<String, DeliveryError> {
         // Held during the request, so that one token serves all recipients.
         let mut tokens = self.0.lock().await;
         if let Some((token, until)) = &tokens.access
@@ -57,7 +57,7 @@ impl TokenCache {
             let status = response.status().to_string();
             let all: Vec<&str> =
                 [Some(status.as_str())].into_iter().chain(details).flatten().collect();
-            return Err(NotSent::after(&response, failed(&all.join(": "))));
+            return Err(DeliveryError::after(&response, failed(&all.join(": "))));
         };
         let lifetime = &body["expires_in"];
         let lifetime = lifetime.as_u64().or_else(|| lifetime.as_str()?.parse().ok());

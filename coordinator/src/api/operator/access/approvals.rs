@@ -4,8 +4,8 @@
 
 use outrider_proto::error_code;
 use outrider_proto::status::status;
-use outrider_state::retention::approvals::{Asked, PATIENCE_MS};
-use outrider_state::retention::{KeepingChange, moment};
+use outrider_state::retention::approvals::{APPROVAL_TIMEOUT_MS, ApprovalRequest};
+use outrider_state::retention::{RetentionChange, moment};
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
@@ -23,7 +23,7 @@ impl OperatorService {
         }
         let by = &self.read(|state| accountable(state, by))?;
         let now = self.now();
-        let asked = self.read(|state| state.keeping.approvals.waiting(what, now).cloned());
+        let asked = self.read(|state| state.retention.approvals.waiting(what, now).cloned());
         let first = match asked {
             Some(first) if first.by != *by => {
                 tracing::info!(operator = by, first = first.by, what, "a second operator agrees");
@@ -32,11 +32,11 @@ impl OperatorService {
             Some(first) => first,
             None => {
                 let (what, by) = (what.to_owned(), by.to_owned());
-                self.keep(KeepingChange::Ask { what, by: by.clone() }).await?;
-                Asked { by, at_ms: now }
+                self.keep(RetentionChange::Ask { what, by: by.clone() }).await?;
+                ApprovalRequest { by, at_ms: now }
             }
         };
-        let until = moment(first.at_ms.saturating_add(PATIENCE_MS));
+        let until = moment(first.at_ms.saturating_add(APPROVAL_TIMEOUT_MS));
         Err(status(
             &error_code::SECOND_OPERATOR,
             format!(
@@ -48,8 +48,8 @@ impl OperatorService {
 
     /// The state as it would be after a change. Refuses what the state would refuse, before a second
     /// operator is asked for.
-    pub(crate) fn check(&self, change: &KeepingChange) -> Result<State, Status> {
-        let change = Change::Keep(Box::new(change.clone()));
+    pub(crate) fn check(&self, change: &RetentionChange) -> Result<State, Status> {
+        let change = Change::Retention(Box::new(change.clone()));
         let mut state = self.read(State::clone);
         match state.apply(Command { at_ms: self.now(), change }) {
             Outcome::Refused(refusal) => Err(refused(&refusal)),
@@ -60,10 +60,10 @@ impl OperatorService {
     /// Ends the request after `what` was done.
     pub(crate) async fn settled(&self, what: &str) -> Result<(), Status> {
         let now = self.now();
-        if self.read(|state| state.keeping.approvals.waiting(what, now).is_none()) {
+        if self.read(|state| state.retention.approvals.waiting(what, now).is_none()) {
             return Ok(());
         }
-        self.keep(KeepingChange::Settle { what: what.to_owned() }).await
+        self.keep(RetentionChange::Settle { what: what.to_owned() }).await
     }
 }
 
@@ -72,7 +72,7 @@ impl OperatorService {
 fn accountable(state: &State, caller: &str) -> Result<String, Status> {
     let person = match caller.strip_prefix("token/") {
         Some(name) => {
-            let token = state.people.tokens.values().find(|token| token.name == name);
+            let token = state.access.tokens.values().find(|token| token.name == name);
             token.map(|token| token.created_by.as_str()).filter(|by| !by.starts_with("token/"))
         }
         None => Some(caller),

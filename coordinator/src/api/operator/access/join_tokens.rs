@@ -7,7 +7,7 @@ use outrider_proto::role::Role;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_state::State;
-use outrider_state::access::enrolment::{MAX_USES, NewToken, Token};
+use outrider_state::access::enrolment::{MAX_USES, NewToken, StoredJoinToken};
 use tonic::Status;
 
 /// Longest validity of a token. Tokens are for machines that are being set up now.
@@ -86,7 +86,7 @@ pub(crate) fn find(state: &State, id: &str) -> Result<[u8; 32], Status> {
     Ok(bytes)
 }
 
-pub(crate) fn view(public_key: &[u8; 32], token: &Token, now: u64) -> rpc::JoinToken {
+pub(crate) fn view(public_key: &[u8; 32], token: &StoredJoinToken, now: u64) -> rpc::JoinToken {
     rpc::JoinToken {
         token_id: token_id(public_key),
         role: token.role.to_string(),

@@ -10,13 +10,13 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::revocations_server::{Revocations, RevocationsServer};
 use outrider_proto::status::status;
 use outrider_raft::PeerView;
-use outrider_state::access::distrust::Distrust;
+use outrider_state::access::distrust::DistrustRequest;
 use outrider_state::access::enrolment::member_key;
-use outrider_state::access::revocation::{Certificates, Revocation, Revoked};
+use outrider_state::access::revocation::{CertificateSelector, RevocationChange, RevocationRecord};
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::{Request, Response, Status};
 
-use crate::api::guard::Shown;
+use crate::api::guard::CallerCertificate;
 use crate::api::operator::{OperatorService, no_keys};
 use crate::api::refused;
 use crate::leader::Leader;
@@ -34,12 +34,12 @@ impl Revocations for OperatorService {
         request: Request<rpc::RevokeRequest>,
     ) -> Result<Response<rpc::RevokeReply>, Status> {
         let by = self.enter(&request).await?.name;
-        let shown = Shown::by(&request);
+        let shown = CallerCertificate::by(&request);
         let r = request.into_inner();
         let certificates = parse(&r)?;
         let last_action_unix_ms = self.read(|state| last_action(state, &certificates.member));
         let change = if r.accept {
-            Revocation::Accept { certificates }
+            RevocationChange::Accept { certificates }
         } else {
             if !r.force {
                 not_own(&certificates, shown.as_ref())?;
@@ -48,7 +48,7 @@ impl Revocations for OperatorService {
                 self.leader.member().poll_all().await;
                 no_member(name, &self.leader.member().views())?;
             }
-            Revocation::Revoke { certificates, by: by.clone() }
+            RevocationChange::Revoke { certificates, by: by.clone() }
         };
         tracing::info!(operator = by, ?change, "asked to change what certificates are accepted");
         self.propose(Change::Revocation(Box::new(change))).await?;
@@ -81,7 +81,7 @@ impl Revocations for OperatorService {
         let mut state = self.read(State::clone);
         let keys = state.domains_in_use().into_iter().map(|old| (old, ring.new_domain())).collect();
         let change =
-            Change::Distrust(Box::new(Distrust { host: host.clone(), since_ms, by, keys }));
+            Change::Distrust(Box::new(DistrustRequest { host: host.clone(), since_ms, by, keys }));
         if let Outcome::Refused(refusal) = state.apply(Command { at_ms, change: change.clone() }) {
             return Err(refused(&refusal));
         }
@@ -112,7 +112,7 @@ fn consequences(state: &State, host: &str) -> rpc::DistrustHostReply {
     }
 }
 
-fn parse(r: &rpc::RevokeRequest) -> Result<Certificates, Status> {
+fn parse(r: &rpc::RevokeRequest) -> Result<CertificateSelector, Status> {
     let role = match r.role.parse() {
         Ok(role @ (Role::Operator | Role::Coordinator)) => role,
         Ok(Role::Node) => {
@@ -146,11 +146,14 @@ fn parse(r: &rpc::RevokeRequest) -> Result<Certificates, Status> {
             return Err(Status::invalid_argument(why));
         }
     };
-    Ok(Certificates { member: member_key(role, &r.name), key })
+    Ok(CertificateSelector { member: member_key(role, &r.name), key })
 }
 
 /// Keeps operators from locking themselves out by accident.
-fn not_own(certificates: &Certificates, shown: Option<&Shown>) -> Result<(), Status> {
+fn not_own(
+    certificates: &CertificateSelector,
+    shown: Option<&CallerCertificate>,
+) -> Result<(), Status> {
     match shown.filter(|shown| certificates.include(&shown.member, &shown.key)) {
         Some(shown) => Err(status(
             &NOT_REVOKED,
@@ -186,7 +189,7 @@ fn last_action(state: &State, member: &str) -> u64 {
     entries.find(|(_, entry)| entry.by == member).map_or(0, |(_, entry)| entry.at_ms)
 }
 
-fn view((entry, revoked): (&String, &Revoked)) -> rpc::RevokedCertificate {
+fn view((entry, revoked): (&String, &RevocationRecord)) -> rpc::RevokedCertificate {
     let (role, name) = revoked.member.split_once('/').unwrap_or(("", &revoked.member));
     let whole = *entry == revoked.member;
     rpc::RevokedCertificate {
@@ -212,7 +215,7 @@ mod tests {
     #[test]
     fn only_operators_and_coordinators_lose_certificates_here() {
         let ann = parse(&request("operator", "ann", &[])).expect("good");
-        assert_eq!(ann, Certificates { member: "operator/ann".into(), key: None });
+        assert_eq!(ann, CertificateSelector { member: "operator/ann".into(), key: None });
         let key = parse(&request("coordinator", "c3", &[7; 32])).expect("good").key;
         assert_eq!(key, Some("07".repeat(32)));
         for (role, name, key, says) in [
@@ -229,8 +232,8 @@ mod tests {
 
     #[test]
     fn the_certificate_in_use_and_those_of_members_are_protected() {
-        let shown = Shown { member: "operator/ann".into(), key: "k".into() };
-        let of = |member: &str| Certificates { member: member.into(), key: None };
+        let shown = CallerCertificate { member: "operator/ann".into(), key: "k".into() };
+        let of = |member: &str| CertificateSelector { member: member.into(), key: None };
         assert!(not_own(&of("operator/ann"), Some(&shown)).is_err());
         assert!(not_own(&of("operator/bob"), Some(&shown)).is_ok());
         assert!(not_own(&of("operator/ann"), None).is_ok(), "a user of the console");

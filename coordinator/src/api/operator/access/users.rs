@@ -10,7 +10,7 @@ use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
 use outrider_settings::role::UserRole;
-use outrider_state::access::users::{PeopleChange, User};
+use outrider_state::access::users::{User, UserChange};
 use outrider_state::{Change, Outcome, State};
 use tonic::{Request, Response, Status};
 
@@ -77,13 +77,13 @@ impl People for PeopleService {
 pub fn list(leader: &Leader) -> Vec<rpc::User> {
     let now = leader.member().clock().unix_millis();
     let all = |state: &State| {
-        state.people.users.iter().map(|(name, user)| view(state, name, user, now)).collect()
+        state.access.users.iter().map(|(name, user)| view(state, name, user, now)).collect()
     };
     leader.member().replica().read(all)
 }
 
 fn view(state: &State, name: &str, user: &User, now: u64) -> rpc::User {
-    let sessions = state.people.sessions.values();
+    let sessions = state.access.sessions.values();
     let open = sessions.filter(|session| session.user == name && now < session.expires_ms).count();
     rpc::User {
         name: name.to_owned(),
@@ -125,7 +125,7 @@ pub async fn add(leader: &Leader, r: rpc::AddUserRequest, by: String) -> Result<
     let name = valid_name(&r.name)?;
     let role = role(&r.role)?;
     let password = passwords::hash(r.password).await?;
-    let add = PeopleChange::AddUser { name: name.clone(), role, password, by };
+    let add = UserChange::AddUser { name: name.clone(), role, password, by };
     propose(leader, add).await?;
     one(leader, &name)
 }
@@ -138,10 +138,10 @@ pub async fn change(
     keep: Option<String>,
 ) -> Result<rpc::User, Status> {
     let new_role = if r.role.is_empty() { None } else { Some(role(&r.role)?) };
-    let subject = |state: &State| state.people.users.get(&r.name)?.subject.clone();
+    let subject = |state: &State| state.access.users.get(&r.name)?.subject.clone();
     let changes = new_role.is_some() || !r.password.is_empty();
     let sets_scope = r.all_groups || !r.groups.is_empty();
-    let role = |state: &State| state.people.users.get(&r.name).map(|user| user.role);
+    let role = |state: &State| state.access.users.get(&r.name).map(|user| user.role);
     let role = new_role.or(leader.member().replica().read(role)).unwrap_or(UserRole::Viewer);
     let groups = scope_of(leader, &r.groups, role)?;
     if let Some(subject) = leader.member().replica().read(subject).filter(|_| changes) {
@@ -162,13 +162,13 @@ pub async fn change(
     }
     if changes {
         let name = r.name.clone();
-        propose(leader, PeopleChange::ChangeUser { name, role: new_role, password, keep }).await?;
+        propose(leader, UserChange::ChangeUser { name, role: new_role, password, keep }).await?;
     }
     if sets_scope {
-        propose(leader, PeopleChange::Confine { user: r.name.clone(), groups }).await?;
+        propose(leader, UserChange::Confine { user: r.name.clone(), groups }).await?;
     }
     if r.remove_second_factor {
-        let remove = PeopleChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 };
+        let remove = UserChange::SetSecondFactor { user: r.name.clone(), sealed: None, used: 0 };
         propose(leader, remove).await?;
     }
     one(leader, &r.name)
@@ -176,12 +176,12 @@ pub async fn change(
 
 /// Removes a user with all sessions.
 pub async fn remove(leader: &Leader, name: String) -> Result<(), Status> {
-    propose(leader, PeopleChange::RemoveUser { name }).await
+    propose(leader, UserChange::RemoveUser { name }).await
 }
 
 /// Proposes a change of users, sessions or tokens.
-pub async fn propose(leader: &Leader, change: PeopleChange) -> Result<(), Status> {
-    match leader.propose(Change::People(Box::new(change))).await {
+pub async fn propose(leader: &Leader, change: UserChange) -> Result<(), Status> {
+    match leader.propose(Change::Users(Box::new(change))).await {
         Ok(Outcome::Refused(refusal)) => Err(crate::api::refused(&refusal)),
         Ok(_) => Ok(()),
         Err(error) => Err(crate::api::proposal(leader, error)),

@@ -9,8 +9,8 @@ use outrider_control::schedule::timing::next_interval;
 use outrider_state::groups::calendar::{
     Calendar, Schedule, ScheduleError, counts_from_start, interval, same_rule,
 };
-use outrider_state::groups::change::Timing;
-use outrider_state::groups::{Group, Policy};
+use outrider_state::groups::change::GroupTiming;
+use outrider_state::groups::{BackupPolicy, Group};
 use tonic::Status;
 
 /// Shortest interval in a schedule with permitted hours or days without runs, because each of its
@@ -38,14 +38,14 @@ impl Wishes {
 /// the policy only, which older releases understand.
 pub(crate) fn timing(
     group: &Group,
-    policy: Option<Policy>,
+    policy: Option<BackupPolicy>,
     wishes: Wishes,
     now_ms: u64,
-) -> Result<(Option<Policy>, Option<Timing>), Status> {
+) -> Result<(Option<BackupPolicy>, Option<GroupTiming>), Status> {
     let every = policy.as_ref().map_or(group.policy.every_ms, |policy| policy.every_ms);
     if wishes.are_none() {
         // An interval that a client of an older release sets replaces the calendar.
-        let timing = (every != group.policy.every_ms).then(|| Timing {
+        let timing = (every != group.policy.every_ms).then(|| GroupTiming {
             schedule: None,
             next_run_ms: (every > 0).then(|| now_ms.saturating_add(every)),
         });
@@ -69,10 +69,10 @@ pub(crate) fn timing(
     let schedule = Schedule {
         rules,
         zone: if zone.is_empty() { "UTC".to_owned() } else { zone },
-        hours: given(hours, &was.hours),
+        window: given(hours, &was.window),
         blackouts: given(blackouts, &was.blackouts),
         from_ms: if keeps_start && was.from_ms > 0 { was.from_ms } else { now_ms },
-        first_full_hours: given(first_full_hours, &was.first_full_hours),
+        first_full_window: given(first_full_hours, &was.first_full_window),
         stops: stops.unwrap_or(was.stops),
     };
     let calendar = Calendar::new(&schedule).map_err(invalid)?;
@@ -82,7 +82,7 @@ pub(crate) fn timing(
         return Ok((Some(policy), None));
     }
     let is_due = keeps_all && has_due_run(group, now_ms);
-    let no_hours = schedule.hours.is_empty() && schedule.first_full_hours.is_empty();
+    let no_hours = schedule.window.is_empty() && schedule.first_full_window.is_empty();
     if schedule.stops && no_hours {
         return Err(Status::invalid_argument(
             "backups can stop at the end of their hours only if the group has hours: add for example --hours 20:00-06:00, or turn this off \
@@ -107,7 +107,7 @@ pub(crate) fn timing(
         }
         let next = || if is_due { now_ms } else { next_interval(schedule.from_ms, every, now_ms) };
         let next_run_ms = (every > 0).then(next);
-        return Ok((Some(policy), Some(Timing { schedule: None, next_run_ms })));
+        return Ok((Some(policy), Some(GroupTiming { schedule: None, next_run_ms })));
     }
     if schedule.rules.iter().filter_map(|rule| interval(rule)).any(|every| every < SHORTEST_MS) {
         return Err(Status::invalid_argument(
@@ -123,7 +123,7 @@ pub(crate) fn timing(
     policy.every_ms = calendar.longest_gap(now_ms);
     let due_ms = is_due.then(|| calendar.opens(now_ms, false)).flatten();
     let next_run_ms = due_ms.or_else(|| calendar.next(now_ms).map(|run| run.at_ms));
-    Ok((Some(policy), Some(Timing { schedule: Some(schedule), next_run_ms })))
+    Ok((Some(policy), Some(GroupTiming { schedule: Some(schedule), next_run_ms })))
 }
 
 /// The group's calendar, or its plain interval as a calendar with the same run times.

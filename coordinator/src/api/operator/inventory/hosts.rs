@@ -52,11 +52,11 @@ impl OperatorService {
         let (live, heard) = (self.leader.live(), self.leader.ask(|c, _| c.sessions.last_seen_ms()));
         let (shown, mut waits) = self.read(|state| {
             let shown = view::hosts(state, &live, &heard).into_iter().find(|h| h.name == host);
-            let waits = if r.cancel { Vec::new() } else { state.departure(&host).waits() };
+            let waits = if r.cancel { Vec::new() } else { state.drain_status(&host).waits() };
             (shown, waits)
         });
         if !r.cancel && waits.is_empty() {
-            waits = departures::litter(&self.leader, &host).await;
+            waits = departures::describe_orphans(&self.leader, &host).await;
         }
         Ok(Response::new(rpc::RetireHostReply { host: shown, waits }))
     }

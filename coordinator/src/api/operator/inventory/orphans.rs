@@ -1,9 +1,9 @@
 //! Lists what backups left on hosts and nothing explains, for operators.
 
 use futures::future::join_all;
-use outrider_control::orphans::{Known, Orphan, Owner, VmSurvey, orphans};
+use outrider_control::orphans::{Orphan, OrphanOwner, RecordedArtifacts, VmSurvey, orphans};
 use outrider_proto::rpc;
-use outrider_state::inventory::absence::LeftBehind;
+use outrider_state::inventory::absence::OrphanedCheckpoint;
 
 use crate::leader::Leader;
 
@@ -25,7 +25,10 @@ pub(crate) async fn list(leader: &Leader, hosts: Vec<String>) -> rpc::ListOrphan
             Err(error) => looked.failure = error.to_string(),
             Ok(vms) => {
                 for vm in vms {
-                    let known = leader.member().replica().read(|state| Known::of(state, &vm.vm));
+                    let known = leader
+                        .member()
+                        .replica()
+                        .read(|state| RecordedArtifacts::of(state, &vm.vm));
                     let (found, explained) = orphans(&vm, &known);
                     looked.explained += explained;
                     reply.orphans.extend(found.into_iter().map(|o| message(&host, &vm, o)));
@@ -54,7 +57,7 @@ fn message(host: &str, vm: &VmSurvey, orphan: Orphan) -> rpc::Orphan {
 }
 
 /// What a VM that no longer exists may have left on its volume. No host can be asked about it.
-fn deleted(left: &LeftBehind<'_>) -> rpc::Orphan {
+fn deleted(left: &OrphanedCheckpoint<'_>) -> rpc::Orphan {
     rpc::Orphan {
         host: left.host.unwrap_or_default().to_owned(),
         vm: Some(left.vm.into()),
@@ -62,7 +65,7 @@ fn deleted(left: &LeftBehind<'_>) -> rpc::Orphan {
         what: "deleted VM".to_owned(),
         id: left.duty.checkpoint.clone(),
         name: left.duty.checkpoint_name.clone(),
-        owner: Owner::Ours.as_str().to_owned(),
+        owner: OrphanOwner::Ours.as_str().to_owned(),
         created_unix_ms: 0,
         chain: Vec::new(),
         why: left.why(),

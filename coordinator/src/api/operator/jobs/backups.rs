@@ -8,7 +8,7 @@ use outrider_proto::ids::VmKey;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_state::State;
-use outrider_state::jobs::{End, Stage};
+use outrider_state::jobs::{JobEnd, JobStage};
 use tonic::Status;
 
 use crate::api::operator::names;
@@ -106,7 +106,7 @@ fn hindrance(state: &State, key: &VmKey, now_ms: u64) -> Option<Status> {
 /// Whether the VM's last run failed.
 fn failed(state: &State, vm: &VmKey) -> bool {
     let last = state.jobs.last_backup(vm);
-    last.is_some_and(|job| matches!(job.stage, Stage::Ended { end: End::Failed, .. }))
+    last.is_some_and(|job| matches!(job.stage, JobStage::Ended { end: JobEnd::Failed, .. }))
 }
 
 /// Converts skipped VMs for the reply.
@@ -123,7 +123,7 @@ pub(crate) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<rpc::
 #[cfg(test)]
 mod tests {
     use outrider_state::Change;
-    use outrider_state::groups::{NewGroup, Policy};
+    use outrider_state::groups::{BackupPolicy, NewGroup};
     use outrider_state::testing::World;
 
     use super::*;
@@ -138,7 +138,7 @@ mod tests {
             name: "all".into(),
             vms: [].into(),
             patterns: vec!["*".into()],
-            policy: Policy::default(),
+            policy: BackupPolicy::default(),
             created_ms: 1,
         })));
         w.apply(Change::VmGone { vm: off.clone() });

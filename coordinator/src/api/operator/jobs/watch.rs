@@ -9,7 +9,7 @@ use outrider_proto::status::not_leader;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::api::guard::Shown;
+use crate::api::guard::CallerCertificate;
 use crate::api::operator::view;
 use crate::leader::Leader;
 
@@ -22,7 +22,7 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(crate) async fn watch(
     leader: &Leader,
     ids: Vec<JobId>,
-    caller: Option<&Shown>,
+    caller: Option<&CallerCertificate>,
     sender: mpsc::Sender<Result<rpc::Job, Status>>,
 ) {
     let mut applied = leader.member().replica().changes();
@@ -36,7 +36,9 @@ pub(crate) async fn watch(
             let _ = sender.send(Err(not_leader(address))).await;
             return;
         }
-        let accepted = |caller: &Shown| leader.member().replica().read(|state| caller.check(state));
+        let accepted = |caller: &CallerCertificate| {
+            leader.member().replica().read(|state| caller.check(state))
+        };
         if let Some(Err(revoked)) = caller.map(accepted) {
             let _ = sender.send(Err(revoked)).await;
             return;

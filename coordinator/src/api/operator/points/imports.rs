@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use outrider_control::receipts::{Evidence, Lacking, verify};
+use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::wire;
 use outrider_process::causes::with_causes;
 use outrider_process::runtime::tasks::TaskSpawner;
@@ -14,7 +14,7 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::imports_server::{Imports, ImportsServer};
 use outrider_proto::ticket::{Operations, Ticket};
 use outrider_state::points::Point;
-use outrider_state::points::imports::{ImportChange, OPEN_MS, job_of};
+use outrider_state::points::imports::{IMPORT_TIMEOUT_MS, ImportChange, job_of};
 use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::{Request, Response, Status};
 
@@ -102,7 +102,12 @@ impl Imports for OperatorService {
             vm: source.vm.guid,
             domain: keys.domain,
             lease_epoch: epoch,
-            not_after_unix_ms: self.leader.member().clock().unix_millis().saturating_add(OPEN_MS),
+            not_after_unix_ms: self
+                .leader
+                .member()
+                .clock()
+                .unix_millis()
+                .saturating_add(IMPORT_TIMEOUT_MS),
             host: peer.name,
         });
         Ok(Response::new(rpc::ImportAccess {
@@ -130,7 +135,7 @@ impl Imports for OperatorService {
             return Ok(Response::new(reply(outcome)));
         }
         let point = self.imported(&r, &source)?;
-        let evidence = Evidence {
+        let evidence = CommitEvidence {
             claims: claims(&self.leader, job_of(id), &r.windows).map_err(invalid)?,
             point: point.id,
             manifest: point.manifest,
@@ -173,7 +178,7 @@ impl Source {
             let of_vm = || point.vm == self.vm || *point.origin() == self.vm;
             point.id == self.id || point.taken_ms == self.taken_ms && of_vm()
         };
-        let mut deleted = state.keeping.deleted.values().map(|deleted| &deleted.point);
+        let mut deleted = state.retention.deleted.values().map(|deleted| &deleted.point);
         match (state.points.values().find(same), deleted.find(same)) {
             (None, Some(deleted)) => Err(Refusal::PointDeleted(deleted.id)),
             (listed, _) => Ok(listed),
@@ -186,7 +191,7 @@ fn reply(outcome: Outcome) -> rpc::CommitReply {
         Outcome::Committed(point) => committed(point),
         Outcome::Superseded(why) => superseded(why),
         // A storage node restarted, or the layout changed, after the receipts were checked.
-        _ => receipts_lacking(&Lacking::Pgs(Vec::new())),
+        _ => receipts_lacking(&MissingReceipts::Pgs(Vec::new())),
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use outrider_proto::ids::{ChunkId, JobId, PointId, VmIncarnation, VmKey};
 use outrider_proto::{model, rpc};
 use outrider_state::State;
-use outrider_state::facts::{BackupKind, Consistency, Stats};
+use outrider_state::facts::{BackupKind, Consistency, RunStats};
 use outrider_state::points::{Point, order};
 
 use crate::api::operator::names;
@@ -85,7 +85,7 @@ fn outline(id: PointId, vm: VmKey, point: &rpc::Point) -> Point {
         manifest: ChunkId::HOLE,
         consistency: Consistency::Crash,
         kind: BackupKind::Full,
-        stats: Stats::default(),
+        stats: RunStats::default(),
         reasons: [].into(),
         checkpoint: String::new(),
         tracking_unproven: false,
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn restores_and_lists_pass_over_a_point_that_a_comparison_has_marked() {
-        use outrider_state::points::comparisons::{Finding, Mismatch};
+        use outrider_state::points::comparisons::{Mismatch, MismatchFinding};
         use outrider_state::testing::World;
         use outrider_state::{Change, Outcome};
 
@@ -155,7 +155,7 @@ mod tests {
             point
         });
         let mismatch = Mismatch { slot: "d".into(), offset: 7, matched_ms: 0 };
-        let finding = Finding { mismatch, point: PointId::random(), taken_ms: 0 };
+        let finding = MismatchFinding { mismatch, point: PointId::random(), taken_ms: 0 };
         // Once all are marked, the last one is the best there is.
         for (mark, expected) in [(marked, sound), (sound, marked)] {
             w.state.comparisons.marked.insert(mark, finding.clone());

@@ -2,7 +2,7 @@
 
 use outrider_proto::rpc;
 use outrider_raft::ProposeError;
-use outrider_state::retention::KeepingChange;
+use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Outcome};
 use tonic::{Request, Response, Status};
 
@@ -29,8 +29,8 @@ impl OperatorService {
         // release without deletion, nothing is removed anyway.
         let read_ms = self.leader.settings().retention.read_time.as_millis();
         let until_ms = now.saturating_add(u64::try_from(read_ms).unwrap_or(u64::MAX));
-        let read = KeepingChange::Read { point: point.id, until_ms };
-        match self.leader.propose(Change::Keep(Box::new(read))).await {
+        let read = RetentionChange::Read { point: point.id, until_ms };
+        match self.leader.propose(Change::Retention(Box::new(read))).await {
             Ok(Outcome::Refused(refusal)) => return Err(refused(&refusal)),
             Ok(_) | Err(ProposeError::Behind(_)) => {}
             Err(error) => return Err(proposal(&self.leader, error)),

@@ -9,7 +9,7 @@ use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::rpc;
 use outrider_proto::rpc::verifications_server::{Verifications, VerificationsServer};
 use outrider_state::points::Point;
-use outrider_state::points::verification::{Check, Level};
+use outrider_state::points::verification::{VerificationLevel, VerificationResult};
 use outrider_state::{Change, State};
 use tonic::{Request, Response, Status};
 
@@ -37,12 +37,14 @@ impl Verifications for OperatorService {
     ) -> Result<Response<rpc::RecordVerificationReply>, Status> {
         let peer = self.enter(&request).await?;
         let r = request.into_inner();
-        let level = [Level::Presence, Level::Content].into_iter().find(|l| l.name() == r.level);
+        let level = [VerificationLevel::Presence, VerificationLevel::Content]
+            .into_iter()
+            .find(|l| l.name() == r.level);
         let level = level.ok_or_else(|| {
             Status::invalid_argument("operators record the levels presence and content only")
         })?;
         let point = self.read(|state| names::point(state, &r.point_id, "").map(|point| point.id));
-        let check = Check {
+        let check = VerificationResult {
             at_ms: self.leader.member().clock().unix_millis(),
             took_ms: r.took_ms,
             by: peer.to_string(),
@@ -77,11 +79,11 @@ impl Verifications for OperatorService {
 
 /// The last result of a point at each level.
 pub(crate) fn of_point(state: &State, point: &Point) -> Vec<rpc::Verification> {
-    let checks = state.verified.points.get(&point.id).into_iter().flatten();
+    let checks = state.verifications.points.get(&point.id).into_iter().flatten();
     checks.map(|(level, check)| wire(*level, check)).collect()
 }
 
-fn wire(level: Level, check: &Check) -> rpc::Verification {
+fn wire(level: VerificationLevel, check: &VerificationResult) -> rpc::Verification {
     rpc::Verification {
         level: level.name().to_owned(),
         unix_ms: check.at_ms,
@@ -91,7 +93,7 @@ fn wire(level: Level, check: &Check) -> rpc::Verification {
     }
 }
 
-fn add_restore(times: &mut RestoreTimes, restore: Option<&Check>) {
+fn add_restore(times: &mut RestoreTimes, restore: Option<&VerificationResult>) {
     times.vms += 1;
     if let Some(restore) = restore {
         times.measured += 1;
@@ -117,7 +119,7 @@ fn report(
         if only.is_some() && only != id || group.is_none() && history.is_empty() {
             continue;
         }
-        let restore = state.verified.restores.get(key);
+        let restore = state.verifications.restores.get(key);
         add_restore(&mut total, restore);
         if let Some(group) = group {
             add_restore(groups.entry(group.to_owned()).or_default(), restore);
@@ -145,7 +147,7 @@ fn report(
 fn last_checks(state: &State, points: &[&Point]) -> BTreeMap<String, PointVerification> {
     let mut all = Vec::new();
     for point in points {
-        let checks = state.verified.points.get(&point.id).into_iter().flatten();
+        let checks = state.verifications.points.get(&point.id).into_iter().flatten();
         all.extend(checks.map(|(level, check)| (*level, check, *point)));
     }
     all.sort_by_key(|(_, check, _)| check.at_ms);

@@ -13,7 +13,7 @@ use outrider_proto::ids::JobId;
 use outrider_proto::rpc::restores_server::{Restores, RestoresServer};
 use outrider_proto::{rpc, status};
 use outrider_state::State;
-use outrider_state::jobs::{NewJob, Turn, Work};
+use outrider_state::jobs::{NewJob, RestoreOrder, Work};
 use plan::{Plan, Planned, Step};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
@@ -173,7 +173,7 @@ impl Turns {
         if let Work::Restore(restore) = &mut job.work
             && self.ordered
         {
-            restore.turn = Some(Turn {
+            restore.turn = Some(RestoreOrder {
                 run: *self.run.get_or_insert(job.id),
                 order: planned.order.unwrap_or(u32::MAX),
                 delay_ms: planned.delay_ms,

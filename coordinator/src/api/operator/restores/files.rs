@@ -3,7 +3,7 @@
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc;
 use outrider_state::State;
-use outrider_state::jobs::{Files, NewJob, Restore, RestoreKind, Work};
+use outrider_state::jobs::{FileSelection, NewJob, Restore, RestoreKind, Work};
 use outrider_state::points::Point;
 use tonic::Status;
 
@@ -32,7 +32,7 @@ pub(crate) fn job(state: &State, r: rpc::RestoreFilesRequest) -> Result<NewJob, 
     let id = JobId::random();
     let restore = Restore {
         folder: own_folder(&r.folder, id)?,
-        kind: RestoreKind::Files(Files { paths, disk, volume, into_vm }),
+        kind: RestoreKind::Files(FileSelection { paths, disk, volume, into_vm }),
         ..Restore::copy(point.id, point.manifest, host, point.vm_name.clone())
     };
     Ok(NewJob { id, ..new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore))) })

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use outrider_control::protection::flaws;
-use outrider_control::schedule::Live;
+use outrider_control::schedule::LeaderFacts;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
@@ -13,7 +13,7 @@ use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{End, Job, Restore, Stage, Work};
+use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
 use outrider_state::points::Point;
 use tonic::{Request, Response, Status};
 
@@ -44,7 +44,7 @@ impl Plans for OperatorService {
 /// Validates the request like the restore itself, and describes the effect.
 pub(crate) fn plan(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     r: rpc::RestoreRequest,
 ) -> Result<rpc::RestorePlan, Status> {
     let job = super::job(state, r)?;
@@ -122,7 +122,7 @@ fn in_the_way<'s>(
 /// Why the restore would fail or wait.
 fn obstacles(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     point: &Point,
     restore: &Restore,
     in_the_way: Option<(&VmKey, &Vm)>,
@@ -153,7 +153,7 @@ fn obstacles(
         obstacles.push(format!("a {kind} of this VM is under way: wait for it, or cancel it"));
     }
     match state.hosts.get(host) {
-        Some(known) if known.leaving.is_some() => {
+        Some(known) if known.draining.is_some() => {
             obstacles.push(format!("host {host} is leaving the fabric: choose another one"));
         }
         Some(known) if !known.up => {
@@ -209,7 +209,7 @@ fn rate(state: &State) -> Option<u64> {
 /// When a restore completed, Unix milliseconds. `None` if it did not.
 fn ended(job: &Job) -> Option<u64> {
     match job.stage {
-        Stage::Ended { at_ms, end: End::Completed } if job.work.kind().writes_disks() => {
+        JobStage::Ended { at_ms, end: JobEnd::Completed } if job.work.kind().writes_disks() => {
             Some(at_ms)
         }
         _ => None,

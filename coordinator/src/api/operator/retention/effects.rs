@@ -7,8 +7,8 @@ use std::time::Duration;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::rpc::RetentionEffect;
 use outrider_state::State;
-use outrider_state::groups::roster::Roster;
-use outrider_state::retention::policy::{Verdict, Why};
+use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::retention::policy::{KeepReason, RetentionVerdict};
 
 use crate::api::operator::OperatorService;
 
@@ -54,7 +54,7 @@ pub(crate) fn of_group_change(
     if !concerns_retention(before, after, id) {
         return RetentionEffect::default();
     }
-    let (old, new) = (Roster::of(before), Roster::of(after));
+    let (old, new) = (MembershipIndex::of(before), MembershipIndex::of(after));
     let changed = after.vms.iter().filter(|(key, vm)| {
         let [from, to] = [old.group_of(key, vm), new.group_of(key, vm)]
             .map(|group| group.map(|(id, group)| (id, group.zone_name())));
@@ -88,9 +88,9 @@ fn count<'v>(
         }
         let verdicts = state.verdicts(vm, &policy, failed.contains(vm), now);
         for (_, verdict) in verdicts.iter().filter(|(id, _)| counts(id)) {
-            effect.expiring += u64::from(*verdict == Verdict::Expire);
-            effect.expiring_later += u64::from(verdict.is_only(&Why::LastRunFailed));
-            effect.former_policy += u64::from(verdict.is_only(&Why::FormerPolicy));
+            effect.expiring += u64::from(*verdict == RetentionVerdict::Expire);
+            effect.expiring_later += u64::from(verdict.is_only(&KeepReason::LastRunFailed));
+            effect.former_policy += u64::from(verdict.is_only(&KeepReason::FormerPolicy));
         }
     }
     effect

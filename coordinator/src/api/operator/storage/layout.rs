@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_control::layout::guard::{Shortfall, approval, check_copies, shortfall};
+use outrider_control::layout::guard::{ReplicaShortfall, approval, check_copies, shortfall};
 use outrider_control::layout::steps::{blocked, plan};
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::layout::Move;
@@ -12,7 +12,7 @@ use outrider_proto::rpc;
 use outrider_proto::rpc::LayoutAction;
 use outrider_proto::rpc::storage_layout_server::{StorageLayout, StorageLayoutServer};
 use outrider_proto::shell::quote;
-use outrider_state::storage::Storage;
+use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::LayoutChange;
 use outrider_state::{Change, Refusal, levels};
 use tonic::{Request, Response, Status};
@@ -65,7 +65,7 @@ impl StorageLayout for OperatorService {
         if dry_run {
             let statuses = self.leader.storage_statuses();
             let mut storage = self.read(|state| state.storage.clone());
-            storage.wish(change).map_err(|why| crate::api::refused(&Refusal::Layout(why)))?;
+            storage.desire(change).map_err(|why| crate::api::refused(&Refusal::Layout(why)))?;
             storage.layout = plan(&storage);
             let shown = Shown { storage: &storage, statuses: &statuses, begun: false };
             return Ok(Response::new(shown.all()));
@@ -101,14 +101,14 @@ impl StorageLayout for OperatorService {
     }
 }
 
-fn read(r: rpc::ChangeLayoutRequest, storage: &Storage) -> Result<LayoutChange, Status> {
+fn read(r: rpc::ChangeLayoutRequest, storage: &StorageState) -> Result<LayoutChange, Status> {
     let small = |n: u32| u8::try_from(n).unwrap_or(u8::MAX);
     Ok(match r.action() {
         LayoutAction::Apply => {
             let (copies, durable) = (small(r.copies), small(r.min_durable));
             let copies = match (copies, durable) {
                 (0, 0) => None,
-                (0, durable) => Some((storage.copies().0, durable)),
+                (0, durable) => Some((storage.replicas().0, durable)),
                 (copies, 0) => Some((copies, copies / 2 + 1)),
                 both => Some(both),
             };
@@ -134,7 +134,7 @@ fn read(r: rpc::ChangeLayoutRequest, storage: &Storage) -> Result<LayoutChange, 
 }
 
 struct Shown<'a> {
-    storage: &'a Storage,
+    storage: &'a StorageState,
     statuses: &'a BTreeMap<String, Option<rpc::StorageStatus>>,
     /// Whether the moves are running. Otherwise they are only planned.
     begun: bool,
@@ -168,8 +168,8 @@ impl Shown<'_> {
             unconfirmed_pgs: count(shortfall.unconfirmed),
             lost_pgs: count(shortfall.lost),
             epoch: layout.epoch.0,
-            copies: self.storage.copies().0.into(),
-            min_durable: self.storage.copies().1.into(),
+            copies: self.storage.replicas().0.into(),
+            min_durable: self.storage.replicas().1.into(),
             pgs: pgs.collect(),
             moving_pgs: count(layout.moves.len()),
             left_bytes: nodes.iter().map(|node| node.left_bytes).sum(),
@@ -268,7 +268,7 @@ impl Shown<'_> {
     }
 
     /// What prevents the moves from finishing.
-    fn waits(&self, shortfall: &Shortfall) -> Vec<String> {
+    fn waits(&self, shortfall: &ReplicaShortfall) -> Vec<String> {
         let layout = &self.storage.layout;
         let mut waits = Vec::new();
         if !shortfall.lacking.is_empty() {

@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use outrider_control::layout::guard::{Unsafe, approval, check_copies, check_locks, shortfall};
+use outrider_control::layout::guard::{
+    UnsafeLayoutChange, approval, check_copies, check_locks, shortfall,
+};
 use outrider_proto::error_code;
 use outrider_proto::status::status;
 use outrider_state::Refusal;
-use outrider_state::storage::Storage;
+use outrider_state::storage::StorageState;
 use outrider_state::storage::desired_layout::LayoutChange;
 use tonic::Status;
 
 use crate::api::operator::OperatorService;
 use crate::api::refused;
-use crate::state_backups::nodes::Nodes;
+use crate::state_backups::nodes::StorageConnections;
 
 /// How long a removal waits for audits that are under way.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,9 +29,9 @@ impl OperatorService {
             self.leader.wait_for_locks().await;
         }
         let (storage, locked) =
-            self.read(|state| (state.storage.clone(), state.keeping.locks.len()));
-        let possible = storage.clone().wish(change.clone());
-        let refuse = |why: Unsafe| status(&error_code::LAYOUT_REFUSED, why.to_string());
+            self.read(|state| (state.storage.clone(), state.retention.locks.len()));
+        let possible = storage.clone().desire(change.clone());
+        let refuse = |why: UnsafeLayoutChange| status(&error_code::LAYOUT_REFUSED, why.to_string());
         // First, because the advice of the other refusals does not work while there are locks.
         if locked > 0 && gives_up_copies {
             let alive = self.alive(&storage).await;
@@ -53,11 +55,11 @@ impl OperatorService {
 
     /// The storage nodes that run. One that is not attached may only have missed a change of leader,
     /// so it is called at its own address.
-    async fn alive(&self, storage: &Storage) -> BTreeSet<String> {
+    async fn alive(&self, storage: &StorageState) -> BTreeSet<String> {
         let attached = self.leader.storage_statuses();
         let detached = storage.nodes.values().filter(|node| !attached.contains_key(&node.name));
         let detached: Vec<_> = detached.cloned().collect();
-        let nodes = Nodes::connect(&*self.leader.transport, &detached).await;
+        let nodes = StorageConnections::connect(&*self.leader.transport, &detached).await;
         let mut alive = nodes.names();
         nodes.close();
         alive.extend(self.leader.storage_statuses().into_keys());

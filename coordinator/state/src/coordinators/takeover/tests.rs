@@ -19,15 +19,15 @@ fn backed_up(world: &mut World, vm: u8) -> PointId {
 }
 
 fn hold(world: &mut World, point: PointId, at_ms: u64) {
-    world.state.keeping.holds.insert(point, Hold { by: "ann".into(), why: String::new(), at_ms });
+    world.state.retention.holds.insert(point, Hold { by: "ann".into(), why: String::new(), at_ms });
 }
 
-fn run(world: &mut World, steps: impl IntoIterator<Item = Takeover>) -> Outcome {
+fn run(world: &mut World, steps: impl IntoIterator<Item = TakeoverStep>) -> Outcome {
     let apply = |_, step| world.apply(Change::Takeover(Box::new(step)));
     steps.into_iter().fold(Outcome::Done, apply)
 }
 
-const POSITION: Position = Position { generation: 0, term: 4, index: 90 };
+const POSITION: BackupPosition = BackupPosition { generation: 0, term: 4, index: 90 };
 
 #[test]
 fn a_newer_backup_replaces_the_state_but_for_the_coordinators_and_later_holds() {
@@ -44,8 +44,8 @@ fn a_newer_backup_replaces_the_state_but_for_the_coordinators_and_later_holds() 
     own.state.generation = 77;
     own.state.advertised.insert(3, "c3:9801".into());
 
-    let parts = Takeover::parts(&newer.state);
-    let replace = Takeover::Replace { position: POSITION };
+    let parts = TakeoverStep::parts(&newer.state);
+    let replace = TakeoverStep::Replace { position: POSITION };
     let before = own.state.clone();
     let cut_short = run(&mut own, [parts[0].clone(), replace.clone()]);
     assert!(matches!(cut_short, Outcome::Superseded(_)) && own.state == before, "{cut_short:?}");
@@ -57,8 +57,8 @@ fn a_newer_backup_replaces_the_state_but_for_the_coordinators_and_later_holds() 
     assert_eq!(state.storage.layout, newer.state.storage.layout);
     assert_eq!(state.storage.nodes["s2"].incarnation.0, 8);
     assert_eq!((state.generation, state.advertised.len()), (77, 1));
-    assert_eq!(state.keeping.holds.keys().collect::<Vec<_>>(), [&held]);
-    assert!(state.backups.floor == POSITION && state.backups.staged.is_empty());
+    assert_eq!(state.retention.holds.keys().collect::<Vec<_>>(), [&held]);
+    assert!(state.state_backups.floor == POSITION && state.state_backups.staged.is_empty());
 }
 
 #[test]
@@ -72,16 +72,16 @@ fn a_merge_adds_keys_points_and_holds_and_makes_the_other_replicas_sources() {
     layout.nodes.push("s4".into());
     (layout.epoch, layout.pgs[2]) = (LayoutEpoch(6), vec![3, 1, 2]);
 
-    let merge = Takeover::Merge { position: POSITION };
-    run(&mut own, Takeover::parts(&other.state).into_iter().chain([merge]));
+    let merge = TakeoverStep::Merge { position: POSITION };
+    run(&mut own, TakeoverStep::parts(&other.state).into_iter().chain([merge]));
 
     let state = own.state;
     let their_domain = other.state.keys.as_ref().expect("keys").default_domain;
     assert!(state.has_domain(&their_domain) && state.is_unconfirmed());
     let domain = |point| state.points.get(&point).expect("listed").domain;
     assert_eq!((domain(mine), domain(theirs)), (None, Some(their_domain)));
-    assert!(state.keeping.holds.contains_key(&theirs));
-    assert!(state.backups.includes(other.state.backups.latest.expect("begun")));
+    assert!(state.retention.holds.contains_key(&theirs));
+    assert!(state.state_backups.includes(other.state.state_backups.latest.expect("begun")));
     let layout = state.storage.layout();
     assert_eq!((layout.epoch, layout.nodes.len()), (LayoutEpoch(7), 4));
     let [moved] = &layout.moves[..] else { panic!("{:?}", layout.moves) };
@@ -93,8 +93,8 @@ fn a_merge_adds_keys_points_and_holds_and_makes_the_other_replicas_sources() {
 fn under_an_unknown_layout_every_storage_node_is_a_source() {
     let mut own = begun();
     own.storage("s4", 1);
-    let missed = Missed { layout: Some(LayoutEpoch(9)), ..Missed::default() };
-    run(&mut own, [Takeover::Missed(missed)]);
+    let missed = MissedChanges { layout: Some(LayoutEpoch(9)), ..MissedChanges::default() };
+    run(&mut own, [TakeoverStep::Missed(missed)]);
     let layout = own.state.storage.layout();
     assert!(own.state.is_unconfirmed());
     assert_eq!((layout.epoch, layout.moves.len()), (LayoutEpoch(10), layout.pgs.len()));

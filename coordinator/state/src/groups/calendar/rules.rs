@@ -15,26 +15,26 @@ use outrider_proto::time_window::{index, tidy, time, week, weekday};
 use crate::facts::BackupKind;
 
 /// The shortest interval, milliseconds.
-const SHORTEST: u64 = 1_000;
+const MIN_INTERVAL_MS: u64 = 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Rule {
+pub(super) struct ScheduleRule {
     pub(super) kind: BackupKind,
-    pub(super) when: When,
+    pub(super) when: Recurrence,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum When {
+pub(super) enum Recurrence {
     /// At a fixed interval, in milliseconds.
     Every(u64),
     Days {
-        days: Days,
+        days: DaySelection,
         times: Vec<Time>,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Days {
+pub(super) enum DaySelection {
     /// Days of the week, starting with Monday.
     Week([bool; 7]),
     /// Months, starting with January, and days in them.
@@ -53,17 +53,17 @@ pub(super) enum OnDay {
     Nth(i8, Weekday),
 }
 
-impl Rule {
+impl ScheduleRule {
     /// The day of a rule that does not repeat.
     pub(super) fn only_day(&self) -> Option<Date> {
         match self.when {
-            When::Days { days: Days::Once(day), .. } => Some(day),
+            Recurrence::Days { days: DaySelection::Once(day), .. } => Some(day),
             _ => None,
         }
     }
 }
 
-impl Days {
+impl DaySelection {
     /// Whether `date` is one of the days. Cycles are counted from `origin`.
     pub(super) fn contain(&self, date: Date, origin: Date) -> bool {
         match self {
@@ -91,7 +91,7 @@ impl Days {
 ///
 /// # Errors
 /// What is wrong, as the second half of a sentence.
-pub(super) fn parse(text: &str) -> Result<Rule, String> {
+pub(super) fn parse(text: &str) -> Result<ScheduleRule, String> {
     let text = tidy(text);
     let mut words: Vec<&str> = text.split(' ').filter(|word| !word.is_empty()).collect();
     let kind = match words.first() {
@@ -109,10 +109,10 @@ pub(super) fn parse(text: &str) -> Result<Rule, String> {
         words.remove(0);
     }
     let when = when(&words)?;
-    Ok(Rule { kind: kind.unwrap_or(BackupKind::Incremental), when })
+    Ok(ScheduleRule { kind: kind.unwrap_or(BackupKind::Incremental), when })
 }
 
-fn when(words: &[&str]) -> Result<When, String> {
+fn when(words: &[&str]) -> Result<Recurrence, String> {
     let Some((last, before)) = words.split_last() else {
         return Err("it is empty; write for example `daily at 22:00`".to_owned());
     };
@@ -130,20 +130,20 @@ fn when(words: &[&str]) -> Result<When, String> {
         [days @ .., "at"] => days,
         days => days,
     };
-    Ok(When::Days { days: days_of(days)?, times })
+    Ok(Recurrence::Days { days: days_of(days)?, times })
 }
 
-fn every(interval: &str) -> Result<When, String> {
+fn every(interval: &str) -> Result<Recurrence, String> {
     let wrong =
         || format!("{interval:?} is not an interval; write for example `every 4h` or `every 90m`");
     let interval = humantime::parse_duration(interval).map_err(|_| wrong())?;
     match u64::try_from(interval.as_millis()) {
-        Ok(ms) if ms >= SHORTEST => Ok(When::Every(ms)),
+        Ok(ms) if ms >= MIN_INTERVAL_MS => Ok(Recurrence::Every(ms)),
         _ => Err("the shortest interval is one second".to_owned()),
     }
 }
 
-fn days_of(words: &[&str]) -> Result<Days, String> {
+fn days_of(words: &[&str]) -> Result<DaySelection, String> {
     const QUARTERS: [bool; 12] =
         [true, false, false, true, false, false, true, false, false, true, false, false];
     match words {
@@ -156,19 +156,19 @@ fn days_of(words: &[&str]) -> Result<Days, String> {
             };
             let number = number.and_then(|number| number.parse().ok());
             match number.filter(|number| (1..=366).contains(number)) {
-                Some(number) => Ok(Days::Cycle(number)),
+                Some(number) => Ok(DaySelection::Cycle(number)),
                 None => Err("write `every N days`, with N from 1 to 366".to_owned()),
             }
         }
-        ["monthly", on @ ..] => Ok(Days::Month { months: [true; 12], on: on_days(on)? }),
-        ["quarterly", on @ ..] => Ok(Days::Month { months: QUARTERS, on: on_days(on)? }),
+        ["monthly", on @ ..] => Ok(DaySelection::Month { months: [true; 12], on: on_days(on)? }),
+        ["quarterly", on @ ..] => Ok(DaySelection::Month { months: QUARTERS, on: on_days(on)? }),
         ["yearly", "on", day] => yearly(day),
         ["yearly", ..] => Err("write `yearly on MM-DD`, for example `yearly on 12-31`".to_owned()),
-        ["once", "on", day] | ["once", day] => day.parse().map(Days::Once).map_err(|_| {
+        ["once", "on", day] | ["once", day] => day.parse().map(DaySelection::Once).map_err(|_| {
             format!("{day:?} is not a date; write YYYY-MM-DD, for example 2027-01-31")
         }),
         ["once", ..] => Err("write for example `once on 2027-01-31 at 22:00`".to_owned()),
-        [days] => Ok(Days::Week(week(days).map_err(|e| e.to_string())?)),
+        [days] => Ok(DaySelection::Week(week(days).map_err(|e| e.to_string())?)),
         [] => Err("it names no days; write for example `daily at 22:00`".to_owned()),
         more => Err(format!(
             "{:?} are not days; write daily, weekdays, weekends, mon,wed or mon-fri",
@@ -218,10 +218,10 @@ fn on_day(text: &str) -> Result<OnDay, String> {
     })
 }
 
-fn yearly(day: &str) -> Result<Days, String> {
+fn yearly(day: &str) -> Result<DaySelection, String> {
     let (month, day) = month_and_day(day)?;
     let months = std::array::from_fn(|index| index + 1 == usize::from(month.unsigned_abs()));
-    Ok(Days::Month { months, on: vec![OnDay::Number(day)] })
+    Ok(DaySelection::Month { months, on: vec![OnDay::Number(day)] })
 }
 
 /// Parses a month and day such as `12-31`, in any year.

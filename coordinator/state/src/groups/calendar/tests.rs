@@ -13,7 +13,7 @@ fn calendar_with(rules: &[&str], zone: &str, hours: &[&str], blackouts: &[&str])
     let schedule = Schedule {
         rules: texts(rules),
         zone: zone.to_owned(),
-        hours: texts(hours),
+        window: texts(hours),
         blackouts: texts(blackouts),
         from_ms: ms("2026-01-01T00:00:00Z"),
         ..Schedule::default()
@@ -186,7 +186,7 @@ fn what_never_runs_or_cannot_be_read_is_refused_with_the_reason() {
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         let schedule = Schedule {
             rules: vec![rule.to_owned()],
-            hours: texts(hours),
+            window: texts(hours),
             blackouts: texts(blackouts),
             ..Schedule::default()
         };
@@ -296,11 +296,11 @@ proptest! {
         prop::sample::select(vec!["every", "on", "at", "last", "monthly", "yearly", "full", "fri", "2", "days", "12-31", "10:00", ","]), 0..8)
     ) {
         for text in [text, words.join(" ")] {
-            let schedule = Schedule { rules: vec![text.clone()], hours: vec![text.clone()], blackouts: vec![text], ..Schedule::default() };
+            let schedule = Schedule { rules: vec![text.clone()], window: vec![text.clone()], blackouts: vec![text], ..Schedule::default() };
             if let Ok(calendar) = Calendar::new(&schedule) {
                 let _ = calendar.check(0);
             }
-            let rules = Schedule { hours: vec![], blackouts: vec![], ..schedule };
+            let rules = Schedule { window: vec![], blackouts: vec![], ..schedule };
             if let Ok(calendar) = Calendar::new(&rules) {
                 let _ = calendar.check(0);
             }

@@ -1,9 +1,9 @@
 use outrider_proto::ids::{DutyId, LeaseEpoch};
 
 use super::*;
-use crate::access::enrolment::{Enrol, NewToken};
-use crate::jobs::Report;
-use crate::jobs::cleanup::{DutyState, DutyStep};
+use crate::access::enrolment::{JoinRequest, NewToken};
+use crate::jobs::AttemptReport;
+use crate::jobs::cleanup::{CleanupState, CleanupStep};
 use crate::testing::World;
 use crate::{Change, Outcome, Refusal};
 
@@ -18,7 +18,8 @@ fn based(w: &mut World, n: u8) -> VmKey {
 }
 
 fn end(w: &mut World, job: JobId, epoch: LeaseEpoch) {
-    let report = Box::new(Report { data_safe: true, host_clean: true, ..Report::default() });
+    let report =
+        Box::new(AttemptReport { data_safe: true, host_clean: true, ..AttemptReport::default() });
     w.apply(Change::Finish { job, epoch, report, retry_at_ms: None });
 }
 
@@ -41,28 +42,28 @@ fn a_base_is_given_up_before_its_reference_point_goes_and_the_host_is_clean_afte
     assert!(matches!(release(&mut w, &vm), Outcome::Refused(_)), "hv1 does not leave");
     assert!(matches!(forget(&mut w, "hv1", false), Outcome::Refused(Refusal::NotLeaving(_))));
     retire(&mut w, "hv1");
-    assert_eq!(w.state.departure("hv1").bases, vec![vm.clone()]);
+    assert_eq!(w.state.drain_status("hv1").bases, vec![vm.clone()]);
     assert!(matches!(forget(&mut w, "hv1", false), Outcome::Refused(Refusal::NotClean { .. })));
     let reference_point = w.state.bases[&vm].binding.reference_point.clone();
     assert_eq!(release(&mut w, &vm), Outcome::Done);
-    assert!(w.state.bases.is_empty() && w.state.unbased[&vm].contains("hv1"));
-    let duty = w.state.open_duties(&vm).next().cloned().expect("a duty");
-    assert_eq!((duty.state, &duty.reference_point), (DutyState::Converted, &reference_point));
-    let departure = w.state.departure("hv1");
+    assert!(w.state.bases.is_empty() && w.state.missing_base_reasons[&vm].contains("hv1"));
+    let duty = w.state.open_cleanup_tasks(&vm).next().cloned().expect("a duty");
+    assert_eq!((duty.state, &duty.reference_point), (CleanupState::Converted, &reference_point));
+    let departure = w.state.drain_status("hv1");
     assert_eq!((departure.duties.len(), departure.is_clean()), (1, false));
     // The cleanup job removes it.
     let job = w.create(&vm, Work::Cleanup { why: String::new() }).expect("created");
     let Outcome::Leased(epoch) = w.lease(job, "hv1") else { panic!("not leased") };
-    let step = DutyStep {
-        state: DutyState::Done,
+    let step = CleanupStep {
+        state: CleanupState::Done,
         checkpoint: String::new(),
         reference_point: String::new(),
         converting: None,
     };
-    w.apply(Change::UpdateDuty { job, epoch, duty: duty.id, step });
-    assert!(!w.state.departure("hv1").is_clean(), "the job still runs");
+    w.apply(Change::UpdateCleanupTask { job, epoch, duty: duty.id, step });
+    assert!(!w.state.drain_status("hv1").is_clean(), "the job still runs");
     end(&mut w, job, epoch);
-    assert!(w.state.departure("hv1").is_clean());
+    assert!(w.state.drain_status("hv1").is_clean());
     assert_eq!(forget(&mut w, "hv1", false), Outcome::Done);
     assert!(!w.state.hosts.contains_key("hv1"));
     assert_eq!(w.state.vms[&vm].host, None, "nobody looks at it any more");
@@ -71,7 +72,7 @@ fn a_base_is_given_up_before_its_reference_point_goes_and_the_host_is_clean_afte
     let (job, epoch) = w.leased(&vm, "hv2");
     let Outcome::Committed(point) = w.commit(job, epoch) else { panic!("not committed") };
     w.bind(job, epoch, point);
-    assert!(w.state.unbased.is_empty());
+    assert!(w.state.missing_base_reasons.is_empty());
 }
 
 #[test]
@@ -80,12 +81,12 @@ fn a_vm_that_moves_away_keeps_its_base_or_takes_its_duty_along() {
     let (early, late) = (based(&mut w, 1), based(&mut w, 2));
     w.place(&early, "hv2");
     retire(&mut w, "hv1");
-    assert_eq!(w.state.departure("hv1").bases, vec![late.clone()]);
+    assert_eq!(w.state.drain_status("hv1").bases, vec![late.clone()]);
     release(&mut w, &late);
     w.place(&late, "hv3");
-    assert!(w.state.departure("hv1").is_clean());
+    assert!(w.state.drain_status("hv1").is_clean());
     assert_eq!(forget(&mut w, "hv1", false), Outcome::Done);
-    assert!(w.state.bases.contains_key(&early) && w.state.has_open_duties(&late));
+    assert!(w.state.bases.contains_key(&early) && w.state.has_open_cleanup_tasks(&late));
 }
 
 #[test]
@@ -94,11 +95,11 @@ fn a_running_job_is_waited_for_and_its_base_is_not_taken_meanwhile() {
     let vm = based(&mut w, 1);
     let (job, epoch) = w.leased(&vm, "hv1");
     retire(&mut w, "hv1");
-    assert_eq!(w.state.departure("hv1").running, vec![job]);
+    assert_eq!(w.state.drain_status("hv1").running, vec![job]);
     assert!(matches!(release(&mut w, &vm), Outcome::Refused(Refusal::Busy { .. })));
     end(&mut w, job, epoch);
     let waiting = w.backup(&vm).expect("created");
-    assert_eq!(w.state.departure("hv1").pending, vec![waiting]);
+    assert_eq!(w.state.drain_status("hv1").pending, vec![waiting]);
     w.apply(Change::Cancel { job: waiting, by: "the fabric".into() });
     assert_eq!(release(&mut w, &vm), Outcome::Done);
 }
@@ -117,7 +118,7 @@ fn a_forgotten_hosts_key_is_refused_and_its_name_is_free() {
     };
     w.apply(Change::CreateToken(Box::new(token)));
     let enrol = |w: &mut World, key: &str| {
-        let enrol = Enrol { token: [1; 32], name: "hv9".into(), key: key.into() };
+        let enrol = JoinRequest { token: [1; 32], name: "hv9".into(), key: key.into() };
         w.apply(Change::Enrol(Box::new(enrol)))
     };
     assert_eq!(enrol(&mut w, "k1"), Outcome::Done);
@@ -155,7 +156,7 @@ fn a_host_that_is_kept_after_all_works_again() {
     let vm = based(&mut w, 1);
     retire(&mut w, "hv1");
     w.attach("hv1", "cluster");
-    assert!(w.state.is_leaving("hv1"), "a restart of its agent changes nothing");
+    assert!(w.state.is_draining("hv1"), "a restart of its agent changes nothing");
     w.apply(Change::KeepHost { host: "hv1".into() });
-    assert!(!w.state.is_leaving("hv1") && w.state.bases.contains_key(&vm));
+    assert!(!w.state.is_draining("hv1") && w.state.bases.contains_key(&vm));
 }

@@ -4,9 +4,9 @@
 use outrider_proto::ids::{ChunkId, PointId};
 use serde::{Deserialize, Serialize};
 
-use super::{BootCheck, Files, Restore, RestoreKind, RestoreOptions, Turn};
-use crate::jobs::End;
-use crate::jobs::takeover::Offer;
+use super::{BootCheck, FileSelection, Restore, RestoreKind, RestoreOptions, RestoreOrder};
+use crate::jobs::JobEnd;
+use crate::jobs::takeover::TakeoverOffer;
 use crate::points::test_restores::TestRestore;
 
 /// At most one of `instant`, `test` and `files` is set.
@@ -44,13 +44,13 @@ pub(super) struct StoredRestore {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     volume: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    turn: Option<Turn>,
+    turn: Option<RestoreOrder>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    undo: Option<End>,
+    undo: Option<JobEnd>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    files: Option<Files>,
+    files: Option<FileSelection>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    offer: Option<Offer>,
+    offer: Option<TakeoverOffer>,
 }
 
 impl From<StoredRestore> for Restore {
@@ -140,8 +140,9 @@ mod tests {
     #[test]
     fn each_kind_keeps_its_stored_form() {
         let plain = Restore::copy(PointId::random(), ChunkId([3; 32]), "hv1".into(), "vm".into());
-        let files = Files { paths: vec!["/a".into()], disk: 1, volume: "C".into(), into_vm: true };
-        let test = TestRestore { ends: Some(End::Failed) };
+        let files =
+            FileSelection { paths: vec!["/a".into()], disk: 1, volume: "C".into(), into_vm: true };
+        let test = TestRestore { ends: Some(JobEnd::Failed) };
         for (kind, field, value) in [
             (RestoreKind::Vm, "instant", json!(false)),
             (RestoreKind::Instant, "instant", json!(true)),

@@ -1,21 +1,21 @@
 use super::*;
 use crate::Change;
-use crate::jobs::Stage;
+use crate::jobs::JobStage;
 use crate::testing::{World, attempt, backed_up, test_restore};
 
-fn report(data_safe: bool, host_clean: bool, error: &str) -> Report {
-    Report {
+fn report(data_safe: bool, host_clean: bool, error: &str) -> AttemptReport {
+    AttemptReport {
         data_safe,
         host_clean,
         error_code: error.to_owned(),
         message: error.to_owned(),
-        ..Report::default()
+        ..AttemptReport::default()
     }
 }
 
-fn end_of(w: &World, job: JobId) -> Option<End> {
+fn end_of(w: &World, job: JobId) -> Option<JobEnd> {
     match w.state.jobs.get(job).expect("there").stage {
-        Stage::Ended { end, .. } => Some(end),
+        JobStage::Ended { end, .. } => Some(end),
         _ => None,
     }
 }
@@ -40,18 +40,18 @@ fn the_result_is_kept_by_vm_and_a_failure_does_not_hide_the_last_success() {
     let (vm, point) = backed_up(&mut w, 1, "hv1");
     let good = w.create(&vm, test_restore(point, "hv1")).expect("created");
     attempt(&mut w, good, report(true, true, ""), None);
-    assert_eq!(end_of(&w, good), Some(End::Completed));
-    let proof = w.state.proofs[&vm].clone();
-    assert_eq!((proof.job, proof.point, &proof.result), (good, point, &ProofResult::Proven));
+    assert_eq!(end_of(&w, good), Some(JobEnd::Completed));
+    let proof = w.state.test_restores[&vm].clone();
+    assert_eq!((proof.job, proof.point, &proof.result), (good, point, &TestRestoreResult::Proven));
     assert_eq!(proof.proven_ms, Some(proof.ended_ms));
     assert!(proof.began_ms < proof.ended_ms && proof.boot);
 
     let bad = w.create(&vm, test_restore(point, "hv1")).expect("created");
     attempt(&mut w, bad, report(false, true, "storage is away"), Some(0));
-    assert_eq!(w.state.proofs[&vm].job, good, "another attempt follows");
+    assert_eq!(w.state.test_restores[&vm].job, good, "another attempt follows");
     attempt(&mut w, bad, report(true, true, "no heartbeat"), None);
-    let last = &w.state.proofs[&vm];
-    assert_eq!(last.result, ProofResult::Failed("no heartbeat".into()));
+    let last = &w.state.test_restores[&vm];
+    assert_eq!(last.result, TestRestoreResult::Failed("no heartbeat".into()));
     assert_eq!((last.job, last.proven_ms), (bad, proof.proven_ms));
 }
 
@@ -60,20 +60,20 @@ fn the_job_continues_until_the_test_vm_is_removed_whatever_its_result() {
     let mut w = World::new();
     let (vm, point) = backed_up(&mut w, 1, "hv1");
     let table = [
-        (report(true, false, ""), End::Completed),
-        (report(false, false, "no memory"), End::Failed),
+        (report(true, false, ""), JobEnd::Completed),
+        (report(false, false, "no memory"), JobEnd::Failed),
     ];
     for (first, expected) in table {
         let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
         attempt(&mut w, job, first.clone(), None);
-        let result = w.state.proofs[&vm].clone();
+        let result = w.state.test_restores[&vm].clone();
         assert_eq!((result.job, end_of(&w, job)), (job, None), "the result is known at once");
         assert!(w.state.jobs.get(job).expect("there").test_restore().expect("one").only_discards());
         attempt(&mut w, job, report(true, false, ""), None);
         attempt(&mut w, job, report(true, true, ""), None);
         assert_eq!(end_of(&w, job), Some(expected));
         assert_eq!(w.state.jobs.get(job).expect("there").message, first.message);
-        assert_eq!(w.state.proofs[&vm], result, "later attempts only remove");
+        assert_eq!(w.state.test_restores[&vm], result, "later attempts only remove");
     }
 }
 
@@ -86,8 +86,8 @@ fn a_cancelled_test_restore_removes_its_vm_first_and_one_cancelled_twice_ends() 
     };
     let waiting = w.create(&vm, test_restore(point, "hv1")).expect("created");
     cancel(&mut w, waiting);
-    assert_eq!(end_of(&w, waiting), Some(End::Cancelled), "no host has begun it");
-    assert_eq!(w.state.proofs[&vm].result, ProofResult::Cancelled("ann".into()));
+    assert_eq!(end_of(&w, waiting), Some(JobEnd::Cancelled), "no host has begun it");
+    assert_eq!(w.state.test_restores[&vm].result, TestRestoreResult::Cancelled("ann".into()));
 
     let begun = w.create(&vm, test_restore(point, "hv1")).expect("created");
     let Outcome::Leased(epoch) = w.lease(begun, "hv1") else { panic!("not leased") };
@@ -97,13 +97,13 @@ fn a_cancelled_test_restore_removes_its_vm_first_and_one_cancelled_twice_ends() 
     let late = w.apply(Change::Finish { job: begun, epoch, report: late, retry_at_ms: None });
     assert!(matches!(late, Outcome::Superseded(_)), "{late:?}");
     attempt(&mut w, begun, report(true, true, ""), None);
-    assert_eq!(end_of(&w, begun), Some(End::Cancelled));
+    assert_eq!(end_of(&w, begun), Some(JobEnd::Cancelled));
 
     let stuck = w.create(&vm, test_restore(point, "hv1")).expect("created");
     w.lease(stuck, "hv1");
     cancel(&mut w, stuck);
     cancel(&mut w, stuck);
-    assert_eq!(end_of(&w, stuck), Some(End::Cancelled));
+    assert_eq!(end_of(&w, stuck), Some(JobEnd::Cancelled));
     assert!(!w.state.jobs.get(stuck).expect("there").host_clean);
 }
 
@@ -114,8 +114,8 @@ fn a_host_that_leaves_is_clean_only_without_test_vms_and_one_that_is_lost_ends_t
     let job = w.create(&vm, test_restore(point, "hv1")).expect("created");
     attempt(&mut w, job, report(true, false, ""), None);
     w.apply(Change::RetireHost { host: "hv1".into(), by: "ann".into() });
-    let departure = w.state.departure("hv1");
+    let departure = w.state.drain_status("hv1");
     assert_eq!((departure.running, departure.pending), (vec![job], vec![]));
     w.apply(Change::ForgetHost { host: "hv1".into(), by: "ann".into(), force: true });
-    assert_eq!(end_of(&w, job), Some(End::Completed));
+    assert_eq!(end_of(&w, job), Some(JobEnd::Completed));
 }

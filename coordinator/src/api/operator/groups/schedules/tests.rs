@@ -22,14 +22,14 @@ fn blackout(days: &str) -> Wishes {
 fn edited(group: &Group, wishes: Wishes, now_ms: u64) -> Group {
     let (policy, changed) = timing(group, None, wishes, now_ms).expect("valid");
     let mut group = Group { policy: policy.expect("a policy"), ..group.clone() };
-    if let Some(Timing { schedule, next_run_ms }) = changed {
+    if let Some(GroupTiming { schedule, next_run_ms }) = changed {
         (group.schedule, group.next_run_ms) = (schedule, next_run_ms);
     }
     group
 }
 
 fn created(wishes: Wishes) -> Group {
-    edited(&Group::new("g".into(), Policy::default(), START), wishes, START)
+    edited(&Group::new("g".into(), BackupPolicy::default(), START), wishes, START)
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::api::operator::names::with_latest_point;
 pub(super) fn drop_predecessors(state: &State, chosen: &mut Vec<Chosen<'_>>, before_ms: u64) {
     let mut by_name: BTreeMap<&str, Vec<&VmKey>> = BTreeMap::new();
     for (key, vm) in
-        state.vms.iter().filter(|(key, vm)| is_primary(key) && !vm.duplicate && !vm.is_copy)
+        state.vms.iter().filter(|(key, vm)| is_primary(key) && !vm.duplicate && !vm.is_clone)
     {
         by_name.entry(&vm.name).or_default().push(key);
     }

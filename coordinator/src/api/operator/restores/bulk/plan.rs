@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_control::schedule::Live;
+use outrider_control::schedule::LeaderFacts;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::inventory::hosts::Host;
 use outrider_state::inventory::vms::is_primary;
-use outrider_state::jobs::{End, Job, Restore, Stage, Work};
+use outrider_state::jobs::{Job, JobEnd, JobStage, Restore, Work};
 use tonic::Status;
 
 use super::chosen::{self, Chosen};
@@ -60,7 +60,7 @@ pub(super) struct Plan {
 /// What is wrong with the request as a whole.
 pub(super) fn questions(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     request: &rpc::RestoresRequest,
 ) -> Result<BTreeMap<String, Vec<String>>, Status> {
     let mut questions: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -79,7 +79,7 @@ pub(super) fn questions(
 /// What is wrong with the request as a whole.
 pub(super) fn plan(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     rooms: &Rooms,
     request: &rpc::RestoresRequest,
     now_ms: u64,
@@ -140,7 +140,7 @@ impl Step {
 
 fn one(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     rooms: &Rooms,
     request: &rpc::RestoresRequest,
     places: &Places<'_>,
@@ -260,7 +260,7 @@ fn one(
 }
 
 /// A warning if the VM may still run on a host that does not answer.
-fn may_run(state: &State, live: &Live, vm: Option<&VmKey>, target: &str) -> Option<String> {
+fn may_run(state: &State, live: &LeaderFacts, vm: Option<&VmKey>, target: &str) -> Option<String> {
     let vm = state.vms.get(vm?).filter(|vm| vm.gone_since_ms.is_none())?;
     let host = vm.host.as_deref().filter(|host| *host != target)?;
     let silent = state.hosts.get(host).is_some_and(|known| known.up) && !answers(state, live, host);
@@ -284,7 +284,7 @@ fn being_tested(state: &State, chosen: &Chosen<'_>) -> Option<(Step, String, Str
 /// operator named.
 fn done(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     chosen: &Chosen<'_>,
     overwrite: bool,
     only: Option<&Vec<String>>,
@@ -306,7 +306,7 @@ fn done(
     }
     // In place, the same point may be wanted again some days later.
     let counts = |job: &&Job| match job.stage {
-        Stage::Ended { at_ms, end: End::Completed } => {
+        JobStage::Ended { at_ms, end: JobEnd::Completed } => {
             !overwrite || now_ms.saturating_sub(at_ms) < REPEATED_MS
         }
         _ => false,
@@ -355,7 +355,7 @@ fn restore_of(job: &Job) -> Option<&Restore> {
     }
 }
 
-fn answers(state: &State, live: &Live, host: &str) -> bool {
+fn answers(state: &State, live: &LeaderFacts, host: &str) -> bool {
     state.hosts.get(host).is_some_and(|host| host.up) && live.attached.contains_key(host)
 }
 
@@ -363,7 +363,7 @@ fn answers(state: &State, live: &Live, host: &str) -> bool {
 /// it; otherwise those of its cluster, or all with the same hypervisor if none of them answers.
 fn hosts(
     state: &State,
-    live: &Live,
+    live: &LeaderFacts,
     request: &rpc::RestoresRequest,
     chosen: &Chosen<'_>,
 ) -> Vec<String> {
@@ -371,7 +371,7 @@ fn hosts(
         return vec![chosen.wanted.host.clone()];
     }
     let usable = |name: &str| {
-        answers(state, live, name) && state.hosts.get(name).is_some_and(|h| h.leaving.is_none())
+        answers(state, live, name) && state.hosts.get(name).is_some_and(|h| h.draining.is_none())
     };
     if !request.hosts.is_empty() {
         let answering: Vec<String> =

@@ -1,8 +1,8 @@
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_proto::model::Capabilities;
-use outrider_state::facts::Disk;
-use outrider_state::groups::{NewGroup, Policy};
-use outrider_state::jobs::Report;
+use outrider_state::facts::DiskInfo;
+use outrider_state::groups::{BackupPolicy, NewGroup};
+use outrider_state::jobs::AttemptReport;
 use outrider_state::testing::{World, key};
 use outrider_state::{Change, Outcome};
 
@@ -23,7 +23,7 @@ fn backed_up(w: &mut World, n: u8, host: &str, gib: u64) -> (VmKey, PointId) {
 fn back_up(w: &mut World, vm: &VmKey, host: &str, gib: u64) -> PointId {
     let (job, epoch) = w.leased(vm, host);
     let mut proposal = w.proposal(job, epoch);
-    let disk = Disk { id: "d".into(), size_bytes: 4 * gib * GIB, slot: "0".into() };
+    let disk = DiskInfo { id: "d".into(), size_bytes: 4 * gib * GIB, slot: "0".into() };
     proposal.disks = vec![disk];
     proposal.stats.changed_bytes = gib * GIB;
     let outcome = w.apply(Change::Commit(Box::new(proposal)));
@@ -33,8 +33,11 @@ fn back_up(w: &mut World, vm: &VmKey, host: &str, gib: u64) -> PointId {
     point
 }
 
-fn live(hosts: &[&str]) -> Live {
-    Live { attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(), ..Live::default() }
+fn live(hosts: &[&str]) -> LeaderFacts {
+    LeaderFacts {
+        attached: hosts.iter().map(|h| ((*h).to_owned(), 1)).collect(),
+        ..LeaderFacts::default()
+    }
 }
 
 /// Each host lists the cluster's volume with this much free space, and these folders.
@@ -54,7 +57,7 @@ fn group(w: &mut World) {
         name: "all".into(),
         vms: [].into(),
         patterns: vec!["*".into()],
-        policy: Policy::default(),
+        policy: BackupPolicy::default(),
         created_ms: 1,
     })));
 }
@@ -99,8 +102,12 @@ fn what_is_lost_is_restored_once_and_what_is_there_is_left_alone() {
     let Outcome::Leased(epoch) = w.lease(id, &host) else { panic!("not leased") };
     let made = w.vm(9, &host);
     w.apply(Change::VmSeen(Box::new(outrider_state::testing::sighting(&made, "vm2"))));
-    let report =
-        Report { data_safe: true, host_clean: true, restored_vm: Some(made), ..Report::default() };
+    let report = AttemptReport {
+        data_safe: true,
+        host_clean: true,
+        restored_vm: Some(made),
+        ..AttemptReport::default()
+    };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
     let again = planned(&w);
     assert_eq!(steps(&again)[1], ("vm2", Step::There(Some(id))));
@@ -142,7 +149,12 @@ fn in_place_the_newest_good_point_comes_back_once_on_the_vms_own_host() {
     w.apply(Change::CreateJob(Box::new(job)));
     let Outcome::Leased(epoch) = w.lease(id, "hv2") else { panic!("not leased") };
     let restored_vm = Some(vm);
-    let report = Report { data_safe: true, host_clean: true, restored_vm, ..Report::default() };
+    let report = AttemptReport {
+        data_safe: true,
+        host_clean: true,
+        restored_vm,
+        ..AttemptReport::default()
+    };
     w.apply(Change::Finish { job: id, epoch, report: Box::new(report), retry_at_ms: None });
     assert_eq!(planned(&w, &request).vms[0].step, Step::There(Some(id)));
     w.now += REPEATED_MS;
@@ -224,7 +236,7 @@ fn a_test_on_demand_runs_once_beside_the_vm() {
 
 /// A VM called erp with a recovery point, a minute after all that came before.
 fn erp(w: &mut World, n: u8, gib: u64) -> (VmKey, PointId) {
-    w.apply(Change::RaiseLevel { level: outrider_state::levels::KEEPING });
+    w.apply(Change::RaiseLevel { level: outrider_state::levels::HOLDS });
     w.now += 60_000;
     let vm = w.vm(n, "hv1");
     w.apply(Change::VmSeen(Box::new(outrider_state::testing::sighting(&vm, "erp"))));
